@@ -234,3 +234,39 @@ def test_the_sentinel_port_carries_only_failovers(tmp_path):
         assert event["channel"] == "+switch-master" and event["data"].split()[2] == str(leader.port)
         master = redis.Sentinel([("127.0.0.1", port) for port in ports[1:]]).master_for("mymaster")
         until(lambda: master.set("k", "v"), "a write on the new leader")
+
+
+def test_obsolete_directives_and_database_rules(node):
+    lines = ["list-max-ziplist-entries 512", "list-max-ziplist-value 64", "user ann on nopass ~* alldbs +get (alldbs)"]
+    assert node.start("\n".join(lines), username="ann", password="any").get("key") is None
+    cases = {
+        "db=0,1": "cannot be limited to some databases. Use key patterns, or 'alldbs' (rule 'db=0,1')",
+        "resetdbs": "(rule 'resetdbs')",
+        "+nosuch": "(rule '+nosuch')",
+        "hunter2": "Syntax error (rule 2 after the user's name)",
+        "(~a hunter2)": "Syntax error (rule 2 after the user's name)",
+    }
+    for rule, error in cases.items():
+        ran = node.run(f"user ann on {rule}")
+        assert ran.returncode == 1 and error in ran.stderr and "hunter2" not in ran.stderr, ran.stderr
+
+
+class WithoutDir(Configured):
+    def command(self, text, flags):
+        return [word for word in super().command(text, flags) if word not in ("--dir", "data")]
+
+
+def test_a_file_without_dir_finds_the_data_where_redis_left_it(tmp_path):
+    (tmp_path / "appendonly.aof").write_bytes(b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n")
+    node = WithoutDir(tmp_path)
+    try:
+        assert node.start("peer off").incr("n") == 2
+        (tmp_path / "appendonly.aof").rename(tmp_path / "moved")
+        assert node.start(None).get("n") == "2"
+        assert not (tmp_path / "trefoil-data").exists()
+        (tmp_path / "moved").rename(tmp_path / "appendonly.aof")
+        node.start(None, "--data-dir", "trefoil-data")
+        assert node.start(None).get("n") is None
+        assert "appendonly.aof is ignored" in node.log()
+    finally:
+        node.stop()

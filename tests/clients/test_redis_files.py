@@ -172,3 +172,47 @@ def test_import_and_export_work_in_every_mode(topology, start_redis, tmp_path):
         assert "exists" in trefoil("export", tmp_path / "out.rdb", "-p", nodes[0].port).stderr
         source.ask("FUNCTION", "FLUSH")
         assert "BUSYKEY" in trefoil("import", saved(source), "-p", nodes[0].port).stderr
+
+
+def test_an_import_fails_if_its_keys_are_evicted(start_redis, node):
+    source, target = start_redis(), node(maxmemory="8mb", maxmemory_policy="allkeys-lru")
+    source.ask("DEBUG", "POPULATE", 20_000, "key", 1000)
+    imported = trefoil("import", saved(source), "-p", target.port)
+    assert (imported.returncode, imported.stdout) == (1, "")
+    remaining = int(re.search(r"only (\d+) of 20000 keys remain", imported.stderr)[1])
+    assert target.ask("DBSIZE") <= remaining < 10_000
+
+
+def test_an_import_does_not_count_expired_keys(start_redis, node):
+    source, target = start_redis(), node()
+    source.ask("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    source.one().pipeline().set("kept", 1).set("brief", 1, px=50).hset("h", "f", 1).hpexpire("h", 50, "f").execute()
+    path = saved(source)
+    until(lambda: not source.ask("EXISTS", "brief") and not source.ask("HEXISTS", "h", "f"))
+    expected = "imported 1 keys and 0 function libraries, skipped 0; 2 more keys have expired\n"
+    assert trefoil("import", path, "-p", target.port).stdout == expected
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_malformed_key_is_skipped_by_name(kind, start_redis, data, start, tmp_path):
+    source = start_redis(kind, rdbchecksum="no", rdbcompression="no")
+    populate(source, field_expiry=kind != "redis7")
+    source.ask("SADD", "twice", "member-1", "member-2")
+    source.ask("XADD", "garbled", "1-1", "field", "value-1")
+    source.ask("XGROUP", "CREATE", "garbled", "group", 0)
+    source.one().xreadgroup("group", "ann", {"garbled": ">"})
+    damaged = saved(source).read_bytes().replace(b"member-2", b"member-1").replace(b"\x87value-1", b"\xbfvalue-1")
+    (data / "dump.rdb").write_bytes(damaged)
+    source.ask("DEL", "twice", "garbled")
+
+    assert re.search('key "(twice|garbled)" is malformed; name it in import-skip-keys', refusal(data))
+    refused = trefoil("import", data / "dump.rdb", "--check", "--skip-unsupported", "--skip-key", "twice")
+    assert refused.returncode == 1 and 'key "garbled" is malformed; name it in --skip-key' in refused.stderr
+    server = start(import_skip_keys="twice garbled")
+    assert_same_data(source, server)
+    server.ask("FLUSHALL")
+    imported = trefoil("import", data / "dump.rdb", "-p", server.port, "--skip-key=twice", "--skip-key=garbled")
+    assert imported.stdout.endswith("skipped 2\n"), imported.stderr
+    assert_same_data(source, server)
+    exported = trefoil("export", tmp_path / "out.rdb", "-p", server.port, "--skip-key", "text")
+    assert exported.stdout.startswith("exported 30 keys"), exported.stderr

@@ -1,6 +1,7 @@
 """Live replication from and to real Redis and Valkey servers, and the migration guide."""
 
 import contextlib
+import json
 import socket
 import subprocess
 from pathlib import Path
@@ -9,9 +10,11 @@ import clusters
 import pytest
 import redis
 import redis_servers
+import status_api
 from clusters import SlowLink, until
 from conftest import binary, free_port
 from manual_examples import Terminal, parse
+from raw_resp import RawConnection, encode
 from redis_servers import (
     DATABASES,
     assert_same_data,
@@ -240,6 +243,114 @@ def test_redis_cli_gets_a_point_in_time_rdb(start_redis, node, tmp_path):
     copy = start_redis(rdb=tmp_path / "out.rdb")
     assert copy.ask("DBSIZE") == server.ask("DBSIZE")
     assert len(set(copy.ask("MGET", *keys))) == 1
+
+
+@pytest.mark.parametrize("between", [0, 1])
+def test_the_source_cannot_become_a_replica_before_the_cutover(between, start_redis, node):
+    chain, target = [start_redis() for _ in range(between + 1)], node()
+    clusters.fill(chain[0], 20_000)
+    for primary, replica in zip(chain, [*chain[1:], target], strict=True):
+        replica.follow(primary)
+    reaches(target)
+    chain[0].follow(target)
+    until(lambda: chain[0].log.read_text().count("NOMASTERLINK") >= 3, "repeated refusals")
+    assert target.says("refused the Redis replica") and target.info("stats")["sync_full"] == 0
+    assert [server.ask("DBSIZE") for server in (*chain, target)] == [20_000] * (between + 2)
+    target.lead()
+    target.ask("SET", "after", 1)
+    until(lambda: chain[-1].ask("DBSIZE") == 20_001, "the way back")
+
+
+def test_a_cluster_does_not_follow_its_own_replica(start_redis, tmp_path):
+    replica = start_redis()
+    with deployed(tmp_path, "cluster") as (leader, *_):
+        clusters.fill(leader, 2_000)
+        replica.follow(leader)
+        until(lambda: is_up(replica))
+        leader.follow(replica)
+        reaches(leader, "stopped")
+        assert leader.says("would be a circle")
+        assert leader.ask("DBSIZE") == replica.ask("DBSIZE") == 2_000
+
+
+def test_the_link_is_part_of_the_health(start_redis, node):
+    source = start_redis(repl_diskless_sync_delay=600)
+    target = node(http=f"127.0.0.1:{free_port()}", max_lag_ms=500)
+    clusters.fill(source, 20_000)
+
+    def await_alerts(*causes):
+        status = status_api.eventually(target, lambda it: [a["cause"] for a in it["alerts"]] == list(causes))
+        assert status["health"] == ("degraded" if causes else "healthy")
+        return status_api.get(target, "/metrics")[2].splitlines()
+
+    target.follow(source)
+    assert "trefoil_source_streaming 0" in await_alerts("source-syncing")
+    source.ask("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+    assert "trefoil_source_streaming 1" in await_alerts()
+    until(lambda: "trefoil_source_lag_bytes 0" in await_alerts())
+    until(lambda: f"127.0.0.1:{source.port}: streaming; lag: 0 bytes" in trefoil("status", "-p", target.port).stdout)
+    [group] = json.loads(trefoil("status", "--json", "-p", target.port).stdout)["groups"]
+    assert group["redis-source"]["state"] == "streaming"
+    with source.frozen():
+        await_alerts("source-lagging")
+    target.ask("CONFIG", "SET", "maxmemory", "1mb", "maxmemory-policy", "allkeys-lru")
+    await_alerts("source-too-large")
+    target.ask("CONFIG", "SET", "maxmemory", 0)
+    source.kill()
+    assert "trefoil_source_streaming 0" in await_alerts("source-down")
+
+
+def test_no_cutover_after_an_interrupted_full_sync(start_redis, node):
+    source, target = start_redis(), node(http=f"127.0.0.1:{free_port()}")
+    source.ask("DEBUG", "POPULATE", 1_000_000)
+    target.follow(source)
+    reaches(target, "loading")
+    target.ask("CLIENT", "PAUSE", 600_000, "WRITE")
+    target.kill()
+    source.kill()
+    target.restart()
+    assert status_api.get(target, "/readyz")[0] == 503
+    with pytest.raises(redis.ResponseError, match="the data is incomplete"):
+        target.lead()
+    target.ask("CONFIG", "SET", "cutover-allow-incomplete", "yes")
+    target.lead()
+    assert target.ask("DBSIZE") < 1_000_000
+
+
+def test_keys_are_left_out_by_name(start_redis, node):
+    source, target = start_redis("redis8"), node(import_skip_keys="vectors secret")
+    source.ask("MSET", "secret", 1, "kept", 1)
+    source.ask("VADD", "vectors", "VALUES", 1, 1, "first")
+    target.follow(source)
+    reaches(target)
+    for line in ["VADD vectors VALUES 1 2 second", "INCR secret", "INCR kept", "RENAME secret kept"]:
+        source.ask(*line.split())
+    reaches(target, "stopped")
+    assert target.says("also uses a key that is left out")
+    assert (target.ask("KEYS", "*"), target.ask("GET", "kept"), target.info()["source_skipped"]) == ([b"kept"], b"2", 4)
+
+
+def test_a_client_that_has_not_acknowledged_the_rdb_gets_writes(node):
+    server = node()
+    with RawConnection(server.port) as connection:
+        connection.socket.sendall(encode([b"PSYNC", b"?", b"-1"]))
+        while b"REDIS" not in connection.buffer:
+            connection.receive()
+        # Far more than the socket's buffers hold, while the client reads nothing.
+        clusters.fill(server, 300, size=100_000)
+        server.ask("SET", "last", "the end")
+        while b"the end" not in connection.buffer[-(2 << 20) :]:
+            connection.receive()
+        assert connection.buffer.count(b"x" * 99_990) == 300
+
+
+def test_redis_cli_gets_an_rdb_of_the_functions(start_redis, node, tmp_path):
+    server = node()
+    populate(server)
+    words = ["redis-cli", "-p", str(server.port), "--functions-rdb", tmp_path / "out.rdb"]
+    subprocess.run(words, check=True, timeout=60)
+    copy = start_redis(rdb=tmp_path / "out.rdb")
+    assert (copy.ask("FCALL", "answer", 0), copy.info("keyspace")) == (42, {})
 
 
 def test_the_migration_guide(tmp_path):

@@ -136,7 +136,7 @@ impl Parameter {
     /// Whether a configuration file may give its value as several words.
     pub(crate) fn takes_several_words(&self) -> bool {
         matches!(self.shape, Shape::Checked(_) | Shape::SavePoints | Shape::OutputLimits)
-            || ["bind", "join", "proc-title-template"].contains(&self.name)
+            || ["bind", "import-skip-keys", "join", "proc-title-template"].contains(&self.name)
     }
 
     const fn also(self, aliases: &'static [&'static str]) -> Parameter {

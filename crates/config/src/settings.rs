@@ -32,7 +32,7 @@ pub use backup::BackupSettings;
 pub use freshness::{FollowerWrites, FreshnessSettings};
 pub use logging::LoggingSettings;
 pub use memcache::MemcacheSettings;
-pub use migration::MigrationSettings;
+pub use migration::{MigrationSettings, SaveRdb};
 pub use network::NetworkSettings;
 pub use postgres::PostgresSettings;
 pub use process::{Directive, ProcessSettings};

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
@@ -16,6 +16,8 @@ use trefoil_replica::exclusive::GateHandle;
 use crate::link::Stream;
 
 const GATE_POLL: Duration = Duration::from_micros(100);
+/// The time that clients get between two turns of exclusive access.
+const EXCLUSIVE_GAP: Duration = Duration::from_micros(300);
 
 /// Starts a TLS client session with the named host.
 pub type StartTls = fn(&Settings, TcpStream, &str) -> io::Result<Box<dyn Stream>>;
@@ -26,14 +28,19 @@ pub struct Context {
     pub(crate) disk: FsDisk,
     pub(crate) client_port: u16,
     pub(crate) start_tls: StartTls,
-    pass: Mutex<GateHandle>,
+    pass: Mutex<Pass>,
     is_stopped: AtomicBool,
+}
+
+struct Pass {
+    gate: GateHandle,
+    left_at: Instant,
 }
 
 /// Holds the gate, shared or exclusively, until it is dropped.
 pub(crate) struct GateGuard<'c> {
     replica: &'c Replica,
-    pass: MutexGuard<'c, GateHandle>,
+    pass: MutexGuard<'c, Pass>,
 }
 
 impl Context {
@@ -45,7 +52,10 @@ impl Context {
         client_port: u16,
         start_tls: StartTls,
     ) -> Context {
-        let pass = Mutex::new(GateHandle::new(replica.redis_seat()));
+        let pass = Mutex::new(Pass {
+            gate: GateHandle::new(replica.redis_seat()),
+            left_at: Instant::now(),
+        });
         Context { replica, disk, client_port, start_tls, pass, is_stopped: AtomicBool::new(false) }
     }
 
@@ -68,10 +78,25 @@ impl Context {
         {
             return Err(io::Error::other("this node is no longer the leader"));
         }
+        Ok(())
+    }
+
+    /// Fails in a sharded cluster.
+    pub(crate) fn check_unsharded(&self) -> io::Result<()> {
         if self.replica.sharding.is_enabled() {
             return Err(io::Error::other("the cluster is sharded; use trefoil import and export"));
         }
         Ok(())
+    }
+
+    /// The start of every replication id that this node gives to a Redis replica.
+    pub(crate) fn history_prefix(&self) -> String {
+        format!("{:016x}", self.replica.replication.identity().node.0 as u64)
+    }
+
+    /// Whether a replication id began on this node. Redis replicas pass it on to their own.
+    pub(crate) fn is_own_history(&self, id: &str) -> bool {
+        id.starts_with(&self.history_prefix())
     }
 
     /// An unnamed file in the data directory.
@@ -81,23 +106,28 @@ impl Context {
 
     /// Waits until no other thread accesses the data.
     pub(crate) fn exclusive(&self) -> io::Result<GateGuard<'_>> {
-        self.wait_for(|pass| pass.try_exclusive(&self.replica.exclusive))
+        self.wait_for(EXCLUSIVE_GAP, |pass| pass.try_exclusive(&self.replica.exclusive))
     }
 
     /// Waits until no thread has exclusive access.
     pub(crate) fn shared(&self) -> io::Result<GateGuard<'_>> {
-        self.wait_for(|pass| {
+        self.wait_for(Duration::ZERO, |pass| {
             self.replica.wake(pass.end(&self.replica.exclusive));
             pass.begin(&self.replica.exclusive);
             pass.is_inside()
         })
     }
 
-    fn wait_for(&self, enter: impl Fn(&mut GateHandle) -> bool) -> io::Result<GateGuard<'_>> {
+    fn wait_for(
+        &self,
+        gap: Duration,
+        enter: impl Fn(&mut GateHandle) -> bool,
+    ) -> io::Result<GateGuard<'_>> {
         let pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
+        thread::sleep(gap.saturating_sub(pass.left_at.elapsed()));
         let mut guard = GateGuard { replica: &self.replica, pass };
         while !self.is_stopped() {
-            if enter(&mut guard.pass) {
+            if enter(&mut guard.pass.gate) {
                 return Ok(guard);
             }
             thread::sleep(GATE_POLL);
@@ -109,7 +139,8 @@ impl Context {
 impl Drop for GateGuard<'_> {
     fn drop(&mut self) {
         // `end` reports the threads that an abandoned claim kept out.
-        let _ = self.pass.abandon(&self.replica.exclusive);
-        self.replica.wake(self.pass.end(&self.replica.exclusive));
+        let _ = self.pass.gate.abandon(&self.replica.exclusive);
+        self.replica.wake(self.pass.gate.end(&self.replica.exclusive));
+        self.pass.left_at = Instant::now();
     }
 }

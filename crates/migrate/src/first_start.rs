@@ -21,9 +21,10 @@ use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
 use trefoil_store::record::LogBatch;
 
-use crate::error::{FileError, Skips};
+use crate::error::FileError;
 use crate::files::Dataset;
 use crate::replay::Replayer;
+use crate::skips::Skips;
 use crate::{parameters, scratch};
 
 const MARKER: &str = "import.incomplete";
@@ -46,13 +47,18 @@ pub fn find(settings: &Settings, dir: &Path) -> Option<PathBuf> {
     aof.chain([named(&names.dbfilename)]).map(|name| dir.join(name)).find(|path| path.is_file())
 }
 
+/// The RDB file in `dir`, which need not exist.
+pub(crate) fn rdb_path(settings: &Settings, dir: &Path) -> PathBuf {
+    dir.join(named(&settings.migration.dbfilename))
+}
+
 fn named(setting: &RwLock<Vec<u8>>) -> PathBuf {
     OsStr::from_bytes(&parameters::text(setting)).into()
 }
 
 /// Redis leaves its AOF behind when `appendonly` is turned off. That AOF must not hide a current RDB.
 fn check_not_outdated(dataset: &Dataset, settings: &Settings, dir: &Path) -> io::Result<()> {
-    let rdb = dir.join(named(&settings.migration.dbfilename));
+    let rdb = rdb_path(settings, dir);
     let lag = || rdb.metadata().ok()?.modified().ok()?.duration_since(dataset.modified()?).ok();
     match lag().filter(|lag| *lag > AOF_LAG_MAX && !settings.is_given("appendonly")) {
         Some(lag) => Err(io::Error::other(format!(
@@ -63,6 +69,18 @@ fn check_not_outdated(dataset: &Dataset, settings: &Settings, dir: &Path) -> io:
         ))),
         None => Ok(()),
     }
+}
+
+/// A full cache must still start, as it does under Redis.
+fn warn_if_too_large(settings: &Settings, keyspace: &Keyspace) {
+    let (used, limit) = (keyspace.memory(), settings.maxmemory.load(Relaxed));
+    if limit == 0 || used <= limit {
+        return;
+    }
+    let effect = if settings.eviction_policy().is_some() { "evict keys" } else { "refuse writes" };
+    tracing::warn!(
+        "the data takes {used} bytes and maxmemory is {limit}, so this node will {effect}"
+    );
 }
 
 /// Deletes the log of a load that did not finish, if there was one.
@@ -96,8 +114,7 @@ pub fn load(
     disk.create(MARKER)?;
     disk.sync_dir()?;
     loaded.lead().map_err(io::Error::other)?;
-    let mut replayer =
-        Replayer::new(keyspace, Skips::logged(parameters::skips_unsupported(settings)));
+    let mut replayer = Replayer::new(keyspace, Skips::configured(settings));
     let result = thread::scope(|scope| {
         let (sender, receiver) = sync_channel(QUEUED_BATCHES_MAX);
         let log = scope.spawn(move || write_log(loaded, &receiver));
@@ -115,6 +132,7 @@ pub fn load(
         "loaded {keys} keys and skipped {skipped} items; later starts ignore {}",
         path.display()
     );
+    warn_if_too_large(settings, keyspace);
     Ok(())
 }
 

@@ -44,6 +44,28 @@ impl Link {
         self.window.input.flush()
     }
 
+    /// Sends bytes from the front of `bytes`. Returns false if the peer takes none for a second.
+    /// After this, [`Link::send`] has the same short timeout.
+    pub(crate) fn try_send(&mut self, bytes: &mut &[u8]) -> io::Result<bool> {
+        self.socket.set_write_timeout(Some(HEARTBEAT))?;
+        loop {
+            let stream = &mut self.window.input;
+            let sent = if bytes.is_empty() {
+                stream.flush().map(|()| None)
+            } else {
+                stream.write(bytes).map(Some)
+            };
+            match sent {
+                Ok(None) => return Ok(true),
+                Ok(Some(0)) => return Err(ErrorKind::WriteZero.into()),
+                Ok(Some(len)) => (*bytes, self.sent_at) = (&bytes[len..], Instant::now()),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     pub(crate) fn send_command(&mut self, words: &[&[u8]]) -> io::Result<()> {
         let mut bytes = Vec::new();
         encode_command(&mut bytes, words);

@@ -12,7 +12,3 @@ pub(crate) fn text(setting: &RwLock<Vec<u8>>) -> Vec<u8> {
 pub(crate) fn uses_tls(settings: &Settings) -> bool {
     settings.migration.tls.load(Relaxed)
 }
-
-pub(crate) fn skips_unsupported(settings: &Settings) -> bool {
-    settings.migration.skip_unsupported.load(Relaxed)
-}

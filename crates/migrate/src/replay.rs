@@ -10,16 +10,17 @@ use std::sync::LazyLock;
 use trefoil_commands::families::{self, put_value};
 use trefoil_commands::{Call, CommandError, DataHandler, Flags, Hold, rdb};
 use trefoil_script::library_name;
-use trefoil_store::Keyspace;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{Txn, Writer, change_catalog};
+use trefoil_store::{Keyspace, walk};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use trefoil_wire::{Args, Span};
 
 use crate::command::Command;
-use crate::error::{Fault, Skips, quoted};
+use crate::error::{Fault, quoted};
 use crate::files::{Entry, Event};
+use crate::skips::Skips;
 
 type Handler = &'static trefoil_commands::Command<DataHandler>;
 
@@ -44,6 +45,7 @@ const KEYLESS: [&str; 9] = [
 const STRING_LEN_MAX: usize = 2 << 30;
 /// A transaction takes no further command at this size, because a log frame ends at 4 GiB.
 const RECORD_LEN_MAX: usize = 1 << 30;
+const DELETES_PER_STEP: usize = 256;
 
 /// Applies events. The caller has exclusive access to the keyspace and takes the writer's records.
 pub(crate) struct Replayer<'k> {
@@ -62,6 +64,7 @@ impl<'k> Replayer<'k> {
 
     pub(crate) fn apply(&mut self, event: Event<'_>) -> Result<(), Fault> {
         match event {
+            _ if !self.skips.keeps(event) => self.skips.leave_out(event),
             Event::Key(entry) => self.put(entry).or_else(|error| {
                 self.skips.skip(&format!(
                     "key {} cannot be stored: {}",
@@ -71,8 +74,7 @@ impl<'k> Replayer<'k> {
             }),
             Event::Library(source) => self.change_libraries(Vec::new(), &[source.into()]),
             Event::Transaction(commands) => self.run(commands),
-            Event::Unsupported(what) => self.skips.skip(what),
-            Event::StreamDb(_) => Ok(()),
+            Event::StreamDb(_) | Event::Unsupported(..) | Event::Unreadable(_) => Ok(()),
         }
     }
 
@@ -84,6 +86,52 @@ impl<'k> Replayer<'k> {
         self.change_libraries(self.library_names(), &[])
     }
 
+    /// Takes one step of a scan, and deletes the keys that `is_doomed` accepts. Returns the next cursor.
+    pub(crate) fn delete_some(
+        &mut self,
+        db: u8,
+        cursor: u64,
+        is_doomed: impl Fn(&[u8]) -> bool,
+    ) -> u64 {
+        let mut keys = Vec::new();
+        // A new writer's clock is 0, so the scan also meets expired keys.
+        let next =
+            walk::scan(self.keyspace, &Writer::new(0, 1), db, cursor, DELETES_PER_STEP, |met| {
+                keys.extend(is_doomed(met.key).then(|| met.key.to_vec()));
+            });
+        let mut txn = Txn::exclusive(self.keyspace, &mut self.writer, db);
+        for key in &keys {
+            txn.delete(&self.keyspace.key(key));
+        }
+        txn.commit();
+        next
+    }
+
+    /// Whether a command is only about keys that are left out by name.
+    ///
+    /// # Errors
+    /// It may carry data between such a key and another.
+    fn is_left_out(&mut self, command: &Command) -> Result<bool, Fault> {
+        if self.skips.keys.is_empty() {
+            return Ok(false);
+        }
+        let keys: Vec<&[u8]> = match handler(command) {
+            Some(_) => keys_of(command).collect(),
+            None => command.arg(1).into_iter().collect(),
+        };
+        let named = keys.iter().filter(|key| self.skips.keys.contains(**key)).count();
+        if named == 0 || command.is(0, "del") || command.is(0, "unlink") {
+            return Ok(false);
+        }
+        let text = |why| failure(command, &CommandError::Other(why));
+        if named < keys.len() {
+            self.skips.skip(&text("it also uses a key that is left out"))?;
+        } else {
+            self.skips.note(&text("its key is left out"));
+        }
+        Ok(true)
+    }
+
     fn put(&mut self, Entry { db, key, value, deadline }: Entry<'_>) -> Result<(), CommandError> {
         let key = self.keyspace.key(key);
         let mut txn = Txn::single(self.keyspace, &mut self.writer, db, &key);
@@ -92,15 +140,20 @@ impl<'k> Replayer<'k> {
     }
 
     fn run(&mut self, commands: &[Command]) -> Result<(), Fault> {
-        let on_keys = || commands.iter().filter(|command| !is_keyless(command));
+        let mut on_keys = Vec::new();
+        for command in commands.iter().filter(|command| !is_keyless(command)) {
+            if !self.is_left_out(command)? {
+                on_keys.push(command);
+            }
+        }
         if commands.len() > 1
             && !self.skips.allowed
-            && let Some(unknown) = on_keys().find(|command| handler(command).is_none())
+            && let Some(unknown) = on_keys.iter().find(|command| handler(command).is_none())
         {
             return self.skips.skip(&failure(unknown, &UNSUPPORTED));
         }
         let mut txn = Txn::exclusive(self.keyspace, &mut self.writer, 0);
-        for command in on_keys() {
+        for command in on_keys {
             execute(&mut txn, command)
                 .or_else(|error| self.skips.skip(&failure(command, &error)))?;
         }
@@ -192,6 +245,12 @@ pub(crate) fn handler(command: &Command) -> Option<Handler> {
         found = found.subcommands.iter().find(|sub| command.is(1, sub.spec.name))?;
     }
     found.spec.takes(command.spans.len()).then_some(found)
+}
+
+/// The keys that a command names. An unknown command has none.
+pub(crate) fn keys_of(command: &Command) -> impl Iterator<Item = &[u8]> {
+    let specs = handler(command).into_iter().flat_map(|handler| handler.spec.keys);
+    specs.flat_map(|keys| keys.indexes(command.args())).filter_map(|at| command.arg(at))
 }
 
 fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {

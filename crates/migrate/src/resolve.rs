@@ -4,7 +4,7 @@
 //! FLUSHALL would delete unrelated data. They are replayed locally instead. Only the keys that they
 //! name are held in memory; all others stream from the file.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 
@@ -13,16 +13,18 @@ use trefoil_store::catalog::Namespace;
 use trefoil_store::record::LogBatch;
 
 use crate::command::Command;
-use crate::error::{Fault, FileError, Skips};
+use crate::error::{Fault, FileError};
 use crate::files::{Dataset, Entry, Event};
-use crate::replay::{Replayer, handler};
+use crate::replay::{Replayer, handler, keys_of};
 use crate::scratch;
+use crate::skips::Skips;
 
 /// A data set that was read to its end without errors.
 pub struct Resolved {
     dataset: Dataset,
     touched: Touched,
     replayed: Keyspace,
+    left_out: BTreeSet<Vec<u8>>,
     /// The number of keys.
     pub keys: u64,
     /// The number of unsupported items that were left out.
@@ -38,10 +40,9 @@ struct Touched {
 
 impl Touched {
     fn add(&mut self, command: &Command) {
-        let (Some(handler), args) = (handler(command), command.args()) else { return };
+        let Some(handler) = handler(command) else { return };
         self.all |= handler.spec.keys.is_empty() || handler.spec.name == "sort";
-        let indexes = handler.spec.keys.iter().flat_map(|keys| keys.indexes(args));
-        self.names.extend(indexes.filter_map(|at| command.arg(at)).map(Box::from));
+        self.names.extend(keys_of(command).map(Box::from));
     }
 
     fn has(&self, key: &[u8]) -> bool {
@@ -69,19 +70,22 @@ impl Resolved {
         dataset.read(|event, bytes| {
             progress(dataset.bytes().midpoint(bytes));
             match event {
-                Event::Key(entry) if !touched.has(entry.key) => keys += 1,
+                Event::Key(entry) if !touched.has(entry.key) && replayer.skips.keeps(event) => {
+                    keys += 1;
+                }
                 event => replayer.apply(event)?,
             }
             replayer.writer.log.take(LogBatch::default());
             replayed.free_lazily(usize::MAX);
             Ok(())
         })?;
-        let skipped = replayer.skips.count;
+        let Skips { count: skipped, keys: left_out, .. } = replayer.skips;
         Ok(Resolved {
             keys: keys + scratch::key_count(&replayed),
             dataset,
             touched,
             replayed,
+            left_out,
             skipped,
         })
     }
@@ -98,6 +102,7 @@ impl Resolved {
         mut visit: impl FnMut(Entry<'_>) -> io::Result<()>,
     ) -> Result<(), Fault> {
         let streamed = self.dataset.read(|event, _| match event {
+            Event::Key(entry) if self.left_out.contains(entry.key) => Ok(()),
             Event::Key(entry) if !self.touched.has(entry.key) => Ok(visit(entry)?),
             _ => Ok(()),
         });

@@ -12,6 +12,9 @@ use crate::redis_links::LinkPhase;
 use crate::replica::Replica;
 use crate::snapshot::policy::needed;
 
+/// The lag behind a Redis source that is a problem, unless `max-lag-ms` is set.
+const SOURCE_LAG_MS_MAX: u64 = 10_000;
+
 /// The node's problems. Those that make it unready come first. `now_ms` is Unix time.
 #[must_use]
 pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
@@ -25,7 +28,10 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     if replica.snapshots.last_failed() && needed(replica, now_ms).is_some() {
         found.push(Cause::SnapshotFailed.because("a snapshot is due and fails, so the log grows"));
     }
-    found.extend(redis_source(replica));
+    if replica.redis.rdb_saves.last_failed() {
+        found.push(Cause::RdbFailed.because("the last save failed, so the RDB file is outdated"));
+    }
+    found.extend(redis_source(replica, now_ms));
     found.extend(slow_for_timers(replica));
     found
 }
@@ -42,12 +48,37 @@ fn out_of_memory(replica: &Replica) -> Option<Problem> {
     })
 }
 
-fn redis_source(replica: &Replica) -> Option<Problem> {
-    let source = replica.own_redis_source().filter(|_| replica.replication.is_leading())?;
-    let status = replica.redis.status();
-    let error = status.error.as_ref().filter(|_| status.phase != LinkPhase::Streaming)?;
-    let text = format!("replication from {}:{} has failed: {error}", source.host, source.port);
-    Some(Cause::SourceDown.because(text))
+/// The problems of a migration, on the node that runs its links.
+fn redis_source(replica: &Replica, now_ms: u64) -> Vec<Problem> {
+    let Some(source) = replica.own_redis_source() else { return Vec::new() };
+    let (status, mut found) = (replica.redis.status(), Vec::new());
+    let lag_ms_max = match replica.settings.replication.lag_limits().millis {
+        0 => SOURCE_LAG_MS_MAX,
+        millis => millis,
+    };
+    match (status.phase(), status.error(), status.lag_ms(now_ms)) {
+        (LinkPhase::Streaming, _, Some(lag_ms)) if lag_ms > lag_ms_max => {
+            let text = format!("replication from {source} lags by {lag_ms} ms");
+            found.push(Cause::SourceLagging.because(text));
+        }
+        (LinkPhase::Streaming, ..) => {}
+        (_, Some(error), _) => {
+            let text = format!("replication from {source} has failed: {error}");
+            found.push(Cause::SourceDown.because(text));
+        }
+        (phase, None, _) => {
+            let text = format!("the copy of {source} is not current: {}", phase.name());
+            found.push(Cause::SourceSyncing.because(text));
+        }
+    }
+    let (used, limit) = (replica.keyspace.memory(), replica.settings.maxmemory.load(Relaxed));
+    if limit > 0 && used > limit {
+        found.push(Cause::SourceTooLarge.because(format!(
+            "the data from {source} takes {used} bytes and maxmemory is {limit}, so a cutover \
+             would evict keys or refuse writes"
+        )));
+    }
+    found
 }
 
 /// The warning that the measured delays call for a longer `failover-timeout`.

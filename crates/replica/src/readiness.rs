@@ -42,6 +42,9 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
     }
     let is_tolerated = |it: &Problem| it.cause == Cause::NoLeader && works_without_leader(replica);
     found.extend(replication_readiness(replica).err().filter(|it| !is_tolerated(it)));
+    if replica.is_loading_from_redis() {
+        found.push(Cause::Loading.because("the Redis source's data is only partly loaded"));
+    }
     if replica.are_stamps_ahead() {
         let text = "the log has timestamps in the future; see REPLICATION CLOCK";
         found.push(Cause::StampsAhead.because(text));

@@ -3,19 +3,21 @@
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsFd as _;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use trefoil_config::settings::Settings;
 use trefoil_log::{EpochCause, FsDisk};
-use trefoil_migrate::outbound::{Client, Primary};
+use trefoil_migrate::outbound::{Client, Primary, start_saving};
 use trefoil_migrate::{Context, Link, Stream, first_start, inbound};
 use trefoil_node::clients::{Detached, Mark};
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
+use trefoil_replica::identity;
 use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
 use trefoil_transport::pem::NamedFile;
@@ -24,6 +26,8 @@ use trefoil_transport::socket::Transport;
 use crate::allocator::spawn_with_empty_heap;
 
 static PRIMARY: OnceLock<Primary> = OnceLock::new();
+/// Whether this start has loaded the data of a Redis server.
+static HAS_LOADED: AtomicBool = AtomicBool::new(false);
 
 /// Starts an epoch. The first one begins with the data of a Redis server, if the directory has any.
 pub(crate) fn lead(
@@ -37,15 +41,41 @@ pub(crate) fn lead(
         Some(path) => {
             first_start::load(&path, settings, disk, keyspace, loaded)
                 .context("cannot load the Redis data; nothing was kept")?;
+            HAS_LOADED.store(true, Relaxed);
             Ok(trefoil_node::startup::check_databases(settings, keyspace)?)
         }
         None => Ok(loaded.lead()?),
     }
 }
 
-/// Warns if the node starts without data although its directory has some from Redis.
-pub(crate) fn warn_if_ignored(settings: &Settings, disk: &FsDisk, loaded: &Loaded<FsDisk>) {
-    if loaded.end().0 == 0
+/// Redis keeps its files in the working directory unless its configuration file has `dir`.
+pub(crate) fn default_to_redis_dir(settings: &Settings) {
+    let Some(config_file) = settings.config_file().filter(|_| !settings.is_given("data-dir"))
+    else {
+        return;
+    };
+    let mut dir = settings.data_dir.write().unwrap_or_else(PoisonError::into_inner);
+    let (default, here) = (String::from_utf8_lossy(&dir).into_owned(), Path::new("."));
+    let found = first_start::find(settings, here);
+    let has_own_data = identity::of_dir(Path::new(&default)).is_some();
+    if !has_own_data && (found.is_some() || identity::of_dir(here).is_some()) {
+        tracing::info!(
+            "{} has no `dir`, so the data is in the working directory",
+            config_file.display()
+        );
+        *dir = ".".into();
+    } else if let Some(path) = found.or_else(|| first_start::find(settings, config_file.parent()?))
+    {
+        tracing::warn!(
+            "{} is ignored, because the data directory is {default}; set `dir`",
+            path.display()
+        );
+    }
+}
+
+/// Logs that the directory has a file from Redis which this start has not loaded.
+pub(crate) fn warn_if_ignored(settings: &Settings, disk: &FsDisk) {
+    if !HAS_LOADED.load(Relaxed)
         && let Some(path) = first_start::find(settings, disk.dir())
     {
         tracing::warn!(
@@ -56,7 +86,7 @@ pub(crate) fn warn_if_ignored(settings: &Settings, disk: &FsDisk, loaded: &Loade
     }
 }
 
-/// Starts the threads that follow a Redis server, and enables [`serve`].
+/// Starts the threads that follow a Redis server and write RDB files, and enables [`serve`].
 pub(crate) fn start(node: &Node, disk: FsDisk, client_port: u16) -> io::Result<Arc<Context>> {
     let start_tls = |settings: &Settings, socket, host: &str| {
         tls_client(settings, socket, host).map_err(|error| io::Error::other(format!("{error:#}")))
@@ -64,6 +94,7 @@ pub(crate) fn start(node: &Node, disk: FsDisk, client_port: u16) -> io::Result<A
     let context = Arc::new(Context::new(Arc::clone(&node.replica), disk, client_port, start_tls));
     PRIMARY.get_or_init(|| Primary::new(Arc::clone(&context)));
     inbound::start(&context, spawn_with_empty_heap)?;
+    start_saving(&context, spawn_with_empty_heap)?;
     Ok(context)
 }
 

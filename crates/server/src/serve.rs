@@ -71,6 +71,7 @@ fn start(settings: Settings, bind: fn(&Settings) -> Result<Vec<Listener>>) -> Re
 
 /// Opens the data directory, loads it and runs the node.
 fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
+    crate::redis_links::default_to_redis_dir(&settings);
     let http = Http::start(&settings)?;
     let peers = PeerListener::bind(&settings)?;
     let workers = worker_count(&settings);
@@ -106,7 +107,7 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
 
     let Started { node, disk, loaded, .. } = &started;
     crate::logging::identify(node);
-    crate::redis_links::warn_if_ignored(&node.settings, disk, loaded);
+    crate::redis_links::warn_if_ignored(&node.settings, disk);
     peers.set_node(node);
     startup::reload_secrets_on_hangup(node);
     clock.attach(&node.replica);

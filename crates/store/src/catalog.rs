@@ -72,14 +72,15 @@ impl Catalog {
 
     /// Appends all entries and tombstones as one effect, or nothing if there are none.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        self.encode_some(&Namespace::ALL, out);
+        self.encode_some(|_, _| true, out);
     }
 
-    /// Like [`Catalog::encode`], for some namespaces.
-    pub fn encode_some(&self, namespaces: &[Namespace], out: &mut Vec<u8>) {
+    /// Like [`Catalog::encode`], for the entries whose namespace and name `is_wanted` accepts.
+    pub fn encode_some(&self, is_wanted: impl Fn(Namespace, &[u8]) -> bool, out: &mut Vec<u8>) {
         let (mut bytes, registers) = (Vec::new(), lock(&self.registers));
-        for &namespace in namespaces {
-            for (name, Register { dot, value }) in &registers[namespace as usize] {
+        for namespace in Namespace::ALL {
+            let all = registers[namespace as usize].iter();
+            for (name, Register { dot, value }) in all.filter(|it| is_wanted(namespace, it.0)) {
                 let entry = CatalogEntry { namespace, name, dot: *dot, value: value.as_deref() };
                 entry.encode(&mut bytes);
             }

@@ -26,6 +26,7 @@ mod ordered;
 mod persistence;
 mod psync;
 mod pubsub;
+mod redis_sentinel;
 mod redis_source;
 pub(crate) mod replication;
 mod role;

@@ -1,6 +1,7 @@
 //! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF and SHUTDOWN.
 //!
 //! Every kind of save takes a snapshot and then trims the log. SAVE blocks only its own connection.
+//! With `save-rdb`, all but BGREWRITEAOF also write an RDB file.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -90,7 +91,7 @@ const SHUTDOWN: Command<NodeHandler> = Command::new(
 );
 
 pub(super) fn save(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    match call.worker.node.snapshots.result_for(call.session.address.id) {
+    match call.worker.node.saves().result_for(call.session.address.id) {
         Err(Busy) => return Err(IN_PROGRESS),
         Ok(None) => return Ok(Flow::Retry),
         Ok(Some(true)) => call.reply().simple("OK"),
@@ -107,7 +108,7 @@ fn bgsave(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         2 if call.args.get(1).eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(CommandError::Syntax),
     };
-    let snapshots = &call.worker.node.snapshots;
+    let snapshots = call.worker.node.saves();
     let text = if schedule {
         if snapshots.ask_or_schedule() { "Background saving scheduled" } else { STARTED }
     } else {
@@ -121,7 +122,7 @@ fn bgsave(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 const STARTED: &str = "Background saving started";
 
 fn lastsave(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let at = call.worker.node.snapshots.last_success_s();
+    let at = call.worker.node.saves().last_success_s();
     call.reply().integer(i64::try_from(at).unwrap_or(i64::MAX));
     Ok(Flow::Continue)
 }
@@ -173,7 +174,7 @@ impl ShutdownOptions {
 /// end the wait for SAVE.
 fn shutdown(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let options = ShutdownOptions::parse(call)?;
-    let snapshots = &call.worker.node.snapshots;
+    let snapshots = call.worker.node.saves();
     if options.abort {
         return Err(CommandError::Other("ERR No shutdown in progress."));
     }

@@ -93,6 +93,9 @@ fn replconf(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             b"capa" => handshake.changes_id |= value.eq_ignore_ascii_case(b"psync2"),
             b"version" => handshake.is_valkey = true,
             b"rdb-only" => handshake.is_rdb_only = value == b"1",
+            b"rdb-filter-only" if value.eq_ignore_ascii_case(b"functions") => {
+                handshake.is_functions_only = true;
+            }
             b"ip-address" => {}
             option => {
                 let option = option[..option.len().min(128)].escape_ascii();

@@ -3,16 +3,33 @@
 //! A standalone node first treats its target as a Trefoil leader, and switches once the target turns
 //! out to be Redis. Other nodes must keep their role, so they probe the target before they reply.
 
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
+use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall};
-use trefoil_replica::redis_links::{LinkPhase, Source};
+use trefoil_replica::redis_links::{Cutover, LinkPhase, ServerKind, Source};
 use trefoil_store::catalog::Namespace;
 
+use super::redis_sentinel;
+
+/// The time that the other shards have to confirm a cutover.
+const CUTOVER_TIMEOUT_MS: u64 = 10_000;
+
 const PARTITIONED: CommandError = CommandError::Other(
-    "ERR a cluster that partitions its keys (--n or shards) cannot follow a Redis server; use trefoil import",
+    "ERR a leaderless cluster that partitions its keys (--n) cannot follow a Redis server; use trefoil import",
+);
+const SHARDED: CommandError = CommandError::Other(
+    "ERR a sharded cluster can follow only a Redis Cluster, because other servers' commands span \
+     slots; add the shards after the cutover, or use trefoil import",
 );
 const LOADING: CommandError = CommandError::Other(
     "LOADING the source's data is only partly loaded; retry when the full sync has finished",
+);
+const INTERRUPTED: CommandError = CommandError::Other(
+    "ERR a full sync was interrupted, so the data is incomplete; see INFO replication, or set \
+     cutover-allow-incomplete yes to stop following anyway",
 );
 const NOT_REDIS: CommandError = CommandError::Other(
     "ERR this node follows a Redis server, and the target is not one; run REPLICAOF NO ONE first",
@@ -22,16 +39,25 @@ const NOT_REDIS: CommandError = CommandError::Other(
 pub(super) fn cut_over(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
     let node = &call.worker.node;
     let is_promotion = !node.control_plane.is_managed() && !node.replication.is_leading();
-    if !node.follows_redis() || call.session.waiting.is_some() {
+    if call.session.waiting.is_some() {
         return Ok(None);
+    }
+    if !node.follows_redis() {
+        return await_shards(call);
     }
     let Some(source) = node.redis_source() else { return Ok(Some(Flow::Retry)) };
     if is_promotion {
         return Ok(None);
     }
+    if source.is_cluster {
+        return cut_over_from_cluster(call, &source);
+    }
     let is_partial = node.is_loading_from_redis();
-    if is_partial && node.redis.status().phase == LinkPhase::Loading {
+    if is_partial && node.redis.status().phase() == LinkPhase::Loading {
         return Err(LOADING);
+    }
+    if is_partial && !allows_incomplete(node) {
+        return Err(INTERRUPTED);
     }
     let flow = store(call, None)?;
     if flow == Flow::Continue && is_partial {
@@ -40,6 +66,65 @@ pub(super) fn cut_over(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandE
         tracing::info!("stopped following {source}; accepting writes");
     }
     Ok(Some(flow))
+}
+
+fn cut_over_from_cluster(
+    call: &mut NodeCall<'_>,
+    source: &Source,
+) -> Result<Option<Flow>, CommandError> {
+    let node = &call.worker.node;
+    check_leading(node)?;
+    let missing = node.slots_missing_from_redis(source.since_ms);
+    if !allows_incomplete(node) && (!missing.is_empty() || node.is_loading_from_redis()) {
+        return Err(CommandError::Detailed(format!(
+            "ERR the copy of slots {missing} is not current; see trefoil status, or set \
+             cutover-allow-incomplete yes to stop following anyway"
+        )));
+    }
+    if !change_source(call, None)? {
+        return Ok(Some(Flow::Retry));
+    }
+    tracing::info!("stopped following the cluster at {source}; accepting writes");
+    let cutover = Cutover { since_ms: source.since_ms, at_ms: call.worker.writer.now_ms };
+    *call.worker.node.redis.cutover() = Some(cutover);
+    await_shards(call)
+}
+
+/// Replies to a cutover from a Redis Cluster once every shard has stopped its links.
+fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
+    let node = &call.worker.node;
+    let cutover = node.redis.cutover().filter(|_| node.replication.is_leading());
+    let Some(Cutover { since_ms, at_ms }) = cutover else { return Ok(None) };
+    let shards = node.sharding.table().map_or(vec![node.sharding.shard()], |it| it.data_shards());
+    let late = shards.into_iter().find(|&shard| {
+        node.redis_coverage(shard).is_some_and(|it| it.since_ms == since_ms && it.is_following)
+    });
+    if let Some(shard) = late {
+        if call.worker.writer.now_ms < at_ms + CUTOVER_TIMEOUT_MS && !call.worker.is_in_exec() {
+            return Ok(Some(Flow::Retry));
+        }
+        return Err(CommandError::Detailed(format!(
+            "UNKNOWN the cutover has begun, but shard {} has not confirmed it; see trefoil status, \
+             and repeat the command",
+            shard.0
+        )));
+    }
+    *node.redis.cutover() = None;
+    let missing = node.slots_missing_from_redis(since_ms);
+    if !missing.is_empty() {
+        let text = format!("the cutover is done, but the copy of slots {missing} was not current");
+        tracing::warn!("{text}");
+        if !allows_incomplete(node) {
+            return Err(CommandError::Detailed(format!("ERR {text}; start the migration again")));
+        }
+    }
+    call.depends_on = node.keyspace.sequencer().last_lsn();
+    call.reply().ok();
+    Ok(Some(Flow::Continue))
+}
+
+fn allows_incomplete(node: &Node) -> bool {
+    node.settings.migration.allows_incomplete_cutover.load(Relaxed)
 }
 
 /// REPLICAOF host port. Returns `None` if the command is about Trefoil's own roles.
@@ -55,7 +140,9 @@ pub(super) fn follow(
         return Ok(Some(Flow::Continue));
     }
     let runs_link = node.own_redis_source().is_some();
-    if is_same && runs_link && node.redis.status().error.is_none() {
+    // A Sentinel repeats its command, which must not restart a link that has stopped.
+    let is_settled = redis_sentinel::is_sender(call) || node.redis.status().error().is_none();
+    if is_same && runs_link && is_settled {
         call.reply().simple("OK Already connected to specified master");
         return Ok(Some(Flow::Continue));
     }
@@ -65,10 +152,18 @@ pub(super) fn follow(
     }
     let (client, target) =
         (call.session.address.id, node.new_redis_source(host, port, call.worker.writer.now_ms));
+    // A transaction, in which Sentinel sends the command, cannot wait for a probe. The link reports
+    // a target that is of no use, and keeps the data.
+    if call.worker.is_in_exec() {
+        return start(call, &target).map(Some);
+    }
     let result = match node.redis.probe(client, &target) {
         None => Ok(Some(Flow::Retry)),
-        Some(Ok(true)) => start(call, &target).map(Some),
-        Some(Ok(false)) if runs_link => Err(NOT_REDIS),
+        Some(Ok(ServerKind::Redis)) => start(call, &target).map(Some),
+        Some(Ok(ServerKind::RedisCluster)) => {
+            start(call, &Source { is_cluster: true, ..target }).map(Some)
+        }
+        Some(Ok(ServerKind::Trefoil)) if runs_link => Err(NOT_REDIS),
         Some(Err(error)) if runs_link => {
             Err(CommandError::Detailed(format!("ERR cannot reach {target}: {error}")))
         }
@@ -88,8 +183,14 @@ pub(super) fn follow(
 
 fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
-    if node.keyspace.holdings().is_some() || node.sharding.is_enabled() {
+    if node.keyspace.holdings().is_some() {
         return Err(PARTITIONED);
+    }
+    if target.is_cluster {
+        let allowed = node.feature_level.check(FeatureLevel::V0_3, "following a Redis Cluster");
+        allowed.map_err(CommandError::Detailed)?;
+    } else if node.sharding.is_enabled() {
+        return Err(SHARDED);
     }
     // Two links would apply the same commands twice until the change had replicated.
     if let Some(current) = node.redis_source().filter(|current| current.region != target.region) {
@@ -102,18 +203,33 @@ fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError>
 }
 
 fn store(call: &mut NodeCall<'_>, source: Option<&Source>) -> Result<Flow, CommandError> {
-    let replication = &call.worker.node.replication;
-    if let Some(leader) = replication.leader().filter(|_| !replication.is_leading()) {
-        return Err(CommandError::Detailed(format!(
-            "ERR the leader runs the link to a Redis server; send REPLICAOF to {}:{}",
-            leader.host, leader.port
-        )));
-    }
-    if !call.change_catalog(Namespace::RedisSource, |node| Ok(node.redis_source_changes(source)))? {
+    check_leading(&call.worker.node)?;
+    if !change_source(call, source)? {
         return Ok(Flow::Retry);
     }
-    // The catalog has the source, so CONFIG REWRITE must not keep an older one.
-    call.worker.node.settings.replication.set_replicaof(None);
     call.reply().ok();
     Ok(Flow::Continue)
+}
+
+fn check_leading(node: &Node) -> Result<(), CommandError> {
+    match node.replication.leader().filter(|_| !node.replication.is_leading()) {
+        Some(leader) => Err(CommandError::Detailed(format!(
+            "ERR the leader runs the link to a Redis server; send REPLICAOF to {}:{}",
+            leader.host, leader.port
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns false if the command has to be retried.
+fn change_source(call: &mut NodeCall<'_>, source: Option<&Source>) -> Result<bool, CommandError> {
+    if !call.change_catalog(Namespace::RedisSource, |node| Ok(node.redis_source_changes(source)))? {
+        return Ok(false);
+    }
+    let node = &call.worker.node;
+    node.notice_redis_source();
+    *node.redis.cutover() = None;
+    // The catalog has the source, so CONFIG REWRITE must not keep an older one.
+    node.settings.replication.set_replicaof(None);
+    Ok(true)
 }

@@ -14,7 +14,7 @@ use trefoil_replica::replication::{
 use trefoil_status::is_master;
 
 use super::ordered::carry_out;
-use super::redis_source;
+use super::{redis_sentinel, redis_source};
 
 /// The family's commands.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[REPLICAOF, SLAVEOF, ROLE];
@@ -73,6 +73,7 @@ fn refuse_if_managed(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
 fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (host, port) = (call.args.get(1), call.args.get(2));
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
+        redis_sentinel::check_promotion(call)?;
         return redis_source::cut_over(call)?.map_or_else(|| lead(call), Ok);
     }
     let port = parse_i64(port)
@@ -80,6 +81,7 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         .ok_or(CommandError::Other("ERR Invalid master port"))?;
     let host = std::str::from_utf8(host).ok().filter(|host| is_host(host));
     let host = host.ok_or(CommandError::Other("ERR Invalid master host"))?.to_string();
+    redis_sentinel::check_demotion(call, &host, port)?;
     if let Some(flow) = redis_source::follow(call, &host, port)? {
         return Ok(flow);
     }
@@ -163,10 +165,12 @@ pub(super) fn shown_source(node: &Node) -> Option<Source> {
 
 fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {
     let status = call.worker.node.redis.status().clone();
-    let (state, offset) = match status.phase {
+    let (state, offset) = match status.phase() {
         LinkPhase::Connecting | LinkPhase::Stopped => ("connect", -1),
         LinkPhase::Downloading | LinkPhase::Loading => ("sync", -1),
-        LinkPhase::Streaming => ("connected", status.committed_offset.cast_signed()),
+        LinkPhase::Streaming => {
+            ("connected", status.total(|link| link.committed_offset).cast_signed())
+        }
     };
     let mut reply = call.reply();
     reply.array(5);

@@ -10,6 +10,7 @@ mod format;
 mod links;
 mod metric;
 mod process;
+mod redis_source;
 mod regions;
 mod replication;
 mod server;
@@ -34,6 +35,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("Clients and commands", server::METRICS),
     ("Data, log and snapshots", data::METRICS),
     ("Backups (reported by a leader with `backup-to`)", backup::METRICS),
+    ("Migration (reported by a leader that follows Redis)", redis_source::METRICS),
     ("Replication", replication::METRICS),
     ("Followers (reported by the leader)", links::OF_FOLLOWERS),
     ("Leader link (reported by followers)", links::OF_LEADER),

@@ -53,6 +53,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     );
     section("FAULT TOLERANCE", tables::tolerance(status, look));
     section("FAILOVERS", tables::failovers(status, look));
+    section("REDIS SOURCE", local.redis_source.as_ref().map(|source| line(source.summary())));
     section("BACKUPS", local.backup.as_ref().map(|backup| line(backup.summary())));
     section("CURRENT GUARANTEES", local.promise.as_ref().map(said));
     text
@@ -75,6 +76,11 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
     section(format!("KEYSPACES IN SHARD {}", number(local)), Some(keyspaces(local, look)));
     section("FAULT TOLERANCE".into(), tables::tolerance(status, look));
     section("FAILOVERS".into(), tables::failovers(status, look));
+    let source = |group: &Group| {
+        let line = format!("shard {}: {}", number(group), group.redis_source.as_ref()?.summary());
+        Some(look.paint(Tone::Usual, &line) + "\n")
+    };
+    section("REDIS SOURCE".into(), Some(status.shard_groups.iter().filter_map(source).collect()));
     let backup = |group: &Group| {
         let line = format!("shard {}: {}", number(group), group.backup.as_ref()?.summary());
         Some(look.paint(Tone::Usual, &line) + "\n")

@@ -1,7 +1,10 @@
 //! `trefoil export`: writes a cluster's keys to an RDB file, using SCAN and DUMP.
 
 use std::collections::HashSet;
+use std::ffi::OsString;
+use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -27,6 +30,9 @@ pub(crate) struct ExportOptions {
     /// The server that will load the file. This matters only if hash fields expire.
     #[arg(long = "for", value_name = "SERVER", default_value = "valkey")]
     reader: Server,
+    /// Leave out this key, in every database. The option can be repeated.
+    #[arg(long, value_name = "KEY")]
+    skip_key: Vec<OsString>,
     #[command(flatten)]
     target: Target,
 }
@@ -39,16 +45,18 @@ enum Server {
 
 /// Runs `trefoil export`.
 pub(crate) fn run(options: &ExportOptions) -> Result<ExitCode> {
-    let ExportOptions { path, reader, target } = options;
+    let ExportOptions { path, reader, skip_key, target } = options;
     ensure!(!path.exists(), "{} exists; remove it or choose another name", path.display());
-    let file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))
-        .with_context(|| format!("cannot create {}", path.display()))?;
+    let dir = path.parent().filter(|dir| *dir != "").unwrap_or(Path::new("."));
+    let file =
+        NamedTempFile::new_in(dir).with_context(|| format!("cannot create {}", path.display()))?;
     let flavor = match reader {
         Server::Valkey => Flavor::Valkey,
         Server::Redis => Flavor::Redis,
     };
     let mut exporter = Exporter {
         target,
+        left_out: skip_key,
         connection: connect(target)?,
         rdb: RdbWriter::new(file, flavor)?,
         exported: 0,
@@ -63,6 +71,7 @@ pub(crate) fn run(options: &ExportOptions) -> Result<ExitCode> {
     let file = exporter.rdb.finish()?;
     file.as_file().sync_all()?;
     file.persist_noclobber(path)?;
+    File::open(dir)?.sync_all()?;
     crate::output::print(&format!(
         "exported {} keys and {} function libraries\n",
         exporter.exported,
@@ -73,6 +82,7 @@ pub(crate) fn run(options: &ExportOptions) -> Result<ExitCode> {
 
 struct Exporter<'t> {
     target: &'t Target,
+    left_out: &'t [OsString],
     connection: Connection,
     rdb: RdbWriter<NamedTempFile>,
     exported: u64,
@@ -90,9 +100,8 @@ impl Exporter<'_> {
                 Err(AskError::Refused(text)) if text.contains("out of range") => break,
                 selected => selected.map_err(|error| self.target.explain(error))?,
             };
-            if let Value::Integer(size @ 1..) = self.call(&[b"DBSIZE"])? {
-                sizes.push((db, size.unsigned_abs()));
-            }
+            // While slots move, DBSIZE can miss keys. It is good enough only for the progress.
+            sizes.push((db, self.call(&[b"DBSIZE"])?.as_integer().unwrap_or(0).unsigned_abs()));
         }
         let progress = Progress::new("exporting", sizes.iter().map(|(_, size)| size).sum());
         sizes.into_iter().try_for_each(|(db, _)| self.database(db, &progress))
@@ -109,11 +118,12 @@ impl Exporter<'_> {
             let [Value::Bulk(next), Value::Array(keys)] = &reply[..] else {
                 bail!("invalid reply to SCAN")
             };
-            let is_new = |key: &&[u8]| seen.insert([0, 1].map(|half| hasher.hash_one((half, key))));
-            self.keys(
-                db,
-                &keys.iter().filter_map(Value::as_bytes).filter(is_new).collect::<Vec<_>>(),
-            )?;
+            let is_new = |key: &&[u8]| {
+                !self.left_out.iter().any(|name| name.as_bytes() == *key)
+                    && seen.insert([0, 1].map(|half| hasher.hash_one((half, key))))
+            };
+            let keys = Vec::from_iter(keys.iter().filter_map(Value::as_bytes).filter(is_new));
+            self.keys(db, &keys)?;
             progress.set(self.exported);
             if next == b"0" {
                 return Ok(());
@@ -132,7 +142,8 @@ impl Exporter<'_> {
             .send(REPLY_TIMEOUT, &request)
             .map_err(|error| self.target.explain(error))?;
         for &key in keys {
-            let context = || format!("cannot export key {} in database {db}", quoted(key));
+            let context =
+                || format!("cannot export key {} in database {db} (see --skip-key)", quoted(key));
             let mut receive = || {
                 self.connection
                     .next_reply(REPLY_TIMEOUT)

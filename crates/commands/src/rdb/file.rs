@@ -11,7 +11,7 @@ use super::input::Input;
 use super::libraries::LIBRARY_OPCODE;
 use super::string::{put_count, put_string};
 use super::write::put_portable;
-use super::{Flavor, Value, footer, form, read, unsupported};
+use super::{Flavor, Value, footer, form, read, skip, unsupported};
 
 /// The length of the magic string and the version.
 pub const HEADER_LEN: usize = 9;
@@ -45,6 +45,8 @@ pub enum Item<'p> {
     Aux(Cow<'p, [u8]>, Cow<'p, [u8]>),
     /// Well-formed data that Trefoil cannot store: its key, if it has one, and a description.
     Unsupported(Option<Cow<'p, [u8]>>, String),
+    /// The key of a value whose length is known, but whose contents are invalid.
+    Unreadable(Cow<'p, [u8]>),
     /// A collection without elements. Some releases wrote them, and Redis ignores them.
     EmptyKey,
     /// A sizing or eviction hint.
@@ -104,10 +106,24 @@ fn key<'p>(form: u8, input: &mut Input<'p>) -> Option<Item<'p>> {
     match form {
         form::MODULE => Some(Item::Unsupported(Some(key), unsupported::module(input)?)),
         form::ARRAY => Some(Item::Unsupported(Some(key), unsupported::array(input)?)),
-        _ => match read::of_form(form, input)? {
-            value if read::is_sound(&value) => Some(Item::Key(key, value)),
-            value => value.lens().next().is_none().then_some(Item::EmptyKey),
-        },
+        _ => {
+            let mut start = input.clone();
+            match read::of_form(form, input) {
+                Some(value) if read::is_sound(&value) => {
+                    debug_assert!(
+                        skip::value(form, &mut start).is_some() && start.len() == input.len(),
+                        "skipping form {form} ends where reading it does"
+                    );
+                    Some(Item::Key(key, value))
+                }
+                Some(value) if value.lens().next().is_none() => Some(Item::EmptyKey),
+                None if input.missing > 0 => None,
+                _ => {
+                    *input = start;
+                    skip::value(form, input).map(|()| Item::Unreadable(key))
+                }
+            }
+        }
     }
 }
 
@@ -134,6 +150,13 @@ fn operands<'p>(opcode: u8, input: &mut Input<'p>) -> Option<Item<'p>> {
 pub fn put_select(out: &mut Vec<u8>, db: u8) {
     out.push(SELECT);
     put_count(out, db.into());
+}
+
+/// Appends an [`Item::Aux`].
+pub fn put_aux(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+    out.push(AUX);
+    put_string(out, name);
+    put_string(out, value);
 }
 
 /// Appends an [`Item::Library`].

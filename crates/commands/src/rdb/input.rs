@@ -1,6 +1,6 @@
 //! Bytes from outside, taken off the front. Who asks for more than there is gets none.
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Input<'p> {
     rest: &'p [u8],
     /// Bytes that compressed strings may still unpack to.

@@ -20,6 +20,7 @@ mod intset;
 mod libraries;
 mod listpack;
 mod read;
+mod skip;
 mod stream;
 mod string;
 #[cfg(test)]

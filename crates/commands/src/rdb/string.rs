@@ -40,6 +40,15 @@ impl<'p> Input<'p> {
         (0..counts).try_for_each(|_| self.count().map(drop))
     }
 
+    /// Skips a string without unpacking it.
+    pub(super) fn skip_string(&mut self) -> Option<()> {
+        let len = match self.head()? {
+            Head::Len(len) | Head::Integer(len) => len,
+            Head::Compressed => self.count().zip(self.count())?.0,
+        };
+        self.take(len).map(drop)
+    }
+
     pub(super) fn string(&mut self) -> Option<Cow<'p, [u8]>> {
         Some(match self.head()? {
             Head::Len(len) => self.take(len)?.into(),

@@ -1,6 +1,7 @@
 //! Parameters for migrating from Redis or Valkey.
 
 use super::{Parameter, Place, Shape, YES_NO, parameter};
+use crate::settings::SaveRdb;
 
 pub(super) const MIGRATION: &[Parameter] = &[
     parameter(
@@ -8,8 +9,17 @@ pub(super) const MIGRATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.migration.dbfilename),
         "dump.rdb",
-        "RDB file in `data-dir` that a first start loads.",
+        "RDB file in `data-dir` that a first start loads, and that saves write; see `save-rdb`.",
     ),
+    parameter(
+        "save-rdb",
+        Shape::Word(SaveRdb::NAMES),
+        Place::Word(|s| &s.migration.save_rdb),
+        "auto",
+        "Whether SAVE, BGSAVE and save points also write an RDB file, and which server has to \
+         read it. With `auto` they do if `dbfilename` is set or `data-dir` has an RDB or an AOF.",
+    )
+    .at_start(),
     parameter(
         "appendfilename",
         Shape::Text,
@@ -39,6 +49,21 @@ pub(super) const MIGRATION: &[Parameter] = &[
         "no",
         "Whether a first start and REPLICAOF leave out module data and other unsupported keys and \
          commands, instead of stopping.",
+    ),
+    parameter(
+        "import-skip-keys",
+        Shape::Text,
+        Place::Text(|s| &s.migration.skip_keys),
+        "",
+        "Keys that a first start and REPLICAOF leave out, separated by spaces.",
+    ),
+    parameter(
+        "cutover-allow-incomplete",
+        YES_NO,
+        Place::Flag(|s| &s.migration.allows_incomplete_cutover),
+        "no",
+        "Whether REPLICAOF NO ONE stops following Redis after an interrupted full sync, or while \
+         some primaries of a Redis Cluster are not streaming.",
     ),
     parameter(
         "source-auth",

@@ -38,6 +38,19 @@ pub enum Event<'a> {
     Transaction(&'a [Command]),
     /// The database in which the replication stream after this RDB starts.
     StreamDb(u64),
-    /// The description of data that Trefoil cannot store.
-    Unsupported(&'a str),
+    /// Data that Trefoil cannot store: its key, if it has one, and a description.
+    Unsupported(Option<&'a [u8]>, &'a str),
+    /// A key of an RDB whose value is malformed. The rest of the file can still be read.
+    Unreadable(&'a [u8]),
+}
+
+impl<'a> Event<'a> {
+    /// The key of an RDB that the event is about.
+    pub(crate) fn key(self) -> Option<&'a [u8]> {
+        match self {
+            Event::Key(Entry { key, .. }) | Event::Unreadable(key) => Some(key),
+            Event::Unsupported(key, _) => key,
+            Event::Library(_) | Event::Transaction(_) | Event::StreamDb(_) => None,
+        }
+    }
 }

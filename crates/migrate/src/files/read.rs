@@ -92,18 +92,23 @@ impl<'v, R: Read> Reader<'v, R> {
                 Item::Key(key, value) if db < TABLES.into() => {
                     emit(Event::Key(Entry { db: db as u8, key, value, deadline }))?;
                 }
-                Item::Key(key, _) => emit(Event::Unsupported(&format!(
-                    "key {} is in database {db}, but Trefoil has only {TABLES}",
-                    quoted(key)
-                )))?,
+                Item::Key(key, _) => emit(Event::Unsupported(
+                    Some(key),
+                    &format!(
+                        "key {} is in database {db}, but Trefoil has only {TABLES}",
+                        quoted(key)
+                    ),
+                ))?,
                 Item::Unsupported(key, what) => {
                     let owner =
                         key.as_ref().map(|key| format!("key {} in database {db}", quoted(key)));
                     let owner = owner.as_deref().unwrap_or("the file");
-                    emit(Event::Unsupported(&format!(
-                        "{owner} holds {what}, which is not supported"
-                    )))?;
+                    emit(Event::Unsupported(
+                        key.as_deref(),
+                        &format!("{owner} holds {what}, which is not supported"),
+                    ))?;
                 }
+                Item::Unreadable(key) => emit(Event::Unreadable(key))?,
                 Item::Library(source) => emit(Event::Library(source))?,
                 Item::Aux(name, value) if **name == *b"repl-stream-db" => {
                     emit(Event::StreamDb(parse_u64(value).unwrap_or(0)))?;

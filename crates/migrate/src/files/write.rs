@@ -37,6 +37,11 @@ impl<W: Write + Seek> RdbWriter<W> {
         })
     }
 
+    /// Adds a field that describes the file. Other servers ignore those that they do not know.
+    pub(crate) fn aux(&mut self, name: &[u8], value: &[u8]) {
+        file::put_aux(&mut self.buffer, name, value);
+    }
+
     /// Adds a function library.
     pub fn library(&mut self, source: &[u8]) {
         file::put_library(&mut self.buffer, source);

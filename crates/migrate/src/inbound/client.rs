@@ -4,18 +4,36 @@ use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
-use trefoil_replica::redis_links::Source;
+use trefoil_wire::resp::client::{Value, decode};
 
 use super::POLL;
 use crate::context::Context;
 use crate::error::quoted;
 use crate::link::{Link, Stream};
 use crate::parameters;
+use crate::topology::Address;
 
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const LINE_LEN_MAX: usize = 4_096;
+/// Enough for CLUSTER NODES of a thousand nodes.
+const REPLY_LEN_MAX: usize = 4 << 20;
 
-pub(super) fn connect(context: &Context, source: &Source) -> io::Result<Link> {
+/// What a server says about itself. A field is empty if the user may not know it.
+pub(super) struct Description {
+    /// `standalone`, `cluster` or `sentinel`.
+    pub(super) mode: String,
+    /// `master`, or another word for a replica.
+    pub(super) role: String,
+}
+
+/// Connects and logs in.
+pub(super) fn open(context: &Context, address: &Address) -> io::Result<Link> {
+    let mut link = connect(context, address)?;
+    log_in(context, &mut link)?;
+    Ok(link)
+}
+
+pub(super) fn connect(context: &Context, source: &Address) -> io::Result<Link> {
     let mut socket = Err(io::Error::other("the host name has no address"));
     for address in (source.host.as_str(), source.port).to_socket_addrs()? {
         socket = socket.or_else(|_| TcpStream::connect_timeout(&address, REPLY_TIMEOUT));
@@ -48,6 +66,62 @@ pub(super) fn log_in(context: &Context, link: &mut Link) -> io::Result<()> {
         return Err(io::Error::other(format!("it rejected {name}: {}", quoted(reply.as_bytes()))));
     }
     Ok(())
+}
+
+/// Every user may run HELLO. Servers without it have no ACLs, so they allow INFO.
+pub(super) fn describe(link: &mut Link) -> io::Result<Description> {
+    if let Value::Array(reply) = request(link, &[b"HELLO", b"2"])? {
+        let get = |name: &str| {
+            let pair = reply.chunks_exact(2).find(|it| it[0].as_bytes() == Some(name.as_bytes()));
+            String::from_utf8_lossy(pair.and_then(|it| it[1].as_bytes()).unwrap_or_default()).into()
+        };
+        return Ok(Description { mode: get("mode"), role: get("role") });
+    }
+    let info = info(link, "default")?.unwrap_or_default();
+    let get = |name| field(&info, name).unwrap_or_default().into();
+    Ok(Description { mode: get("redis_mode"), role: get("role") })
+}
+
+/// Returns `None` if the user may not run INFO.
+pub(super) fn info(link: &mut Link, section: &str) -> io::Result<Option<String>> {
+    Ok(match request(link, &[b"INFO", section.as_bytes()])? {
+        Value::Bulk(text) => Some(String::from_utf8_lossy(&text).into()),
+        _ => None,
+    })
+}
+
+pub(super) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// The end of the server's replication stream, or `None` if the user may not run INFO.
+pub(super) fn offset(link: &mut Link) -> io::Result<Option<u64>> {
+    let info = info(link, "replication")?.unwrap_or_default();
+    Ok(field(&info, "master_repl_offset").and_then(|offset| offset.parse().ok()))
+}
+
+/// The error for a command that the source has refused.
+pub(super) fn refusal(command: &str, reply: &[u8]) -> io::Error {
+    let needs_login = reply.strip_prefix(b"-").unwrap_or(reply).starts_with(b"NOAUTH");
+    let hint = if needs_login { "; set masterauth or source-auth" } else { "" };
+    io::Error::other(format!("it refused {command}: {}{hint}", quoted(reply)))
+}
+
+/// Sends a command and returns its whole reply.
+pub(super) fn request(link: &mut Link, words: &[&[u8]]) -> io::Result<Value> {
+    link.send_command(words)?;
+    let sent_at = Instant::now();
+    loop {
+        if let Some((reply, len)) = decode(link.window.unread()).map_err(io::Error::other)? {
+            link.window.consume(len);
+            return Ok(reply);
+        } else if link.window.unread().len() > REPLY_LEN_MAX {
+            return Err(io::Error::other("its reply is too long"));
+        } else if sent_at.elapsed() >= REPLY_TIMEOUT {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        link.receive(POLL, Duration::MAX)?;
+    }
 }
 
 /// Sends a command and returns the first line of its reply.

@@ -1,4 +1,4 @@
-//! Replaces the node's data with the source's RDB. Nothing changes until the whole file is verified.
+//! Replaces the node's data, or a link's slots, with the source's RDB. Nothing changes until the whole file is verified.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -7,6 +7,7 @@ use trefoil_commands::rdb::Flavor;
 use trefoil_log::Disk as _;
 use trefoil_replica::redis_links::{LinkPhase, Position, Progress};
 use trefoil_store::catalog::Namespace;
+use trefoil_store::record::codec::TABLES;
 
 use super::ingest::Ingest;
 use super::{POLL, client};
@@ -19,6 +20,7 @@ use crate::scratch;
 
 /// The length of the random mark that ends a diskless transfer.
 const MARK_LEN: usize = 40;
+const BATCH_FILE_BYTES: u64 = 256 << 10;
 
 /// Returns the position at which the command stream starts.
 pub(super) fn run(
@@ -26,41 +28,61 @@ pub(super) fn run(
     link: &mut Link,
     mut position: Position,
 ) -> Result<Position, Fault> {
-    let replica = &*ingest.context.replica;
-    tracing::info!("starting a full sync from {}", ingest.source);
-    replica.redis.status().enter(LinkPhase::Downloading);
+    let (address, part) = (ingest.address(), ingest.part);
+    tracing::info!("starting a full sync from {address}");
+    ingest.report(|status| status.enter(LinkPhase::Downloading));
     let dataset = Dataset::of_file("its RDB", download(ingest, link)?)?;
     // From here on a broken link does not matter: a partial resync can follow the load.
     let mut keep_alive = || drop(link.keep_alive());
+    let is_own = |event: Event<'_>| {
+        part.zip(event.key()).is_none_or(|(part, key)| part.primary().slots.has_key(key))
+    };
     let verified = dataset.read(|event, _| {
         keep_alive();
-        match event {
-            Event::StreamDb(db) => position.db = db,
-            Event::Unsupported(what) => ingest.replayer.skips.skip(what)?,
-            _ => {}
+        if let Event::StreamDb(db) = event {
+            position.db = db;
         }
-        Ok(())
+        let skips = &mut ingest.replayer.skips;
+        if is_own(event) && !skips.keeps(event) { skips.leave_out(event) } else { Ok(()) }
     });
     verified.map_err(with_offset)?;
-    if !replica.has_redis_data() {
-        archive(ingest.context, &mut keep_alive)?;
-    }
-    replica.redis.status().enter(LinkPhase::Loading);
-    ingest.store(Progress::Loading)?;
-    ingest.replayer.clear()?;
-    let loaded = dataset.read(|event, _| {
-        if ingest.is_full() {
+    clear(ingest, &mut keep_alive)?;
+    let (mut keys, mut batch_start) = (0, 0);
+    let loaded = dataset.read(|event, offset| {
+        // Keys of other slots add nothing to the batch, but reading them takes time too.
+        if ingest.is_full() || offset - batch_start > BATCH_FILE_BYTES {
             ingest.release();
             keep_alive();
+            batch_start = offset;
         }
+        if !is_own(event) || !ingest.replayer.skips.keeps(event) {
+            return Ok(());
+        }
+        keys += u64::from(event.key().is_some());
         ingest.acquire()?;
-        if matches!(event, Event::Unsupported(_)) { Ok(()) } else { ingest.replayer.apply(event) }
+        ingest.replayer.apply(event)
     });
     loaded.map_err(with_offset)?;
     ingest.store(Progress::At(&position))?;
+    part.map_or(Ok(()), |part| part.plan.update_readability(ingest))?;
     ingest.release();
-    tracing::info!("loaded {} keys from {}", scratch::key_count(&replica.keyspace), ingest.source);
+    tracing::info!("loaded {keys} keys from {address}");
     Ok(position)
+}
+
+/// Deletes the data that the RDB replaces. The first full sync saves it in a file.
+fn clear(ingest: &mut Ingest<'_>, keep_alive: &mut impl FnMut()) -> Result<(), Fault> {
+    let part = ingest.part;
+    let archiving = part.map(|part| part.plan.archiving.lock());
+    if !ingest.context.replica.has_redis_data() {
+        archive(ingest.context, keep_alive)?;
+    }
+    ingest.report(|status| status.enter(LinkPhase::Loading));
+    ingest.store(Progress::Loading)?;
+    let Some(part) = part else { return ingest.replayer.clear() };
+    part.plan.update_readability(ingest)?;
+    drop(archiving);
+    Ok(part.clear(ingest, 0..TABLES, keep_alive)?)
 }
 
 fn with_offset(error: FileError) -> Fault {
@@ -93,7 +115,7 @@ fn download(ingest: &Ingest<'_>, link: &mut Link) -> io::Result<File> {
         file.write_all(&unread[..taken])?;
         link.window.consume(taken);
         received += taken;
-        ingest.context.replica.redis.status().sync_bytes = received as u64;
+        ingest.report(|status| status.sync_bytes = received as u64);
         if end.is_some() {
             link.window.consume(trailer);
             return Ok(file);

@@ -10,21 +10,23 @@ use std::{io, thread};
 
 use trefoil_commands::{Events, Flags, Spec};
 use trefoil_replica::outbox::Kind;
-use trefoil_replica::redis_links::{Progress, Source};
+use trefoil_replica::redis_links::{LinkStatus, POSITION, Position, Progress, Source};
 use trefoil_replica::wal::LogHealth;
-use trefoil_replica::{multi_leader, notify};
-use trefoil_store::catalog::Namespace;
+use trefoil_replica::{Replica, multi_leader, notify};
+use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::change_catalog;
 
+use super::cluster::Part;
 use crate::clock::wall_ms;
 use crate::context::{Context, GateGuard};
-use crate::error::Skips;
 use crate::replay::Replayer;
+use crate::skips::Skips;
+use crate::topology::Address;
 
 /// A batch ends at this many bytes of records.
 const BATCH_BYTES: usize = 128 << 10;
-/// The time that clients get between two batches.
+/// The time that other links get between two batches.
 const BATCH_GAP: Duration = Duration::from_micros(300);
 const ADMISSION_POLL: Duration = Duration::from_millis(5);
 const WRITE: Spec = Spec { flags: Flags::WRITE, ..Spec::BASE };
@@ -32,6 +34,8 @@ const WRITE: Spec = Spec { flags: Flags::WRITE, ..Spec::BASE };
 pub(super) struct Ingest<'c> {
     pub(super) context: &'c Context,
     pub(super) source: &'c Source,
+    /// `None` if the link copies all keys.
+    pub(super) part: Option<Part<'c>>,
     pub(super) role_generation: u64,
     /// Used only between [`Ingest::acquire`] and [`Ingest::release`].
     pub(super) replayer: Replayer<'c>,
@@ -42,7 +46,8 @@ pub(super) struct Ingest<'c> {
 
 impl<'c> Ingest<'c> {
     pub(super) fn new(context: &'c Context, source: &'c Source) -> Ingest<'c> {
-        let mut replayer = Replayer::new(&context.replica.keyspace, Skips::logged(false));
+        let mut replayer =
+            Replayer::new(&context.replica.keyspace, Skips::configured(&context.replica.settings));
         // The applier and the merger use this counter slot only inside the gate.
         replayer.writer.worker = context.replica.applier_seat();
         if context.replica.regions.is_some() {
@@ -53,6 +58,7 @@ impl<'c> Ingest<'c> {
         Ingest {
             context,
             source,
+            part: None,
             role_generation,
             replayer,
             gate: None,
@@ -61,9 +67,20 @@ impl<'c> Ingest<'c> {
         }
     }
 
+    pub(super) fn of_part(context: &'c Context, source: &'c Source, part: Part<'c>) -> Ingest<'c> {
+        let mut ingest = Ingest::new(context, source);
+        ingest.part = Some(part);
+        ingest
+    }
+
     /// Fails once this node is no longer the one that follows this source.
     pub(super) fn check_current(&self) -> io::Result<()> {
         self.context.check_leading(self.role_generation)?;
+        if let Some(part) = self.part {
+            part.plan.check_current(&self.context.replica)?;
+        } else if !self.source.is_cluster {
+            self.context.check_unsharded()?;
+        }
         match self.context.replica.redis_source() {
             Some(source) if source == *self.source => Ok(()),
             _ => Err(io::Error::other("REPLICAOF changed the source")),
@@ -77,7 +94,7 @@ impl<'c> Ingest<'c> {
             let gate = self.context.exclusive()?;
             self.check_current()?;
             self.replayer.writer.now_ms = wall_ms();
-            if self.may_write() {
+            if may_write(&self.context.replica, self.replayer.writer.now_ms) {
                 self.gate = Some(gate);
             } else {
                 drop(gate);
@@ -85,19 +102,6 @@ impl<'c> Ingest<'c> {
             }
         }
         Ok(())
-    }
-
-    fn may_write(&self) -> bool {
-        let replica = &*self.context.replica;
-        replica.held(self.replayer.writer.now_ms).is_none()
-            && replica.log.health() == LogHealth::Writing
-            && !replica.log.holds_writes()
-            && !replica.replication.is_blocked()
-            && replica.control_plane.lease.holds()
-            && replica
-                .regions
-                .as_ref()
-                .is_none_or(|it| multi_leader::refusal(replica, it, &WRITE).is_none())
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -108,15 +112,35 @@ impl<'c> Ingest<'c> {
         self.replayer.writer.log.len() >= BATCH_BYTES
     }
 
+    /// The server at the other end of the link.
+    pub(super) fn address(&self) -> Address {
+        self.part.map_or_else(|| self.source.into(), |part| part.primary().address.clone())
+    }
+
+    /// Reads or updates the link's status.
+    pub(super) fn report<T>(&self, change: impl FnOnce(&mut LinkStatus) -> T) -> T {
+        let mut status = self.context.replica.redis.status();
+        change(&mut status.links[self.part.map_or(0, |part| part.index)])
+    }
+
+    /// The position from which a partial resync can continue.
+    pub(super) fn position(&self) -> Option<Position> {
+        Position::decode(&self.context.replica.redis_entry(&self.position_name())?)
+    }
+
+    fn position_name(&self) -> Vec<u8> {
+        self.part.map_or_else(|| POSITION.into(), Part::position_name)
+    }
+
     pub(super) fn store(&mut self, progress: Progress<'_>) -> io::Result<()> {
+        self.change(&[progress.change(&self.position_name())])
+    }
+
+    /// Changes entries about the source, in the open batch or a new one.
+    pub(super) fn change(&mut self, changes: &[Change]) -> io::Result<()> {
         self.acquire()?;
         let keyspace = &self.context.replica.keyspace;
-        change_catalog(
-            keyspace,
-            &mut self.replayer.writer,
-            Namespace::RedisSource,
-            &[progress.change()],
-        );
+        change_catalog(keyspace, &mut self.replayer.writer, Namespace::RedisSource, changes);
         Ok(())
     }
 
@@ -147,8 +171,24 @@ impl<'c> Ingest<'c> {
         if !writer.arrivals.is_empty() {
             replica.host.on_arrivals(std::mem::take(&mut writer.arrivals));
         }
-        replica.redis.status().skipped = self.replayer.skips.count;
+        if self.replayer.skips.count > 0 {
+            self.report(|link| link.skipped = self.replayer.skips.count);
+        }
     }
+}
+
+/// Whether the leader may log records now.
+pub(super) fn may_write(replica: &Replica, now_ms: u64) -> bool {
+    replica.held(now_ms).is_none()
+        && replica.log.health() == LogHealth::Writing
+        && !replica.log.holds_writes()
+        && !replica.replication.is_blocked()
+        && replica.control_plane.lease.holds()
+        && replica.sharding.table().is_none_or(|table| !table.is_holding())
+        && replica
+            .regions
+            .as_ref()
+            .is_none_or(|it| multi_leader::refusal(replica, it, &WRITE).is_none())
 }
 
 impl Drop for Ingest<'_> {

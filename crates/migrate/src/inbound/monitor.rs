@@ -3,21 +3,19 @@
 use std::time::Instant;
 use std::{io, thread};
 
-use trefoil_commands::parse_u64;
 use trefoil_replica::data_dir::{SavedRole, load_role};
-use trefoil_replica::redis_links::Source;
+use trefoil_replica::redis_links::{ServerKind, Source};
 use trefoil_replica::replication::PeerCommand;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, change_catalog};
 
-use super::POLL;
-use super::client::{self, REPLY_TIMEOUT};
+use super::{POLL, client};
 use crate::clock::wall_ms;
 use crate::context::Context;
 use crate::link::{HEARTBEAT, Link, TIMEOUT};
 
-const INFO_LEN_MAX: usize = 1 << 20;
+const NEEDS_LOGIN: &str = "it needs a login; set masterauth or source-auth";
 
 pub(super) fn run(context: &Context) {
     let replica = &*context.replica;
@@ -25,14 +23,18 @@ pub(super) fn run(context: &Context) {
     while !context.is_stopped() {
         thread::sleep(POLL);
         replica.redis.run_probes(wall_ms(), |target| {
-            is_redis(context, target).map_err(|error| error.to_string())
+            identify(context, target).map_err(|error| error.to_string())
         });
         if Instant::now() < due_at {
             continue;
         }
-        if let Some(source) = replica.own_redis_source() {
-            let offset = poll_offset(context, source, &mut observer);
-            replica.redis.status().source_offset = offset.ok().flatten();
+        if let Some(source) = replica.own_redis_source().filter(|source| !source.is_cluster) {
+            let offset = poll_offset(context, source.clone(), &mut observer).ok().flatten();
+            let mut status = replica.redis.status();
+            if let ([link], true) = (&mut status.links[..], replica.redis_source() == Some(source))
+            {
+                link.on_poll(wall_ms(), offset);
+            }
         } else if let Some(target) = unidentified_leader(context) {
             if let Err(error) = adopt_if_redis(context, &target)
                 && crate::parameters::uses_tls(&replica.settings)
@@ -49,14 +51,29 @@ pub(super) fn run(context: &Context) {
 }
 
 /// Only Trefoil knows REPLICATION. Redis says so even to a client that has not logged in.
-fn is_redis(context: &Context, target: &Source) -> io::Result<bool> {
-    let mut link = client::connect(context, target)?;
+fn identify(context: &Context, target: &Source) -> io::Result<ServerKind> {
+    let mut link = client::connect(context, &target.into())?;
     let mut reply = client::call(&mut link, &[b"REPLICATION", b"PEER"])?;
     if reply.starts_with("-NOAUTH") {
         client::log_in(context, &mut link)?;
         reply = client::call(&mut link, &[b"REPLICATION", b"PEER"])?;
     }
-    Ok(reply.starts_with("-ERR unknown command"))
+    if reply.starts_with("-NOAUTH") {
+        return Err(io::Error::other(NEEDS_LOGIN));
+    }
+    if !reply.starts_with("-ERR unknown command") {
+        return Ok(ServerKind::Trefoil);
+    }
+    // Elsewhere the link finds out whether the server is part of a cluster, and reports a failed login.
+    if !context.replica.sharding.is_enabled() {
+        return Ok(ServerKind::Redis);
+    }
+    client::log_in(context, &mut link)?;
+    match client::describe(&mut link)?.mode.as_str() {
+        "cluster" => Ok(ServerKind::RedisCluster),
+        "" => Err(io::Error::other(NEEDS_LOGIN)),
+        _ => Ok(ServerKind::Redis),
+    }
 }
 
 /// The target of a standalone node's REPLICAOF, if it has never worked as a Trefoil leader.
@@ -75,7 +92,7 @@ fn unidentified_leader(context: &Context) -> Option<Source> {
 /// Turns the node back into a leader, which refuses writes and follows `target`.
 fn adopt_if_redis(context: &Context, target: &Source) -> io::Result<()> {
     let replica = &context.replica;
-    if !is_redis(context, target)?
+    if identify(context, target)? == ServerKind::Trefoil
         || unidentified_leader(context).is_none_or(|now| !now.is_at(&target.host, target.port))
     {
         return Ok(());
@@ -108,22 +125,9 @@ fn poll_offset(
 ) -> io::Result<Option<u64>> {
     let mut link = match observer.take() {
         Some((connected, link)) if connected == source => link,
-        _ => {
-            let mut link = client::connect(context, &source)?;
-            client::log_in(context, &mut link)?;
-            link
-        }
+        _ => client::open(context, &(&source).into())?,
     };
-    let head = client::call(&mut link, &[b"INFO", b"replication"])?;
-    let len =
-        head.strip_prefix('$').and_then(|len| len.parse().ok()).filter(|&len| len <= INFO_LEN_MAX);
-    let Some(len) = len else { return Ok(None) };
-    while link.window.unread().len() < len {
-        link.receive(POLL, REPLY_TIMEOUT)?;
-    }
-    let mut lines = link.window.unread()[..len].split(u8::is_ascii_whitespace);
-    let offset = lines.find_map(|line| parse_u64(line.strip_prefix(b"master_repl_offset:")?));
-    link.window.consume(len);
+    let offset = client::offset(&mut link)?;
     *observer = Some((source, link));
     Ok(offset)
 }

@@ -9,13 +9,13 @@ use trefoil_replica::outbox::Kind;
 use trefoil_replica::redis_links::{LinkPhase, Position, Progress};
 
 use super::POLL;
+use super::cluster::Part;
 use super::ingest::Ingest;
 use crate::clock::wall_ms;
 use crate::command::{Command, CommandParser};
 use crate::error::Fault;
 use crate::files::Event;
 use crate::link::{HEARTBEAT, Link, TIMEOUT};
-use crate::parameters::skips_unsupported;
 use crate::replay::handler;
 
 const COMMIT_POLL: Duration = Duration::from_millis(2);
@@ -34,7 +34,7 @@ pub(super) fn run(
     link.window.offset = position.offset;
     let last_lsn = || replica.keyspace.sequencer().last_lsn();
     let (mut uncommitted, mut committed) = (VecDeque::from([(last_lsn(), position.offset)]), 0);
-    replica.redis.status().enter(LinkPhase::Streaming);
+    ingest.report(|status| status.enter(LinkPhase::Streaming));
     loop {
         let has_more = apply_batch(ingest, link, &mut parser, &mut position)?;
         if uncommitted.back().map_or(committed, |&(_, offset)| offset) < position.offset {
@@ -49,12 +49,12 @@ pub(super) fn run(
         while let Some((_, offset)) = uncommitted.pop_front_if(|(lsn, _)| *lsn <= released) {
             (committed, is_due) = (offset, true);
         }
-        let mut status = replica.redis.status();
-        status.committed_offset = committed;
-        status.received_offset = link.window.offset + link.window.unread().len() as u64;
-        status.received_ms =
-            wall_ms().saturating_sub(link.received_at.elapsed().as_millis() as u64);
-        drop(status);
+        ingest.report(|status| {
+            status.committed_offset = committed;
+            status.received_offset = link.window.offset + link.window.unread().len() as u64;
+            status.received_ms =
+                wall_ms().saturating_sub(link.received_at.elapsed().as_millis() as u64);
+        });
         if is_due {
             link.send_command(&[b"REPLCONF", b"ACK", committed.to_string().as_bytes()])?;
         }
@@ -77,20 +77,25 @@ fn apply_batch(
         if ingest.is_full() || count == BATCH_TRANSACTIONS_MAX {
             break Ok(true);
         }
-        let commands = match parser.next(&mut link.window) {
+        let mut commands = match parser.next(&mut link.window) {
             Ok(Some(commands)) => commands,
             other => break other.map(|_| false),
         };
         if !ingest.is_open() {
-            ingest.replayer.skips.allowed = skips_unsupported(&ingest.context.replica.settings);
+            ingest.replayer.skips.configure(&ingest.context.replica.settings);
             ingest.store(Progress::Unknown)?;
         }
+        commands.retain(|command| ingest.part.is_none_or(|part| part.concerns(command)));
         let logged = ingest.replayer.writer.log.len();
-        match ingest.replayer.apply(Event::Transaction(&commands)) {
-            Ok(()) => publish(ingest, &commands, logged),
-            Err(fault) if ingest.replayer.writer.log.len() == logged => break Err(fault),
-            // No position describes a transaction that was applied in part.
-            Err(fault) => return Err(fault),
+        if let Some(part) = ingest.part.filter(|_| commands.iter().any(Part::is_sweeping)) {
+            part.apply_sweeping(ingest, &commands)?;
+        } else {
+            match ingest.replayer.apply(Event::Transaction(&commands)) {
+                Ok(()) => publish(ingest, &commands, logged),
+                Err(fault) if ingest.replayer.writer.log.len() == logged => break Err(fault),
+                // No position describes a transaction that was applied in part.
+                Err(fault) => return Err(fault),
+            }
         }
         (position.offset, position.db) = (link.window.offset, parser.db);
         count += 1;

@@ -39,10 +39,6 @@ impl Feed<'_> {
         let replica = &*self.context.replica;
         let mut unacknowledged = VecDeque::from([(offset, self.tail.position())]);
         let (mut pinged_at, mut read_bytes) = (Instant::now(), replica.log.bytes_logged());
-        // The replica reads nothing while it loads the RDB.
-        while self.client.handshake.is_psync() && !unacknowledged.is_empty() {
-            self.receive(&mut unacknowledged, read_bytes)?;
-        }
         loop {
             let mut out = Vec::new();
             let read = self
@@ -65,7 +61,7 @@ impl Feed<'_> {
             offset += out.len() as u64;
             if known < out.len() {
                 self.history.extend_to(offset);
-                self.client.link.send(&out[known..])?;
+                self.send(&out[known..], &mut unacknowledged, read_bytes)?;
             }
             if read > 0 {
                 unacknowledged.truncate(UNACKNOWLEDGED_MAX);
@@ -77,6 +73,23 @@ impl Feed<'_> {
         }
     }
 
+    /// A replica reads nothing while it loads the RDB, so this waits for as long as it sends keepalives.
+    fn send(
+        &mut self,
+        mut bytes: &[u8],
+        unacknowledged: &mut VecDeque<(u64, Lsn)>,
+        read_bytes: u64,
+    ) -> io::Result<()> {
+        while !self.client.link.try_send(&mut bytes)? {
+            self.receive(unacknowledged, read_bytes)?;
+            let link = &self.client.link;
+            if link.sent_at.max(link.received_at).elapsed() >= TIMEOUT {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+        Ok(())
+    }
+
     /// Waits briefly for acknowledgements, and fails if the replica may not stay connected.
     fn receive(
         &mut self,
@@ -84,7 +97,7 @@ impl Feed<'_> {
         read_bytes: u64,
     ) -> io::Result<()> {
         let (replica, client) = (&self.context.replica, &mut *self.client);
-        self.context.check_leading(self.history.role_generation)?;
+        self.tail.log.check_current()?;
         if !(client.is_authorized)() {
             return Err(io::Error::other("it was killed, or its user has lost access"));
         }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::Lsn;
 
+use super::tail::LogView;
 use super::translate::State;
 
 const HISTORIES_MAX: usize = 64;
@@ -25,7 +26,7 @@ pub(super) struct Checkpoint {
 /// The stream that one connection sent.
 pub(super) struct History {
     pub(super) id: String,
-    pub(super) role_generation: u64,
+    role_generation: u64,
     /// The checkpoints, and the offset up to which the stream was produced.
     sent: Mutex<(VecDeque<Checkpoint>, u64)>,
 }
@@ -50,13 +51,9 @@ pub(super) struct Histories(Mutex<Vec<Arc<History>>>);
 
 impl Histories {
     /// Starts a history for a replica that has the stream up to `offset`.
-    pub(super) fn begin(
-        &self,
-        role_generation: u64,
-        first: Checkpoint,
-        offset: u64,
-    ) -> Arc<History> {
-        let id = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
+    pub(super) fn begin(&self, log: LogView<'_>, first: Checkpoint, offset: u64) -> Arc<History> {
+        let id = format!("{}{:024x}", log.context.history_prefix(), rand::random::<u128>() >> 32);
+        let role_generation = log.role_generation;
         let history =
             Arc::new(History { id, role_generation, sent: Mutex::new(([first].into(), offset)) });
         let mut all = lock(&self.0);

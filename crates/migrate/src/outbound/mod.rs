@@ -1,8 +1,10 @@
 //! Serves SYNC and PSYNC: a point-in-time RDB, then the committed log as Redis commands.
+//! SAVE and BGSAVE can write the same RDB to the data directory.
 
 mod edits;
 mod feed;
 mod history;
+mod save;
 mod snapshot;
 mod tail;
 mod translate;
@@ -10,19 +12,23 @@ mod translate;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use trefoil_clock::Lsn;
 use trefoil_commands::rdb::Flavor;
 use trefoil_replica::redis_links::{Handshake, RedisReplica, SyncRequest};
+use trefoil_store::catalog::Namespace;
 
 use crate::clock::wall_ms;
 use crate::context::Context;
+use crate::files::RdbWriter;
+use crate::inbound::check_no_circle;
 use crate::link::Link;
 use feed::Feed;
 use history::{Checkpoint, Histories};
-use tail::Tail;
+pub use save::start_saving;
+use tail::{LogView, Reader, Tail};
 use translate::{State, Translator};
 
 const REPLICAS_MAX: usize = 16;
@@ -45,17 +51,22 @@ pub struct Client {
 pub struct Primary {
     context: Arc<Context>,
     histories: Histories,
+    /// The last refusal that was logged. A replica retries every second.
+    last_refusal: Mutex<String>,
 }
 
 impl Primary {
     /// A primary without replicas.
     #[must_use]
     pub fn new(context: Arc<Context>) -> Primary {
-        Primary { context, histories: Histories::default() }
+        Primary { context, histories: Histories::default(), last_refusal: Mutex::default() }
     }
 
     /// Serves a client on the calling thread until it disconnects.
     pub fn serve(&self, mut client: Client) {
+        if !self.admit(&mut client) {
+            return;
+        }
         let (links, ip, port) = (&self.context.replica.redis, client.ip, client.handshake.port);
         let mut replicas = links.replicas();
         if replicas.len() >= REPLICAS_MAX {
@@ -76,18 +87,37 @@ impl Primary {
         links.replicas().remove(&client.id);
     }
 
+    /// Refuses a replica that might also be this node's source.
+    fn admit(&self, client: &mut Client) -> bool {
+        let Some(SyncRequest::Psync { id, .. }) = &client.handshake.request else { return true };
+        let Err(error) = check_no_circle(&self.context, id) else { return true };
+        // After any other error code, Redis would fall back to SYNC.
+        let _ = client.link.send(format!("-NOMASTERLINK {error}\r\n").as_bytes());
+        let text =
+            format!("refused the Redis replica {}:{}: {error}", client.ip, client.handshake.port);
+        let mut last = self.last_refusal.lock().unwrap_or_else(PoisonError::into_inner);
+        if *last != text {
+            tracing::warn!("{text}");
+            *last = text;
+        }
+        false
+    }
+
     fn replicate(&self, client: &mut Client) -> io::Result<()> {
         let (context, replication) = (&*self.context, &self.context.replica.replication);
-        let (role_generation, pin) =
-            (replication.role_generation(), context.replica.log.pin(Lsn::ZERO));
+        if client.handshake.is_functions_only {
+            return send_functions(context, client);
+        }
+        let (log, pin) =
+            (LogView::new(context, Reader::Replica), context.replica.log.pin(Lsn::ZERO));
         if let Some(SyncRequest::Psync { id, offset: Some(offset) }) =
             client.handshake.request.clone()
             && client.handshake.changes_id
-            && let Some(from) = self.histories.find(&id, role_generation, offset)
-            && let Ok(tail) = Tail::open(context, role_generation, from.lsn)
+            && let Some(from) = self.histories.find(&id, log.role_generation, offset)
+            && let Ok(tail) = Tail::open(log, from.lsn)
         {
             let (history, translator) =
-                (self.histories.begin(role_generation, from, offset), Translator::new(from.state));
+                (self.histories.begin(log, from, offset), Translator::new(from.state));
             replication.partial_syncs.fetch_add(1, Relaxed);
             client.link.send(format!("+CONTINUE {}\r\n", history.id).as_bytes())?;
             return Feed { context, client, tail, translator, history, pin }
@@ -97,17 +127,15 @@ impl Primary {
         let is_psync = client.handshake.is_psync();
         let flavor =
             if is_psync && !client.handshake.is_valkey { Flavor::Redis } else { Flavor::Valkey };
-        let snapshot = snapshot::take(context, role_generation, flavor, &mut client.link)
-            .inspect_err(|error| {
+        let rdb = RdbWriter::new(context.spool()?, flavor)?;
+        let snapshot =
+            snapshot::take(log, rdb, &mut || client.link.keep_alive()).inspect_err(|error| {
                 let _ =
                     client.link.send(format!("-ERR cannot write the RDB: {error}\r\n").as_bytes());
             })?;
         let state = State { tables: snapshot.tables, selected: None, flavor, seed: rand::random() };
-        let history = self.histories.begin(
-            role_generation,
-            Checkpoint { offset: 0, lsn: snapshot.lsn, state },
-            0,
-        );
+        let history =
+            self.histories.begin(log, Checkpoint { offset: 0, lsn: snapshot.lsn, state }, 0);
         if is_psync {
             client.link.send(format!("+FULLRESYNC {} 0\r\n", history.id).as_bytes())?;
         }
@@ -116,9 +144,19 @@ impl Primary {
         if client.handshake.is_rdb_only {
             return Ok(());
         }
-        let tail = Tail::open(context, role_generation, snapshot.lsn)?;
+        let tail = Tail::open(log, snapshot.lsn)?;
         Feed { context, client, tail, translator: Translator::new(state), history, pin }.run(0, 0)
     }
+}
+
+fn send_functions(context: &Context, client: &mut Client) -> io::Result<()> {
+    let mut rdb = RdbWriter::new(context.spool()?, Flavor::Redis)?;
+    let libraries = context.replica.keyspace.catalog().entries(Namespace::Functions);
+    libraries.iter().for_each(|(_, source)| rdb.library(source));
+    if client.handshake.is_psync() {
+        client.link.send(format!("+FULLRESYNC {:040} 0\r\n", 0).as_bytes())?;
+    }
+    send_file(&mut client.link, rdb.finish()?)
 }
 
 fn send_file(link: &mut Link, file: File) -> io::Result<()> {

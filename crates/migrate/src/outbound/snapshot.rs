@@ -12,19 +12,19 @@ use std::thread;
 use std::time::Duration;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::rdb::Flavor;
+use trefoil_replica::redis_links::{LOADING, POSITION};
 use trefoil_store::apply::{apply, load_piece};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::Effect;
 use trefoil_store::record::codec::TABLES;
+use trefoil_store::slot::slot_of;
 use trefoil_store::txn::Writer;
 use trefoil_store::{Keyspace, walk};
 
-use super::tail::{Tail, committed};
+use super::tail::{LogView, Tail};
 use crate::context::Context;
 use crate::files::RdbWriter;
-use crate::link::Link;
 use crate::scratch;
 
 const SLICE_BYTES: u64 = 32 << 20;
@@ -41,17 +41,20 @@ pub(super) struct Snapshot {
     pub(super) tables: [u8; TABLES as usize],
 }
 
-/// The caller has pinned the log. `link` gets keepalives.
+/// Completes `rdb` with the node's data. The caller has pinned the log.
 pub(super) fn take(
-    context: &Context,
-    role_generation: u64,
-    flavor: Flavor,
-    link: &mut Link,
+    log: LogView<'_>,
+    mut rdb: RdbWriter<File>,
+    keep_alive: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<Snapshot> {
-    let live = &context.replica.keyspace;
-    let gate = context.shared()?;
+    let (context, live) = (log.context, &log.context.replica.keyspace);
+    let owned = || context.replica.sharding.table().map(|table| table.owned);
+    // A follower numbers a record before it has applied it.
+    let gate = if log.is_follower { context.exclusive()? } else { context.shared()? };
+    log.check_current()?;
     let (start, names, mut catalog) = (live.sequencer().last(), live.names(), Vec::new());
     live.catalog().encode(&mut catalog);
+    let slots = owned();
     drop(gate);
     let width = STRIPES
         / (live.memory() / SLICE_BYTES).clamp(SLICES_MIN, SLICES_MAX).next_power_of_two() as usize;
@@ -59,32 +62,43 @@ pub(super) fn take(
     let mut spool = BufWriter::new(context.spool()?);
     for slice in slices() {
         for stripe in slice {
-            link.keep_alive()?;
+            keep_alive()?;
             copy_stripe(context, stripe as u16, start.lsn, &mut spool)?;
         }
         write_piece(&mut spool, &[])?;
     }
-    let end = live.sequencer().last_lsn();
-    while committed(context, role_generation)? < end {
-        link.keep_alive()?;
+    let gate = log.is_follower.then(|| context.exclusive()).transpose()?;
+    let end = live.sequencer().last_lsn().max(if log.is_follower { log.end()? } else { Lsn::ZERO });
+    drop(gate);
+    if owned() != slots {
+        return Err(io::Error::other("slots have moved meanwhile; try again"));
+    }
+    while log.end()? < end {
+        keep_alive()?;
         thread::sleep(COMMIT_POLL);
     }
     let mut spool = BufReader::new(spool.into_inner()?);
     spool.rewind()?;
-    let (mut rdb, copy) =
-        (RdbWriter::new(context.spool()?, flavor)?, scratch::keyspace(rand::random()));
+    let copy = scratch::keyspace(rand::random());
     for slice in slices() {
         copy.reset();
         while copy.free_lazily(usize::MAX) {}
         copy.restore_names(names.0, names.1);
         apply(&copy, &mut Writer::new(0, 1), start, &catalog).map_err(io::Error::other)?;
         load_slice(&copy, &mut spool)?;
-        let mut tail = Tail::open(context, role_generation, start.lsn)?;
+        let mut tail = Tail::open(log, start.lsn)?;
         while tail.position() < end {
-            link.keep_alive()?;
+            keep_alive()?;
             replay(&copy, &slice, &mut tail, end)?;
         }
-        scratch::each_entry(&copy, |entry| link.keep_alive().and_then(|()| rdb.key(entry)))?;
+        scratch::each_entry(&copy, |entry| {
+            keep_alive()?;
+            let is_owned = slots.is_none_or(|slots| slots.has_slot(slot_of(entry.key)));
+            if is_owned { rdb.key(entry) } else { Ok(()) }
+        })?;
+    }
+    if copy.catalog().get(Namespace::RedisSource, POSITION).as_deref() == Some(LOADING.as_bytes()) {
+        return Err(io::Error::other("the Redis source's data is only partly loaded"));
     }
     copy.catalog().entries(Namespace::Functions).iter().for_each(|(_, source)| rdb.library(source));
     Ok(Snapshot { rdb: rdb.finish()?, lsn: end, tables: copy.names().0 })

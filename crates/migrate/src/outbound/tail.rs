@@ -5,33 +5,75 @@ use std::io;
 use trefoil_clock::Lsn;
 use trefoil_log::{FsDisk, TailReader};
 use trefoil_replica::data_dir::stream;
+use trefoil_replica::replication::Role;
 use trefoil_store::record::{DecodeError, Stamp};
 
 use crate::context::Context;
 
 const READ_BYTES: u64 = 256 << 10;
 
-pub(super) struct Tail<'c> {
-    context: &'c Context,
-    role_generation: u64,
-    reader: TailReader<FsDisk>,
+/// The purpose for which the log is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reader {
+    /// A Redis replica, which only the leader of an unsharded cluster serves.
+    Replica,
+    /// The RDB file in the data directory, which a follower can write too.
+    Save,
 }
 
-/// The last record that is both committed and in the log files.
-pub(super) fn committed(context: &Context, role_generation: u64) -> io::Result<Lsn> {
-    context.check_leading(role_generation)?;
-    let written = context.replica.log.written_end().map(|end| end.lsn);
-    Ok(context.replica.released_in(role_generation, None).min(written).unwrap_or(Lsn::ZERO))
+/// The log, for as long as the node keeps its role.
+#[derive(Clone, Copy)]
+pub(super) struct LogView<'c> {
+    pub(super) context: &'c Context,
+    pub(super) role_generation: u64,
+    pub(super) is_follower: bool,
+    reader: Reader,
+}
+
+impl<'c> LogView<'c> {
+    pub(super) fn new(context: &'c Context, reader: Reader) -> LogView<'c> {
+        let replication = &context.replica.replication;
+        let role_generation = replication.role_generation();
+        let is_follower = reader == Reader::Save && replication.role() == Role::Following;
+        LogView { context, role_generation, is_follower, reader }
+    }
+
+    pub(super) fn check_current(self) -> io::Result<()> {
+        let replication = &self.context.replica.replication;
+        if self.reader == Reader::Replica {
+            self.context.check_leading(self.role_generation)?;
+            return self.context.check_unsharded();
+        }
+        let role = if self.is_follower { Role::Following } else { Role::Leading };
+        if replication.role() != role || replication.role_generation() != self.role_generation {
+            return Err(io::Error::other("this node is loading data, or changing its role"));
+        }
+        if self.context.is_stopped() {
+            return Err(io::Error::other("this node is shutting down"));
+        }
+        Ok(())
+    }
+
+    /// The last record that is in the log files and, on a leader, committed.
+    pub(super) fn end(self) -> io::Result<Lsn> {
+        self.check_current()?;
+        let replica = &self.context.replica;
+        let written = replica.log.written_end().map(|end| end.lsn);
+        let released = replica.released_in(self.role_generation, None);
+        Ok(if self.is_follower { written } else { released.min(written) }.unwrap_or(Lsn::ZERO))
+    }
+}
+
+pub(super) struct Tail<'c> {
+    pub(super) log: LogView<'c>,
+    reader: TailReader<FsDisk>,
 }
 
 impl<'c> Tail<'c> {
     /// Fails if the log no longer has the records after `after`.
-    pub(super) fn open(
-        context: &'c Context,
-        role_generation: u64,
-        after: Lsn,
-    ) -> io::Result<Tail<'c>> {
-        context.check_leading(role_generation)?;
+    pub(super) fn open(log: LogView<'c>, after: Lsn) -> io::Result<Tail<'c>> {
+        log.check_current()?;
+        let context = log.context;
         let written = context
             .replica
             .log
@@ -40,7 +82,7 @@ impl<'c> Tail<'c> {
         let mut reader =
             TailReader::new(context.disk.clone(), context.replica.replication.identity(), stream());
         reader.seek(&written, after).map_err(io::Error::other)?;
-        Ok(Tail { context, role_generation, reader })
+        Ok(Tail { log, reader })
     }
 
     /// The last record that was read.
@@ -54,8 +96,8 @@ impl<'c> Tail<'c> {
         up_to: Lsn,
         mut visit: impl FnMut(Stamp, &[u8]) -> Result<(), DecodeError>,
     ) -> io::Result<u64> {
-        let up_to = up_to.min(committed(self.context, self.role_generation)?);
-        let Some(written) = self.context.replica.log.written_end() else { return Ok(0) };
+        let up_to = up_to.min(self.log.end()?);
+        let Some(written) = self.log.context.replica.log.written_end() else { return Ok(0) };
         let mut result = Ok(());
         let read = self.reader.read(&written, up_to, READ_BYTES, |run| {
             if result.is_ok() {

@@ -31,7 +31,7 @@ pub(super) struct UserSync {
 
 fn encode(catalog: &Catalog) -> Vec<u8> {
     let mut users = Vec::new();
-    catalog.encode_some(&[Namespace::Users], &mut users);
+    catalog.encode_some(|namespace, _| namespace == Namespace::Users, &mut users);
     users
 }
 

@@ -51,7 +51,7 @@ impl Worker {
     /// Only the node that runs the link knows whether it is up.
     fn refuses_stale_redis_data(&self) -> bool {
         !self.node.settings.replication.serve_stale_data.load(Relaxed)
-            && self.node.redis.status().phase != LinkPhase::Streaming
+            && self.node.redis.status().phase() != LinkPhase::Streaming
             && self.node.own_redis_source().is_some()
     }
 }

@@ -208,6 +208,18 @@ causes! {
         Degraded,
         "check the source; INFO replication shows the state of the link"
     ),
+    /// The link to a Redis source is connecting, or runs a full sync.
+    SourceSyncing("source-syncing", Degraded, "wait, and do not cut over yet"),
+    /// The copy of a Redis source lags by more than `max-lag-ms`, or 10 s if that is not set.
+    SourceLagging(
+        "source-lagging",
+        Degraded,
+        "do not cut over yet; check the source, the network and this node's disk"
+    ),
+    /// The data from a Redis source exceeds `maxmemory`.
+    SourceTooLarge("source-too-large", Degraded, "raise maxmemory before the cutover"),
+    /// The RDB file could not be written.
+    RdbFailed("rdb-failed", Degraded, "fix the cause in its server log, and run BGSAVE"),
     /// Round trips or syncs are too slow for `failover-timeout`.
     Timers("timers", Notice, "set it with trefoil keyspace alter default failover-timeout=MS"),
 }

@@ -3,10 +3,12 @@
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::{Arc, PoisonError};
 
+use trefoil_clock::ShardId;
 use trefoil_store::catalog::{Change, Namespace};
 
 use super::Replica;
-use crate::redis_links::{LOADING, POSITION, Position, SOURCE, Source, lock};
+use crate::redis_links::{Coverage, LOADING, POSITION, SOURCE, Slots, Source, lock};
+use crate::snapshot_status::SnapshotStatus;
 
 impl Replica {
     /// In [`Replica::special`]: only the Redis source changes keys.
@@ -81,13 +83,42 @@ impl Replica {
     /// Describes a source whose link this node, or its successor as leader, would run.
     #[must_use]
     pub fn new_redis_source(&self, host: &str, port: u16, since_ms: u64) -> Source {
-        Source { host: host.into(), port, since_ms, region: self.link_owner() }
+        Source { host: host.into(), port, since_ms, region: self.link_owner(), is_cluster: false }
     }
 
-    /// The position from which a partial resync can continue.
+    /// Whether the cluster follows a Redis server or has ever done so.
     #[must_use]
-    pub fn redis_position(&self) -> Option<Position> {
-        Position::decode(&self.redis_entry(POSITION)?)
+    pub fn has_followed_redis(&self) -> bool {
+        self.keyspace.catalog().is_written(Namespace::RedisSource, SOURCE)
+    }
+
+    /// A shard's copy of the Redis Cluster that it followed last.
+    #[must_use]
+    pub fn redis_coverage(&self, shard: ShardId) -> Option<Coverage> {
+        Coverage::decode(&self.redis_entry(&Coverage::name(shard))?)
+    }
+
+    /// The slots whose owners lack a complete copy of the Redis Cluster named at `since_ms`.
+    #[must_use]
+    pub fn slots_missing_from_redis(&self, since_ms: u64) -> Slots {
+        let table = self.sharding.table();
+        let shards = table.as_ref().map_or(vec![self.sharding.shard()], |it| it.data_shards());
+        let mut copied = Slots::default();
+        for shard in shards {
+            let coverage = self.redis_coverage(shard).filter(|it| it.since_ms == since_ms);
+            let slots = coverage.into_iter().flat_map(|it| it.slots.ranges()).flatten();
+            copied.extend(
+                slots.filter(|&slot| table.as_ref().is_none_or(|it| it.owner(slot) == shard)),
+            );
+        }
+        Slots::all().without(&copied)
+    }
+
+    /// The saves that SAVE, BGSAVE and LASTSAVE are about: RDB files if the node writes them, and
+    /// otherwise snapshots.
+    #[must_use]
+    pub fn saves(&self) -> &SnapshotStatus {
+        if self.redis.writes_rdb.load(Relaxed) { &self.redis.rdb_saves } else { &self.snapshots }
     }
 
     /// Whether the data has come from a source, instead of from clients.
@@ -107,7 +138,9 @@ impl Replica {
         changes
     }
 
-    fn redis_entry(&self, name: &[u8]) -> Option<Arc<[u8]>> {
+    /// An entry of the catalog's namespace for the source.
+    #[must_use]
+    pub fn redis_entry(&self, name: &[u8]) -> Option<Arc<[u8]>> {
         self.keyspace.catalog().get(Namespace::RedisSource, name)
     }
 

@@ -1,12 +1,13 @@
-//! Keeps users, functions and policies the same in all shards.
+//! Keeps users, functions, policies and the Redis source the same in all shards.
 //!
 //! Entries are last-writer-wins registers, so a leader simply sends all of them after a change. The
 //! owner of slot 0 is the hub: it sends to every other shard, and they send only to it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, ShardId};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::merge_catalog_state;
@@ -17,6 +18,8 @@ use super::holdings::log_holdings;
 use super::message::Message;
 use super::wait::{Halt, IDLE_POLL_US, SECOND_US, failed};
 use crate::link::{Dial, Link, LinkDriver, Now};
+use crate::redis_links::SOURCE;
+use crate::replica::Replica;
 
 const RETRY_AFTER_US: u64 = 250_000;
 /// Short, because the shards are served one after another.
@@ -63,8 +66,7 @@ impl CatalogSender {
     /// Lists the shards that lack the current catalog.
     fn plan_round(&mut self, now_us: u64) {
         let Ok(table) = self.context.table() else { return };
-        let (catalog, hub) = (self.context.replica.keyspace.catalog(), table.owner(0));
-        let version = Namespace::SHARED.iter().map(|it| catalog.version(*it)).sum();
+        let (version, hub) = (shared_version(&self.context.replica), table.owner(0));
         for (&shard, leader) in &table.leaders {
             let Some(epoch) = leader.epoch else { continue };
             let is_target = shard != table.own && [shard, table.own].contains(&hub);
@@ -127,6 +129,31 @@ impl LinkDriver for CatalogSender {
     }
 }
 
+fn is_shared(namespace: Namespace, name: &[u8]) -> bool {
+    Namespace::SHARED.contains(&namespace) || is_shared_source(namespace, name)
+}
+
+fn is_shared_source(namespace: Namespace, name: &[u8]) -> bool {
+    namespace == Namespace::RedisSource && name.starts_with(SOURCE)
+}
+
+/// Older releases refuse a catalog with the Redis source.
+fn shares_source(replica: &Replica) -> bool {
+    replica.feature_level.allows(FeatureLevel::V0_3)
+}
+
+/// Changes with the shared entries, but not with the shard's own position in a Redis source.
+fn shared_version(replica: &Replica) -> u64 {
+    let (catalog, mut hasher) = (replica.keyspace.catalog(), DefaultHasher::new());
+    Namespace::SHARED.iter().for_each(|it| hasher.write_u64(catalog.version(*it)));
+    if replica.has_followed_redis() && shares_source(replica) {
+        let mut entries = Vec::new();
+        catalog.encode_some(is_shared_source, &mut entries);
+        hasher.write(&entries);
+    }
+    hasher.finish()
+}
+
 /// Dials another shard's leader and queues the catalog, with which every link begins.
 pub(super) fn connect(
     context: &SlotContext,
@@ -136,7 +163,11 @@ pub(super) fn connect(
 ) -> Result<(), Halt> {
     let (replica, mut entries) = (&context.replica, Vec::new());
     context.in_gate(now, Gate::Read, |_, _| {
-        replica.keyspace.catalog().encode_some(&Namespace::SHARED, &mut entries);
+        let is_sent = |namespace, name: &[u8]| {
+            is_shared(namespace, name)
+                && (namespace != Namespace::RedisSource || shares_source(replica))
+        };
+        replica.keyspace.catalog().encode_some(is_sent, &mut entries);
         Ok(())
     })?;
     channel.link.dial(Dial::Shard(to));
@@ -148,7 +179,7 @@ pub(super) fn merge(context: &SlotContext, now: Now, mut encoded: &[u8]) -> Resu
     let entries = match (!encoded.is_empty()).then(|| Effect::decode(&mut encoded)) {
         None => None,
         Some(Ok(Effect::Note(Note::Catalog { entries })))
-            if entries.iter().all(|entry| Namespace::SHARED.contains(&entry.namespace)) =>
+            if entries.iter().all(|entry| is_shared(entry.namespace, entry.name)) =>
         {
             Some(entries)
         }

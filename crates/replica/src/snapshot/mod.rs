@@ -27,7 +27,7 @@ use trefoil_store::walk::{self, LargeEntry};
 use crate::data_dir::{NAMES_TABLE, PROGRESS_TABLE};
 
 pub use driver::{CHECK_INTERVAL, Pace, Snapshotter};
-pub use policy::{Due, changes_since, due};
+pub use policy::{Due, changes_since, due, save_point_reached};
 use trefoil_telemetry::timing::Event;
 
 use crate::data_dir::SHARD;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_config::SavePoint;
 
 use crate::replica::Replica;
+use crate::snapshot_status::SnapshotStatus;
 
 /// The minimum interval between an attempt and the next automatic snapshot.
 const AGAIN_AFTER_MS: u64 = 5_000;
@@ -43,15 +44,24 @@ pub(crate) fn needed(replica: &Replica, now_ms: u64) -> Option<Due> {
     if !replica.settings.snapshots.load(Relaxed) {
         return None;
     }
-    let changes = changes_since(replica);
-    let seconds = (now_ms / 1_000).abs_diff(status.last_success_s());
-    let points = status.save_points.read().unwrap_or_else(PoisonError::into_inner);
-    let reached =
-        points.iter().find(|point| seconds >= point.seconds && changes >= point.changes.max(1));
-    if let Some(point) = reached {
-        return Some(Due::SavePoint(*point));
+    if let Some(point) = save_point(replica, status, now_ms) {
+        return Some(Due::SavePoint(point));
     }
     let log_bytes = replica.log.bytes_logged().saturating_sub(status.covered_log_bytes());
     let outgrown = log_bytes > LOG_BYTES_MIN && log_bytes / LOG_TO_DATA > replica.keyspace.memory();
     outgrown.then_some(Due::LogBytes(log_bytes))
+}
+
+/// Whether a save point calls for another of the saves that `status` counts.
+#[must_use]
+pub fn save_point_reached(replica: &Replica, status: &SnapshotStatus, now_ms: u64) -> bool {
+    now_ms.abs_diff(status.last_attempt_ms()) >= AGAIN_AFTER_MS
+        && save_point(replica, status, now_ms).is_some()
+}
+
+fn save_point(replica: &Replica, status: &SnapshotStatus, now_ms: u64) -> Option<SavePoint> {
+    let changes = replica.keyspace.sequencer().last_lsn().0.saturating_sub(status.covered().0);
+    let seconds = (now_ms / 1_000).abs_diff(status.last_success_s());
+    let points = replica.snapshots.save_points.read().unwrap_or_else(PoisonError::into_inner);
+    points.iter().find(|point| seconds >= point.seconds && changes >= point.changes.max(1)).copied()
 }

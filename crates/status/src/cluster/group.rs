@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::members::{absent, members, regions};
 use crate::answer::Answer;
 use crate::report::{
-    Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise, Release,
+    Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise, RedisSource, Release,
 };
 
 /// The nodes that share one log.
@@ -43,10 +43,13 @@ pub struct Group {
     pub promise: Option<Promise>,
     /// The leader's log archive, if any member has `backup-to`.
     pub backup: Option<Backup>,
+    /// The Redis server or cluster that the leader follows.
+    pub redis_source: Option<RedisSource>,
 }
 
 /// A group's entry in the cluster-wide list.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub(super) struct GroupSummary {
     pub(super) name: String,
     shard: Option<u64>,
@@ -57,6 +60,7 @@ pub(super) struct GroupSummary {
     fsync: Option<String>,
     guarantee: Option<Promise>,
     backup: Option<Backup>,
+    redis_source: Option<RedisSource>,
 }
 
 /// A node.
@@ -213,6 +217,9 @@ impl Group {
             keyspaces: keyspaces(answers, view, leader.as_ref()),
             promise: report.and_then(|it| it.report.promise.clone()),
             backup: report.and_then(|report| Backup::of(report, answers)),
+            redis_source: report
+                .map(|it| it.report.source.clone())
+                .filter(|it| !it.state.is_empty()),
             leader: leader.map(|leader| leader.node),
         }
     }
@@ -241,6 +248,7 @@ impl Group {
             fsync: keyspace.and_then(|keyspace| keyspace.fsync.clone()),
             guarantee: self.promise.clone(),
             backup: self.backup.clone(),
+            redis_source: self.redis_source.clone(),
         }
     }
 }

@@ -6,6 +6,7 @@
 mod member_table;
 mod node;
 mod slot_map;
+mod source;
 mod view;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use crate::node::NodeStatus;
 use crate::record::Record;
 pub use member_table::{MemberRow, MemberTable};
 pub use slot_map::{Move, Rebalance, Shard, SlotMap};
+pub use source::RedisSource;
 pub use view::{ClusterView, ControlPlane, ShardState, ViewMember};
 
 /// What a node says about itself and its cluster. A part that it did not send is empty.
@@ -35,6 +37,8 @@ pub struct Report {
     pub process: Process,
     #[serde(skip)]
     pub(crate) backup: Backup,
+    #[serde(skip)]
+    pub(crate) source: RedisSource,
     /// The `region` parameter, which is only a label in single-leader mode.
     pub(crate) region: String,
     pub(crate) zone: String,
@@ -74,6 +78,7 @@ impl Report {
             release: decode(&info),
             process: decode(&info),
             backup: decode(&info),
+            source: decode(&info),
             ..decode(reply)
         };
         // Release 0.2.0 calls itself 0.1.0, but the real 0.1.0 has no REPLICATION STATUS.

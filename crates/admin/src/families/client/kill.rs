@@ -32,6 +32,7 @@ pub(super) const KILL: Command<NodeHandler> = Command::new(
 );
 
 fn kill(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    crate::families::redis_sentinel::check_kill(call)?;
     if call.args.len() == 3 {
         let filter = Filter::from_peer(call.args.get(2));
         let (killed, flow) = kill_those(call, &filter);

@@ -38,7 +38,9 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let asked: Vec<&[u8]> = call.args.skip(1).iter().collect();
     let (mode, now_ms) = (call.session.server_mode(&call.worker.node), call.worker.writer.now_ms);
-    let text = text(&call.worker.node, mode, now_ms, |section| {
+    let is_for_sentinel = super::redis_sentinel::is_sender(call);
+    let seen = InfoContext { is_for_sentinel, ..context(&call.worker.node, mode, now_ms) };
+    let text = text(&seen, |section| {
         // A `role` field would make clients take a Sentinel for a data node.
         let exists = !call.session.is_sentinel()
             || ["Server", "Clients", "Stats", "CPU"].contains(&section.title);
@@ -51,21 +53,20 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// The sections that REPLICATION STATUS includes.
 pub(super) fn status_sections(node: &Node, now_ms: u64) -> String {
     let titles = ["Server", "Clients", "Memory", "Persistence", "Replication"];
-    text(node, "standalone", now_ms, |section| titles.contains(&section.title))
+    text(&context(node, "standalone", now_ms), |section| titles.contains(&section.title))
 }
 
-fn text(
-    node: &Node,
-    mode: &'static str,
-    now_ms: u64,
-    is_wanted: impl Fn(&Section) -> bool,
-) -> String {
+fn context<'n>(node: &'n Node, mode: &'static str, now_ms: u64) -> InfoContext<'n> {
     let tracks_latency = node.settings.timing.tracks_latency.load(Relaxed);
-    let seen = InfoContext { node, mode, now_ms, counters: node.counters.totals(), tracks_latency };
+    let counters = node.counters.totals();
+    InfoContext { node, mode, now_ms, counters, tracks_latency, is_for_sentinel: false }
+}
+
+fn text(seen: &InfoContext<'_>, is_wanted: impl Fn(&Section) -> bool) -> String {
     let mut lines = Lines::default();
     for section in sections::ALL.iter().filter(|section| is_wanted(section)) {
         lines.section(section.title);
-        (section.write)(&seen, &mut lines);
+        (section.write)(seen, &mut lines);
     }
     lines.into_text()
 }

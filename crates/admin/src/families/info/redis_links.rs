@@ -8,18 +8,19 @@ use super::text::Lines;
 /// The fields that a Redis replica has.
 pub(super) fn as_slave(seen: &InfoContext<'_>, source: &Source, lines: &mut Lines) {
     let status = seen.node.redis.status().clone();
-    let is_up = status.phase == LinkPhase::Streaming;
-    let idle_s = (seen.now_ms.saturating_sub(status.received_ms) / 1_000).cast_signed();
+    let is_up = status.phase() == LinkPhase::Streaming;
+    let received_ms = status.links.iter().map(|link| link.received_ms).min().unwrap_or(seen.now_ms);
+    let idle_s = (seen.now_ms.saturating_sub(received_ms) / 1_000).cast_signed();
     lines.field("master_host", &source.host);
     lines.field("master_port", source.port);
     lines.field("master_link_status", if is_up { "up" } else { "down" });
     lines.field("master_last_io_seconds_ago", if is_up { idle_s } else { -1 });
     lines.field(
         "master_sync_in_progress",
-        u8::from(matches!(status.phase, LinkPhase::Downloading | LinkPhase::Loading)),
+        u8::from(matches!(status.phase(), LinkPhase::Downloading | LinkPhase::Loading)),
     );
-    lines.field("slave_read_repl_offset", status.received_offset);
-    lines.field("slave_repl_offset", status.committed_offset);
+    lines.field("slave_read_repl_offset", status.total(|link| link.received_offset));
+    lines.field("slave_repl_offset", status.total(|link| link.committed_offset));
     // The source's Sentinels must not promote this node.
     lines.field("slave_priority", 0);
     lines.field("slave_read_only", 1);
@@ -27,21 +28,33 @@ pub(super) fn as_slave(seen: &InfoContext<'_>, source: &Source, lines: &mut Line
 
 pub(super) fn source(seen: &InfoContext<'_>, lines: &mut Lines) {
     let Some(source) = seen.node.redis_source() else { return };
-    lines.field("source", source);
+    lines.field("source", &source);
     if seen.node.own_redis_source().is_none() {
         return;
     }
     let status = seen.node.redis.status().clone();
-    let end = status.source_offset.filter(|_| status.phase == LinkPhase::Streaming);
-    let lag =
-        end.map(|end| end.max(status.received_offset).saturating_sub(status.committed_offset));
-    lines.field("source_state", format!("{:?}", status.phase).to_lowercase());
-    lines.field("source_offset", status.committed_offset);
-    lines.field("source_lag_bytes", lag.map_or(-1, u64::cast_signed));
-    lines.field("source_sync_bytes", status.sync_bytes);
-    lines.field("source_skipped", status.skipped);
-    if let Some(error) = status.error {
+    let known = |number: Option<u64>| number.map_or(-1, u64::cast_signed);
+    lines.field("source_state", status.phase().name());
+    lines.field("source_offset", status.total(|link| link.committed_offset));
+    lines.field("source_lag_bytes", known(status.lag_bytes()));
+    lines.field("source_lag_ms", known(status.lag_ms(seen.now_ms)));
+    lines.field("source_sync_bytes", status.total(|link| link.sync_bytes));
+    lines.field("source_skipped", status.total(|link| link.skipped));
+    if let Some(error) = status.error() {
         lines.field("source_error", error.replace(['\r', '\n'], " "));
+    }
+    if !source.is_cluster {
+        return;
+    }
+    let links = || status.links.iter().filter(|link| !link.primary.is_empty());
+    lines.field("source_primaries", links().count());
+    for (index, link) in links().enumerate() {
+        let (address, state, offset) = (&link.primary, link.phase.name(), link.committed_offset);
+        let lag = known(link.lag_bytes());
+        lines.field(
+            &format!("source_primary{index}"),
+            format!("address={address},state={state},offset={offset},lag_bytes={lag}"),
+        );
     }
 }
 

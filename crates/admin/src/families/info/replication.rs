@@ -19,7 +19,9 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
     let (status, positions) = (NodeStatus::of(node, seen.now_ms), Positions::of(node));
     let is_master = status.is_master;
-    let source = role::shown_source(node);
+    // A Sentinel reads the priority only of a `slave`, and could otherwise promote a cluster's leader.
+    let source =
+        if seen.is_for_sentinel { node.own_redis_source() } else { role::shown_source(node) };
     lines.field("role", if is_master && source.is_none() { "master" } else { "slave" });
     if let Some(source) = source {
         redis_links::as_slave(seen, &source, lines);
@@ -97,7 +99,9 @@ fn as_slave(seen: &InfoContext<'_>, status: &NodeStatus, positions: &Positions, 
     }
     let settings = &node.settings.replication;
     let priority = settings.replica_priority.load(Relaxed);
-    lines.field("slave_priority", if settings.is_read_replica() { 0 } else { priority });
+    // The source's Sentinels also know this node if it has been the leader.
+    let is_barred = settings.is_read_replica() || seen.is_for_sentinel && node.follows_redis();
+    lines.field("slave_priority", if is_barred { 0 } else { priority });
     lines.field("slave_read_only", 1);
     lines.field("replica_announced", 1);
 }

@@ -9,7 +9,6 @@ use trefoil_node::acl::log::Cause;
 use trefoil_node::clients::{ClientRecord, Mark};
 use trefoil_node::node::Node;
 use trefoil_replica::outbox::Kind;
-use trefoil_replica::snapshot::changes_since;
 use trefoil_replica::wal::LogHealth;
 use trefoil_replica::{Held, Replica};
 use trefoil_telemetry::counters::Totals;
@@ -28,6 +27,8 @@ pub(super) struct InfoContext<'a> {
     pub(super) now_ms: u64,
     pub(super) counters: Totals,
     pub(super) tracks_latency: bool,
+    /// The reader is a Redis Sentinel.
+    pub(super) is_for_sentinel: bool,
 }
 
 /// A section.
@@ -130,7 +131,8 @@ fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
 }
 
 fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let Replica { log, snapshots, keyspace, .. } = &*seen.node.replica;
+    let (Replica { log, keyspace, .. }, snapshots) = (&*seen.node.replica, seen.node.saves());
+    let changes = keyspace.sequencer().last_lsn().0.saturating_sub(snapshots.covered().0);
     let status = |ok: bool| if ok { "ok" } else { "err" };
     let seconds = |millis: Option<u64>| {
         millis.map_or("-1".to_string(), |millis| (millis / 1_000).to_string())
@@ -138,7 +140,7 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
     let writing = log.health() == LogHealth::Writing;
     lines.field("loading", 0);
     lines.field("async_loading", 0);
-    lines.field("rdb_changes_since_last_save", changes_since(seen.node));
+    lines.field("rdb_changes_since_last_save", changes);
     lines.field("rdb_bgsave_in_progress", u8::from(snapshots.in_progress()));
     lines.field("rdb_last_save_time", snapshots.last_success_s());
     lines.field("rdb_last_bgsave_status", status(!snapshots.last_failed()));

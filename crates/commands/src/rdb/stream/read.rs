@@ -34,22 +34,9 @@ pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Option<Stream> {
         read_group(form, input, &mut stream)?;
     }
     if form >= form::STREAM_PRODUCERS {
-        skip_producers(input)?;
+        crate::rdb::skip::producers(input)?;
     }
     Some(stream)
-}
-
-/// Skips the deduplication state of XADD IDMP: two limits, each producer's recent ids, two counters.
-fn skip_producers(input: &mut Input<'_>) -> Option<()> {
-    input.skip_counts(2)?;
-    for _ in 0..input.count()? {
-        input.string()?;
-        for _ in 0..input.count()? {
-            input.string()?;
-            id(input)?;
-        }
-    }
-    input.skip_counts(2)
 }
 
 fn read_node(input: &mut Input<'_>, stream: &mut Stream) -> Option<()> {

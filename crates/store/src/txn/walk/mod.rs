@@ -59,6 +59,12 @@ pub fn slot_of_cursor(cursor: u64) -> u16 {
     (cursor >> STRIPE_SHIFT).min(STRIPES as u64 - 1) as u16 * SLOTS_PER_STRIPE
 }
 
+/// The cursor at which SCAN reaches the keys of a slot. All later slots have greater cursors.
+#[must_use]
+pub fn cursor_of_slot(slot: u16) -> u64 {
+    (u64::from(slot) << STRIPE_SHIFT) / u64::from(SLOTS_PER_STRIPE)
+}
+
 /// One step of SCAN over a database: visits at least `count` keys, or to the end, a bucket at a
 /// time, and returns the next cursor, 0 at the end. Expired keys are not shown.
 pub fn scan(

@@ -1,5 +1,9 @@
 //! The state of replication from and to Redis servers. Commands read it; the `migrate` crate runs the links.
 
+mod coverage;
+mod slots;
+mod status;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -9,11 +13,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use trefoil_clock::Lsn;
 use trefoil_store::catalog::Change;
 
-/// The catalog entry that names the followed server.
+use crate::snapshot_status::SnapshotStatus;
+pub use coverage::Coverage;
+pub use slots::{InvalidSlots, Slots};
+pub use status::{LinkPhase, LinkStatus, SourceStatus};
+
+/// The catalog entry that names the followed server. Entries whose names start with this are the
+/// same in all shards.
 pub const SOURCE: &[u8] = b"source";
 /// The catalog entry with the position in that server's replication stream.
 pub const POSITION: &[u8] = b"position";
-pub(crate) const LOADING: &str = "loading";
+/// The value of [`POSITION`] while the data is incomplete.
+pub const LOADING: &str = "loading";
+const CLUSTER_PREFIX: &str = "cluster://";
 
 /// The result of a probe is dropped after this time, in case its client has disconnected.
 const PROBE_LIFETIME_MS: u64 = 60_000;
@@ -29,6 +41,9 @@ pub struct Source {
     pub since_ms: u64,
     /// The region or leaderless node that runs the link. Empty in single-leader mode.
     pub region: String,
+    /// The server is a node of a Redis Cluster, all of whose primaries are followed. This needs
+    /// feature level 3.
+    pub is_cluster: bool,
 }
 
 impl Source {
@@ -39,13 +54,15 @@ impl Source {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        format!("{} {} {} {}", self.host, self.port, self.since_ms, self.region).into()
+        let prefix = if self.is_cluster { CLUSTER_PREFIX } else { "" };
+        format!("{prefix}{} {} {} {}", self.host, self.port, self.since_ms, self.region).into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Source> {
         let [host, port, since_ms, region] = words(bytes)?;
         Some(Source {
-            host: host.into(),
+            host: host.strip_prefix(CLUSTER_PREFIX).unwrap_or(host).into(),
+            is_cluster: host.starts_with(CLUSTER_PREFIX),
             port: port.parse().ok()?,
             since_ms: since_ms.parse().ok()?,
             region: region.into(),
@@ -71,7 +88,9 @@ pub struct Position {
 }
 
 impl Position {
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Position> {
+    /// Returns `None` unless the entry was stored as [`Progress::At`].
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Position> {
         let [id, offset, db] = words(bytes)?;
         Some(Position { id: id.into(), offset: offset.parse().ok()?, db: db.parse().ok()? })
     }
@@ -93,59 +112,15 @@ pub enum Progress<'p> {
 }
 
 impl Progress<'_> {
-    /// The catalog change that stores it.
+    /// The catalog change that stores it under `name`.
     #[must_use]
-    pub fn change(self) -> Change {
+    pub fn change(self, name: &[u8]) -> Change {
         let value = match self {
             Progress::Loading => LOADING.into(),
             Progress::Unknown => "unknown".into(),
             Progress::At(Position { id, offset, db }) => format!("{id} {offset} {db}"),
         };
-        Change { name: POSITION.into(), value: Some(value.into()) }
-    }
-}
-
-/// The activity of the link to the source.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum LinkPhase {
-    /// Connecting, or waiting to retry.
-    #[default]
-    Connecting,
-    /// Receiving and verifying an RDB.
-    Downloading,
-    /// Replacing the data.
-    Loading,
-    /// Applying commands.
-    Streaming,
-    /// Waiting for the operator, after data that cannot be applied.
-    Stopped,
-}
-
-/// The link to the source, on the node that runs it. Offsets count bytes of the source's stream.
-#[derive(Clone, Default, Debug)]
-pub struct SourceStatus {
-    /// The current activity.
-    pub phase: LinkPhase,
-    /// The reason why the link is down.
-    pub error: Option<String>,
-    /// The end of the stream when the source was last polled.
-    pub source_offset: Option<u64>,
-    /// The end of the bytes received.
-    pub received_offset: u64,
-    /// The end of the bytes whose records are committed.
-    pub committed_offset: u64,
-    /// The time of the last input, in Unix milliseconds.
-    pub received_ms: u64,
-    /// The bytes of the last RDB that have arrived.
-    pub sync_bytes: u64,
-    /// The number of unsupported keys and commands that were left out.
-    pub skipped: u64,
-}
-
-impl SourceStatus {
-    /// Records that the link works and has reached `phase`.
-    pub fn enter(&mut self, phase: LinkPhase) {
-        (self.phase, self.error) = (phase, None);
+        Change { name: name.into(), value: Some(value.into()) }
     }
 }
 
@@ -174,6 +149,8 @@ pub struct Handshake {
     pub changes_id: bool,
     /// The client wants no command stream.
     pub is_rdb_only: bool,
+    /// The client wants only an RDB of the function libraries.
+    pub is_functions_only: bool,
     /// Once this is set, the connection leaves its event loop.
     pub request: Option<SyncRequest>,
 }
@@ -199,13 +176,38 @@ pub struct RedisReplica {
     pub received_ms: u64,
 }
 
-/// Whether a server is Redis or Valkey, or the reason why it did not answer.
-pub type ProbeResult = Result<bool, String>;
+/// The software that answers at an address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServerKind {
+    /// A Trefoil node.
+    Trefoil,
+    /// Redis or Valkey. It may be a node of a cluster if it refused the login.
+    Redis,
+    /// A node of a Redis or Valkey Cluster.
+    RedisCluster,
+}
+
+/// The kind of a server, or the reason why it did not answer.
+pub type ProbeResult = Result<ServerKind, String>;
+
+/// A REPLICAOF NO ONE that the other shards have to confirm.
+#[derive(Clone, Copy, Debug)]
+pub struct Cutover {
+    /// [`Source::since_ms`] of the source.
+    pub since_ms: u64,
+    /// The time of the command, in Unix milliseconds.
+    pub at_ms: u64,
+}
 
 /// The shared state of a node's Redis links.
 #[derive(Default)]
 pub struct RedisLinks {
+    /// The requests for an RDB file. They are served only if `writes_rdb` is set.
+    pub rdb_saves: SnapshotStatus,
+    /// Whether SAVE and BGSAVE write an RDB file.
+    pub writes_rdb: AtomicBool,
     status: Mutex<SourceStatus>,
+    cutover: Mutex<Option<Cutover>>,
     replicas: Mutex<BTreeMap<u64, RedisReplica>>,
     /// By client id.
     probes: Mutex<BTreeMap<u64, (Source, Option<ProbeResult>)>>,
@@ -217,7 +219,12 @@ pub struct RedisLinks {
 }
 
 impl RedisLinks {
-    /// The link to the source.
+    /// The last cutover from a Redis Cluster that this node began.
+    pub fn cutover(&self) -> MutexGuard<'_, Option<Cutover>> {
+        lock(&self.cutover)
+    }
+
+    /// The links to the source.
     pub fn status(&self) -> MutexGuard<'_, SourceStatus> {
         lock(&self.status)
     }
@@ -235,7 +242,7 @@ impl RedisLinks {
     /// Starts a probe for a client, and returns its result once there is one.
     pub fn probe(&self, client: u64, target: &Source) -> Option<ProbeResult> {
         if !self.can_probe.load(Relaxed) {
-            return Some(Ok(false));
+            return Some(Ok(ServerKind::Trefoil));
         }
         let mut probes = lock(&self.probes);
         probes.retain(|&id, (probed, _)| id != client || probed.is_at(&target.host, target.port));
@@ -261,4 +268,28 @@ impl RedisLinks {
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::ShardId;
+
+    use super::*;
+
+    #[test]
+    fn stored_entries_keep_their_bytes() {
+        for (bytes, is_cluster) in [(&b"db 6379 17 "[..], false), (b"cluster://db 6379 17 ", true)]
+        {
+            let source = Source::decode(bytes).expect("a source");
+            assert!(source.is_at("db", 6379) && source.is_cluster == is_cluster);
+            assert_eq!(source.encode(), bytes);
+        }
+        for bytes in [&b"17 following 0-99,250,16383"[..], b"17 ended "] {
+            let change = Coverage::decode(bytes).expect("a coverage").change(ShardId(2));
+            assert_eq!(change, Change { name: b"source.2".into(), value: Some(bytes.into()) });
+        }
+        for slots in ["16384", "5-4", "1,,2", "-1", "a"] {
+            assert_eq!(slots.parse::<Slots>(), Err(InvalidSlots), "{slots}");
+        }
+    }
 }

@@ -1,0 +1,180 @@
+//! Keeps the RDB file in the data directory current, for backup jobs that were written for Redis.
+//!
+//! LASTSAVE and the `rdb_*` fields of INFO advance only once the new file is in place. A file that
+//! another program wrote is never overwritten: it stays under another name.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread;
+use std::time::Duration;
+
+use trefoil_clock::Lsn;
+use trefoil_commands::rdb::Flavor;
+use trefoil_commands::rdb::file::parse_header;
+use trefoil_config::settings::{SaveRdb, Settings};
+use trefoil_log::Disk as _;
+use trefoil_replica::Spawn;
+use trefoil_replica::snapshot::save_point_reached;
+
+use super::snapshot;
+use super::tail::{LogView, Reader};
+use crate::clock::wall_ms;
+use crate::context::Context;
+use crate::files::RdbWriter;
+use crate::first_start;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SNAPSHOT_POLL: Duration = Duration::from_millis(10);
+/// The session id under which this thread waits for its snapshots.
+const SESSION: u64 = u64::MAX;
+/// The auxiliary field that marks Trefoil's files. Its value names the flavor.
+const MARK: &[u8] = b"trefoil-flavor";
+/// Covers the auxiliary fields of any server.
+const HEAD_LEN: u64 = 128;
+const TEMPORARY: &str = "rdb.incomplete";
+
+/// Starts the thread that writes RDB files, if the settings or the data directory call for it.
+///
+/// # Errors
+/// `save-rdb` asks for files that this node cannot write.
+pub fn start_saving(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
+    let (replica, dir) = (&context.replica, context.disk.dir());
+    let (settings, policy) = (&replica.settings, replica.settings.migration.save_rdb());
+    let path = first_start::rdb_path(settings, dir);
+    let is_from_redis =
+        settings.is_given("dbfilename") || first_start::find(settings, dir).is_some();
+    if policy == SaveRdb::No || policy == SaveRdb::Auto && !is_from_redis {
+        return Ok(());
+    }
+    let obstacle = match () {
+        () if replica.regions.is_some() => Some("that needs single-leader mode"),
+        () if settings.replication.is_witness() => Some("a witness has no data"),
+        () if path.parent() != Some(dir) => Some("dbfilename must be a file name, not a path"),
+        () => None,
+    };
+    if let Some(obstacle) = obstacle {
+        let text = format!("SAVE and BGSAVE cannot write {}: {obstacle}", path.display());
+        if policy != SaveRdb::Auto {
+            return Err(io::Error::other(format!("{text}; set save-rdb no")));
+        }
+        tracing::warn!("{text}. Replace any job that copies the file with trefoil backup");
+        return Ok(());
+    }
+    tracing::info!("SAVE and BGSAVE write {}; `save-rdb no` turns that off", path.display());
+    replica.redis.rdb_saves.on_start(wall_ms(), Lsn::ZERO);
+    replica.redis.writes_rdb.store(true, Relaxed);
+    let context = Arc::clone(context);
+    let body = Box::new(move || run(&context, &path));
+    spawn(thread::Builder::new().name("rdb-save".into()), body).map(drop)
+}
+
+fn run(context: &Context, first_path: &Path) {
+    let (replica, saves) = (&*context.replica, &context.replica.redis.rdb_saves);
+    while saves.wait(CHECK_INTERVAL) && !context.is_stopped() {
+        let is_requested = saves.is_requested();
+        if !(is_requested || save_point_reached(replica, saves, wall_ms()))
+            || !saves.on_begun(wall_ms())
+        {
+            continue;
+        }
+        // Save points trigger the snapshot thread by themselves.
+        let snapshot = if is_requested { await_snapshot(context) } else { Ok(()) };
+        let saved = snapshot.and_then(|()| save(context, &current_path(context, first_path)?));
+        if let Err(error) = &saved {
+            tracing::error!("cannot write the RDB file, so it is outdated: {error}");
+        }
+        saves.on_finished(wall_ms(), saved.ok().map(|lsn| (lsn, 0)));
+        (0..replica.workers).for_each(|worker| replica.host.wake_worker(worker));
+    }
+}
+
+fn await_snapshot(context: &Context) -> io::Result<()> {
+    while !context.is_stopped() {
+        match context.replica.snapshots.result_for(SESSION) {
+            Ok(Some(true)) => return Ok(()),
+            Ok(Some(false)) => return Err(io::Error::other("the snapshot before it has failed")),
+            Ok(None) | Err(_) => thread::sleep(SNAPSHOT_POLL),
+        }
+    }
+    Err(io::Error::other("this node is shutting down"))
+}
+
+/// A client's CONFIG SET must not be able to aim SAVE at any other kind of file.
+fn current_path(context: &Context, first_path: &Path) -> io::Result<PathBuf> {
+    let dir = context.disk.dir();
+    let path = first_start::rdb_path(&context.replica.settings, dir);
+    let is_safe = path.parent() == Some(dir) && path.extension().is_some_and(|it| it == "rdb");
+    if is_safe || path == first_path {
+        return Ok(path);
+    }
+    Err(io::Error::other("dbfilename can only be changed to a file name that ends in .rdb"))
+}
+
+/// Returns the last record that the file includes.
+fn save(context: &Context, path: &Path) -> io::Result<Lsn> {
+    let (replica, temporary) = (&context.replica, context.disk.dir().join(TEMPORARY));
+    let head = read_head(path)?;
+    if head.as_ref().is_some_and(|head| !head.is_empty() && parse_header(head).is_none()) {
+        return Err(io::Error::other(format!("{} exists and is no RDB file", path.display())));
+    }
+    let flavor = flavor(&replica.settings, head.as_deref());
+    let written = write(context, &temporary, flavor).and_then(|lsn| {
+        if head.as_ref().is_some_and(|head| !contains(head, MARK)) {
+            keep_original(path)?;
+        }
+        fs::rename(&temporary, path)?;
+        context.disk.sync_dir()?;
+        tracing::info!("saved {} at record {lsn}", path.display());
+        Ok(lsn)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+fn write(context: &Context, temporary: &Path, flavor: Flavor) -> io::Result<Lsn> {
+    let _pin = context.replica.log.pin(Lsn::ZERO);
+    // Like Redis, leave the permissions to the umask: the backup job may run as another user.
+    let file =
+        File::options().write(true).create(true).truncate(true).mode(0o666).open(temporary)?;
+    let mut rdb = RdbWriter::new(file, flavor)?;
+    rdb.aux(MARK, if flavor == Flavor::Valkey { b"valkey" } else { b"redis" });
+    let snapshot = snapshot::take(LogView::new(context, Reader::Save), rdb, &mut || Ok(()))?;
+    snapshot.rdb.sync_all()?;
+    Ok(snapshot.lsn)
+}
+
+fn read_head(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let mut head = Vec::new();
+    match File::open(path).and_then(|file| file.take(HEAD_LEN).read_to_end(&mut head)) {
+        Ok(_) => Ok(Some(head)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::other(format!("{}: {error}", path.display()))),
+    }
+}
+
+/// By default, the file stays readable by the server that wrote the one before it.
+fn flavor(settings: &Settings, head: Option<&[u8]>) -> Flavor {
+    match settings.migration.save_rdb() {
+        SaveRdb::Redis => Flavor::Redis,
+        SaveRdb::Auto if head.is_some_and(|head| !contains(head, b"valkey")) => Flavor::Redis,
+        _ => Flavor::Valkey,
+    }
+}
+
+fn contains(head: &[u8], text: &[u8]) -> bool {
+    memchr::memmem::find(head, text).is_some()
+}
+
+fn keep_original(path: &Path) -> io::Result<()> {
+    let mut aside = path.with_added_extension("original");
+    if aside.exists() {
+        aside = path.with_added_extension(format!("original-{}", wall_ms()));
+    }
+    // With a link, the file's own name never disappears.
+    fs::hard_link(path, &aside).or_else(|_| fs::rename(path, &aside))?;
+    tracing::info!("kept the earlier {} as {}", path.display(), aside.display());
+    Ok(())
+}

@@ -1,0 +1,108 @@
+"""Backup jobs that were written for Redis: BGSAVE, wait for LASTSAVE, and copy dump.rdb."""
+
+import shutil
+import time
+
+import pytest
+import redis
+from clusters import Node, caught_up, fill, node, until
+from conftest import command_line, free_port
+from redis_clusters import keys_on
+from redis_servers import assert_same_data, populate, start_redis, trefoil, writing
+from sharded import forwarding, sharded
+
+__all__ = ["node", "sharded", "start_redis"]
+pytestmark = pytest.mark.trefoil
+
+
+@pytest.fixture
+def take_over(tmp_path):
+    """Starts Trefoil on a copy of a server's directory."""
+    nodes = []
+
+    def start(source):
+        source.ask("SAVE")
+        shutil.copytree(source.data, tmp_path / "data")
+        nodes.append(Node(tmp_path, {}))
+        return nodes[0]
+
+    yield start
+    for server in nodes:
+        server.kill()
+
+
+def backup_job(server):
+    before = server.ask("LASTSAVE")
+    until(lambda: time.time() > before.timestamp() + 1, "another second")
+    server.ask("BGSAVE")
+    until(lambda: server.ask("LASTSAVE") != before, "a finished save")
+    return server.data / "dump.rdb"
+
+
+@pytest.mark.parametrize("kind", ["valkey", "redis8"])
+def test_the_job_gets_current_data_and_the_original_is_kept(kind, start_redis, take_over):
+    source = start_redis(kind)
+    populate(source)
+    server = take_over(source)
+    for day in range(2):
+        server.ask("SET", "day", day)
+        assert_same_data(server, start_redis(kind, rdb=backup_job(server)))
+        assert server.says("no data was loaded from") == (day == 1)
+        server.terminate()
+        server.restart()
+    assert server.files("dump") == ["dump.rdb", "dump.rdb.original"]
+    assert (server.data / "dump.rdb.original").read_bytes() == (source.data / "dump.rdb").read_bytes()
+
+
+def test_a_follower_saves_a_point_in_time_under_writes(start_redis, node):
+    leader, follower, keys = node(), node(dbfilename="dump.rdb"), [b"key:%d" % at for at in range(40)]
+    fill(leader, 10_000)
+    follower.follow(leader)
+    with writing(leader, lambda _: [[b"MULTI"], *([b"APPEND", key, b"x"] for key in keys), [b"EXEC"]] * 10) as wait:
+        wait()
+        caught_up(leader, follower)
+        follower.ask("SAVE")
+    copy = start_redis(rdb=follower.data / "dump.rdb")
+    assert copy.ask("DBSIZE") == leader.ask("DBSIZE")
+    assert len(set(copy.ask("MGET", *keys))) == 1
+
+
+def test_each_shard_saves_its_own_keys(start_redis, sharded):
+    cluster = sharded(2, 1, save_rdb="valkey")
+    forwarding(cluster.nodes[0]).mset({f"key:{at}": at for at in range(200)})
+    for server in cluster.nodes:
+        server.ask("SAVE")
+        assert keys_on([start_redis(rdb=server.data / "dump.rdb")]) == keys_on([server]) != {}
+
+
+def test_save_points_write_the_file_only_where_it_is_wanted(node):
+    plain, off = node(), node(dbfilename="dump.rdb", save_rdb="no")
+    saving = node(dbfilename="dump.rdb", save="1 1")
+    saving.ask("SET", "key", 1)
+    until(lambda: trefoil("import", "--check", saving.data / "dump.rdb").stdout.startswith("found 1 keys"))
+    for server in (plain, off):
+        server.ask("SAVE")
+        assert server.files("dump") == []
+
+
+def test_a_save_that_cannot_write_the_file_fails(node):
+    server = node(dbfilename="dump.rdb")
+    before, identity = server.ask("LASTSAVE"), (server.data / "node.id").read_bytes()
+    (server.data / "notes.rdb").write_text("not an RDB")
+    for name in ["../outside.rdb", "node.id", "notes.rdb"]:
+        server.ask("CONFIG", "SET", "dbfilename", name)
+        with pytest.raises(redis.ResponseError, match="see the server log"):
+            server.ask("SAVE")
+    assert (server.data / "notes.rdb").read_text() == "not an RDB" and not (server.folder / "outside.rdb").exists()
+    assert (server.data / "node.id").read_bytes() == identity
+    assert (server.ask("LASTSAVE"), server.info("persistence")["rdb_last_bgsave_status"]) == (before, "err")
+    assert "RDB file is outdated" in trefoil("status", "-p", server.port).stdout
+    server.ask("CONFIG", "SET", "dbfilename", "other.rdb")
+    server.ask("SAVE")
+    assert server.files("other") == ["other.rdb"] and trefoil("status", "-p", server.port).returncode == 0
+
+
+def test_a_node_that_cannot_write_the_file_refuses_the_setting(tmp_path):
+    options = {"peer": "off", "save_rdb": "redis", "dbfilename": "sub/dump.rdb"}
+    ran = trefoil(*command_line(free_port(), tmp_path / "data", options)[1:])
+    assert ran.returncode == 1 and "dbfilename must be a file name" in ran.stderr
