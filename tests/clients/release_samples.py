@@ -145,7 +145,8 @@ def assert_sample(node, part, cas_values):
     with connect_to_replica(node) as client:
         assert_classic_types(client, part)
         assert_stream(client, f"{part}:stream")
-        assert client.function_list(part, withcode=True)[0][-1] == library(part, "second")
+        # Functions reach other shards asynchronously, so the list may still be empty.
+        assert [row[-1] for row in client.function_list(part, withcode=True)] == [library(part, "second")]
         assert client.fcall(f"{part}_result", 1, f"{part}:string") == "second"
         assert f"{part}-deleted" not in client.acl_users()
         assert client.acl_dryrun(part, "SET", f"{part}:string", "value") != "OK"
