@@ -9,7 +9,7 @@ import time
 import clusters
 import pytest
 import redis
-from backups import archived, archiving, backup, listing, restored, search
+from backups import archived, archiving, backup, listing, refusal, restored, search
 from clusters import until
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -106,6 +106,24 @@ def test_random_points_under_load_and_two_failovers_equal_the_model(tmp_path):
         ][turn % 3]
         with restored(tmp_path, store, option, value) as copy:
             assert state_of(copy) == model(steps), f"{option} {value}"
+
+
+@pytest.mark.parametrize("topology", ["cluster", "leaderless"])
+def test_a_backup_that_may_lack_acknowledged_writes_needs_a_flag(tmp_path, topology):
+    store, deployment = tmp_path / "backups", Deployment(tmp_path, topology, static=True)
+    with contextlib.ExitStack() as stack:
+        stack.callback(deployment.kill)
+        *others, survivor = deployment.start()
+        assert survivor.ask("SET", "key", "value")
+        assert survivor.ask("GET", "key") == b"value"
+        for other in others:
+            other.kill()
+        create = ["create", "-p", survivor.port, "--to", store]
+        assert "--allow-stale" in refusal(*create)
+        assert not store.exists()
+        assert "may lack acknowledged writes" in backup(*create, "--allow-stale")
+    with restored(tmp_path, store) as copy:
+        assert copy.ask("GET", "key") == b"value"
 
 
 def test_writes_lost_in_an_asynchronous_failover_stay_on_their_own_branch(tmp_path, cluster):

@@ -1,6 +1,7 @@
 """Histories that fork because a disk was rolled back or a node was copied."""
 
 import contextlib
+import datetime
 import json
 import random
 import shutil
@@ -113,6 +114,21 @@ def test_a_rolled_back_node_gets_its_own_branch(tmp_path, store, node, stop, new
     backup("verify", "--from", store)
     assert [row["branch"] for row in listing(store)["ranges"]] == [branch]
     assert text_in(tmp_path, store) == live + "-last"
+
+
+def test_pruning_keeps_the_points_before_a_recent_fork(tmp_path, store, node):
+    server = node(**archiving(store))
+    append(server, "shared")
+    take_snapshots([server], "terminate")
+    append(server, "-a")
+    archived(server)
+    server.terminate()
+    cutoff = datetime.datetime.now(datetime.UTC).isoformat()
+    roll_back([server])
+    append(server, "-n")
+    backup("choose", "--from", store, "--branch", forked(server))
+    backup("prune", "--from", store, "--keep", cutoff)
+    assert text_in(tmp_path, store, "--branch", "main", "--time", cutoff) == "shared-a"
 
 
 @pytest.mark.parametrize("original_writes", ["never", "first", "at once"])

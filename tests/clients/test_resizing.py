@@ -66,8 +66,8 @@ def test_a_surviving_read_replica_is_saved_and_restored_where_it_fits(sharded, t
     lost.ask("SET", key, "x" * 5_000_000)
     until(lambda: replica.end() >= lost.end())
     lost.kill()
-    until(lambda: "trefoil backup create" in replace_shard(cluster, 2, "--force", code=1), "a refusal")
-    backup("create", "-p", replica.port, "--to", tmp_path / "saved")
+    until(lambda: "create --allow-stale" in replace_shard(cluster, 2, "--force", code=1), "a refusal")
+    backup("create", "-p", replica.port, "--to", tmp_path / "saved", "--allow-stale")
     lose_shard(cluster, 2)
 
     heir.ask("CONFIG", "SET", "maxmemory", "4mb")

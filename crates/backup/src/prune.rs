@@ -86,6 +86,8 @@ impl Pruning {
     }
 
     /// A branch that an operator has decided against goes completely once all of it has expired.
+    ///
+    /// It has the points before the fork, so it stays until the chosen branch reaches back to the cutoff.
     fn add_dismissed_branches(&mut self, inventory: &Inventory) {
         let timelines = inventory.timelines();
         let bases_of = |stream: String| {
@@ -97,7 +99,8 @@ impl Pruning {
             let chosen = layout::stream_of(trunk, branches.chosen.as_deref().unwrap_or(name));
             let is_expired = segments.iter().all(|it| it.last.hlc.millis() < self.cutoff_ms)
                 && !bases_of(stream.clone()).any(|base| is_recent(base, self.cutoff_ms));
-            if branches.is_dismissed(name) && is_expired && bases_of(chosen).next().is_some() {
+            let is_replaced = bases_of(chosen).any(|base| !is_recent(base, self.cutoff_ms));
+            if branches.is_dismissed(name) && is_expired && is_replaced {
                 self.limits.insert(stream.clone(), END_OF_LOG);
             }
         }

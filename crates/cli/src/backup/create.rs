@@ -16,7 +16,7 @@ use trefoil_status::text::{bytes, split_address};
 use super::create_sharded::copy_shards;
 use super::history::RemoteHistory;
 use super::options::KeyFile;
-use crate::connection::Connection;
+use crate::connection::{AskError, Connection};
 use crate::progress::{Progress, say};
 use crate::target::Target;
 
@@ -33,8 +33,23 @@ pub(crate) struct CreateOptions {
     /// Read from the leader even if there is a follower.
     #[arg(long)]
     leader: bool,
+    /// Continue without a leader or read quorum. The backup may then lack acknowledged writes.
+    #[arg(long)]
+    allow_stale: bool,
     #[command(flatten)]
     target: Target,
+}
+
+impl CreateOptions {
+    /// Fails, or warns if the operator accepts a backup that may lack acknowledged writes.
+    fn accept_stale(&self, cause: &str) -> Result<()> {
+        let problem = format!("{cause}, so the backup may lack acknowledged writes");
+        if !self.allow_stale {
+            bail!("{problem}; check `trefoil status`, or pass --allow-stale to take it anyway");
+        }
+        say(&format!("Warning: {problem}."));
+        Ok(())
+    }
 }
 
 /// A node's reply to REPLICATION BACKUP SOURCE.
@@ -122,8 +137,16 @@ fn copy_group(
 ) -> Result<Option<SlotSet>> {
     if group.source.is_crdt() {
         // A read makes a leaderless node catch up with a read quorum.
-        if group.target.connect()?.ask_within(TIMEOUT, &["DBSIZE"]).is_err() {
-            say("Warning: a quorum read failed, so the backup may lack acknowledged writes.");
+        match group.target.connect()?.ask_within(TIMEOUT, &["DBSIZE"]) {
+            Ok(_) => {}
+            // The command requires only @admin, which does not include DBSIZE.
+            Err(AskError::Refused(text)) if text.starts_with("NOPERM") => {
+                say("Warning: this user may not run DBSIZE, so no read quorum was checked.");
+            }
+            Err(error) => {
+                let error = group.target.explain(error);
+                options.accept_stale(&format!("a quorum read failed ({error})"))?;
+            }
         }
     }
     let addresses = crate::status::nodes(&group.target)?;
@@ -158,7 +181,7 @@ pub(super) fn copy_replicas(
     say(&format!("Reading from {role} at {}.", node.target.address()));
     let leader = nodes.iter().find(|node| node.is_leader);
     if leader.is_none() {
-        say("Warning: no leader is reachable, so the backup may lack acknowledged writes.");
+        options.accept_stale("no leader is reachable")?;
     }
     let mut connection = node.target.connect()?;
     let begin = ["REPLICATION", "BACKUP", "BEGIN", &at_least.to_string()];

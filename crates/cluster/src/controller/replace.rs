@@ -41,9 +41,11 @@ impl Controller {
         if let Some(node) = survivors.next() {
             let advice = match shard.electable.contains(&node) {
                 true => format!("see `trefoil failover --plan --shard {}`", lost.0),
-                false => "save it with `trefoil backup create` on that node, stop the node, and \
+                false => {
+                    "save it with `trefoil backup create --allow-stale` on that node, stop it, and \
                           restore that backup with --from"
-                    .into(),
+                        .into()
+                }
             };
             return Next::refuse(format!(
                 "shard {} is not lost: node {node} is running and has its data; {advice}",
