@@ -2,10 +2,12 @@
 
 import contextlib
 import json
+import subprocess
 
 import pytest
 import redis
 from clusters import node, until
+from conftest import free_port
 from redis.crc import key_slot
 from redis_clusters import SourceCluster, assert_copied, keys_on
 from redis_servers import LIBRARY, deployed, start_redis, trefoil
@@ -234,3 +236,41 @@ def test_a_sharded_cluster_with_followers_and_a_password_for_the_source(start_re
     cut_over(successor)
     assert keys_on([leaders[0], successor]) == keys_on(source.primaries)
     assert forwarding(leaders[1]).incr(target.key_in(0)) == 1
+
+
+def test_a_shard_confirms_only_a_committed_cutover(start_redis, sharded):
+    source, target = SourceCluster(start_redis), sharded(2, 2, acks="sync")
+    leaders = [target.leader(0), target.leader(1)]
+    source.write(0, 100)
+    leaders[0].follow(source.primaries[0])
+    await_no_lag(source, leaders)
+    follower = next(it for it in target.nodes if it.info().get("master_port") == leaders[1].port)
+    follower.freeze()
+
+    def reply():
+        try:
+            return str(leaders[0].one(socket_timeout=60).execute_command("REPLICAOF", "NO", "ONE"))
+        except redis.ResponseError as error:
+            return "is not current" not in str(error) and str(error)
+
+    assert "shard 1 has not confirmed" in until(reply, "a cutover that begins")
+    follower.thaw()
+    cut_over(leaders[0])
+    assert_copied(source, leaders)
+
+
+def test_a_cluster_is_followed_with_mutual_tls(start_redis, node, tmp_path):
+    cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
+    extensions = " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    subprocess.run([*(request + extensions).split(), "-out", cert, "-keyout", key], check=True, capture_output=True)
+    tls = {"tls_cert_file": cert, "tls_key_file": key, "tls_ca_cert_file": cert, "tls_replication": "yes"}
+
+    def start(kind, **options):
+        return start_redis(kind, tls_port=free_port(), tls_cluster="yes", **tls, **options)
+
+    source, target = SourceCluster(start, "redis7"), node(**tls)
+    source.write(0, 100)
+    target.ask("REPLICAOF", "127.0.0.1", source.primaries[0].options["tls_port"])
+    assert_copied(source, [target])
+    cut_over(target)

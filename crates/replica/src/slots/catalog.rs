@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, ShardId};
+use trefoil_clock::{Epoch, FeatureLevel, Lsn, NodeId, ShardId};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::merge_catalog_state;
@@ -16,7 +16,7 @@ use super::channel::Channel;
 use super::context::{Gate, SlotContext};
 use super::holdings::log_holdings;
 use super::message::Message;
-use super::wait::{Halt, IDLE_POLL_US, SECOND_US, failed};
+use super::wait::{Halt, IDLE_POLL_US, POLL_MAX_US, SECOND_US, failed};
 use crate::link::{Dial, Link, LinkDriver, Now};
 use crate::redis_links::SOURCE;
 use crate::replica::Replica;
@@ -154,6 +154,30 @@ fn shared_version(replica: &Replica) -> u64 {
     hasher.finish()
 }
 
+/// The shared entries at one point of the log.
+pub(super) struct Draft {
+    entries: Vec<u8>,
+    role_generation: u64,
+    /// The record that has to commit before the entries are sent.
+    depends_on: Lsn,
+}
+
+impl Draft {
+    fn of(replica: &Replica) -> Draft {
+        let (shares_source, mut entries) = (shares_source(replica), Vec::new());
+        let is_sent = |namespace, name: &[u8]| {
+            is_shared(namespace, name) && (namespace != Namespace::RedisSource || shares_source)
+        };
+        replica.keyspace.catalog().encode_some(is_sent, &mut entries);
+        // A failover must not undo a cutover that this shard has confirmed to the others.
+        let depends_on = match shares_source && replica.has_followed_redis() {
+            true => replica.keyspace.sequencer().last_lsn(),
+            false => Lsn::ZERO,
+        };
+        Draft { entries, role_generation: replica.replication.role_generation(), depends_on }
+    }
+}
+
 /// Dials another shard's leader and queues the catalog, with which every link begins.
 pub(super) fn connect(
     context: &SlotContext,
@@ -161,17 +185,18 @@ pub(super) fn connect(
     channel: &mut Channel,
     to: NodeId,
 ) -> Result<(), Halt> {
-    let (replica, mut entries) = (&context.replica, Vec::new());
-    context.in_gate(now, Gate::Read, |_, _| {
-        let is_sent = |namespace, name: &[u8]| {
-            is_shared(namespace, name)
-                && (namespace != Namespace::RedisSource || shares_source(replica))
-        };
-        replica.keyspace.catalog().encode_some(is_sent, &mut entries);
-        Ok(())
-    })?;
+    let replica = &context.replica;
+    let draft = match channel.draft.take() {
+        Some(draft) => context.table().map(|_| draft)?,
+        None => context.in_gate(now, Gate::Read, |_, _| Ok(Draft::of(replica)))?,
+    };
+    let released = replica.released_in(draft.role_generation, None);
+    if released.ok_or_else(|| failed("this node's role has changed"))? < draft.depends_on {
+        channel.draft = Some(draft);
+        return Err(Halt::Until(now.uptime_us + POLL_MAX_US));
+    }
     channel.link.dial(Dial::Shard(to));
-    channel.call(Message::Catalog(replica.replication.cluster(), &entries))
+    channel.call(Message::Catalog(replica.replication.cluster(), &draft.entries))
 }
 
 /// Merges another shard's catalog.

@@ -1,5 +1,6 @@
 //! Messages, replies and timeouts on a shard link.
 
+use super::catalog::Draft;
 use super::message::{Message, frame_len};
 use super::wait::{Halt, IDLE_POLL_US, SECOND_US, failed};
 use crate::link::{Disconnect, IdleTimer, Link};
@@ -12,13 +13,16 @@ pub(super) struct Channel {
     pub(super) link: Link,
     /// A wait for the peer fails once no byte has moved for this long.
     pub(super) timeout_us: u64,
+    /// The catalog with which the link will begin.
+    pub(super) draft: Option<Draft>,
     awaits_reply: bool,
     idle: IdleTimer,
 }
 
 impl Channel {
     pub(super) fn new(link: Link) -> Channel {
-        Channel { link, timeout_us: TIMEOUT_US, awaits_reply: false, idle: IdleTimer::default() }
+        let idle = IdleTimer::default();
+        Channel { link, timeout_us: TIMEOUT_US, draft: None, awaits_reply: false, idle }
     }
 
     pub(super) fn close(&mut self) {
