@@ -8,7 +8,7 @@ import redis
 from clusters import Node, caught_up, fill, node, until
 from conftest import command_line, free_port
 from redis_clusters import keys_on
-from redis_servers import assert_same_data, populate, start_redis, trefoil, writing
+from redis_servers import assert_same_data, data_of, populate, start_redis, trefoil, writing
 from sharded import forwarding, sharded
 
 __all__ = ["node", "sharded", "start_redis"]
@@ -89,7 +89,7 @@ def test_a_save_that_cannot_write_the_file_fails(node):
     server = node(dbfilename="dump.rdb")
     before, identity = server.ask("LASTSAVE"), (server.data / "node.id").read_bytes()
     (server.data / "notes.rdb").write_text("not an RDB")
-    for name in ["../outside.rdb", "node.id", "notes.rdb"]:
+    for name in ["../outside.rdb", "node.id", "import.incomplete", "notes.rdb"]:
         server.ask("CONFIG", "SET", "dbfilename", name)
         with pytest.raises(redis.ResponseError, match="see the server log"):
             server.ask("SAVE")
@@ -106,3 +106,31 @@ def test_a_node_that_cannot_write_the_file_refuses_the_setting(tmp_path):
     options = {"peer": "off", "save_rdb": "redis", "dbfilename": "sub/dump.rdb"}
     ran = trefoil(*command_line(free_port(), tmp_path / "data", options)[1:])
     assert ran.returncode == 1 and "dbfilename must be a file name" in ran.stderr
+
+
+def test_a_rewritten_dbfilename_cannot_create_one_of_the_nodes_files(node):
+    # CONFIG SET and CONFIG REWRITE lead to such a start. This file marks the data as incomplete.
+    server = node(dbfilename="import.incomplete")
+    server.ask("SET", "key", 1)
+    assert server.ask("SAVE") and server.says("dbfilename must end in .rdb")
+    for setting in [("dir", str(server.folder)), ("save-rdb", "redis")]:
+        with pytest.raises(redis.ResponseError):
+            server.ask("CONFIG", "SET", *setting)
+    server.terminate()
+    server.restart()
+    assert (server.ask("GET", "key"), server.files("import")) == (b"1", [])
+
+
+def test_shutdown_save_replaces_an_rdb_with_any_name(start_redis, node):
+    server = node(dbfilename="redis.db")
+    source = start_redis()
+    source.ask("SAVE")
+    server.terminate()
+    shutil.copy(source.data / "dump.rdb", server.data / "redis.db")
+    server.restart()
+    populate(server)
+    expected = data_of(server)
+    server.one().shutdown(save=True)
+    assert server.process.wait(timeout=60) == 0
+    assert data_of(start_redis(rdb=server.data / "redis.db")) == expected
+    assert server.files("redis") == ["redis.db", "redis.db.original"]

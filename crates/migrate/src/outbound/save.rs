@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
@@ -53,8 +53,7 @@ pub fn start_saving(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
     let obstacle = match () {
         () if replica.regions.is_some() => Some("that needs single-leader mode"),
         () if settings.replication.is_witness() => Some("a witness has no data"),
-        () if path.parent() != Some(dir) => Some("dbfilename must be a file name, not a path"),
-        () => None,
+        () => name_obstacle(dir, &path),
     };
     if let Some(obstacle) = obstacle {
         let text = format!("SAVE and BGSAVE cannot write {}: {obstacle}", path.display());
@@ -68,11 +67,11 @@ pub fn start_saving(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
     replica.redis.rdb_saves.on_start(wall_ms(), Lsn::ZERO);
     replica.redis.writes_rdb.store(true, Relaxed);
     let context = Arc::clone(context);
-    let body = Box::new(move || run(&context, &path));
+    let body = Box::new(move || run(&context));
     spawn(thread::Builder::new().name("rdb-save".into()), body).map(drop)
 }
 
-fn run(context: &Context, first_path: &Path) {
+fn run(context: &Context) {
     let (replica, saves) = (&*context.replica, &context.replica.redis.rdb_saves);
     while saves.wait(CHECK_INTERVAL) && !context.is_stopped() {
         let is_requested = saves.is_requested();
@@ -83,7 +82,7 @@ fn run(context: &Context, first_path: &Path) {
         }
         // Save points trigger the snapshot thread by themselves.
         let snapshot = if is_requested { await_snapshot(context) } else { Ok(()) };
-        let saved = snapshot.and_then(|()| save(context, &current_path(context, first_path)?));
+        let saved = snapshot.and_then(|()| save(context));
         if let Err(error) = &saved {
             tracing::error!("cannot write the RDB file, so it is outdated: {error}");
         }
@@ -103,20 +102,26 @@ fn await_snapshot(context: &Context) -> io::Result<()> {
     Err(io::Error::other("this node is shutting down"))
 }
 
-/// A client's CONFIG SET must not be able to aim SAVE at any other kind of file.
-fn current_path(context: &Context, first_path: &Path) -> io::Result<PathBuf> {
-    let dir = context.disk.dir();
-    let path = first_start::rdb_path(&context.replica.settings, dir);
-    let is_safe = path.parent() == Some(dir) && path.extension().is_some_and(|it| it == "rdb");
-    if is_safe || path == first_path {
-        return Ok(path);
+/// Says why saves may not write to `path`.
+///
+/// Clients can set `dbfilename`, and keep it across a restart with CONFIG REWRITE. It must therefore
+/// never name one of the node's own files, including those that do not exist yet.
+fn name_obstacle(dir: &Path, path: &Path) -> Option<&'static str> {
+    if path.parent() != Some(dir) {
+        return Some("dbfilename must be a file name, not a path");
     }
-    Err(io::Error::other("dbfilename can only be changed to a file name that ends in .rdb"))
+    let is_rdb = || read_head(path).ok().flatten().is_some_and(|it| parse_header(&it).is_some());
+    let is_allowed = path.extension().is_some_and(|it| it == "rdb") || is_rdb();
+    (!is_allowed).then_some("dbfilename must end in .rdb, unless it names an existing RDB file")
 }
 
 /// Returns the last record that the file includes.
-fn save(context: &Context, path: &Path) -> io::Result<Lsn> {
-    let (replica, temporary) = (&context.replica, context.disk.dir().join(TEMPORARY));
+fn save(context: &Context) -> io::Result<Lsn> {
+    let (replica, dir) = (&context.replica, context.disk.dir());
+    let (path, temporary) = (&first_start::rdb_path(&replica.settings, dir), dir.join(TEMPORARY));
+    if let Some(obstacle) = name_obstacle(dir, path) {
+        return Err(io::Error::other(format!("{}: {obstacle}", path.display())));
+    }
     let head = read_head(path)?;
     if head.as_ref().is_some_and(|head| !head.is_empty() && parse_header(head).is_none()) {
         return Err(io::Error::other(format!("{} exists and is no RDB file", path.display())));
