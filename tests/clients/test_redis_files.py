@@ -183,6 +183,15 @@ def test_an_import_fails_if_its_keys_are_evicted(start_redis, node):
     assert target.ask("DBSIZE") <= remaining < 10_000
 
 
+def test_an_import_says_if_the_user_may_not_check_the_keys(start_redis, node):
+    source, target = start_redis(), node()
+    source.ask("DEBUG", "POPULATE", 3)
+    target.ask("ACL", "SETUSER", "default", "-exists")
+    imported = trefoil("import", saved(source), "-p", target.port)
+    assert (imported.returncode, target.ask("DBSIZE")) == (0, 3), imported.stderr
+    assert imported.stdout.startswith("imported 3 keys") and "not checked" in imported.stdout
+
+
 def test_an_import_does_not_count_expired_keys(start_redis, node):
     source, target = start_redis(), node()
     source.ask("DEBUG", "SET-ACTIVE-EXPIRE", 0)

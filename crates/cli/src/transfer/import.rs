@@ -50,17 +50,20 @@ pub(crate) fn run(options: &ImportOptions) -> Result<ExitCode> {
     }
     let data = verify(options).context("nothing was imported")?;
     let (verb, expired) = match options.check {
-        true => ("found", 0),
+        true => ("found", Some(0)),
         false => {
             write(options, &data)?;
             ("imported", count_expired(&options.target, &data)?)
         }
     };
-    let note =
-        if expired > 0 { format!("; {expired} more keys have expired") } else { String::new() };
+    let note = match expired {
+        None => "; not checked for eviction or expiry, because the user may not run EXISTS".into(),
+        Some(0) => String::new(),
+        Some(expired) => format!("; {expired} more keys have expired"),
+    };
     crate::output::print(&format!(
         "{verb} {} keys and {} function libraries, skipped {}{note}\n",
-        data.keys - expired,
+        data.keys - expired.unwrap_or(0),
         data.libraries().len(),
         data.skipped
     ))?;
@@ -117,14 +120,19 @@ fn write_libraries(
     pipeline.call(&[b"FUNCTION", b"RESTORE", &payload, policy]).map(drop)
 }
 
-/// Returns the number of imported keys that have expired, and fails if any other is gone.
-fn count_expired(target: &Target, data: &Resolved) -> Result<u64> {
+/// Returns the number of imported keys that have expired, and fails if any other is gone. Returns
+/// `None` if the user may not check the keys.
+fn count_expired(target: &Target, data: &Resolved) -> Result<Option<u64>> {
     let mut pipeline = Pipeline::open(target, Progress::new("checking", data.keys))?;
     let exists = |entry: Entry<'_>, request: &mut Vec<u8>| {
         encode_command(request, &[b"EXISTS", entry.key]);
     };
-    pipeline.run(data, exists).context("all keys were written, but they could not be checked")?;
-    let Absent { expired, lost, first_lost } = pipeline.absent;
+    let checked = pipeline.run(data, exists);
+    let Absent { expired, lost, first_lost, is_denied } = pipeline.absent;
+    if is_denied && lost == 0 {
+        return Ok(None);
+    }
+    checked.context("all keys were written, but they could not be checked")?;
     ensure!(
         lost == 0,
         "only {} of {} keys remain, and {lost} are gone, such as {first_lost}. The cluster has \
@@ -133,7 +141,7 @@ fn count_expired(target: &Target, data: &Resolved) -> Result<u64> {
         data.keys - expired - lost,
         data.keys
     );
-    Ok(expired)
+    Ok(Some(expired))
 }
 
 /// A key whose command has not been answered.
@@ -149,6 +157,8 @@ struct Absent {
     expired: u64,
     lost: u64,
     first_lost: String,
+    /// Whether the ACL has refused a command, so that the counts are incomplete.
+    is_denied: bool,
 }
 
 /// Sends one command for each key, in batches.
@@ -215,6 +225,8 @@ impl<'t> Pipeline<'t> {
         let db = self.db;
         let describe = |it: &Pending| format!("key {} in database {db}", quoted(&it.key));
         if let Some((pending, error)) = refused {
+            self.absent.is_denied =
+                matches!(&error, AskError::Refused(text) if text.starts_with("NOPERM"));
             return Err(anyhow!("{}: {}", describe(&pending), target.explain(error)));
         }
         let now_ms = if absent.is_empty() { 0 } else { self.now_ms() };
