@@ -283,6 +283,10 @@ def test_a_fork_of_one_shard_leaves_the_others_alone(tmp_path, store, sharded):
     take_snapshots([second], "terminate")
     write("-a")
     archived(first, second)
+    # The other shard's node would refuse a member whose control log has gone back too.
+    assert second.terminate() == 0
+    for name in ("control.log", "node.generation"):
+        shutil.copy(second.data / name, second.folder / "snapshot")
     roll_back([second])
     write("-n")
     branch = forked(second)

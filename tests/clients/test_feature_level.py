@@ -15,7 +15,8 @@ from clusters import Node, cluster, node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
 from live_members import fleet  # noqa: F401
 from peer_network import logs, node_id
-from test_peer_security import crc32c, exchange, hello
+from peer_probe import crc32c, hello
+from test_peer_security import exchange
 from topologies import Deployment, cli
 
 pytestmark = pytest.mark.trefoil
@@ -204,7 +205,7 @@ def test_an_old_member_is_named_and_is_sent_nothing_new(node):
             connection, _ = listener.accept()
             with connection, connection.makefile("rb") as stream, contextlib.suppress(OSError):
                 body = stream.read(struct.unpack("<8xH4x", stream.read(14))[0])
-                kinds.append(body[-1:])
+                kinds.append(body[72:73])
                 assert struct.unpack("<xHH", body[:5]) == (OLD, NEW)
                 if kinds[-1] == STATUS:
                     connection.sendall(hello(OLD, OLD, STATUS) + b"%%1\r\n+info\r\n$%d\r\n%s\r\n" % (len(info), info))
