@@ -79,19 +79,24 @@ impl Nemesis {
 fn find_leader(nodes: &Nodes) -> Result<()> {
     wait_until("a leader takes writes", PATIENCE, || {
         let newest = (0..nodes.count()).filter_map(|node| Some((led_epoch(nodes, node)?, node)));
-        let Some((_, leader)) = newest.max() else { bail!("nobody says that it leads") };
+        let Some((epoch, leader)) = newest.max() else { bail!("nobody says that it leads") };
         nodes.ask(leader, &["SET", "probe", "1"])?;
+        // A node that has handed over meanwhile forwards the write to its successor.
+        if led_epoch(nodes, leader) != Some(epoch) {
+            bail!("node {leader} is handing over, or has done so");
+        }
         nodes.set_leader(leader);
         Ok(Some(()))
     })
 }
 
-/// In which epoch a node leads, if it does.
+/// The epoch in which a node leads, unless it is handing over. FAILOVER replies before that ends.
 fn led_epoch(nodes: &Nodes, node: usize) -> Option<u64> {
     let fields = nodes.info(node).ok()?;
     let value =
         |name| fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.trim());
-    value("epoch")?.parse().ok().filter(|_| value("trefoil_role") == Some("leader"))
+    let stays = value("master_failover_state").is_none_or(|state| state == "no-failover");
+    value("epoch")?.parse().ok().filter(|_| stays && value("trefoil_role") == Some("leader"))
 }
 
 /// With one voter less nobody could agree on another leader.
