@@ -11,6 +11,7 @@ import redis
 from clusters import same_contents, until
 from conftest import binary
 from deployments import deploy, wait_ready
+from peer_probe import crc32c
 
 pytestmark = pytest.mark.trefoil
 
@@ -19,15 +20,6 @@ def repair(node, *flags):
     words = [binary(), "repair", "--port", str(node.port), *flags]
     done = subprocess.run(words, capture_output=True, text=True, timeout=240, check=False)
     return done.returncode, done.stdout + done.stderr
-
-
-def crc32c(data):
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
-    return crc ^ 0xFFFFFFFF
 
 
 def corrupt(world, node, replacements):

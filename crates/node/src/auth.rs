@@ -224,7 +224,8 @@ pub fn node_login(node: &Node) -> Option<Vec<u8>> {
     Some(out)
 }
 
-fn read(setting: &RwLock<Vec<u8>>) -> Vec<u8> {
+/// The value of a text parameter.
+pub(crate) fn read(setting: &RwLock<Vec<u8>>) -> Vec<u8> {
     setting.read().unwrap_or_else(PoisonError::into_inner).clone()
 }
 

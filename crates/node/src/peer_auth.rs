@@ -9,7 +9,7 @@
 //!   it belongs to the cluster, with a key that members share: a password hash, the ACL file or the
 //!   cluster's id. These keys are not secret, so they never count for another user.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use ring::hmac;
 use trefoil_clock::{ClusterId, FeatureLevel};
@@ -18,6 +18,7 @@ use trefoil_store::catalog::Catalog;
 use trefoil_wire::peer::{ClusterSecret, Hello, Keys, LinkKind, LocalPolicy, Role};
 
 use crate::acl::{Account, Users, file, password_hash};
+use crate::auth::read;
 use crate::clients::DEFAULT_USER;
 use crate::node::Node;
 
@@ -257,10 +258,6 @@ impl<L: LocalLink> LocalPolicy for LinkPolicy<L> {
 fn first_region(settings: &Settings) -> Option<Vec<u8>> {
     let list = read(&settings.replication.regions);
     list.split(|&byte| byte == b'=').next().filter(|name| !name.is_empty()).map(<[u8]>::to_vec)
-}
-
-fn read(setting: &RwLock<Vec<u8>>) -> Vec<u8> {
-    setting.read().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 #[cfg(test)]
