@@ -5,13 +5,13 @@ import time
 
 import pytest
 import redis
-from clusters import Node, caught_up, fill, node, until
+from clusters import Node, caught_up, cluster, fill, node, until
 from conftest import command_line, free_port
 from redis_clusters import keys_on
 from redis_servers import assert_same_data, data_of, populate, start_redis, trefoil, writing
 from sharded import forwarding, sharded
 
-__all__ = ["node", "sharded", "start_redis"]
+__all__ = ["cluster", "node", "sharded", "start_redis"]
 pytestmark = pytest.mark.trefoil
 
 
@@ -65,6 +65,26 @@ def test_a_follower_saves_a_point_in_time_under_writes(start_redis, node):
     copy = start_redis(rdb=follower.data / "dump.rdb")
     assert copy.ask("DBSIZE") == leader.ask("DBSIZE")
     assert len(set(copy.ask("MGET", *keys))) == 1
+
+
+def test_a_follower_saves_only_committed_writes(start_redis, cluster):
+    leader, follower, other = cluster(3, acks="sync", dbfilename="dump.rdb")
+    leader.ask("SET", "committed", 1)
+    caught_up(leader, follower)
+    other.freeze()
+    last, client = follower.info("persistence")["log_durable_lsn"], leader.one()
+    client.connection.send_command("SET", "pending", 1)
+    until(lambda: follower.info("persistence")["log_durable_lsn"] > last, "a replicated write")
+    follower.ask("SAVE")
+    assert start_redis(rdb=follower.data / "dump.rdb").ask("KEYS", "*") == [b"committed"]
+
+    # Recovery applies the whole log, and only a leader can tell how much of it is committed.
+    leader.kill()
+    follower.kill()
+    follower.restart()
+    with pytest.raises(redis.ResponseError):
+        follower.ask("SAVE")
+    assert follower.says("has not caught up")
 
 
 def test_each_shard_saves_its_own_keys(start_redis, sharded):

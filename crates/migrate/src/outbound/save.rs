@@ -75,9 +75,9 @@ fn run(context: &Context) {
     let (replica, saves) = (&*context.replica, &context.replica.redis.rdb_saves);
     while saves.wait(CHECK_INTERVAL) && !context.is_stopped() {
         let is_requested = saves.is_requested();
-        if !(is_requested || save_point_reached(replica, saves, wall_ms()))
-            || !saves.on_begun(wall_ms())
-        {
+        let is_due =
+            replica.replication.is_ready() && save_point_reached(replica, saves, wall_ms());
+        if !(is_requested || is_due) || !saves.on_begun(wall_ms()) {
             continue;
         }
         // Save points trigger the snapshot thread by themselves.

@@ -68,7 +68,7 @@ pub(super) fn take(
         write_piece(&mut spool, &[])?;
     }
     let gate = log.is_follower.then(|| context.exclusive()).transpose()?;
-    let end = live.sequencer().last_lsn().max(if log.is_follower { log.end()? } else { Lsn::ZERO });
+    let end = live.sequencer().last_lsn();
     drop(gate);
     if owned() != slots {
         return Err(io::Error::other("slots have moved meanwhile; try again"));

@@ -48,19 +48,25 @@ impl<'c> LogView<'c> {
         if replication.role() != role || replication.role_generation() != self.role_generation {
             return Err(io::Error::other("this node is loading data, or changing its role"));
         }
+        if self.is_follower && !replication.is_ready() {
+            return Err(io::Error::other("this follower has not caught up with its leader"));
+        }
         if self.context.is_stopped() {
             return Err(io::Error::other("this node is shutting down"));
         }
         Ok(())
     }
 
-    /// The last record that is in the log files and, on a leader, committed.
+    /// The last record that is committed and in the log files.
     pub(super) fn end(self) -> io::Result<Lsn> {
-        self.check_current()?;
         let replica = &self.context.replica;
-        let written = replica.log.written_end().map(|end| end.lsn);
-        let released = replica.released_in(self.role_generation, None);
-        Ok(if self.is_follower { written } else { released.min(written) }.unwrap_or(Lsn::ZERO))
+        let committed = match self.is_follower {
+            // If the follower is ready after this, it has applied only committed records.
+            true => Some(replica.keyspace.sequencer().last_lsn()),
+            false => replica.released_in(self.role_generation, None),
+        };
+        self.check_current()?;
+        Ok(committed.min(replica.log.written_end().map(|end| end.lsn)).unwrap_or(Lsn::ZERO))
     }
 }
 
