@@ -238,7 +238,8 @@ def test_a_sharded_cluster_with_followers_and_a_password_for_the_source(start_re
     assert forwarding(leaders[1]).incr(target.key_in(0)) == 1
 
 
-def test_a_shard_confirms_only_a_committed_cutover(start_redis, sharded):
+@pytest.mark.parametrize("repeated_on", ["the same leader", "its successor", "the other shard"])
+def test_a_shard_confirms_only_a_committed_cutover(start_redis, sharded, repeated_on):
     source, target = SourceCluster(start_redis), sharded(2, 2, acks="sync")
     leaders = [target.leader(0), target.leader(1)]
     source.write(0, 100)
@@ -254,8 +255,15 @@ def test_a_shard_confirms_only_a_committed_cutover(start_redis, sharded):
             return "is not current" not in str(error) and str(error)
 
     assert "shard 1 has not confirmed" in until(reply, "a cutover that begins")
+    if repeated_on == "its successor":
+        old = leaders[0]
+        leaders[0] = next(it for it in target.nodes if it is not follower and it.info().get("master_port") == old.port)
+        until(lambda: old.ask("FAILOVER"), "a handover")
+        until(lambda: leaders[0].info()["role"] == "master", "a successor")
+    if repeated_on != "the other shard":
+        assert "shard 1 has not confirmed" in reply()
     follower.thaw()
-    cut_over(leaders[0])
+    cut_over(leaders[repeated_on == "the other shard"])
     assert_copied(source, leaders)
 
 

@@ -81,26 +81,26 @@ fn cut_over_from_cluster(
              cutover-allow-incomplete yes to stop following anyway"
         )));
     }
-    if !change_source(call, None)? {
+    let cutover = Cutover { since_ms: source.since_ms, at_ms: call.worker.writer.now_ms };
+    if !change_source(call, None, Some(cutover))? {
         return Ok(Some(Flow::Retry));
     }
     tracing::info!("stopped following the cluster at {source}; accepting writes");
-    let cutover = Cutover { since_ms: source.since_ms, at_ms: call.worker.writer.now_ms };
-    *call.worker.node.redis.cutover() = Some(cutover);
     await_shards(call)
 }
 
 /// Replies to a cutover from a Redis Cluster once every shard has stopped its links.
 fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
     let node = &call.worker.node;
-    let cutover = node.redis.cutover().filter(|_| node.replication.is_leading());
+    let cutover = node.redis_cutover().filter(|_| node.replication.is_leading());
     let Some(Cutover { since_ms, at_ms }) = cutover else { return Ok(None) };
     let shards = node.sharding.table().map_or(vec![node.sharding.shard()], |it| it.data_shards());
     let late = shards.into_iter().find(|&shard| {
         node.redis_coverage(shard).is_some_and(|it| it.since_ms == since_ms && it.is_following)
     });
     if let Some(shard) = late {
-        if call.worker.writer.now_ms < at_ms + CUTOVER_TIMEOUT_MS && !call.worker.is_in_exec() {
+        let is_recent = call.worker.writer.now_ms.abs_diff(at_ms) < CUTOVER_TIMEOUT_MS;
+        if is_recent && !call.worker.is_in_exec() {
             return Ok(Some(Flow::Retry));
         }
         return Err(CommandError::Detailed(format!(
@@ -109,7 +109,10 @@ fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
             shard.0
         )));
     }
-    *node.redis.cutover() = None;
+    if !call.change_catalog(Namespace::RedisSource, |_| Ok(vec![Cutover::change(None)]))? {
+        return Ok(Some(Flow::Retry));
+    }
+    let node = &call.worker.node;
     let missing = node.slots_missing_from_redis(since_ms);
     if !missing.is_empty() {
         let text = format!("the cutover is done, but the copy of slots {missing} was not current");
@@ -118,7 +121,6 @@ fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
             return Err(CommandError::Detailed(format!("ERR {text}; start the migration again")));
         }
     }
-    call.depends_on = node.keyspace.sequencer().last_lsn();
     call.reply().ok();
     Ok(Some(Flow::Continue))
 }
@@ -204,7 +206,7 @@ fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError>
 
 fn store(call: &mut NodeCall<'_>, source: Option<&Source>) -> Result<Flow, CommandError> {
     check_leading(&call.worker.node)?;
-    if !change_source(call, source)? {
+    if !change_source(call, source, None)? {
         return Ok(Flow::Retry);
     }
     call.reply().ok();
@@ -222,13 +224,21 @@ fn check_leading(node: &Node) -> Result<(), CommandError> {
 }
 
 /// Returns false if the command has to be retried.
-fn change_source(call: &mut NodeCall<'_>, source: Option<&Source>) -> Result<bool, CommandError> {
-    if !call.change_catalog(Namespace::RedisSource, |node| Ok(node.redis_source_changes(source)))? {
+fn change_source(
+    call: &mut NodeCall<'_>,
+    source: Option<&Source>,
+    cutover: Option<Cutover>,
+) -> Result<bool, CommandError> {
+    let plan = |node: &Node| {
+        let mut changes = node.redis_source_changes(source);
+        changes.extend(cutover.map(|it| Cutover::change(Some(it))));
+        Ok(changes)
+    };
+    if !call.change_catalog(Namespace::RedisSource, plan)? {
         return Ok(false);
     }
     let node = &call.worker.node;
     node.notice_redis_source();
-    *node.redis.cutover() = None;
     // The catalog has the source, so CONFIG REWRITE must not keep an older one.
     node.settings.replication.set_replicaof(None);
     Ok(true)

@@ -10,7 +10,7 @@ use trefoil_log::{
     write_all_at,
 };
 use trefoil_replica::data_dir::{SHARD, stream};
-use trefoil_replica::redis_links::{POSITION, SOURCE};
+use trefoil_replica::redis_links::{Cutover, POSITION, SOURCE};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::Effect;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer, txn};
@@ -182,7 +182,8 @@ impl NewLog {
     fn forget_redis_source(&mut self, after: Hlc) -> Result<()> {
         let scratch =
             Keyspace::new(KeyHasher::new(0), Sequencer::starting_after(self.last(), after), 1);
-        let deletes = [SOURCE, POSITION].map(|name| Change { name: name.into(), value: None });
+        let deletes =
+            [SOURCE, POSITION, Cutover::NAME].map(|name| Change { name: name.into(), value: None });
         txn::change_catalog(
             &scratch,
             &mut txn::Writer::new(0, 1),

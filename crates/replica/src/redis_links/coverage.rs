@@ -41,3 +41,30 @@ impl Coverage {
         })
     }
 }
+
+/// A REPLICAOF NO ONE that has not got its final reply. It is in every shard's catalog, so that any
+/// leader can finish it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cutover {
+    /// [`super::Source::since_ms`] of the source.
+    pub since_ms: u64,
+    /// The time of the command, in Unix milliseconds.
+    pub at_ms: u64,
+}
+
+impl Cutover {
+    /// The name of its catalog entry.
+    pub const NAME: &[u8] = b"source.cutover";
+
+    /// The catalog change that stores or deletes it.
+    #[must_use]
+    pub fn change(cutover: Option<Cutover>) -> Change {
+        let value = cutover.map(|it| format!("{} {}", it.since_ms, it.at_ms).into());
+        Change { name: Cutover::NAME.into(), value }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Cutover> {
+        let [since_ms, at_ms] = super::words(bytes)?;
+        Some(Cutover { since_ms: since_ms.parse().ok()?, at_ms: at_ms.parse().ok()? })
+    }
+}

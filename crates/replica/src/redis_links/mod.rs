@@ -14,7 +14,7 @@ use trefoil_clock::Lsn;
 use trefoil_store::catalog::Change;
 
 use crate::snapshot_status::SnapshotStatus;
-pub use coverage::Coverage;
+pub use coverage::{Coverage, Cutover};
 pub use slots::{InvalidSlots, Slots};
 pub use status::{LinkPhase, LinkStatus, SourceStatus};
 
@@ -190,15 +190,6 @@ pub enum ServerKind {
 /// The kind of a server, or the reason why it did not answer.
 pub type ProbeResult = Result<ServerKind, String>;
 
-/// A REPLICAOF NO ONE that the other shards have to confirm.
-#[derive(Clone, Copy, Debug)]
-pub struct Cutover {
-    /// [`Source::since_ms`] of the source.
-    pub since_ms: u64,
-    /// The time of the command, in Unix milliseconds.
-    pub at_ms: u64,
-}
-
 /// The shared state of a node's Redis links.
 #[derive(Default)]
 pub struct RedisLinks {
@@ -207,7 +198,6 @@ pub struct RedisLinks {
     /// Whether SAVE and BGSAVE write an RDB file.
     pub writes_rdb: AtomicBool,
     status: Mutex<SourceStatus>,
-    cutover: Mutex<Option<Cutover>>,
     replicas: Mutex<BTreeMap<u64, RedisReplica>>,
     /// By client id.
     probes: Mutex<BTreeMap<u64, (Source, Option<ProbeResult>)>>,
@@ -219,11 +209,6 @@ pub struct RedisLinks {
 }
 
 impl RedisLinks {
-    /// The last cutover from a Redis Cluster that this node began.
-    pub fn cutover(&self) -> MutexGuard<'_, Option<Cutover>> {
-        lock(&self.cutover)
-    }
-
     /// The links to the source.
     pub fn status(&self) -> MutexGuard<'_, SourceStatus> {
         lock(&self.status)

@@ -7,7 +7,7 @@ use trefoil_clock::ShardId;
 use trefoil_store::catalog::{Change, Namespace};
 
 use super::Replica;
-use crate::redis_links::{Coverage, LOADING, POSITION, SOURCE, Slots, Source, lock};
+use crate::redis_links::{Coverage, Cutover, LOADING, POSITION, SOURCE, Slots, Source, lock};
 use crate::snapshot_status::SnapshotStatus;
 
 impl Replica {
@@ -98,6 +98,12 @@ impl Replica {
         Coverage::decode(&self.redis_entry(&Coverage::name(shard))?)
     }
 
+    /// The cutover from a Redis Cluster that awaits its final reply.
+    #[must_use]
+    pub fn redis_cutover(&self) -> Option<Cutover> {
+        Cutover::decode(&self.redis_entry(Cutover::NAME)?)
+    }
+
     /// The slots whose owners lack a complete copy of the Redis Cluster named at `since_ms`.
     #[must_use]
     pub fn slots_missing_from_redis(&self, since_ms: u64) -> Slots {
@@ -134,6 +140,9 @@ impl Replica {
         let mut changes = vec![Change { name: SOURCE.into(), value: source.map(Source::encode) }];
         if source.is_none() || self.redis_source().is_none() {
             changes.push(Change { name: POSITION.into(), value: None });
+        }
+        if source.is_some() && self.redis_cutover().is_some() {
+            changes.push(Cutover::change(None));
         }
         changes
     }
