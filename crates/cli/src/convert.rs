@@ -4,18 +4,16 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use trefoil_backup::restore::{Member, convert};
-use trefoil_clock::{Hlc, Lsn};
+use trefoil_backup::restore::{Member, convert, prepare_recovery};
 use trefoil_config::settings::Settings;
-use trefoil_log::{FsDisk, WriterOptions};
+use trefoil_log::FsDisk;
 use trefoil_replica::clock::now_ms as wall_ms;
 use trefoil_replica::data_dir::load_witness;
 use trefoil_replica::identity;
 use trefoil_replica::preflight::check_flags;
-use trefoil_replica::recovery::{StartOptions, load_into};
+use trefoil_replica::recovery::load_into;
 use trefoil_server::terminal::escape;
 use trefoil_store::record::codec::TABLES;
-use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 /// Options of `trefoil convert`.
 #[derive(Args, Debug)]
@@ -46,14 +44,7 @@ pub(crate) fn run(options: &ConvertOptions) -> Result<()> {
     let mode = check_flags(&disk, disk.dir(), &Settings::default(), wall_ms())?.mode().to_owned();
     ensure!(mode == "single-leader", "{old} has {mode} data; use `trefoil backup restore --mode`");
     ensure!(!load_witness(&disk)?, "{old} belongs to a witness, which has no data");
-    let start = StartOptions {
-        identity,
-        hasher: KeyHasher::new(rand::random()),
-        tallies: std::thread::available_parallelism().map_or(1, usize::from) + 1,
-        log: WriterOptions::default(),
-    };
-    let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
-    let keyspace = Keyspace::new(start.hasher, sequencer, start.tallies);
+    let (start, keyspace) = prepare_recovery(identity);
     let loaded = load_into(&keyspace, disk, &start)?;
     ensure!(
         loaded.report.ready_after <= keyspace.sequencer().last_lsn(),

@@ -36,7 +36,7 @@ impl Restore<'_> {
     ) -> Result<(Keyspace, Point)> {
         let folder = tempfile::tempdir_in(scratch).map_err(Error::rebuild)?;
         let disk = FsDisk::open(folder.path()).map_err(Error::rebuild)?;
-        let (options, mut keyspace) = prepare(new_identity());
+        let (options, mut keyspace) = prepare_recovery(new_identity());
         let mut end = self.unpack(plan, &disk, options.identity)?.end;
         if timeline.source.is_crdt() {
             keyspace = Member::of_source(timeline.source)?.prepare(keyspace);
@@ -95,14 +95,15 @@ pub(super) fn load_copy(
     for file in originals {
         fs::copy(file.path(), folder.path().join(file.file_name())).map_err(Error::rebuild)?;
     }
-    let (options, keyspace) = prepare(identity);
+    let (options, keyspace) = prepare_recovery(identity);
     let copy = FsDisk::open(folder.path()).map_err(Error::rebuild)?;
     load_into(&keyspace, copy, &options).map_err(Error::rebuild)?;
     Ok(keyspace)
 }
 
-/// The options of a recovery, and an empty keyspace for it.
-fn prepare(identity: Identity) -> (StartOptions, Keyspace) {
+/// The options of a recovery outside a server, and an empty keyspace for it.
+#[must_use]
+pub fn prepare_recovery(identity: Identity) -> (StartOptions, Keyspace) {
     let options = StartOptions {
         identity,
         hasher: KeyHasher::new(rand::random()),

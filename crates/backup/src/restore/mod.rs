@@ -28,6 +28,7 @@ use crate::location::Location;
 use crate::point::{Point, Target};
 use crate::timeline::{END_OF_TIME, Plan, Timeline};
 pub use expired::{Expired, ExpiryPolicy};
+pub use load::prepare_recovery;
 pub use member::Member;
 pub(crate) use shards::is_holdings;
 
