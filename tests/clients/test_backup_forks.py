@@ -223,6 +223,7 @@ def test_histories_that_are_already_mixed_are_refused(tmp_path, store, node):
     archived(server)
     server.terminate()
     shutil.copytree(tmp_path / "abandoned/log", store / "log", dirs_exist_ok=True)
+    next(store.glob("log/*/claim")).unlink()
 
     assert "mixes two histories" in refusal("verify", "--from", store)
     assert "mixes two histories" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x")
@@ -266,6 +267,127 @@ def test_a_whole_cluster_that_was_rolled_back_never_restores_the_abandoned_write
         archived(*leaders())
     backup("verify", "--from", store)
     assert text_in(tmp_path, store) == "shared-n"
+
+
+@pytest.mark.parametrize("acks", ["semi-sync:1", "async"])
+def test_a_rolled_back_cluster_forks_under_another_leader(tmp_path, store, sharded, acks):
+    group = sharded(1, 3, acks=acks, **archiving(store))
+    until(lambda: "3 voters" in status(group.nodes[0]), "three voters")
+    old = group.leader(0)
+    others = [server for server in group.nodes if server is not old]
+    append(old, "shared")
+    clusters.caught_up(old, *others)
+    archived(old)
+    # Without a restart, the abandoned writes stay in the snapshot's epoch.
+    with contextlib.ExitStack() as stack:
+        for server in group.nodes:
+            stack.enter_context(server.frozen())
+        for server in group.nodes:
+            copy_data(server.data, server.folder / "snapshot")
+    append(old, "-a", "-a", "-a")
+    archived(group.leader(0))
+    old.kill()
+    roll_back(others)
+    branch = forked(group.leader(0))
+
+    assert f"forked, and this cluster writes to branch {branch}" in status(group.leader(0))
+    assert "has forked" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x")
+    assert text_in(tmp_path, store, "--branch", "main") == "shared-a-a-a"
+    backup("choose", "--from", store, "--branch", branch)
+    assert text_in(tmp_path, store) == "shared"
+
+    roll_back([old])
+    append(old, "-n")
+    backup("create", "-p", old.port, "--to", store)
+    archived(group.leader(0))
+    backup("verify", "--from", store)
+    assert len(listing(store)["branches"]) == 2
+    assert text_in(tmp_path, store) == "shared-n"
+
+
+@pytest.mark.parametrize("is_manual", [False, True])
+def test_a_lossy_election_of_a_running_follower_is_no_fork(tmp_path, store, sharded, is_manual):
+    group = sharded(1, 2, acks="async", **({} if is_manual else archiving(store)))
+    old, new = group.nodes
+    group.join(member_kind="witness")
+    until(lambda: "3 voters" in status(old), "three voters")
+    append(old, "shared")
+    clusters.caught_up(old, new)
+
+    def back_up(leader):
+        if is_manual:
+            backup("create", "-p", leader.port, "--to", store)
+        else:
+            archived(leader)
+
+    with new.frozen():
+        # More than the sockets can buffer.
+        clusters.fill(old, 400, size=100_000)
+        append(old, "-lost")
+        back_up(old)
+        old.kill()
+    until(lambda: new.info()["role"] == "master" and new.ask("GET", "text") == b"shared", "a lossy failover")
+    back_up(new)
+    assert listing(store)["branches"] == []
+    assert text_in(tmp_path, store) == "shared"
+
+
+def test_a_lossless_election_explains_no_lost_record(sharded):
+    group = sharded(1, 3, acks="semi-sync:1")
+    old = group.leader(0)
+    until(lambda: "3 voters" in status(old), "three voters")
+    until(lambda: old.info("server")["feature_level"] >= 3, "the feature level")
+    epoch, future_hlc = old.info()["epoch"], 1 << 62
+    old.kill()
+    reply = group.leader(0).ask("REPLICATION", "BACKUP", "LOST", epoch, 1_000, future_hlc, 0)
+    assert clusters.pairs(reply) == {"failover": 0}
+
+
+def pair_with_an_unmounted_follower(tmp_path, store, node):
+    """A leader, a follower that cannot reach the location, and a function that lets it."""
+    mount = tmp_path / "mount"
+    mount.touch()
+    old = node(acks="async", **archiving(store))
+    new = node(acks="async", replicaof=f"127.0.0.1 {old.port}", **archiving(mount / store.name))
+    append(old, "shared")
+    clusters.caught_up(old, new)
+    archived(old)
+
+    def attach():
+        (tmp_path / "link").symlink_to(tmp_path)
+        (tmp_path / "link").replace(mount)
+
+    return old, new, attach
+
+
+def test_a_late_upload_of_a_deposed_leader_is_no_mix(tmp_path, store, node):
+    old, new, attach = pair_with_an_unmounted_follower(tmp_path, store, node)
+    new.lead()
+    append(new, "-new")
+    append(old, "-late", "-late")
+    archived(old)
+    old.follow(new)
+    attach()
+    archived(new)
+    backup("verify", "--from", store)
+    assert text_in(tmp_path, store) == "shared-new"
+
+
+def test_a_failback_after_a_lossy_failover_is_no_fork(tmp_path, store, node):
+    old, new, _ = pair_with_an_unmounted_follower(tmp_path, store, node)
+    new.lead()
+    append(old, "-lost")
+    archived(old)
+    old.follow(new)
+    append(new, "-new")
+    clusters.caught_up(new, old)
+    new.kill()
+    old.lead()
+    until(lambda: old.says("a failover has lost archived writes") or old.says("have forked"), "a verdict")
+    assert listing(store)["branches"] == []
+    archived(old)
+    backup("verify", "--from", store)
+    assert text_in(tmp_path, store) == "shared-new"
 
 
 def test_a_fork_of_one_shard_leaves_the_others_alone(tmp_path, store, sharded):

@@ -141,7 +141,7 @@ fn exactly_the_connected_points_are_restored_and_pruning_keeps_them() {
             }
         }
         history.inventory.timelines()[0]
-            .check_order(Hlc(0)..=END_OF_TIME)
+            .check_order(Hlc(0)..=END_OF_TIME, None)
             .expect("it is one history");
         let pruning = Pruning::plan(&history.outline(&mut rng), Scope::Everything, cutoff_ms, 0);
         history.inventory.backups.retain(|backup| !pruning.backups.contains(&backup.id));
@@ -183,8 +183,13 @@ fn a_rollback_within_one_branch_is_found_unless_it_is_after_the_restore_point() 
         let segments = vec![segment(shared, point(1, 7, 30)), segment(shared, abandoned)];
         history.inventory.segments.insert(STREAM.into(), segments);
         let timeline = &history.inventory.timelines()[0];
-        assert!(timeline.check_order(shared.hlc..=Hlc::from_millis(29)).is_ok());
-        assert!(timeline.check_order(shared.hlc..=END_OF_TIME).is_err());
+        assert!(timeline.check_order(shared.hlc..=Hlc::from_millis(29), None).is_ok());
+        assert!(timeline.check_order(shared.hlc..=END_OF_TIME, None).is_err());
+        let is_accepted = |claimed: Point| {
+            timeline.check_order(shared.hlc..=END_OF_TIME, Some(claimed.position)).is_ok()
+        };
+        assert!(!is_accepted(point(1, 7, 30)));
+        assert_eq!(is_accepted(abandoned), abandoned.position.epoch == Epoch(2));
     }
 }
 

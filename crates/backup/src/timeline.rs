@@ -151,7 +151,13 @@ impl<'i> Timeline<'i> {
     /// Fails if the records with timestamps in a range cannot all belong to the history up to its end.
     ///
     /// Release 0.2.0 wrote the records of a rolled-back or copied node between those of the original.
-    pub(crate) fn check_order(&self, times: RangeInclusive<Hlc>) -> Result<()> {
+    /// It wrote no claims. If the last record is `claimed`, its leader has superseded all earlier
+    /// epochs, even those in which a deposed leader wrote at a later time.
+    pub(crate) fn check_order(
+        &self,
+        times: RangeInclusive<Hlc>,
+        claimed: Option<Position>,
+    ) -> Result<()> {
         let ends =
             self.bases.iter().map(|base| base.part.end).filter(|it| it.position.lsn > Lsn::ZERO);
         let points = self.segments.iter().flat_map(|segment| [segment.first(), segment.last]);
@@ -160,7 +166,9 @@ impl<'i> Timeline<'i> {
         points.sort_unstable_by_key(|point| (point.position, point.hlc));
         let in_epoch =
             points.windows(2).filter(|pair| pair[0].position.epoch == pair[1].position.epoch);
-        let with_last = points.iter().filter_map(|point| Some((*point, *points.last()?)));
+        let end = self.segments.last().map(Segment::end).max(self.bases.last().map(|it| it.end()));
+        let last = points.last().filter(|last| Some(last.position) < end || claimed < end);
+        let with_last = points.iter().filter_map(|point| Some((*point, *last?)));
         let mut pairs = in_epoch.map(|pair| (pair[0], pair[1])).chain(with_last);
         match pairs.find(|(lower, higher)| lower.hlc > higher.hlc && times.contains(&lower.hlc)) {
             Some((lower, higher)) => Err(Error::Mixed(

@@ -53,7 +53,8 @@ pub fn verify(
         Marker::<Vec<Source>>::read(location, layout::OWNERS.into()).and_then(|it| it.check()),
     )?;
     for timeline in inventory.timelines() {
-        verifier.note(timeline.check_order(Hlc(0)..=END_OF_TIME))?;
+        let claimed = Claim::position(location, &timeline.source.stream);
+        verifier.note(timeline.check_order(Hlc(0)..=END_OF_TIME, claimed))?;
     }
     Ok(verifier.report)
 }

@@ -6,17 +6,31 @@ use std::sync::Mutex;
 use trefoil_clock::{Hlc, Lsn, Position};
 use trefoil_log::{FsDisk, FsFile, TailReader};
 
+use crate::clock::{now_ms, uptime_us};
 use crate::sync::lock;
 
 /// Shared between the workers and the backup threads.
-#[derive(Default)]
 pub struct BackupState {
     /// By the id of the client that reads them.
     pub(crate) exports: Mutex<BTreeMap<u64, Export>>,
     archive: Mutex<ArchiveStatus>,
+    /// When the replica was loaded, on the monotonic clock.
+    started_us: i64,
+}
+
+impl Default for BackupState {
+    fn default() -> BackupState {
+        let (exports, archive) = Default::default();
+        BackupState { exports, archive, started_us: uptime_us() }
+    }
 }
 
 impl BackupState {
+    /// When the replica was loaded, in Unix milliseconds by the clock as it is set now.
+    pub(crate) fn started_ms(&self) -> u64 {
+        now_ms().saturating_sub(uptime_us().abs_diff(self.started_us) / 1_000)
+    }
+
     /// The archiver's current status.
     pub fn archive(&self) -> ArchiveStatus {
         lock(&self.archive).clone()

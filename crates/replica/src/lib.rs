@@ -26,6 +26,7 @@ mod interleavings;
 pub mod leaderless;
 pub mod level_poller;
 pub mod link;
+pub mod lost_record;
 pub mod manifest;
 pub mod membership;
 pub mod multi_leader;

@@ -1,6 +1,7 @@
 //! The log of the node that the archiver runs in.
 
 use trefoil_clock::{EpochTable, Hlc, Lsn};
+use trefoil_replica::lost_record::LostRecord;
 use trefoil_replica::{Replica, export, fingerprint};
 
 use crate::branch::{History, LogState};
@@ -21,6 +22,10 @@ impl History for LocalHistory<'_> {
 
     fn timestamp(&mut self, lsn: Lsn) -> Result<Option<Hlc>> {
         Ok(fingerprint::timestamp(self.0, lsn))
+    }
+
+    fn is_lost_in_failover(&mut self, record: LostRecord) -> Result<bool> {
+        Ok(record.is_lost_in_failover(self.0))
     }
 
     fn digest(&mut self, after: Lsn, last: Lsn) -> Option<u64> {

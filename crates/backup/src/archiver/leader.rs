@@ -84,9 +84,9 @@ impl Leader {
             self.await_demotion(&placement, generation)?;
             let stream = branch::fork(location, &trunk)?;
             tracing::error!(
-                "the backups in {location} have forked: {reason}. This node has lost part of its \
-                 log, or a copy of it has used the same location. It continues in branch {}; run \
-                 `trefoil backup choose` to say which branch restores should use",
+                "the backups in {location} have forked: {reason}. This node or its cluster has lost \
+                 part of its log, or a copy has used the same location. It continues in branch {}; \
+                 run `trefoil backup choose` to say which branch restores should use",
                 layout::split_stream(&stream).1
             );
             replica.backup.update_archive(|status| {

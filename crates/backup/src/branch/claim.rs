@@ -28,6 +28,11 @@ impl Claim {
         Marker::read(location, layout::claim(stream))
     }
 
+    /// The claimed position. None: there is no readable claim, which must not prevent a restore.
+    pub(crate) fn position(location: &Location, stream: &str) -> Option<Position> {
+        Some(Claim::read(location, stream).ok()?.value?.position)
+    }
+
     /// Replaces the claim `seen`. Returns false if another writer has replaced it first.
     pub(crate) fn replace(
         &self,

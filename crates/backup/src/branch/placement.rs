@@ -2,13 +2,14 @@
 
 use trefoil_clock::{Epoch, EpochTable, Hlc, Lsn, Position};
 use trefoil_replica::fingerprint::{Fingerprint, Fingerprinter};
+use trefoil_replica::lost_record::LostRecord;
 
 use super::Branches;
 use super::survey::Survey;
 use crate::error::{Error, Result};
 use crate::layout::{self, Segment};
 use crate::location::Location;
-use crate::point::format_position;
+use crate::point::{Point, format_position};
 
 /// The positions in a node's log.
 #[derive(Clone, Debug)]
@@ -46,6 +47,12 @@ pub trait History {
     /// # Errors
     /// The node cannot be asked.
     fn timestamp(&mut self, lsn: Lsn) -> Result<Option<Hlc>>;
+
+    /// Whether a failover explains that the node lacks a record.
+    ///
+    /// # Errors
+    /// The node cannot be asked.
+    fn is_lost_in_failover(&mut self, record: LostRecord) -> Result<bool>;
 
     /// The digest of the records after `after` and up to `last`. None: it is not available.
     fn digest(&mut self, _after: Lsn, _last: Lsn) -> Option<u64> {
@@ -136,27 +143,27 @@ fn examine(location: &Location, stream: String, history: &mut dyn History) -> Re
             "the archive and the node have different records at position {}",
             format_position(log.epochs.position(*lsn))
         )),
-        None => judge_tail(&survey, &log),
+        None => judge_tail(&survey, &log, history)?,
     };
     Ok(Placement { stream, survey, log, verdict, is_verified })
 }
 
-fn judge_tail(survey: &Survey, log: &LogState) -> Verdict {
-    let Some(tail) = survey.tail().filter(|tail| !log.holds(*tail)) else {
-        return Verdict::Continues;
+fn judge_tail(survey: &Survey, log: &LogState, history: &mut dyn History) -> Result<Verdict> {
+    let Some(Point { position, hlc }) = survey.tail().filter(|it| !log.holds(it.position)) else {
+        return Ok(Verdict::Continues);
     };
-    // A failover changes the leader. A leader that lacks its own records has lost them from its disk.
-    let is_own = survey.claim.as_ref().is_some_and(|it| it.node == log.node && it.position == tail);
     if !log.is_leader {
-        Verdict::Lags
-    } else if tail.epoch < log.epoch() && !is_own {
-        Verdict::Supersedes(tail)
-    } else {
-        let tail = format_position(tail);
-        Verdict::Diverges(format!(
-            "the archive has a record at position {tail} that the node lacks"
-        ))
+        return Ok(Verdict::Lags);
     }
+    let is_own = survey.claim.iter().any(|it| it.node == log.node && it.position == position);
+    let record = LostRecord { position, hlc, is_own };
+    if position.epoch < log.epoch() && history.is_lost_in_failover(record)? {
+        return Ok(Verdict::Supersedes(position));
+    }
+    let tail = format_position(position);
+    Ok(Verdict::Diverges(format!(
+        "the archive has a record at position {tail} that the node lacks"
+    )))
 }
 
 /// Compares a segment's records up to `last` with the log's. None: that is not possible.

@@ -1,6 +1,6 @@
 //! Reads the end of one branch. Time and memory do not depend on the other streams or on older files.
 
-use trefoil_clock::{EpochTable, Lsn, Position};
+use trefoil_clock::{EpochTable, Hlc, Lsn, Position};
 
 use super::{Claim, LogState};
 use crate::error::{Error, Result};
@@ -8,6 +8,7 @@ use crate::inventory::{backup_ids, is_whole, read_manifest};
 use crate::layout::{self, Segment};
 use crate::location::Location;
 use crate::manifest::Manifest;
+use crate::point::Point;
 use crate::spans::Spans;
 
 /// The end of a branch, as it relates to one log.
@@ -39,11 +40,12 @@ impl Survey {
         Ok(Survey { claim, backups, spans: spans.into_sorted(), shared })
     }
 
-    /// The greatest position that the branch has or announces. None: it is empty.
-    pub(crate) fn tail(&self) -> Option<Position> {
-        let bases = self.backups.iter().map(|backup| backup.parts[0].end.position);
-        let claimed = self.claim.as_ref().map(|claim| claim.position);
-        bases.chain(self.spans.last().map(Segment::end)).chain(claimed).max()
+    /// The record with the greatest position that the branch has or announces. None: it is empty.
+    pub(crate) fn tail(&self) -> Option<Point> {
+        let bases = self.backups.iter().map(|backup| backup.parts[0].end);
+        let claimed = |it: &Claim| Point { position: it.position, hlc: Hlc(it.hlc.unwrap_or(0)) };
+        let ends = bases.chain(self.spans.last().map(|span| span.last));
+        ends.chain(self.claim.as_ref().map(claimed)).max_by_key(|end| (end.position, end.hlc))
     }
 
     /// The newest backup that ends at a position of the log.

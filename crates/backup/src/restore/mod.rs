@@ -21,6 +21,7 @@ use trefoil_store::Keyspace;
 use trefoil_store::key::shard_of_stripe;
 
 use crate::Progress;
+use crate::branch::Claim;
 use crate::error::{Error, Result};
 use crate::inventory::Inventory;
 use crate::layout::{self, Segment};
@@ -116,7 +117,8 @@ impl<'i> Restore<'i> {
             match plan.and_then(|plan| check_head(location, &timeline, plan)) {
                 Ok(plan) => {
                     if is_by_time {
-                        timeline.check_order(plan.base.part.end.hlc..=until)?;
+                        let claimed = Claim::position(location, &timeline.source.stream);
+                        timeline.check_order(plan.base.part.end.hlc..=until, claimed)?;
                     }
                     candidates.push((timeline, plan));
                 }

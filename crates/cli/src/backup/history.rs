@@ -1,10 +1,11 @@
-//! A node's log, as REPLICATION BACKUP HISTORY and TIMESTAMP describe it.
+//! A node's log, as REPLICATION BACKUP HISTORY, TIMESTAMP and LOST describe it.
 
 use std::time::Duration;
 
 use trefoil_backup::branch::{History, LogState};
 use trefoil_backup::{Error, Result};
 use trefoil_clock::{Epoch, EpochEntry, EpochTable, Hlc, Lsn, NodeId};
+use trefoil_replica::lost_record::LostRecord;
 use trefoil_status::record::Record;
 use trefoil_wire::resp::client::Value;
 
@@ -42,6 +43,14 @@ impl History for RemoteHistory<'_> {
     fn timestamp(&mut self, lsn: Lsn) -> Result<Option<Hlc>> {
         let reply = self.ask(&["REPLICATION", "BACKUP", "TIMESTAMP", &lsn.0.to_string()])?;
         Ok(Record::new(&reply).number("hlc").map(Hlc))
+    }
+
+    fn is_lost_in_failover(&mut self, record: LostRecord) -> Result<bool> {
+        let LostRecord { position, hlc, is_own } = record;
+        let [epoch, lsn, hlc, is_own] =
+            [position.epoch.0, position.lsn.0, hlc.0, is_own.into()].map(|it| it.to_string());
+        let reply = self.ask(&["REPLICATION", "BACKUP", "LOST", &epoch, &lsn, &hlc, &is_own])?;
+        Ok(Record::new(&reply).flag("failover"))
     }
 }
 

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::{EpochEntry, Lsn};
+use trefoil_clock::{Epoch, EpochEntry, Hlc, Lsn, Position};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
 use trefoil_replica::export::{self, Piece};
 use trefoil_replica::fingerprint;
+use trefoil_replica::lost_record::LostRecord;
 use trefoil_replica::slots::stored_holdings;
 use trefoil_store::catalog::Namespace;
 
@@ -32,18 +33,25 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
     let (client, now_ms) = (call.session.address.id, call.worker.writer.now_ms);
     let failed = |error: std::io::Error| CommandError::Detailed(format!("ERR {error}"));
+    let number = |at| parse_u64(call.args.get(at)).ok_or(CommandError::NotInteger);
     let fields = match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {
         (b"SOURCE", 3) => source(&node),
         (b"BEGIN", 4) => {
-            let at_least = parse_u64(call.args.get(3)).ok_or(CommandError::NotInteger)?;
-            export::begin(&node, client, Lsn(at_least), now_ms).map_err(failed)?;
+            export::begin(&node, client, Lsn(number(3)?), now_ms).map_err(failed)?;
             source(&node)
         }
         (b"HISTORY", 3) => history(&node),
         (b"TIMESTAMP", 4) => {
-            let lsn = parse_u64(call.args.get(3)).ok_or(CommandError::NotInteger)?;
+            let lsn = number(3)?;
             let mut fields = Fields::default();
             fields.optional("hlc", fingerprint::timestamp(&node, Lsn(lsn)).map(|hlc| hlc.0));
+            fields
+        }
+        (b"LOST", 7) => {
+            let position = Position { epoch: Epoch(number(3)?), lsn: Lsn(number(4)?) };
+            let record = LostRecord { position, hlc: Hlc(number(5)?), is_own: number(6)? != 0 };
+            let mut fields = Fields::default();
+            fields.flag("failover", record.is_lost_in_failover(&node));
             fields
         }
         (b"NEXT", 3) => piece(export::next(&node, client, now_ms).map_err(failed)?),
