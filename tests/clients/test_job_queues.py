@@ -1,4 +1,4 @@
-"""Unmodified Celery, RQ, BullMQ, Sidekiq and redis-py locks, on a lone node and through a follower.
+"""Unmodified Celery, RQ, BullMQ, Sidekiq, Qless and redis-py locks, on a lone node and through a follower.
 
 The applications are in apps/. The lone-node tests also pass against Valkey.
 """
@@ -12,6 +12,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import reqless
 import rq
 from clusters import cluster, follows, node, until
 from redis.exceptions import LockNotOwnedError
@@ -59,6 +60,26 @@ def json_output(process):
     output, _ = process.communicate(timeout=TIMEOUT_SECONDS)
     assert process.returncode == 0
     return json.loads(output)
+
+
+def test_qless_puts_pops_and_completes_jobs(endpoint):
+    client = reqless.Client(f"redis://127.0.0.1:{endpoint.port}")
+    queue = client.queues["mail"]
+    first = queue.put("app.Send", '{"to": "a"}', tags=["urgent"], priority=1)
+    second = queue.put("app.Send", '{"to": "b"}', depends=[first])
+    assert client.jobs.tagged("urgent")["jobs"] == [first]
+
+    job = queue.pop()
+    assert (job.jid, json.loads(job.data), queue.pop()) == (first, {"to": "a"}, None)
+    assert job.heartbeat()
+    assert job.complete() == "complete"
+
+    job = queue.pop()
+    assert job.jid == second
+    job.retry()
+    queue.pop().fail("bounced", "no such address")
+    assert client.jobs.complete() == [first]
+    assert client.jobs.failed() == {"bounced": 1}
 
 
 def test_redis_py_lock_belongs_to_its_owner(endpoint):

@@ -1,5 +1,6 @@
 """Scripts and functions return the same bytes as on Valkey, in both protocols."""
 
+import itertools
 import json
 import random
 import re
@@ -49,6 +50,8 @@ string.len = nil
 error('text')
 error({err = 'MINE text'})
 error({})
+return error('text')
+return assert(false, 'text')
 local t = nil; return t.x
 return 1 + {}
 return redis.call()
@@ -85,7 +88,33 @@ math.randomseed(42) return {math.random(1000), math.random(5, 500), tostring(mat
 return {bit.band(1700000000000, 0xfff), bit.tohex(-1, 4), bit.lshift(1, 31), bit.bxor('5', 3), bit.bswap(1)}
 return coroutine.wrap(function(x) coroutine.yield(x + redis.call('incr', 'b')) end)(1)
 return {loadstring('return KEYS[1]')(), type(os.clock()), type(rawget(_G, 'redis')), rawget(_G, 'no') == nil}
+return {('a'):rep(3, ','), tostring(math.log(8, 2))}
+local function f(...) return assert(...) end return {f(1, 2, 3)}
+local function error(text) return nil, text end return select(2, (function() return error('x') end)())
 local goto, continue, const = 1, 2, 3 return goto + continue + const
+"""
+
+VARARGS = r"""
+local function f(...) return {arg.n, arg[1], #arg} end return {f(), f(1, 2), f(1, nil, 3), f(1, nil)}
+local function f(a, ...) return (function() return arg.n + a end)() end return f(10, 2, 3)
+local function f(...) local first = ... return type(arg) end return f(1)
+local function f(...) local function g(...) return ... end return g(unpack(arg)) end return {f(1, 2)}
+local function f(...) local function g(...) return arg[1] end return g(5) + arg[1] end return f(1)
+local function f(arg, ...) return type(arg) end return f(1)
+local t = {} function t:f(...) (type)(1) for _, arg in ipairs(arg) do self[arg] = arg end return arg end return t:f(1)
+local arg = 7 local function f() return arg end return f()
+return arg
+return loadstring('return function(...) return arg.n end')()(nil, nil)
+local function f(...) return select('#', unpack({...})) end return {f(), f(1, nil, 3), f(nil, nil, 3), f(1, nil)}
+local function f(...) return #{...} + #{0; ...,} end return {f(nil, 2, nil, 4, nil), f(1, nil, 3, nil), f(1, 2, nil, 4)}
+local function f(...) return select('#', unpack{...}) end return f(1, nil, 3)
+local function f() return 1, nil, 3 end return {#{f()}, #{pcall(f)}, #{(f())}, #{f(), f()}, table.getn({f''})}
+local n, x = nil, 1 return {#{1, nil, 3}, #{nil, 2, nil, 4, nil}, #{'a', x, n, 'b', 'c', 'd'}, #{{n, x}, n, {}}}
+local t = {} for i = 1, 7000 do t[i] = i end t[2] = nil return #{unpack(t, 1, 7000)}
+local x = 1 local t = {x, n = 2, x, [5] = x} return {t.n, t[2], t[5]}
+local x = 1 local t = {x, x} (function() t[1] = 5 end)() return t
+local x = 1 return {x, function() local y = x; return y, x end == nil, x}
+local x = 1 return {x,, x}
 """
 
 CODECS = r"""
@@ -140,9 +169,22 @@ def compare(server, valkey, protocol):
     return run
 
 
-@pytest.mark.parametrize("scripts", [CONVERSIONS, ERRORS, LANGUAGE, CODECS], ids=["values", "errors", "lua", "codecs"])
+@pytest.mark.parametrize(
+    "scripts", [CONVERSIONS, ERRORS, LANGUAGE, VARARGS, CODECS], ids=["values", "errors", "lua", "varargs", "codecs"]
+)
 def test_scripts(compare, scripts):
     compare([["EVAL", "\n" + line, 2, "a", "b", 1, "two"] for line in scripts.strip().splitlines()])
+
+
+def test_lists_have_the_same_length_wherever_their_nils_are(compare):
+    rows = [", ".join(row) for size in range(1, 7) for row in itertools.product(["nil", "1", "x"], repeat=size)]
+    functions = "local x = 1 local function f(...) return #{...} end local function g(...) return #arg end"
+    compare([["EVAL", f"{functions} return {{#{{{row}}}, f({row}), g({row})}}", 0] for row in rows])
+
+
+def test_line_breaks_around_lists_keep_their_meaning(compare):
+    scripts = ["local x = 1 return unpack\n{x, 2}", "local x = 1 local t = {x,\nx,\n}\n(type)(t)\nerror(#t .. '')"]
+    compare([["EVAL", "\n" + script, 0] for script in scripts])
 
 
 def test_script_commands(compare):

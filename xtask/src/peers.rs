@@ -1,7 +1,7 @@
 //! `cargo xtask peers`: installs third-party servers, clients and linters for tests and benchmarks.
 //!
 //! Everything but the Debian packages goes into target/peers. Versions are pinned in
-//! tests/requirements.txt, tests/package.json and tests/conda.txt. A second run with the same pins
+//! tests/requirements*.txt, tests/package.json and tests/conda.txt. A second run with the same pins
 //! does nothing.
 
 use std::os::unix::fs::MetadataExt;
@@ -213,10 +213,14 @@ fn install_python_packages() -> Result<()> {
             "no virtual environment without Python: `apt-get install -y python3 python3-venv`",
         )?;
     }
-    install_pinned("requirements.txt", &venv, |pins| {
-        let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"];
-        workspace::run(Command::new(python()?).args(install).arg(pins))
-    })
+    let pip = |options: &[&str], pins: &Path| {
+        let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
+        workspace::run(Command::new(python()?).args(install).args(options).arg(pins))
+    };
+    install_pinned("requirements.txt", &venv, |pins| pip(&["-r"], pins))?;
+    let stamps = venv.join("no-deps");
+    std::fs::create_dir_all(&stamps)?;
+    install_pinned("requirements-no-deps.txt", &stamps, |pins| pip(&["--no-deps", "-r"], pins))
 }
 
 fn install_node_packages() -> Result<()> {

@@ -109,8 +109,13 @@ end
 math.mod = math.fmod
 string.gfind = string.gmatch
 
+-- Lua 5.1 ignores the further arguments that LuaJIT gives a meaning.
+local log, rep = math.log, string.rep
+function math.log(x) return log(x) end
+function string.rep(text, count) return rep(text, count) end
+
 for name in ([[_G _VERSION assert error gcinfo getmetatable ipairs loadstring next rawequal select
-    tonumber type unpack]]):gmatch("%S+") do
+    tonumber type unpack __arg __list __results]]):gmatch("%S+") do
   visible[name] = G[name]
 end
 

@@ -184,7 +184,12 @@ impl<'a> Stack<'a> {
 
     /// Pushes a table with room for `items` array elements.
     pub(crate) fn push_table(self, items: usize) {
-        api!(self.lua_createtable(items.min(1 << 24) as c_int, 0));
+        self.push_sized_table(items, 0);
+    }
+
+    /// Pushes a table with room for a list of `items`, and for `fields` other keys.
+    pub(crate) fn push_sized_table(self, items: usize, fields: c_int) {
+        api!(self.lua_createtable(items.min(1 << 24) as c_int, fields));
     }
 
     /// Pushes a function that captures, and pops, the top `upvalues` values.

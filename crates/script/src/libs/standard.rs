@@ -1,4 +1,5 @@
-//! Replacements for `math.random`, `loadstring` and `os`.
+//! Replacements for `math.random`, `loadstring` and `os`, and the functions that
+//! [`crate::source::dialect`] inserts into scripts.
 
 use std::ffi::CString;
 
@@ -12,10 +13,32 @@ pub(super) fn install(stack: Stack<'_>, seed: u32) {
         stack.set_field(stack.top() - 1, name);
     }
     stack.pop(1);
-    stack.push_native(native!(load_string), 0);
-    stack.set_field(GLOBALS, "loadstring");
+    for (name, function) in [
+        ("loadstring", native!(load_string)),
+        ("__list", native!(|stack| pack(stack, false))),
+        ("__arg", native!(|stack| pack(stack, true))),
+        ("__results", native!(|stack| stack.top())),
+    ] {
+        stack.push_native(function, 0);
+        stack.set_field(GLOBALS, name);
+    }
     stack.push_module(&[("clock", native!(clock))]);
     stack.set_field(GLOBALS, "os");
+}
+
+/// Returns the arguments as a table with exactly one array slot for each.
+fn pack(stack: Stack<'_>, has_count: bool) -> i32 {
+    let count = stack.top();
+    stack.push_sized_table(count as usize, has_count.into());
+    for position in 1..=count {
+        stack.push_copy(position);
+        stack.set_item(count + 1, position);
+    }
+    if has_count {
+        stack.push_number(count.into());
+        stack.set_field(count + 1, "n");
+    }
+    1
 }
 
 fn set_seed(stack: Stack<'_>, seed: u32) {

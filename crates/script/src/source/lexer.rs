@@ -78,6 +78,12 @@ impl<'a> Tokens<'a> {
         self.text(at.wrapping_sub(distance))
     }
 
+    /// Whether a line break separates the token from the one before it.
+    pub(super) fn starts_line(&self, at: usize) -> bool {
+        let gap = self.span(at.wrapping_sub(1)).end..self.span(at).start;
+        self.source[gap].iter().any(|byte| matches!(byte, b'\n' | b'\r'))
+    }
+
     pub(super) fn kind(&self, at: usize) -> Kind {
         self.tokens.get(at).map_or(Kind::Symbol, |token| token.kind)
     }
