@@ -6,6 +6,7 @@ import random
 import re
 
 import pytest
+from clusters import until
 from raw_resp import RawConnection
 from test_against_valkey import valkey
 
@@ -158,8 +159,9 @@ def normalized(reply):
 
 @pytest.fixture
 def compare(server, valkey, protocol):
-    def run(commands):
-        commands = [["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"], *commands]
+    def run(commands, reset=True):
+        if reset:
+            commands = [["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"], *commands]
         commands = [[word if isinstance(word, bytes) else str(word).encode() for word in words] for words in commands]
         with RawConnection(server.port, protocol) as ours, RawConnection(valkey, protocol) as theirs:
             rows = zip(commands, ours.ask(commands), theirs.ask(commands), strict=True)
@@ -210,6 +212,19 @@ def test_script_commands(compare):
         ["EVAL", "redis.call('select', 2) " + write, 0], ["INCR", "k"], ["EXEC"],
         ["COMMAND", "GETKEYS", "EVAL", "x", 0], ["COMMAND", "GETKEYS", "FCALL", "x", 1, "k", "v"],
     ])  # fmt: skip
+
+
+def test_only_scripts_that_write_need_replicas(compare, server):
+    read, write = "return redis.call('get', 'k')", "return redis.call('set', 'k', 1)"
+    scripts = [read, write, "return redis.pcall('del', 'k').err", "#!lua\n" + read, "#!lua flags=no-writes\n" + read]
+    compare([["CONFIG", "SET", "min-replicas-to-write", 1]])
+    until(lambda: server.client().info("replication")["acks_blocked"] == 1)
+    compare([
+        *(["EVAL", script, 0] for script in scripts),
+        ["MULTI"], ["EVAL", read, 0], ["EVAL", write, 0], ["EXEC"],
+        ["CONFIG", "SET", "min-replicas-to-write", 0],
+    ], reset=False)  # fmt: skip
+    until(lambda: server.client().info("replication")["acks_blocked"] == 0)
 
 
 def library(name, body):

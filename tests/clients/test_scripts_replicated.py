@@ -4,13 +4,14 @@ import pytest
 import redis
 from clusters import node, until
 from raw_resp import RawConnection
+from test_against_valkey import valkey
 from test_failover_waiting import leader_of, nodes
 from test_quorums import Replicas
 from test_regions import regions, state
 from test_scripts import LIBRARY, ask, send
 
 pytestmark = pytest.mark.trefoil
-__all__ = ["node", "nodes", "regions"]
+__all__ = ["node", "nodes", "regions", "valkey"]
 
 COUNT = "redis.call('rpush', KEYS[1] .. ':log', math.random(1e9)) return redis.call('incr', KEYS[1])"
 READ = "return redis.call('get', KEYS[1])"
@@ -147,3 +148,42 @@ def test_conflict_handlers_take_large_values_and_report_failures(regions):
     for region in world.nodes:
         assert region.info()["region_conflict_handler_failures"] > 0
         until(lambda region=region: region.says("conflict handler failed") and region.says("library functions"))
+
+
+def test_a_script_waits_for_followers_only_if_it_writes(nodes):
+    leader = nodes[0]
+    client = leader.one()
+    client.set("k", 1)
+    client.config_set("leader-wait", 600_000)
+    client.config_set("min-replicas-to-write", 3)
+    until(lambda: leader.info()["acks_blocked"] == 1)
+    assert [it.one().eval(READ, 1, "k") for it in nodes] == [b"1"] * 3
+
+    script = "redis.call('publish', 'c', redis.call('get', 'k')) return redis.pcall('incr', 'k')"
+    with RawConnection(leader.port) as writer, RawConnection(leader.port) as subscriber:
+        ask(subscriber, "SUBSCRIBE", "c")
+        send(writer, "EVAL", script, 0)
+        until(lambda: "cmdstat_publish" in leader.info("commandstats"), "a first run")
+        assert client.get("k") == b"1"
+        client.config_set("min-replicas-to-write", 0)
+        assert writer.reply() == b":2\r\n"
+        client.publish("c", "end")
+        assert [subscriber.reply().split()[-1] for _ in range(2)] == [b"1", b"end"]
+
+
+@pytest.mark.parametrize("cause", ["follower", "redis"])
+def test_scripts_that_only_read_run_on_a_read_only_node(node, valkey, cause):
+    if cause == "follower":
+        leader = node()
+        source, server = leader.one(), node(replicaof=f"127.0.0.1 {leader.port}", follower_writes="readonly")
+    else:
+        source, server = redis.Redis(port=valkey), node(replicaof=f"127.0.0.1 {valkey}")
+    source.set("k", 1)
+    client = server.one()
+    until(lambda: client.get("k"), "replication")
+    assert client.eval(READ, 1, "k") == b"1"
+    read, write = client.pipeline().eval(READ, 1, "k").eval(COUNT, 1, "k").execute(raise_on_error=False)
+    assert read == b"1" and isinstance(write, redis.ReadOnlyError)
+    for script in (COUNT, "#!lua\n" + READ):
+        with pytest.raises(redis.ReadOnlyError):
+            client.eval(script, 1, "k")

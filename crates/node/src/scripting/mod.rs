@@ -7,7 +7,7 @@ mod slow;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crossbeam_utils::CachePadded;
-use trefoil_commands::Group;
+use trefoil_commands::{Flags, Group};
 use trefoil_script::LogLevel;
 
 use crate::table::Entry;
@@ -63,6 +63,11 @@ impl Entry {
     /// Whether this is EVAL, EVALSHA, FCALL or one of their read-only forms.
     pub fn runs_script(&self) -> bool {
         self.spec.group == Group::Scripting && !self.spec.keys.is_empty()
+    }
+
+    /// Whether the command is refused while writes are. A script is refused only if it tries to write.
+    pub(crate) fn surely_writes(&self) -> bool {
+        self.spec.flags.has(Flags::WRITE) && !self.runs_script()
     }
 
     /// Only meaningful if [`Entry::runs_script`].

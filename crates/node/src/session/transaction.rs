@@ -317,6 +317,11 @@ impl Queue {
         self.flags.has(Flags::NO_MANDATORY_KEYS)
     }
 
+    /// Whether a command other than a script writes.
+    pub(crate) fn surely_writes(&self) -> bool {
+        self.calls().any(|call| call.entry.surely_writes())
+    }
+
     pub(crate) fn needs_gate(&self) -> bool {
         self.needs_gate
     }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use trefoil_commands::{Flags, Group};
+use trefoil_commands::{Flags, Group, Spec};
 use trefoil_replica::{Held, multi_leader};
 use trefoil_store::txn::Writer;
 use trefoil_wire::Args;
@@ -76,9 +76,7 @@ impl Worker {
         {
             return Some(self.reject(session, &not_for_subscribers(entry), out));
         }
-        if let Some(regions) = &self.node.regions
-            && let Some(text) = multi_leader::refusal(&self.node, regions, &entry.spec)
-        {
+        if let Some(text) = self.refusal_in_region(entry) {
             return Some(self.reject(session, text, out));
         }
         if let Some(ran) = self.admit_by_redis_source(session, entry, out) {
@@ -92,6 +90,14 @@ impl Worker {
             return Some(self.queue(session, entry, args, out));
         }
         self.admit_by_quorum(session, entry, out)
+    }
+
+    /// Why this region or leaderless node cannot run a command. A script counts as a read, because each of its calls
+    /// is checked again.
+    pub(super) fn refusal_in_region(&self, entry: &Entry) -> Option<&'static str> {
+        let regions = self.node.regions.as_ref()?;
+        let flags = if entry.runs_script() { Flags::READONLY } else { entry.spec.flags };
+        multi_leader::refusal(&self.node, regions, &Spec { flags, ..entry.spec })
     }
 
     /// Starts a pause. Returns false if an earlier command may still be running on another worker; retry when woken.

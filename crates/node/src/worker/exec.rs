@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Lsn;
 use trefoil_commands::{Call, CommandError, DataHandler, Flags, Hold};
 use trefoil_config::event_classes;
-use trefoil_replica::multi_leader;
+use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::Txn;
@@ -64,7 +64,7 @@ impl Worker {
             let text = format!("ERR Command '{name}' not allowed inside a transaction");
             return self.reject(session, &text, out);
         }
-        if entry.spec.flags.has(Flags::WRITE) && self.node.log.health() != LogHealth::Writing {
+        if entry.surely_writes() && self.node.log.health() != LogHealth::Writing {
             return self.reject(session, MISCONF, out);
         }
         if let Err(text) = self.node.feature_level.check(entry.spec.level, &entry.full_name) {
@@ -98,7 +98,10 @@ impl Worker {
             session.reset_transaction();
             return Err(BROKEN);
         }
-        if let Some(reason) = self.refusal_in_region(queue) {
+        // The member may have begun to leave or been fenced since the commands were queued. Its
+        // writes would be acknowledged but never replicated.
+        let refusal = queue.calls().find_map(|call| self.refusal_in_region(call.entry));
+        if let Some(reason) = refusal {
             session.reset_transaction();
             return Err(aborted(reason));
         }
@@ -113,7 +116,7 @@ impl Worker {
             if self.node.log.holds_writes() {
                 return Ok(Ran::independent(Flow::Retry));
             }
-            if self.node.log.health() != LogHealth::Writing {
+            if self.node.log.health() != LogHealth::Writing && queue.surely_writes() {
                 session.reset_transaction();
                 return Err(aborted(MISCONF));
             }
@@ -136,7 +139,7 @@ impl Worker {
             return Ok(Ran::independent(Flow::Retry));
         }
         self.notice_role();
-        if self.writer.following_ms.is_some() && queue.flags().has(Flags::WRITE) {
+        if self.belongs_on_leader(queue) {
             // The role has changed since the command was admitted.
             if alone {
                 self.leave_exclusive();
@@ -153,11 +156,11 @@ impl Worker {
         Ok(ran)
     }
 
-    /// Repeats the check that admitted each command, because the member may have begun to leave or
-    /// been fenced since then. Its writes would be acknowledged but never replicated.
-    fn refusal_in_region(&self, queue: &Queue) -> Option<&'static str> {
-        let regions = self.node.regions.as_ref()?;
-        queue.calls().find_map(|call| multi_leader::refusal(&self.node, regions, &call.entry.spec))
+    /// Whether this node is a follower and must not run the transaction itself.
+    fn belongs_on_leader(&self, queue: &Queue) -> bool {
+        let forwards = self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
+        self.writer.following_ms.is_some()
+            && if forwards { queue.flags().has(Flags::WRITE) } else { queue.surely_writes() }
     }
 
     /// Whether there is memory for a write, after evicting what the policy allows.
@@ -187,6 +190,8 @@ impl Worker {
         alone: bool,
         out: &mut ReplyBuf,
     ) -> Ran {
+        // The scripts of a transaction that was admitted as a write must not be refused halfway.
+        self.scripts.write_refusal = self.lack_of_followers().filter(|_| !queue.surely_writes());
         let (flow, depends_on) = self.in_transaction(session.db, alone, |worker, txn| {
             let is_lost = transaction.has_lost_watch(worker.node.replication.role_generation());
             if !is_lost && transaction.is_untouched(txn) {

@@ -32,8 +32,10 @@ impl Worker {
         }
         let queue = session.queue().filter(|_| entry.spec.name == "exec");
         let flags = queue.map_or(entry.spec.flags, |queue| queue.flags());
-        let reads = flags.has(Flags::READONLY) || entry.runs_script();
-        let text = if flags.has(Flags::WRITE) && self.node.replication.is_leading() {
+        let reads = flags.has(Flags::READONLY)
+            || queue.map_or(entry.runs_script(), |queue| queue.runs_script());
+        let writes = queue.map_or(entry.surely_writes(), |queue| queue.surely_writes());
+        let text = if writes && self.node.replication.is_leading() {
             READONLY
         } else if reads && self.node.is_loading_from_redis() {
             LOADING

@@ -34,12 +34,20 @@ impl Worker {
             return Some(self.wait_for_leader(LEASE_EXPIRED));
         }
         let queue = session.queue().filter(|_| command.is_exec());
-        let writes = queue.map_or(command.entry.spec.flags, |it| it.flags()).has(Flags::WRITE);
+        let error = self.lack_of_followers()?;
         // A new leader's followers are about to connect.
-        (writes && self.node.replication.is_blocked()).then(|| {
-            let is_interim = self.node.control_plane.is_interim();
-            self.wait_for_leader(if is_interim { NO_LEADER } else { NOREPLICAS })
-        })
+        if queue.map_or(command.entry.surely_writes(), |it| it.surely_writes()) {
+            return Some(self.wait_for_leader(error));
+        }
+        // A script in a transaction cannot start to wait once it runs.
+        let may_write = queue.is_some_and(|it| it.flags().has(Flags::WRITE));
+        (may_write && self.may_wait_for_leader()).then_some(Route::Wait)
+    }
+
+    /// The error for writes, if this leader has too few followers for them.
+    pub(in crate::worker) fn lack_of_followers(&self) -> Option<&'static str> {
+        let error = || if self.node.control_plane.is_interim() { NO_LEADER } else { NOREPLICAS };
+        self.node.replication.is_blocked().then(error)
     }
 
     /// Routes a command while a leader is being elected.

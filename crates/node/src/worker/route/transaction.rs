@@ -31,7 +31,9 @@ impl Worker {
                 LOCAL
             }
             _ if entry.spec.flags.has(Flags::NO_MULTI) => LOCAL,
-            _ if kind == Kind::Write && !forwards => Route::refuse(READONLY),
+            _ if kind == Kind::Write && !forwards && !entry.runs_script() => {
+                Route::refuse(READONLY)
+            }
             _ if is_about_connection(entry) && forwards => Route::refuse(NOT_QUEUED),
             _ => LOCAL,
         }
@@ -43,7 +45,7 @@ impl Worker {
             session.abandon_leader();
             return LOCAL;
         };
-        let writes = queue.flags().has(Flags::WRITE);
+        let writes = queue.surely_writes();
         // Such a command was queued while this node was the leader.
         let has_local_command = queue.calls().any(|call| is_about_connection(call.entry));
         let role_generation = self.node.replication.role_generation();

@@ -54,6 +54,7 @@ pub(super) struct ScriptHost<'h, 't> {
     client_db: u8,
     client_protocol: Protocol,
     has_written: bool,
+    is_postponed: bool,
     phase: Phase,
     started: Lap,
     next_check: Duration,
@@ -73,6 +74,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
             client_db: session.db,
             client_protocol: session.protocol,
             has_written: false,
+            is_postponed: false,
             phase: Phase::Fast,
             started: worker.stopwatch.last(),
             next_check: SLOW_AFTER,
@@ -98,6 +100,10 @@ impl<'h, 't> ScriptHost<'h, 't> {
                 self.worker.discard_script_messages();
                 return Ending::Restart;
             }
+        }
+        if self.is_postponed {
+            self.worker.discard_script_messages();
+            return Ending::Postponed;
         }
         Ending::Replied
     }
@@ -157,6 +163,8 @@ impl<'h, 't> ScriptHost<'h, 't> {
             Err(READONLY)
         } else if self.worker.node.log.health() != LogHealth::Writing {
             Err(MISCONF)
+        } else if let Some(refusal) = self.worker.scripts.write_refusal {
+            Err(refusal)
         } else if self.script.is_out_of_memory
             && flags.has(Flags::DENYOOM)
             && self.script.target.flags.is_none()
@@ -266,6 +274,11 @@ impl Host for ScriptHost<'_, '_> {
             reply.error("ERR Unknown command called from script");
             return Ok(());
         };
+        let writes = entry.spec.flags.has(Flags::WRITE) && !self.script.is_read_only();
+        if writes && self.script.awaits_followers {
+            self.is_postponed = true;
+            return Err(Abort("ERR the script is postponed"));
+        }
         let mut admitted = self.admit(entry, args);
         if admitted.is_ok() && !self.lock_keys(entry, args) {
             self.try_restart()?;

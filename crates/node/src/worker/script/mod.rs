@@ -43,6 +43,8 @@ pub(super) struct Scripts {
     runtime: Option<Box<Runtime>>,
     /// Whether the command that runs now was called by a script.
     pub(super) is_running: bool,
+    /// The error for the current transaction's scripts if they write, because followers are lacking.
+    pub(super) write_refusal: Option<&'static str>,
     /// Connections that wait for [`Worker::run_supervised`]. `None` if the shell does not supervise.
     deferred: Option<Vec<Address>>,
     supervisor: Option<supervise::Attached>,
@@ -61,6 +63,8 @@ struct ScriptCall<'a> {
     target: Target,
     is_exclusive: bool,
     is_out_of_memory: bool,
+    /// A first write that lacks followers ends the run, which is repeated later.
+    awaits_followers: bool,
 }
 
 impl<'a> ScriptCall<'a> {
@@ -86,6 +90,8 @@ enum Ending {
     Replied,
     /// Nothing was written, and the script has to start again behind the exclusive gate.
     Restart,
+    /// Nothing was written, and the script has to start again when followers have connected.
+    Postponed,
 }
 
 impl Worker {
@@ -196,6 +202,7 @@ impl Worker {
             target,
             is_exclusive: false,
             is_out_of_memory: false,
+            awaits_followers: false,
         })
     }
 
@@ -232,6 +239,11 @@ impl Worker {
             Room::Soon if may_write => return false,
             room => call.is_out_of_memory = room == Room::None,
         }
+        self.scripts.write_refusal = self.lack_of_followers();
+        call.awaits_followers = self.scripts.write_refusal.is_some() && self.may_wait_for_leader();
+        if call.awaits_followers && may_write && call.target.flags.is_some() {
+            return false;
+        }
         session.restarts_script = false;
         let keyspace = &self.node.keyspace;
         self.stripes.clear();
@@ -259,6 +271,7 @@ impl Worker {
         // An error can reveal data or follow writes, so it waits for the log like any other reply.
         let flow = match ending {
             Ok(Ending::Restart) => return None,
+            Ok(Ending::Postponed) => Flow::Retry,
             Ok(Ending::Replied) => Flow::Continue,
             Err(error) => {
                 let error = forward::escape_refusal(session, error);
@@ -295,8 +308,8 @@ impl Worker {
         let reply = Reply::new(out, session.protocol);
         let mut host = ScriptHost::begin(self, session, call, txn);
         let result = runtime.engine.run(invocation, &mut host, reply);
-        if let Ending::Restart = host.end() {
-            return Ok(Ending::Restart);
+        if let ending @ (Ending::Restart | Ending::Postponed) = host.end() {
+            return Ok(ending);
         }
         result.map_err(CommandError::Detailed)?;
         out.check_len()?;
@@ -312,10 +325,12 @@ impl Worker {
             Ok(())
         } else if call.entry.spec.flags.has(Flags::READONLY) {
             Err("ERR Can not execute a script with write flag using *_ro command.")
-        } else if self.writer.following_ms.is_some() {
+        } else if self.writer.following_ms.is_some() || self.node.follows_redis() {
             Err("READONLY Can not run script with write flag on readonly replica")
         } else if self.node.log.health() != LogHealth::Writing {
             Err(MISCONF)
+        } else if let Some(refusal) = self.scripts.write_refusal {
+            Err(refusal)
         } else if call.is_out_of_memory && !flags.has(ScriptFlags::ALLOW_OOM) {
             Err(OUT_OF_MEMORY)
         } else {
