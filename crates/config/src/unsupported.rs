@@ -15,7 +15,7 @@ const TUNING: &[(&str, &str)] = &[
         "The server logs to standard error or to `logfile`.",
     ),
     (
-        "commandlog-* slowlog-entry-max-* key-memory-histograms",
+        "slowlog-entry-max-* key-memory-histograms",
         "`slowlog-log-slower-than` and `slowlog-max-len` configure the slow log.",
     ),
     (

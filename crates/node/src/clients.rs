@@ -8,7 +8,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
+use std::sync::atomic::{
+    AtomicBool, AtomicI32, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64,
+};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_wire::resp::Protocol;
@@ -134,6 +136,8 @@ pub struct ClientRecord {
     /// The id of its last command in the table, or [`NO_COMMAND`].
     last_command: AtomicU16,
     marks: AtomicU16,
+    /// Whether it has sent CLIENT CAPA REDIRECT.
+    pub follows_redirects: AtomicBool,
     /// A [`Wait`] as an integer.
     wait: AtomicU8,
     db: AtomicU8,
@@ -253,6 +257,7 @@ impl ClientRecord {
             last_seen_s: AtomicU32::new((now_ms / 1_000) as u32),
             last_command: AtomicU16::new(NO_COMMAND),
             marks: AtomicU16::new(0),
+            follows_redirects: AtomicBool::new(false),
             wait: AtomicU8::new(Wait::None as u8),
             db: AtomicU8::new(0),
             resp: AtomicU8::new(2),

@@ -73,6 +73,12 @@ impl<'a> Args<'a> {
     pub fn iter(&self) -> ArgsIter<'a> {
         ArgsIter { bytes: self.bytes, spans: self.spans.iter() }
     }
+
+    /// The total length of the arguments, without their framing.
+    #[inline]
+    pub fn payload_len(&self) -> u64 {
+        self.spans.iter().map(|span| u64::from(span.len)).sum()
+    }
 }
 
 impl<'a> IntoIterator for Args<'a> {

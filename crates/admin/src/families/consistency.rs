@@ -62,7 +62,7 @@ const READONLY: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
         since: "3.0.0",
-        summary: "Lets a follower in a sharded cluster serve reads instead of redirecting them.",
+        summary: "Lets a follower serve reads that it would otherwise redirect.",
         ..BASE
     },
     |call| {

@@ -5,6 +5,7 @@ mod asked;
 mod client;
 mod cluster;
 mod command;
+mod commandlog;
 mod config;
 mod conflict;
 mod connection;
@@ -74,6 +75,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         sentinel::COMMANDS,
         server::COMMANDS,
         slowlog::COMMANDS,
+        commandlog::COMMANDS,
         latency::COMMANDS,
         monitor::COMMANDS,
         wait::COMMANDS,

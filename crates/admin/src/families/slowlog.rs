@@ -1,10 +1,10 @@
-//! SLOWLOG: the last commands that ran for long.
+//! SLOWLOG: the last commands that ran for long. It is one of the logs of COMMANDLOG.
 
-use std::sync::Arc;
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_node::worker::{NodeCall, NodeHandler};
+use trefoil_telemetry::timing::LogKind;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
-use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-
+use super::commandlog;
 use super::help::{container, help, reply_help};
 
 /// The family's commands.
@@ -43,42 +43,16 @@ const GET: Command<NodeHandler> = Command::new(
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
         ..SUBCOMMAND
     },
-    get,
+    |call| commandlog::get(call, LogKind::Slow, shown(call)?),
 );
 
 /// How many entries `GET [<count>]` asks for, -1 being all.
 pub(super) fn shown(call: &NodeCall<'_>) -> Result<usize, CommandError> {
     match call.args.len() {
         2 => Ok(SHOWN),
-        3 => match parse_i64(call.args.get(2)) {
-            Some(-1) => Ok(usize::MAX),
-            count => count
-                .and_then(|count| usize::try_from(count).ok())
-                .ok_or(CommandError::Other("ERR count should be greater than or equal to -1")),
-        },
+        3 => commandlog::count(call.args.get(2)),
         _ => Err(CommandError::Syntax),
     }
-}
-
-fn get(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let count = shown(call)?;
-    let node = Arc::clone(&call.worker.node);
-    let log = node.timing.slow_log();
-    let mut reply = call.reply();
-    reply.array(count.min(log.len()));
-    for (id, command) in log.newest().take(count) {
-        reply.array(6);
-        reply.integer(id as i64);
-        reply.integer(command.ended_s as i64);
-        reply.integer(command.micros as i64);
-        reply.array(command.args.len());
-        for arg in &command.args {
-            reply.bulk(arg);
-        }
-        reply.bulk(command.peer.to_string().as_bytes());
-        reply.bulk(&command.name);
-    }
-    Ok(Flow::Continue)
 }
 
 const LEN: Command<NodeHandler> = Command::new(
@@ -88,11 +62,7 @@ const LEN: Command<NodeHandler> = Command::new(
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
         ..SUBCOMMAND
     },
-    |call| {
-        let len = call.worker.node.timing.slow_log().len();
-        call.reply().integer(len as i64);
-        Ok(Flow::Continue)
-    },
+    |call| commandlog::len(call, LogKind::Slow),
 );
 
 const RESET: Command<NodeHandler> = Command::new(
@@ -103,11 +73,7 @@ const RESET: Command<NodeHandler> = Command::new(
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SUBCOMMAND
     },
-    |call| {
-        call.worker.node.timing.slow_log().clear();
-        call.reply().ok();
-        Ok(Flow::Continue)
-    },
+    |call| commandlog::reset(call, LogKind::Slow),
 );
 
 const HELP: Command<NodeHandler> = help(|call| {

@@ -1,4 +1,4 @@
-//! Parameters for SLOWLOG and latency tracking.
+//! Parameters for SLOWLOG, COMMANDLOG and latency tracking.
 
 use super::{ANY, Parameter, Place, Shape, YES_NO, parameter};
 
@@ -10,13 +10,43 @@ pub(super) const TIMING: &[Parameter] = &[
         "10000",
         "Record commands that take at least this many microseconds in SLOWLOG; 0 records all \
          and -1 none.",
-    ),
+    )
+    .also(&["commandlog-execution-slower-than"]),
     parameter(
         "slowlog-max-len",
         Shape::Integer(0, ANY),
         Place::Number(|s| &s.timing.slow_log_len_max),
         "128",
         "Maximum number of SLOWLOG entries.",
+    )
+    .also(&["commandlog-slow-execution-max-len"]),
+    parameter(
+        "commandlog-request-larger-than",
+        Shape::Integer(-1, ANY),
+        Place::Number(|s| &s.timing.large_requests.from_bytes),
+        "1048576",
+        "Record requests of at least this many bytes in COMMANDLOG; -1 records none.",
+    ),
+    parameter(
+        "commandlog-large-request-max-len",
+        Shape::Integer(0, ANY),
+        Place::Number(|s| &s.timing.large_requests.len_max),
+        "128",
+        "Maximum number of large requests in COMMANDLOG.",
+    ),
+    parameter(
+        "commandlog-reply-larger-than",
+        Shape::Integer(-1, ANY),
+        Place::Number(|s| &s.timing.large_replies.from_bytes),
+        "1048576",
+        "Record replies of at least this many bytes in COMMANDLOG; -1 records none.",
+    ),
+    parameter(
+        "commandlog-large-reply-max-len",
+        Shape::Integer(0, ANY),
+        Place::Number(|s| &s.timing.large_replies.len_max),
+        "128",
+        "Maximum number of large replies in COMMANDLOG.",
     ),
     parameter(
         "latency-monitor-threshold",

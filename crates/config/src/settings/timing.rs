@@ -10,6 +10,10 @@ pub struct TimingSettings {
     pub slow_log_from_micros: AtomicU64,
     /// How many of them.
     pub slow_log_len_max: AtomicU64,
+    /// COMMANDLOG's log of large requests.
+    pub large_requests: SizeLogSettings,
+    /// COMMANDLOG's log of large replies.
+    pub large_replies: SizeLogSettings,
     /// Events that take at least so long are kept by LATENCY, milliseconds; 0: none.
     pub latency_from_ms: AtomicU64,
     /// Whether times of commands are counted one by one.
@@ -18,11 +22,27 @@ pub struct TimingSettings {
     pub percentiles: RwLock<Vec<u8>>,
 }
 
+/// The limits of a command log that goes by size.
+pub struct SizeLogSettings {
+    /// The smallest size that is recorded, in bytes. -1, as bits, exceeds every size.
+    pub from_bytes: AtomicU64,
+    /// The maximum number of entries.
+    pub len_max: AtomicU64,
+}
+
+impl Default for SizeLogSettings {
+    fn default() -> SizeLogSettings {
+        SizeLogSettings { from_bytes: AtomicU64::new(1 << 20), len_max: AtomicU64::new(128) }
+    }
+}
+
 impl Default for TimingSettings {
     fn default() -> TimingSettings {
         TimingSettings {
             slow_log_from_micros: AtomicU64::new(10_000),
             slow_log_len_max: AtomicU64::new(128),
+            large_requests: SizeLogSettings::default(),
+            large_replies: SizeLogSettings::default(),
             latency_from_ms: AtomicU64::new(0),
             tracks_latency: AtomicBool::new(true),
             percentiles: RwLock::new(b"50 99 99.9".into()),

@@ -18,6 +18,7 @@ impl ClientRecord {
         let (age, idle) = (self.age_s(now_ms), self.idle_s(now_ms));
         write_all(line, format_args!(" age={age} idle={idle} flags="));
         line.extend(self.letters());
+        let capa = if self.follows_redirects.load(Relaxed) { "r" } else { "" };
         let [sub, psub, ssub] =
             [&self.channels, &self.patterns, &self.shard_channels].map(|count| count.load(Relaxed));
         let (db, multi) = (self.db.load(Relaxed), self.queued.load(Relaxed));
@@ -28,8 +29,8 @@ impl ClientRecord {
         write_all(
             line,
             format_args!(
-                " db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} qbuf=0 \
-                 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={tot_mem} \
+                " capa={capa} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} \
+                 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={tot_mem} \
                  events=r cmd={} user={} redir={redirect} resp={} lib-name=",
                 self.last_command_name(),
                 printable(labels.user()),

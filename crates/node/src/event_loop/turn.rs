@@ -314,7 +314,9 @@ impl Turn {
                     false => worker.run(session, args, prepared, out),
                 };
                 match ran.flow {
-                    Flow::Continue => {}
+                    Flow::Continue => {
+                        worker.note_sizes(session, prepared, args, out.position() - position);
+                    }
                     Flow::Close => connection.closing = true,
                     Flow::Forward => {
                         if forward::enqueue(session, upstream, args, worker) {

@@ -1,4 +1,4 @@
-//! Records commands for the slow log, the latency statistics and MONITOR.
+//! Records commands for the command logs, the latency statistics and MONITOR.
 
 use std::io::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use trefoil_commands::Flags;
 use trefoil_telemetry::timing::redact::{Limits, shown};
-use trefoil_telemetry::timing::{Event, Lap, SlowCommand};
+use trefoil_telemetry::timing::{Event, Lap, LogKind, LoggedCommand};
 use trefoil_wire::Args;
 
-use super::Worker;
+use super::{Prepared, Worker};
 use crate::session::Session;
 use crate::table::Entry;
 
@@ -22,6 +22,9 @@ const UNSHOWN_MAX: usize = 1 << 20;
 
 /// The slow log outlives connections, so it keeps only the start of a long name.
 const SLOW_NAME_BYTES_MAX: usize = 1_024;
+
+/// The most bytes that RESP adds to an argument.
+const FRAMING_MAX: u64 = 15;
 
 impl Worker {
     /// Records a command that started at `begun`.
@@ -57,21 +60,65 @@ impl Worker {
         if settings.slower_than_micros().is_some_and(|limit| micros >= limit)
             && !flags.has(Flags::SKIP_SLOWLOG)
         {
-            let command = SlowCommand {
-                ended_s: self.writer.now_ms / 1_000,
-                micros,
-                args: shown(&entry.spec, args, SLOW),
-                peer: session.record.peer,
-                name: session
-                    .record
-                    .with_labels(|it| it.name[..it.name.len().min(SLOW_NAME_BYTES_MAX)].into()),
-            };
-            let len_max = settings.slow_log_len_max.load(Relaxed);
-            timing.slow_log().push(command, usize::try_from(len_max).unwrap_or(usize::MAX));
+            self.log_command(LogKind::Slow, micros, entry, session, args);
         }
         if !flags.has_any(Flags::ADMIN | Flags::SKIP_MONITOR) && !self.node.monitors.is_empty() {
             self.monitor(entry, session, args);
         }
+    }
+
+    /// Records a command whose request or reply is large. Commands within EXEC and scripts have neither.
+    #[inline]
+    pub(crate) fn note_sizes(
+        &self,
+        session: &Session,
+        prepared: &Prepared,
+        args: Args<'_>,
+        reply_len: u64,
+    ) {
+        let settings = &self.node.settings.timing;
+        let request_limit = settings.large_requests.from_bytes.load(Relaxed);
+        let is_reply_large = reply_len >= settings.large_replies.from_bytes.load(Relaxed);
+        let request_len_max = args.payload_len() + FRAMING_MAX * (args.len() as u64 + 1);
+        if (is_reply_large || request_len_max >= request_limit)
+            && let Some(entry) = prepared.entry.filter(|entry| entry.spec.takes(args.len()))
+        {
+            let request_len = encoded_len(args);
+            if request_len >= request_limit {
+                self.log_command(LogKind::LargeRequest, request_len, entry, session, args);
+            }
+            if is_reply_large {
+                self.log_command(LogKind::LargeReply, reply_len, entry, session, args);
+            }
+        }
+    }
+
+    #[cold]
+    fn log_command(
+        &self,
+        kind: LogKind,
+        cost: u64,
+        entry: &Entry,
+        session: &Session,
+        args: Args<'_>,
+    ) {
+        let settings = &self.node.settings.timing;
+        let len_max = match kind {
+            LogKind::Slow => &settings.slow_log_len_max,
+            LogKind::LargeRequest => &settings.large_requests.len_max,
+            LogKind::LargeReply => &settings.large_replies.len_max,
+        };
+        let command = LoggedCommand {
+            ended_s: self.writer.now_ms / 1_000,
+            cost,
+            args: shown(&entry.spec, args, SLOW),
+            peer: session.record.peer,
+            name: session
+                .record
+                .with_labels(|it| it.name[..it.name.len().min(SLOW_NAME_BYTES_MAX)].into()),
+        };
+        let len_max = usize::try_from(len_max.load(Relaxed)).unwrap_or(usize::MAX);
+        self.node.timing.command_log(kind).push(command, len_max);
     }
 
     /// Appends a command's MONITOR line.
@@ -99,6 +146,14 @@ impl Worker {
             self.node.monitors.show(&*self.node.post, std::mem::take(&mut self.monitored));
         }
     }
+}
+
+/// The length of a command in RESP.
+#[cold]
+fn encoded_len(args: Args<'_>) -> u64 {
+    let header_len = |count: usize| u64::from(count.checked_ilog10().unwrap_or(0)) + 4;
+    let framing: u64 = args.iter().map(|arg| header_len(arg.len()) + 2).sum();
+    header_len(args.len()) + framing + args.payload_len()
 }
 
 /// Appends an argument in quotes, with what can't be printed escaped.

@@ -3,11 +3,11 @@
 //! Each worker has its own histograms. A single comparison with [`Timing::notice_ns`] decides
 //! whether a command needs the shared state, because it was slow or MONITOR is active.
 
+mod command_log;
 mod event;
 mod histogram;
 pub mod redact;
 mod series;
-mod slow_log;
 mod stopwatch;
 
 use std::sync::atomic::AtomicU64;
@@ -15,19 +15,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub use command_log::{CommandLog, LogKind, LoggedCommand};
 pub use event::Event;
 pub use histogram::{Distribution, Histogram};
 pub use series::{Sample, Series, Summary};
-pub use slow_log::{SlowCommand, SlowLog};
 pub use stopwatch::{Lap, Stopwatch};
 
-/// The slow log and latency history that all workers share.
+/// The command logs and latency history that all workers share.
 pub struct Timing {
     /// Commands that take at least this many nanoseconds are checked for SLOWLOG, LATENCY and MONITOR.
     notice_ns: AtomicU64,
     /// Events that take at least so long are kept, milliseconds; 0: none are.
     threshold_ms: AtomicU64,
-    slow: Mutex<SlowLog>,
+    /// By [`LogKind`].
+    logs: [Mutex<CommandLog>; 3],
     /// By the event's number.
     events: [Mutex<Series>; Event::ALL.len()],
 }
@@ -37,7 +38,7 @@ impl Default for Timing {
         Timing {
             notice_ns: AtomicU64::new(u64::MAX),
             threshold_ms: AtomicU64::new(0),
-            slow: Mutex::default(),
+            logs: Default::default(),
             events: std::array::from_fn(|_| Mutex::default()),
         }
     }
@@ -88,8 +89,8 @@ impl Timing {
         self.events[event as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The slow commands.
-    pub fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
-        self.slow.lock().unwrap_or_else(PoisonError::into_inner)
+    /// One of the command logs.
+    pub fn command_log(&self, kind: LogKind) -> MutexGuard<'_, CommandLog> {
+        self.logs[kind as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

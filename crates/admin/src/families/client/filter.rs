@@ -1,5 +1,7 @@
 //! Which connections CLIENT LIST shows and CLIENT KILL closes.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_commands::{Arg, ArgKind, CommandError, parse_i64};
 use trefoil_node::clients::ClientRecord;
 use trefoil_node::mail::Address;
@@ -72,7 +74,7 @@ enum Property<'a> {
     Db(u8),
     /// All of these letters.
     Flags(&'a [u8]),
-    /// CLIENT CAPA is not implemented, so no client has a capability.
+    /// It has sent CLIENT CAPA REDIRECT.
     Capability,
     AgeFrom(u64),
     IdleFrom(u64),
@@ -212,7 +214,7 @@ impl<'a> Property<'a> {
                 let own = record.letters();
                 letters.iter().all(|letter| own.contains(letter))
             }
-            Property::Capability => false,
+            Property::Capability => record.follows_redirects.load(Relaxed),
             Property::AgeFrom(seconds) => record.age_s(now_ms) >= *seconds,
             Property::IdleFrom(seconds) => record.idle_s(now_ms) >= *seconds,
         }

@@ -68,7 +68,7 @@ mod tests {
         let mut client = node.client();
         node.pass_ms(3_000);
         let line = "id=1 addr=127.0.0.1:40000 laddr=127.0.0.1:6379 fd=0 name= age=3 idle=0 \
-                    flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 \
+                    flags=N capa= db=0 sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 \
                     multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=";
         for command in ["INFO", "LIST", "LIST ID 1", "LIST TYPE normal"] {
             let reply = node.run(&mut client, &format!("CLIENT {command}"));

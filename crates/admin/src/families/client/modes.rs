@@ -1,4 +1,6 @@
-//! CLIENT REPLY, NO-EVICT, NO-TOUCH: how a connection wants to be served.
+//! CLIENT CAPA, REPLY, NO-EVICT, NO-TOUCH: how a connection wants to be served.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::clients::Mark;
@@ -9,6 +11,24 @@ use super::{ADMIN, AT_ANY_TIME, SUBCOMMAND, either};
 
 const ON_OR_OFF: &[Arg] =
     &[Arg::required("enabled", ArgKind::OneOf(&[Arg::word("on", "ON"), Arg::word("off", "OFF")]))];
+
+pub(super) const CAPA: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "capa",
+        arity: -3,
+        since: "8.0.0",
+        summary: "Declares the client's capabilities. Unknown ones are ignored.",
+        args: &[Arg::several("capability", ArgKind::String)],
+        ..AT_ANY_TIME
+    },
+    |call| {
+        if call.args.skip(2).iter().any(|word| word.eq_ignore_ascii_case(b"redirect")) {
+            call.session.record.follows_redirects.store(true, Relaxed);
+        }
+        call.reply().ok();
+        Ok(Flow::Continue)
+    },
+);
 
 pub(super) const REPLY: Command<NodeHandler> = Command::new(
     Spec {

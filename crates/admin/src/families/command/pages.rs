@@ -12,6 +12,7 @@ const DIFFERENT: &[&str] = &[
     "bgsave",
     "client",
     "cluster",
+    "commandlog",
     "config",
     "debug",
     "dump",
@@ -55,9 +56,6 @@ const DIFFERENT: &[&str] = &[
 const OURS: &[&str] =
     &["conflict", "consistency", "hints", "keyspace", "member", "replication", "session"];
 
-/// Commands of Redis 7.2 or Valkey 9 that are not implemented yet.
-const NOT_YET: &str = "COMMANDLOG";
-
 /// Commands that will not be implemented, and why.
 const NEVER: &str = "PFDEBUG, PFSELFTEST (they test Redis itself)";
 
@@ -83,7 +81,6 @@ fn compatibility() -> String {
         ("yes", names(is_plain)),
         ("with a difference, see below", names(|name| DIFFERENT.contains(&name))),
         ("ours", names(is_ours)),
-        ("not yet", NOT_YET.to_owned()),
         ("never", NEVER.to_owned()),
     ];
     let rows = rows.map(|(title, names)| format!("| {title} | {names} |\n"));
@@ -195,7 +192,7 @@ fn pages_name_the_commands_that_there_are() {
     for name in DIFFERENT.iter().chain(OURS) {
         assert!(TABLE.find(name.as_bytes()).is_some(), "there is no {name}");
     }
-    for name in NOT_YET.split(", ").chain(NEVER.split([',', ' '])) {
+    for name in NEVER.split([',', ' ']) {
         assert!(TABLE.find(name.as_bytes()).is_none(), "{name} is implemented");
     }
     let page = commands();

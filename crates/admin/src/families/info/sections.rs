@@ -13,6 +13,7 @@ use trefoil_replica::wal::LogHealth;
 use trefoil_replica::{Held, Replica};
 use trefoil_telemetry::counters::Totals;
 use trefoil_telemetry::process;
+use trefoil_telemetry::timing::LogKind;
 
 use super::cluster::cluster;
 use super::commands::{commandstats, errorstats, latencystats};
@@ -205,7 +206,7 @@ fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("total_forks", 0);
     // MIGRATE closes its connection after each transfer.
     lines.field("migrate_cached_sockets", 0);
-    lines.field("slowlog_len", seen.node.timing.slow_log().len());
+    lines.field("slowlog_len", seen.node.timing.command_log(LogKind::Slow).len());
     lines.field("eventloop_cycles", counters.turns());
     lines.field("total_records_logged", keyspace.sum(|tally| &tally.records));
     let errors: u64 = counters.errors().iter().map(|(_, count)| count).sum();

@@ -32,6 +32,9 @@ impl Worker {
         {
             session.abandon_leader();
         }
+        if let Some(redirect) = self.redirect_to_leader(session, command) {
+            return redirect;
+        }
         if session.restrictions.has(Restrictions::IN_MULTI) {
             return self.route_in_transaction(session, command);
         }
@@ -61,6 +64,21 @@ impl Worker {
             },
             _ => self.route_to_leader(kind),
         }
+    }
+
+    /// A read-only follower redirects a client that has sent CLIENT CAPA REDIRECT, as a Valkey replica does.
+    fn redirect_to_leader(&self, session: &Session, command: Command<'_>) -> Option<Route> {
+        let is_redirected = session.record.follows_redirects.load(Relaxed)
+            && self.node.settings.freshness.follower_writes() == FollowerWrites::Readonly
+            && self.slots.table.is_none()
+            && match command.kind {
+                Kind::Write if !command.entry.runs_script() => true,
+                Kind::Write | Kind::Read | Kind::Scan => !session.is_readonly(),
+                _ => false,
+            };
+        let link = is_redirected.then(|| self.node.replication.leader())??;
+        let port = self.node.leader_port_for_client(&link, session.record.local);
+        Some(Route::Redirect(format!("REDIRECT {}:{port}", link.host).into()))
     }
 
     /// A read is answered here if it can be.

@@ -78,7 +78,12 @@ impl Worker {
         self.begin_commands();
         self.scripts.supervisor = Some(Attached(NonNull::from(supervisor)));
         let run = if session.is_tracking() { Worker::run_tracked } else { Worker::run };
-        run(Detach(self).0, session, args, &prepared, out)
+        let start = out.position();
+        let ran = run(Detach(self).0, session, args, &prepared, out);
+        if ran.flow == Flow::Continue {
+            self.note_sizes(session, &prepared, args, out.position() - start);
+        }
+        ran
     }
 
     pub(super) fn supervisor(&mut self) -> Option<&mut (dyn Supervisor + 'static)> {

@@ -1,15 +1,26 @@
-//! The entries of SLOWLOG. Their number and size are bounded, and ids are never reused.
+//! The entries of SLOWLOG and COMMANDLOG. Their number and size are bounded, and ids are never reused.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// A SLOWLOG entry.
+/// The reason for which a command is logged. Each has its own log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogKind {
+    /// It ran for long. This is the log that SLOWLOG shows.
+    Slow,
+    /// Its request was large.
+    LargeRequest,
+    /// Its reply was large.
+    LargeReply,
+}
+
+/// An entry of a command log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SlowCommand {
+pub struct LoggedCommand {
     /// When it ended, Unix seconds.
     pub ended_s: u64,
-    /// How long it ran, microseconds; what its reply waited for does not count.
-    pub micros: u64,
+    /// Its running time in microseconds, without the wait for a commit, or its size in bytes.
+    pub cost: u64,
     /// Its arguments, shortened for operators.
     pub args: Vec<Box<[u8]>>,
     /// Where it came from.
@@ -18,18 +29,18 @@ pub struct SlowCommand {
     pub name: Box<[u8]>,
 }
 
-/// The most recent slow commands.
+/// The most recent commands of one [`LogKind`].
 #[derive(Default)]
-pub struct SlowLog {
+pub struct CommandLog {
     /// Oldest first.
-    commands: VecDeque<SlowCommand>,
+    commands: VecDeque<LoggedCommand>,
     /// The id of the next entry.
     next_id: u64,
 }
 
-impl SlowLog {
+impl CommandLog {
     /// Adds a command; the oldest go beyond `len_max`.
-    pub fn push(&mut self, command: SlowCommand, len_max: usize) {
+    pub fn push(&mut self, command: LoggedCommand, len_max: usize) {
         self.commands.push_back(command);
         self.next_id += 1;
         let surplus = self.commands.len().saturating_sub(len_max);
@@ -37,7 +48,7 @@ impl SlowLog {
     }
 
     /// The commands with their ids, newest first.
-    pub fn newest(&self) -> impl Iterator<Item = (u64, &SlowCommand)> {
+    pub fn newest(&self) -> impl Iterator<Item = (u64, &LoggedCommand)> {
         (0..self.next_id).rev().zip(self.commands.iter().rev())
     }
 
@@ -63,26 +74,26 @@ impl SlowLog {
 mod tests {
     use super::*;
 
-    fn command(micros: u64) -> SlowCommand {
+    fn command(cost: u64) -> LoggedCommand {
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
-        SlowCommand {
+        LoggedCommand {
             ended_s: 1,
-            micros,
+            cost,
             args: vec![b"get"[..].into()],
             peer,
             name: Box::default(),
         }
     }
 
-    fn ids(log: &SlowLog) -> Vec<(u64, u64)> {
-        log.newest().map(|(id, command)| (id, command.micros)).collect()
+    fn ids(log: &CommandLog) -> Vec<(u64, u64)> {
+        log.newest().map(|(id, command)| (id, command.cost)).collect()
     }
 
     #[test]
     fn the_oldest_go_and_ids_are_not_used_again() {
-        let mut log = SlowLog::default();
-        for micros in 10..15 {
-            log.push(command(micros), 3);
+        let mut log = CommandLog::default();
+        for cost in 10..15 {
+            log.push(command(cost), 3);
         }
         assert_eq!(ids(&log), [(4, 14), (3, 13), (2, 12)]);
         log.push(command(15), 1);
