@@ -23,6 +23,7 @@ OURS = (
     "keyspace",
     "mc.",
     "member",
+    "once",
     "replication",
     "session",
     "debug|",

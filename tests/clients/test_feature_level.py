@@ -11,6 +11,7 @@ import struct
 import subprocess
 
 import pytest
+import redis
 from clusters import Node, cluster, node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
 from live_members import fleet  # noqa: F401
@@ -82,6 +83,8 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         for one in others:
             one.start()
         assert_held_back(others)
+        with pytest.raises(redis.ResponseError, match="'once' needs feature level 3"):
+            others[0].ask("ONCE", "id", "INCR", "n")
         seen = status(others[0])
         assert (seen["upgrade"]["finished"], len(seen["upgrade"]["waiting-for"])) == (False, 1)
         (alert,) = [it for it in seen["alerts"] if it["kind"] == "versions"]

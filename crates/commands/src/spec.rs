@@ -193,6 +193,8 @@ impl Flags {
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
     /// A call may have no keys at all.
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
+    /// Not shown: its arguments from index 2 on are another command, as in ONCE.
+    pub const WRAPS: Flags = Flags(1 << 22);
     /// Not shown: the command changes the replicated catalog, so followers forward it.
     pub const CATALOG: Flags = Flags(1 << 23);
     /// Ours, not shown: it walks over keys that it does not name, a stripe at a time.

@@ -395,6 +395,13 @@ const LAZY: &str = "Lazy freeing is not configurable.";
 
 const EXPIRY: &[Parameter] = &[
     parameter(
+        "once-ttl",
+        Shape::Integer(1, 1 << 40),
+        Place::Number(|s| &s.once_ttl_ms),
+        "300000",
+        "Milliseconds for which ONCE remembers an id and its reply.",
+    ),
+    parameter(
         "active-expire-effort",
         Shape::Integer(1, 10),
         Place::Number(|s| &s.active_expire_effort),

@@ -132,6 +132,8 @@ pub struct Settings {
     pub busy_reply_threshold_ms: AtomicU64,
     /// The maximum size of each worker's Lua heap in bytes.
     pub lua_memory_limit: AtomicU64,
+    /// How long ONCE keeps a reply.
+    pub once_ttl_ms: AtomicU64,
     /// Level, destination and format of the server log.
     pub logging: LoggingSettings,
     /// Bootstrap, announced addresses and secret files.
@@ -321,6 +323,7 @@ impl Default for Settings {
             encodings: EncodingSettings::default(),
             timing: TimingSettings::default(),
             busy_reply_threshold_ms: AtomicU64::new(5_000),
+            once_ttl_ms: AtomicU64::new(300_000),
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
             network: NetworkSettings::default(),

@@ -14,6 +14,9 @@ use trefoil_wire::{Args, Span};
 
 pub use rename::Names;
 
+/// The argument at which the command within ONCE starts.
+pub const WRAPPED_AT: usize = 2;
+
 /// A command's handler and its locking.
 #[derive(Clone, Copy)]
 pub enum Run {
@@ -74,6 +77,13 @@ impl Entry {
             None if args.len() == 1 || self.subcommands.is_empty() => Some(self),
             None => self.subcommand(args.get(1)),
         }
+    }
+
+    /// The command that a call of ONCE runs. Any other call, or an invalid one, is returned unchanged.
+    #[must_use]
+    pub fn unwrapped<'a>(&self, args: Args<'a>) -> (&Entry, Args<'a>) {
+        let inner = if self.spec.flags.has(Flags::WRAPS) { TABLE.wrapped(args) } else { None };
+        inner.unwrap_or((self, args))
     }
 
     /// The argument indexes of a call's keys. Channels are not keys.
@@ -214,6 +224,16 @@ impl Table {
     pub fn resolve(&self, args: Args<'_>) -> Option<&Entry> {
         let entry = self.find(args.name())?;
         if entry.is_several() { entry.within(args) } else { Some(entry) }
+    }
+
+    /// The command within a call of ONCE, if it exists, has the right number of arguments and is not ONCE itself.
+    /// Its name means what it would in a script.
+    #[must_use]
+    pub fn wrapped<'a>(&self, args: Args<'a>) -> Option<(&Entry, Args<'a>)> {
+        let inner = (args.len() > WRAPPED_AT).then(|| args.skip(WRAPPED_AT))?;
+        let entry = self.resolve(inner)?;
+        (entry.spec.takes(inner.len()) && !entry.spec.flags.has(Flags::WRAPS))
+            .then_some((entry, inner))
     }
 
     /// The command or subcommand with this id.

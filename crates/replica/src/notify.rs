@@ -8,6 +8,7 @@
 
 use trefoil_commands::Events;
 use trefoil_config::event_classes::{BY_EVENT, BY_KEY, EVICTED, EXPIRED, GENERIC, NEW, class_of};
+use trefoil_store::once::is_reply_key;
 use trefoil_store::record::{Cause, Edit, Edits, Effect, LogBuffer};
 use trefoil_store::stream::Name;
 use trefoil_store::{Keyspace, Kind};
@@ -172,7 +173,9 @@ pub fn messages(
     // The key just deleted, and the event count before that. If the key is recreated next, it counts as overwritten.
     let mut deleted: Option<((u8, &[u8]), usize)> = None;
     while let Some(effect) = (!rest.is_empty()).then(|| Effect::decode(&mut rest).ok()).flatten() {
-        let Some((table, key)) = effect.key() else { continue };
+        let Some((table, key)) = effect.key().filter(|(_, key)| !is_reply_key(key)) else {
+            continue;
+        };
         let creates = creates(&effect, call);
         match deleted.take().filter(|(place, _)| creates && *place == (table, key)) {
             Some((_, before)) => told.truncate(before),

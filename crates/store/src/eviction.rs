@@ -5,9 +5,13 @@
 //! delete, before the command that needs the memory takes its locks.
 
 use crate::keyspace::Keyspace;
+use crate::once::is_reply_key;
 use crate::record::codec::{TABLES, Table};
 use crate::txn::{Txn, Writer};
 use crate::walk::{Met, Population, sample};
+
+/// How often a table is sampled while the samples contain only replies of ONCE.
+const ATTEMPTS_AMONG_REPLIES: usize = 500;
 
 /// Candidates kept between rounds.
 const POOL_LEN_MAX: usize = 16;
@@ -105,13 +109,17 @@ impl Pool {
             if population <= 0 {
                 continue;
             }
-            let (mut met, now_ms) = (0, writer.now_ms);
-            for _ in 0..samples {
-                if met >= samples {
+            let (mut met, mut met_reply, now_ms) = (0, false, writer.now_ms);
+            for attempt in 0..samples.max(ATTEMPTS_AMONG_REPLIES) {
+                if met >= samples || (attempt >= samples && (met > 0 || !met_reply)) {
                     break;
                 }
                 let candidates = &mut self.candidates;
                 sample(keyspace, writer, table, policy.population, |key, random| {
+                    if is_reply_key(key.key) {
+                        met_reply = true;
+                        return;
+                    }
                     met += 1;
                     let score = score(keyspace, policy.ranking, &key, now_ms, random);
                     offer(candidates, score, table, key.key);

@@ -25,6 +25,7 @@ pub mod key;
 mod keyspace;
 mod kind;
 pub mod observer;
+pub mod once;
 mod ownership;
 mod prefetch;
 pub mod record;

@@ -73,9 +73,30 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hashed_part(key)) & (SLOTS - 1)
 }
 
+/// The smallest number that, as a hash tag, puts a key into this slot.
+#[must_use]
+pub(crate) fn tag_in_slot(slot: u16) -> u32 {
+    static TAGS: std::sync::LazyLock<Vec<u32>> = std::sync::LazyLock::new(|| {
+        let mut tags = vec![0; SLOTS.into()];
+        // Every slot has a tag below this bound.
+        for tag in (0..110_000_u32).rev() {
+            tags[usize::from(slot_of(tag.to_string().as_bytes()))] = tag;
+        }
+        tags
+    });
+    TAGS[usize::from(slot)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_slot_has_a_tag() {
+        for slot in 0..SLOTS {
+            assert_eq!(slot_of(format!("a{{{}}}b", tag_in_slot(slot)).as_bytes()), slot);
+        }
+    }
 
     #[test]
     fn check_value_of_the_polynomial() {

@@ -23,6 +23,7 @@ mod member;
 mod memcached;
 mod module;
 mod monitor;
+mod once;
 mod ordered;
 mod persistence;
 mod psync;
@@ -71,6 +72,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         role::COMMANDS,
         memcached::COMMANDS,
         module::COMMANDS,
+        once::COMMANDS,
         scripting::COMMANDS,
         sentinel::COMMANDS,
         server::COMMANDS,

@@ -4,13 +4,15 @@ use std::borrow::Cow;
 
 use trefoil_wire::Args;
 
-use crate::table::Entry;
+use crate::table::{Entry, TABLE, WRAPPED_AT};
 
 /// The first requirement of a call that a selector does not meet. If every selector of a user
 /// denies the call, the greatest denial is reported: that selector came closest to allowing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Denial {
     Command,
+    /// The command with this id, within ONCE.
+    WrappedCommand(u16),
     /// The key at this argument index.
     Key(usize),
     /// The channel at this argument index.
@@ -20,19 +22,36 @@ pub enum Denial {
 }
 
 impl Denial {
+    /// Restates the denial of a command within ONCE for the whole call.
+    pub(super) fn of_wrapped(self, wrapped: &Entry) -> Denial {
+        match self {
+            Denial::Command => Denial::WrappedCommand(wrapped.id),
+            Denial::Key(at) => Denial::Key(at + WRAPPED_AT),
+            Denial::Channel(at) => Denial::Channel(at + WRAPPED_AT),
+            Denial::WrappedCommand(_) | Denial::SortOption(_) => self,
+        }
+    }
+
+    fn command_name(self, entry: &Entry) -> &str {
+        match self {
+            Denial::WrappedCommand(id) => &TABLE.by_id(id).unwrap_or(entry).full_name,
+            _ => &entry.full_name,
+        }
+    }
+
     /// The command, key or channel that was denied.
     pub(crate) fn object<'a>(self, entry: &'a Entry, args: Args<'a>) -> &'a [u8] {
         match self {
-            Denial::Command | Denial::SortOption(_) => entry.full_name.as_bytes(),
             Denial::Key(at) | Denial::Channel(at) => args.get(at),
+            _ => self.command_name(entry).as_bytes(),
         }
     }
 
     /// The message without an error code. It names no key or channel.
     pub(crate) fn message(self, user: &[u8], entry: &Entry) -> Cow<'static, str> {
         match self {
-            Denial::Command => {
-                let (user, name) = (crate::clients::printable(user), &entry.full_name);
+            Denial::Command | Denial::WrappedCommand(_) => {
+                let (user, name) = (crate::clients::printable(user), self.command_name(entry));
                 format!("User {user} has no permissions to run the '{name}' command").into()
             }
             Denial::Key(_) => "No permissions to access a key".into(),
@@ -63,7 +82,7 @@ impl Denial {
     /// The error for a command that was allowed when it was queued, but is not at EXEC.
     pub(crate) fn error_at_exec(self) -> String {
         let reason = match self {
-            Denial::Command => "execute the command or subcommand",
+            Denial::Command | Denial::WrappedCommand(_) => "execute the command or subcommand",
             Denial::Key(_) | Denial::SortOption(_) => "touch the specified keys",
             Denial::Channel(_) => "access one of the channels used as arguments",
         };

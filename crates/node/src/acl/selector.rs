@@ -7,7 +7,7 @@ use super::commands::CommandSet;
 use super::denial::Denial;
 use super::needs::{self, Need, Rights};
 use super::rules::{NewChannels, Reason, is_word};
-use crate::table::Entry;
+use crate::table::{Entry, TABLE};
 
 /// A user's root permissions, or the rules between one pair of parentheses.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,6 +95,11 @@ impl Selector {
     pub(super) fn check(&self, entry: &Entry, args: Args<'_>) -> Result<(), Denial> {
         if !self.commands.allows(entry, args) && !entry.spec.flags.has(Flags::NO_AUTH) {
             return Err(Denial::Command);
+        }
+        if entry.spec.flags.has(Flags::WRAPS) {
+            // A call without a valid command is refused later.
+            let Some((entry, args)) = TABLE.wrapped(args) else { return Ok(()) };
+            return self.check(entry, args).map_err(|denial| denial.of_wrapped(entry));
         }
         needs::try_each(entry, args, |need| match need {
             Need::Key(at, rights) if !self.has_keys(rights, |it| glob_match(it, args.get(at))) => {

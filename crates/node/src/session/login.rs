@@ -161,7 +161,9 @@ impl Caller {
     ) -> Result<(), Denial> {
         self.account.user.check(entry, args).inspect_err(|denial| {
             let cause = match denial {
-                Denial::Command | Denial::SortOption(_) => Cause::Command,
+                Denial::Command | Denial::WrappedCommand(_) | Denial::SortOption(_) => {
+                    Cause::Command
+                }
                 Denial::Key(_) => Cause::Key,
                 Denial::Channel(_) => Cause::Channel,
             };

@@ -245,6 +245,8 @@ impl Queue {
         let spans = (first_span, self.spans.len());
         self.commands.push(Queued { entry, db: self.db, bytes_start, spans });
         self.flags = self.flags.with(entry.spec.flags);
+        let (entry, args) = entry.unwrapped(args);
+        self.flags = self.flags.with(entry.spec.flags);
         self.needs_gate |= match entry.run {
             Run::Data(_, locking) => matches!(locking, Locking::Walks | Locking::Exclusive),
             // It may lock stripes itself.
@@ -341,8 +343,9 @@ impl Queue {
     /// The stripes of all keys that the commands name.
     pub(crate) fn stripes(&self, keyspace: &Keyspace, stripes: &mut Vec<StripeId>) {
         for call in self.calls() {
-            for at in call.entry.key_indexes(call.args) {
-                stripes.push(StripeId::of(keyspace, call.db, &keyspace.key(call.args.get(at))));
+            let (entry, args) = call.entry.unwrapped(call.args);
+            for at in entry.key_indexes(args) {
+                stripes.push(StripeId::of(keyspace, call.db, &keyspace.key(args.get(at))));
             }
         }
     }

@@ -61,6 +61,9 @@ impl Worker {
         if let Some(ran) = self.authorize(session, entry, args, out) {
             return Some(ran);
         }
+        if let Some(text) = self.refusal_of_once(entry, args) {
+            return Some(self.turn_down_or_abort(session, entry, &text, out));
+        }
         if let Some(ran) = self.refuse_if_busy(session, entry, out) {
             return Some(ran);
         }

@@ -320,12 +320,17 @@ impl Worker {
                 result.map(|()| Flow::Continue)
             }
             Run::Data(..) => Err(SELECT_DENIED),
-            Run::Node(_) if call.entry.runs_script() => {
+            Run::Node(_) if call.entry.runs_script() || call.entry.spec.flags.has(Flags::WRAPS) => {
                 if session.db != call.db {
                     return Err(SELECT_DENIED);
                 }
-                self.run_queued_script(session, call.entry, call.args, txn, out)
-                    .map(|()| Flow::Continue)
+                let result = match call.entry.runs_script() {
+                    true => {
+                        self.run_queued_script(session, (call.entry, call.args), None, txn, out)
+                    }
+                    false => self.run_queued_once(session, call.args, txn, out),
+                };
+                result.map(|()| Flow::Continue)
             }
             Run::Node(index) => {
                 crate::cache_mode::check(&self.node.settings, call.entry, call.args)?;

@@ -22,6 +22,7 @@ mod memcached;
 mod memory;
 mod migrate;
 mod notice;
+mod once;
 mod overlong;
 mod policy;
 mod publish;

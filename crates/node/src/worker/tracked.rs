@@ -42,8 +42,10 @@ impl Worker {
             Some(entry) if ran.flow == Flow::Forward => {
                 let forwarded = session.freshness.as_ref().and_then(|it| it.forwarded.as_ref());
                 let calls = match forwarded.and_then(|forwarded| forwarded.queue.as_ref()) {
-                    Some(queue) => queue.calls().map(|call| (call.entry, call.args)).collect(),
-                    None => vec![(entry, args)],
+                    Some(queue) => {
+                        queue.calls().map(|call| call.entry.unwrapped(call.args)).collect()
+                    }
+                    None => vec![entry.unwrapped(args)],
                 };
                 tracking.declared_reads = tracking.on_forwarded(&self.node, &calls);
             }

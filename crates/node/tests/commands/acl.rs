@@ -40,8 +40,8 @@ fn oversized_rules_are_refused() {
 fn rules_know_every_category_and_every_key() {
     for entry in TABLE.with_subcommands() {
         assert!(categories(entry).all(|name| CATEGORIES.contains(&name)), "{}", entry.full_name);
-        let is_sort = entry.full_name.starts_with("sort");
-        assert!(is_sort || entry.spec.unknown_keys.is_empty(), "{}", entry.full_name);
+        let is_checked = entry.full_name.starts_with("sort") || entry.full_name == "once";
+        assert!(is_checked || entry.spec.unknown_keys.is_empty(), "{}", entry.full_name);
     }
 }
 

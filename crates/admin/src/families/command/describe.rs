@@ -1,6 +1,6 @@
 //! COMMAND INFO: name, arity, flags, keys, categories, tips, key specifications, subcommands.
 
-use trefoil_commands::{Access, KeySpec};
+use trefoil_commands::{Access, Flags, KeySpec};
 use trefoil_node::acl::categories;
 use trefoil_node::table::Entry;
 use trefoil_wire::resp::Reply;
@@ -12,7 +12,9 @@ pub(super) fn describe(reply: &mut Reply<'_>, entry: &Entry) {
     reply.bulk(entry.full_name.as_bytes());
     reply.integer(i64::from(spec.arity));
     statuses(reply, spec.flags.names());
-    let (first, last, step) = range(spec.keys);
+    // Clients find the keys of a wrapped command with COMMAND GETKEYS.
+    let known_keys = if spec.flags.has(Flags::WRAPS) { &[] } else { spec.keys };
+    let (first, last, step) = range(known_keys);
     for number in [first, last, step] {
         reply.integer(number);
     }
@@ -22,8 +24,8 @@ pub(super) fn describe(reply: &mut Reply<'_>, entry: &Entry) {
     for tip in spec.tips {
         reply.bulk(tip.as_bytes());
     }
-    reply.set(spec.keys.len() + spec.unknown_keys.len());
-    for keys in spec.keys {
+    reply.set(known_keys.len() + spec.unknown_keys.len());
+    for keys in known_keys {
         describe_keys(reply, keys);
     }
     for access in spec.unknown_keys {

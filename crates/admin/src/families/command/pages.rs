@@ -54,7 +54,7 @@ const DIFFERENT: &[&str] = &[
 
 /// Commands that Redis does not have, besides those that start with `mc.`.
 const OURS: &[&str] =
-    &["conflict", "consistency", "hints", "keyspace", "member", "replication", "session"];
+    &["conflict", "consistency", "hints", "keyspace", "member", "once", "replication", "session"];
 
 /// Commands that will not be implemented, and why.
 const NEVER: &str = "PFDEBUG, PFSELFTEST (they test Redis itself)";

@@ -10,7 +10,7 @@ use trefoil_wire::Args;
 use crate::table::{Entry, TABLE};
 
 /// Commands that are always conditional.
-const ALWAYS: &str = "setnx msetnx getset getdel delifeq hsetnx hgetdel renamenx smove \
+const ALWAYS: &str = "once setnx msetnx getset getdel delifeq hsetnx hgetdel renamenx smove \
     lpop rpop lmpop lmove rpoplpush blpop brpop blmpop blmove brpoplpush \
     spop zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop xreadgroup xclaim xautoclaim \
     mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim";

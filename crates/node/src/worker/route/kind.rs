@@ -39,7 +39,7 @@ impl Kind {
             },
             Run::Node(_) => match entry.full_name.as_str() {
                 "function|list" | "function|dump" | "conflict|siblings" => Kind::Read,
-                "conflict|resolve" => Kind::Write,
+                "conflict|resolve" | "once" => Kind::Write,
                 "watch" => Kind::Watch,
                 "multi" => Kind::Multi,
                 "exec" | "discard" => Kind::End,

@@ -28,7 +28,7 @@ impl Worker {
         }
         let is_plain = matches!(kind, Kind::Read | Kind::Write)
             && !entry.spec.flags.has(Flags::BLOCKING)
-            && !entry.runs_script();
+            && !entry.unwrapped(args).0.runs_script();
         let is_ordered = session.is_tracking()
             || session.needs_leader()
             || session.watched() > 0

@@ -160,7 +160,8 @@ impl Worker {
 /// The shards whose primary has to run a command. Without `n`, all keys are in the common shard.
 fn fenced_shards(regions: &Regions, session: &Session, command: Command<'_>) -> Shards {
     let Command { entry, args, kind, .. } = command;
-    let runs_script = entry.runs_script() || session.queue().is_some_and(Queue::runs_script);
+    let runs_script =
+        entry.unwrapped(args).0.runs_script() || session.queue().is_some_and(Queue::runs_script);
     match kind {
         _ if regions.quorum.replication_factor().is_none() => Shards::COMMON,
         // A script may use keys that it has not declared.

@@ -61,8 +61,8 @@ impl Worker {
         };
         if regions.quorum.served().includes(shards) {
             // A script may use undeclared keys in any shard if this node stores them all.
-            let runs_script =
-                entry.runs_script() || session.queue().is_some_and(Queue::runs_script);
+            let runs_script = entry.unwrapped(args).0.runs_script()
+                || session.queue().is_some_and(Queue::runs_script);
             let shows_all =
                 shows_all || (runs_script && regions.quorum.served().includes(Shards::DATA));
             return local((!shows_all && !shards.is_empty()).then_some(shards));

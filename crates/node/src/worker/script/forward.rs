@@ -28,14 +28,17 @@ impl Worker {
     pub fn attach_scripts(&mut self, session: &mut Session, args: Args<'_>) -> Option<OwnedArgs> {
         let forwarded = session.freshness.as_mut()?.forwarded.as_mut()?;
         if let Some(queue) = &mut forwarded.queue
-            && queue.calls().any(|call| call.entry.spec.group == Group::Scripting)
+            && queue
+                .calls()
+                .any(|call| call.entry.unwrapped(call.args).0.spec.group == Group::Scripting)
         {
             queue.rewrite(|entry, args| self.attach_script(entry, args));
         }
         self.attach_script(TABLE.meaning(session.names, args.name())?, args)
     }
 
-    fn attach_script(&mut self, entry: &Entry, args: Args<'_>) -> Option<OwnedArgs> {
+    fn attach_script(&mut self, entry: &Entry, call: Args<'_>) -> Option<OwnedArgs> {
+        let (entry, args) = entry.unwrapped(call);
         if entry.full_name == "script|flush" {
             self.node.scripting.cache.flush();
         }
@@ -43,7 +46,7 @@ impl Worker {
             _ if entry.full_name == "script|load" => (args.get(2), Retention::UntilFlush),
             _ if !entry.runs_script() => return None,
             Lookup::Source => (args.get(1), Retention::Evictable),
-            Lookup::Digest => return self.append_source(args),
+            Lookup::Digest => return self.append_source(call, call.len() - args.len() + 1),
             Lookup::FunctionName => return None,
         };
         // The node that runs the command reports any error.
@@ -52,13 +55,14 @@ impl Worker {
         None
     }
 
-    fn append_source(&self, args: Args<'_>) -> Option<OwnedArgs> {
-        let cached = self.node.scripting.cache.get(&parse_sha(args.get(1))?)?;
+    /// Appends a script's source to its digest, which is the argument at `digest_at`.
+    fn append_source(&self, args: Args<'_>, digest_at: usize) -> Option<OwnedArgs> {
+        let cached = self.node.scripting.cache.get(&parse_sha(args.get(digest_at))?)?;
         cached.touch();
         let mut command = OwnedArgs::default();
-        command.push(&[args.name()]);
-        command.push(&[args.get(1), &cached.script.source]);
-        args.skip(2).iter().for_each(|arg| command.push(&[arg]));
+        for (at, arg) in args.iter().enumerate() {
+            command.push(&[arg, if at == digest_at { &cached.script.source } else { b"" }]);
+        }
         Some(command)
     }
 

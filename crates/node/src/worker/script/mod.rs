@@ -23,6 +23,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 use super::errors::{MISCONF, OUT_OF_MEMORY};
 use super::exec::STRIPES_MAX;
 use super::memory::Room;
+use super::once::Once;
 use super::{Ran, UNDER_LEASE, Worker};
 use crate::mail::Address;
 use crate::scripting::{Lookup, Plan, Retention};
@@ -65,6 +66,8 @@ struct ScriptCall<'a> {
     is_out_of_memory: bool,
     /// A first write that lacks followers ends the run, which is repeated later.
     awaits_followers: bool,
+    /// The id, if it runs within ONCE.
+    once_id: Option<&'a [u8]>,
 }
 
 impl<'a> ScriptCall<'a> {
@@ -86,7 +89,7 @@ impl<'a> ScriptCall<'a> {
 }
 
 /// How a run ended, unless it failed.
-enum Ending {
+pub(super) enum Ending {
     Replied,
     /// Nothing was written, and the script has to start again behind the exclusive gate.
     Restart,
@@ -132,12 +135,12 @@ impl Worker {
     pub fn run_script(
         &mut self,
         session: &mut Session,
-        entry: &'static Entry,
-        args: Args<'_>,
+        (entry, args): (&'static Entry, Args<'_>),
+        once_id: Option<&[u8]>,
         out: &mut ReplyBuf,
     ) -> Result<Ran, CommandError> {
         self.with_runtime(|worker, runtime| {
-            let mut call = match worker.resolve(runtime, session, entry, args) {
+            let mut call = match worker.resolve(runtime, session, entry, args, once_id) {
                 Err(error) if error == NO_FUNCTION && worker.awaits_library(session) => {
                     return Ok(Ran::independent(Flow::Retry));
                 }
@@ -157,14 +160,16 @@ impl Worker {
     pub(super) fn run_queued_script(
         &mut self,
         session: &mut Session,
-        entry: &'static Entry,
-        args: Args<'_>,
+        (entry, args): (&'static Entry, Args<'_>),
+        once_id: Option<&[u8]>,
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
     ) -> Result<(), CommandError> {
         self.with_runtime(|worker, runtime| {
-            let call =
-                ScriptCall { is_exclusive: true, ..worker.resolve(runtime, session, entry, args)? };
+            let call = ScriptCall {
+                is_exclusive: true,
+                ..worker.resolve(runtime, session, entry, args, once_id)?
+            };
             worker.execute_script(runtime, session, &call, txn, out).map(drop)
         })
     }
@@ -175,6 +180,7 @@ impl Worker {
         session: &Session,
         entry: &'static Entry,
         args: Args<'a>,
+        once_id: Option<&'a [u8]>,
     ) -> Result<ScriptCall<'a>, CommandError> {
         let (key_count, sha, target) = match entry.script_lookup() {
             Lookup::FunctionName => {
@@ -203,12 +209,14 @@ impl Worker {
             is_exclusive: false,
             is_out_of_memory: false,
             awaits_followers: false,
+            once_id,
         })
     }
 
     /// Collects the script's stripes or takes the gate. Returns false if the script has to wait.
     fn lock_for_script(&mut self, session: &mut Session, call: &mut ScriptCall<'_>) -> bool {
-        let may_write = !call.is_read_only();
+        let is_once = call.once_id.is_some();
+        let may_write = is_once || !call.is_read_only();
         self.publish_much();
         if may_write && self.node.log.holds_writes() {
             return false;
@@ -231,7 +239,8 @@ impl Worker {
         }
         let belongs_on_leader = self.writer.following_ms.is_some()
             && may_write
-            && self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
+            && (is_once
+                || self.node.settings.freshness.follower_writes() == FollowerWrites::Forward);
         if !self.pass.is_inside() || belongs_on_leader {
             return false;
         }
@@ -239,7 +248,8 @@ impl Worker {
             Room::Soon if may_write => return false,
             room => call.is_out_of_memory = room == Room::None,
         }
-        self.scripts.write_refusal = self.lack_of_followers();
+        // ONCE has been admitted as a write.
+        self.scripts.write_refusal = self.lack_of_followers().filter(|_| !is_once);
         call.awaits_followers = self.scripts.write_refusal.is_some() && self.may_wait_for_leader();
         if call.awaits_followers && may_write && call.target.flags.is_some() {
             return false;
@@ -292,7 +302,25 @@ impl Worker {
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
     ) -> Result<Ending, CommandError> {
-        self.check_flags(call).map_err(CommandError::Other)?;
+        let admitted = self.check_flags(call).map_err(CommandError::Other);
+        let Some(id) = call.once_id else {
+            return admitted.and_then(|()| self.interpret(runtime, session, call, txn, out));
+        };
+        let once = Once { id, entry: call.entry, args: call.args, sha: call.sha };
+        let admitted = admitted.and_then(|()| self.admit_once(call.is_out_of_memory));
+        self.run_or_replay(session, (once, admitted), txn, out, |worker, session, txn, out| {
+            worker.interpret(runtime, session, call, txn, out)
+        })
+    }
+
+    fn interpret(
+        &mut self,
+        runtime: &mut Runtime,
+        session: &mut Session,
+        call: &ScriptCall<'_>,
+        txn: &mut Txn<'_>,
+        out: &mut ReplyBuf,
+    ) -> Result<Ending, CommandError> {
         if call.is_exclusive {
             self.node.scripting.exclusive_runs.fetch_add(1, Relaxed);
         }
