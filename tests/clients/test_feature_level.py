@@ -85,6 +85,8 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         assert_held_back(others)
         with pytest.raises(redis.ResponseError, match="'once' needs feature level 3"):
             others[0].ask("ONCE", "id", "INCR", "n")
+        with pytest.raises(redis.ResponseError, match="'xadd idmp' needs feature level 3"):
+            others[0].ask("XADD", "s", "IDMPAUTO", "p", "*", "f", "v")
         seen = status(others[0])
         assert (seen["upgrade"]["finished"], len(seen["upgrade"]["waiting-for"])) == (False, 1)
         (alert,) = [it for it in seen["alerts"] if it["kind"] == "versions"]

@@ -1,13 +1,15 @@
 """ONCE on one node: what it repeats, refuses and keeps from other users."""
 
 import hashlib
+import re
 
 import pytest
 from clusters import node, until
 from raw_client import Client
+from redis_servers import start_redis
 from test_conditional import race
 
-__all__ = ["node"]
+__all__ = ["node", "start_redis"]
 pytestmark = pytest.mark.trefoil
 
 # The first runs under its key's lock, and the second behind the exclusive gate.
@@ -144,7 +146,7 @@ def test_replies_are_not_evicted(start_server, policy):
     calls = [f"ONCE {at} INCR n" for at in range(20)] + [f'ONCE script EVAL "{SCRIPTS[0]}" 1 n']
     replies = ask(*calls)
     ask(*(f"SET k{at} v EX 9999" for at in range(100)), "CONFIG SET maxmemory 1")
-    until(lambda: ask("SET k v").startswith("-OOM") and ask("KEYS k*") == "*0", "eviction")
+    until(lambda: ask("SET k v EX 9999").startswith("-OOM") and ask("KEYS k*") == "*0", "eviction")
     assert ask(*calls) == replies
     assert ask("ONCE new INCR n").startswith("-OOM")
 
@@ -190,3 +192,29 @@ def test_replies_survive_a_crash_with_and_without_a_snapshot(node):
     server.kill()
     server.restart()
     assert Client(server)("ONCE a INCR n", "ONCE b INCR n", "GET n") == ":1|:2|$1 2"
+
+
+def test_xadd_idmp_adds_the_same_entries_as_redis(ask, start_redis):
+    many_fields = " ".join(f"f{at} v" for at in range(2_000))
+    lines = [
+        "XADD s IDMP p 1 * a b", "XADD s IDMP p 1 * c d", "XADD s IDMP q 1 * a b", "XADD t IDMP p 1 * a b", "XLEN s",
+        "XADD s IDMPAUTO p * a b c d", "XADD s idmpauto p * c d a b", "XADD s IDMPAUTO p * a d c b", "XLEN s",
+        *[f"XADD s IDMP p many * {many_fields}"] * 2, "XADD s MAXLEN 0 IDMP p 1 * a b", "XLEN s",
+        "XTRIM s MAXLEN 0", "XADD s IDMP p 1 * a b", "XLEN s",
+        "DEL s", "XADD s NOMKSTREAM IDMP p 1 * a b", "XADD s 1-1 a b", "XADD s IDMP p 1 * a b", "XADD s IDMP q 1 * a b",
+        "XADD s IDMP p 2 9-* a b", "XADD s IDMP p 2 IDMPAUTO p * a b", "XADD s IDMP p 2 *", "XADD s IDMP p 2", "XLEN s",
+        "SET text v", "XADD text IDMP p 1 * a b",
+    ]  # fmt: skip
+
+    def replies(client):
+        return re.sub(r"\$\d+ \d+-\d+", "id", client(*lines)).split("|")
+
+    assert replies(ask) == replies(Client(start_redis("redis8")))
+    first, second = ask("XADD u IDMP p 1 * a b", "XADD u IDMP p 1 * c d").split("|")
+    assert first == second
+    assert "must not be empty" in ask("XADD u IDMP p '' * a b")
+
+
+def test_xadd_idmp_forgets_a_message_after_its_duration(start_server):
+    ask = Client(start_server(stream_idmp_duration=1))
+    until(lambda: ask("XADD s IDMP p 1 * a b", "XLEN s").endswith(":2"), "a second entry")

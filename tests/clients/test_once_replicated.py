@@ -104,6 +104,10 @@ def test_regions_recognize_a_repeat_once_it_has_replicated(regions):
     assert [incr(us, 0), incr(us, 0)] == [1, 1]
     until(lambda: eu.get("n"), "replication")
     assert [incr(eu, 0), incr(eu, 1)] == [1, 2]
+    add = ["XADD", "s", "IDMP", "producer", "id", "*", "field", "value"]
+    entry = us.execute_command(*add)
+    until(lambda: eu.xlen("s"), "replication")
+    assert eu.execute_command(*add) == entry
 
 
 @pytest.mark.parametrize("shape", [{"count": 3}, {"count": 3, "n": 3}, {"count": 4, "n": 3}], ids=["all", "n", "some"])
@@ -115,6 +119,8 @@ def test_leaderless_nodes_agree_on_one_run(replicas, shape):
         script = ["ONCE", "id", "EVAL", SCRIPTS[number % 2], 1, key]
         assert race(clients, lambda it, script=script: it.execute_command(*script)) == [2] * len(clients)
         assert clients[0].get(key) == "2"
+        add = ["XADD", f"s{number}", "IDMP", "producer", "id", "*", "field", "value"]
+        assert len(set(race(clients, lambda it, add=add: it.execute_command(*add)))) == 1
 
 
 def test_a_new_primary_recognizes_a_repeat(replicas):

@@ -402,6 +402,13 @@ const EXPIRY: &[Parameter] = &[
         "Milliseconds for which ONCE remembers an id and its reply.",
     ),
     parameter(
+        "stream-idmp-duration",
+        Shape::Integer(1, 86_400),
+        Place::Number(|s| &s.encodings.stream_idmp_seconds),
+        "100",
+        "Seconds for which XADD with IDMP or IDMPAUTO remembers a message.",
+    ),
+    parameter(
         "active-expire-effort",
         Shape::Integer(1, 10),
         Place::Number(|s| &s.active_expire_effort),

@@ -172,6 +172,8 @@ pub struct EncodingSettings {
     pub intset_entries: AtomicU64,
     /// The granularity of approximate stream trimming, in entries.
     pub stream_node_entries: AtomicU64,
+    /// How long XADD IDMP remembers a message.
+    pub stream_idmp_seconds: AtomicU64,
     /// The largest sparse HyperLogLog, in bytes.
     pub hll_sparse_bytes: AtomicU64,
     /// The limit for lists, a signed number.
@@ -186,6 +188,7 @@ impl Default for EncodingSettings {
             set: limits(128, 64),
             sorted_set: limits(128, 64),
             intset_entries: AtomicU64::new(512),
+            stream_idmp_seconds: AtomicU64::new(100),
             stream_node_entries: AtomicU64::new(100),
             hll_sparse_bytes: AtomicU64::new(3_000),
             list: AtomicU64::new((-2i64).cast_unsigned()),

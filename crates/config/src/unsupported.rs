@@ -50,7 +50,7 @@ const TUNING: &[(&str, &str)] = &[
         "rustls caches sessions, and SIGHUP reloads certificates.",
     ),
     (
-        "array-* stream-idmp-* vset-* rdma-bind rdma-completion-vector rdma-rx-size hash-seed \
+        "array-* stream-idmp-maxsize vset-* rdma-bind rdma-completion-vector rdma-rx-size hash-seed \
          extended-redis-compatibility lua-replicate-commands",
         "Trefoil does not have the feature.",
     ),

@@ -23,6 +23,7 @@ pub struct Encodings {
     intset_len_max: AtomicU32,
     list: AtomicI64,
     stream_trim_batch: AtomicU32,
+    stream_idmp_seconds: AtomicU32,
     sparse_len_max: AtomicU32,
 }
 
@@ -69,6 +70,7 @@ impl Clone for Encodings {
             intset_len_max: self.intset_len_max.load(Relaxed).into(),
             list: self.list.load(Relaxed).into(),
             stream_trim_batch: self.stream_trim_batch.load(Relaxed).into(),
+            stream_idmp_seconds: self.stream_idmp_seconds.load(Relaxed).into(),
             sparse_len_max: self.sparse_len_max.load(Relaxed).into(),
         }
     }
@@ -83,6 +85,7 @@ impl Default for Encodings {
             intset_len_max: AtomicU32::new(512),
             list: AtomicI64::new(-2),
             stream_trim_batch: AtomicU32::new(100),
+            stream_idmp_seconds: AtomicU32::new(100),
             sparse_len_max: AtomicU32::new(3_000),
         }
     }
@@ -140,6 +143,17 @@ impl Encodings {
     #[must_use]
     pub fn stream_trim_batch(&self) -> u64 {
         self.stream_trim_batch.load(Relaxed).into()
+    }
+
+    /// Applies `stream-idmp-duration`.
+    pub fn set_stream_idmp_seconds(&self, seconds: u64) {
+        self.stream_idmp_seconds.store(u32::try_from(seconds).unwrap_or(u32::MAX), Relaxed);
+    }
+
+    /// How long XADD IDMP remembers a message.
+    #[must_use]
+    pub fn stream_idmp_seconds(&self) -> u64 {
+        self.stream_idmp_seconds.load(Relaxed).into()
     }
 
     /// Of hashes.

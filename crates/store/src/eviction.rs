@@ -11,7 +11,7 @@ use crate::txn::{Txn, Writer};
 use crate::walk::{Met, Population, sample};
 
 /// How often a table is sampled while the samples contain only replies of ONCE.
-const ATTEMPTS_AMONG_REPLIES: usize = 500;
+const ATTEMPTS_AMONG_REPLIES: usize = 64;
 
 /// Candidates kept between rounds.
 const POOL_LEN_MAX: usize = 16;

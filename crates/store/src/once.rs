@@ -1,4 +1,4 @@
-//! The keys that hold the replies of ONCE (`docs/formats/once.md`).
+//! The keys that hold the replies of ONCE and XADD IDMP (`docs/formats/once.md`).
 //!
 //! They are ordinary strings with a deadline, but raise no notifications. They are never evicted,
 //! because a retry would then run its command again.

@@ -36,6 +36,10 @@ impl Worker {
         elements: u64,
         out: &mut ReplyBuf,
     ) -> Ran {
+        // IDMP uses a key that the call does not name, and which would not be detached.
+        if entry.spec.name == "xadd" {
+            return self.insist(session, (entry, args), out);
+        }
         let effort = Effort {
             elements,
             failures: 0,

@@ -57,6 +57,7 @@ impl Replica {
         encodings.set_set(limits(&settings.set), settings.intset_entries.load(Relaxed));
         encodings.set_sorted_set(limits(&settings.sorted_set));
         encodings.set_sparse_len_max(settings.hll_sparse_bytes.load(Relaxed));
+        encodings.set_stream_idmp_seconds(settings.stream_idmp_seconds.load(Relaxed));
         encodings.set_stream_trim_batch(settings.stream_node_entries.load(Relaxed));
         encodings.set_list(settings.list.load(Relaxed).cast_signed());
         let policy = usize::from(self.settings.maxmemory_policy.load(Relaxed));

@@ -32,7 +32,7 @@ pub mod walk;
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
-use trefoil_clock::{Hlc, Lsn, Shards};
+use trefoil_clock::{FeatureLevel, Hlc, Lsn, Shards};
 
 use crate::arrivals::Arrival;
 use crate::hyperloglog::EstimateCache;
@@ -91,6 +91,8 @@ pub struct Writer {
     /// milliseconds. Keys expire by it, are hidden and never deleted, and a mutator panics. Set per
     /// batch.
     pub following_ms: Option<u64>,
+    /// The cluster's feature level; set per batch.
+    pub feature_level: FeatureLevel,
     /// Bytes that a record may have, see [`Txn::check_room`].
     pub record_len_max: u64,
     /// Where its records wait to be published.
@@ -123,6 +125,7 @@ impl Writer {
             ignores_expiry: false,
             confirmed_ms: u64::MAX,
             following_ms: None,
+            feature_level: FeatureLevel::SUPPORTED,
             record_len_max: room::RECORD_LEN_MAX,
             log: LogBuffer::default(),
             arrivals: Vec::new(),
@@ -332,6 +335,12 @@ impl<'a> Txn<'a> {
     #[must_use]
     pub fn expiry_ms(&self) -> u64 {
         if self.writer.ignores_expiry { 0 } else { self.writer.data_ms() }
+    }
+
+    /// The cluster's feature level, for options that need a higher one than their command.
+    #[must_use]
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.writer.feature_level
     }
 
     /// A number for sampling, not for secrets.

@@ -2,6 +2,7 @@
 
 use trefoil_store::stream::{Counters, StreamId};
 
+use super::idempotent::{self, Message};
 use super::remove::{TRIM, Trim};
 use super::{KEY, NONDETERMINISTIC, about, ids, reply, unsigned_or};
 use crate::call::{Call, DataHandler};
@@ -16,6 +17,10 @@ const EXHAUSTED: CommandError = CommandError::Other(
 const NOT_ASCENDING: CommandError = CommandError::Other(
     "ERR The ID specified in XADD is equal or smaller than the target stream top item",
 );
+const REPEATED_IDMP: CommandError =
+    CommandError::Other("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
+const IDMP_WITH_ID: CommandError =
+    CommandError::Other("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
 
 pub(super) const XADD: Command<DataHandler> = Command::new(
     Spec {
@@ -28,6 +33,7 @@ pub(super) const XADD: Command<DataHandler> = Command::new(
         args: &[
             KEY,
             Arg::optional("nomkstream", "NOMKSTREAM", ArgKind::PureToken),
+            idempotent::OPTION,
             Arg { optional: true, ..TRIM },
             Arg::required(
                 "id-selector",
@@ -67,8 +73,16 @@ impl NewId {
 
 fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (mut trim, mut creates, mut wanted, mut at) = (Trim::default(), true, None, 2);
+    let mut message = None;
     while wanted.is_none() && at < call.len() {
         if let Some(next) = trim.parse_option(call, at)? {
+            at = next;
+            continue;
+        }
+        if let Some((parsed, next)) = Message::parse(call, at)? {
+            if message.replace(parsed).is_some() {
+                return Err(REPEATED_IDMP);
+            }
             at = next;
             continue;
         }
@@ -86,7 +100,17 @@ fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if wanted == NewId::Explicit(StreamId::MIN) {
         return Err(CommandError::Other("ERR The ID specified in XADD must be greater than 0-0"));
     }
+    if message.is_some() && wanted != NewId::Generated {
+        return Err(IDMP_WITH_ID);
+    }
     let key = call.key(1);
+    let reply_key = message.map(|message| message.reply_key(key.bytes(), words));
+    if let Some(id) =
+        reply_key.as_ref().and_then(|it| idempotent::earlier_entry(call.txn, &key, it))
+    {
+        reply::id(&mut call.out, id);
+        return Ok(());
+    }
     let mut stream = call.txn.edit_stream(&key)?;
     if !creates && !stream.exists() {
         call.out.null();
@@ -102,6 +126,10 @@ fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     };
     stream.add(id, (0..words.len() / 2).map(|at| (words.get(2 * at), words.get(2 * at + 1))));
     stream.trim(trim.excess(stream.view()));
+    drop(stream);
+    if let Some(reply_key) = reply_key {
+        idempotent::remember(call.txn, &reply_key, id);
+    }
     reply::id(&mut call.out, id);
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod add;
 mod claim;
 mod groups;
+mod idempotent;
 mod ids;
 mod info;
 mod pending;

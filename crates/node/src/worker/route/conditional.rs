@@ -19,6 +19,7 @@ const ALWAYS: &str = "once setnx msetnx getset getdel delifeq hsetnx hgetdel ren
 /// that looks like an option only costs its command a hop.
 const WITH_OPTIONS: &[(&str, usize, &[&str])] = &[
     ("set msetex", 3, &["nx", "xx", "get", "ifeq"]),
+    ("xadd", 2, &["idmp", "idmpauto"]),
     ("hsetex", 2, &["fnx", "fxx"]),
     ("zadd geoadd expire pexpire expireat pexpireat", 2, &["nx", "xx", "gt", "lt"]),
     ("hexpire hpexpire hexpireat hpexpireat", 3, &["nx", "xx", "gt", "lt"]),
