@@ -55,6 +55,16 @@ def test_a_leaderless_cluster_grows_shrinks_and_moves(tmp_path):
         assert client(port + 1).get("key") == "value"
 
 
+def test_the_tools_see_the_roles_of_load_balanced_nodes(tmp_path):
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    with local_cluster(tmp_path, port, "--", "--load-balanced", "yes") as output:
+        assert "node 2: caught up" in output
+        assert client(port + 2).info("replication")["role"] == "master"
+        # Without REPLICATION STATUS, the status comes from INFO.
+        client(port).execute_command("ACL", "SETUSER", "default", "-replication|status")
+        until(lambda: trefoil("status", "-p", port + 2).count(" follower ") == 2, "two followers in the status")
+
+
 def test_distant_regions_restart_without_flags_and_gain_a_follower(tmp_path):
     port = free_base_port(CLUSTER_PORT_OFFSETS + [2005])
     with local_cluster(tmp_path, port, "--regions", "us,eu", "--round-trip", "40"):

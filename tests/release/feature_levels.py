@@ -51,6 +51,18 @@ def assert_unfinished(upgrade, new):
     for node in upgraded:
         retry(lambda node=node: check(node))
         assert level_of(node) == OLD_LEVEL
+        assert_counts_own_subscribers(node)
+
+
+def assert_counts_own_subscribers(node):
+    """Old nodes know no census streams, so PUBSUB counts one node, even for a cluster client of a follower."""
+    channel = f"own:{node.port}:{time.monotonic_ns()}"
+    with node.one() as client, client.pubsub() as listener:
+        listener.subscribe(channel)
+        assert listener.get_message(timeout=30)["type"] == "subscribe"
+        client.execute_command("READONLY")
+        assert client.pubsub_numsub(channel) == [(channel.encode(), 1)]
+    assert not node.says("PUBSUB cannot count")
 
 
 def assert_finished(upgrade, new):

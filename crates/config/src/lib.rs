@@ -112,6 +112,8 @@ fn change(settings: &Settings, pairs: &[(&[u8], &[u8])], when: Change) -> Result
     if when == Change::AtRuntime {
         settings::secrets::check_change(settings, pairs)
             .map_err(|(name, why)| refused(name, why))?;
+        settings::presentation::check(settings, pairs)
+            .map_err(|why| refused(b"load-balanced", why))?;
     }
     for (parameter, value) in found.into_iter().zip(values) {
         parameter.place.store(parameter.name, settings, value);

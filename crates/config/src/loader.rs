@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::place::Place;
 use crate::registry::{Parameter, all, find};
-use crate::settings::{Directive, Settings};
+use crate::settings::{Directive, Settings, presentation};
 use crate::syntax::{lines, parse_line};
 use crate::{ConfigError, put, unsupported};
 
@@ -65,7 +65,8 @@ impl<'s> Loader<'s> {
     ///
     /// # Errors
     /// One message for each invalid directive.
-    pub fn finish(self) -> Result<(), Vec<String>> {
+    pub fn finish(mut self) -> Result<(), Vec<String>> {
+        self.errors.extend(presentation::check(self.settings, &[]).err().map(String::from));
         let group = |(instead, names): (&str, BTreeSet<String>)| {
             format!("[{}] {instead}", Vec::from_iter(names).join(", "))
         };

@@ -10,6 +10,7 @@ mod memcache;
 mod migration;
 mod network;
 mod postgres;
+pub(crate) mod presentation;
 mod process;
 mod replication;
 pub mod secrets;
@@ -35,6 +36,7 @@ pub use memcache::MemcacheSettings;
 pub use migration::{MigrationSettings, SaveRdb};
 pub use network::NetworkSettings;
 pub use postgres::PostgresSettings;
+pub use presentation::PresentationSettings;
 pub use process::{Directive, ProcessSettings};
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
@@ -138,6 +140,8 @@ pub struct Settings {
     pub logging: LoggingSettings,
     /// Bootstrap, announced addresses and secret files.
     pub network: NetworkSettings,
+    /// The kind of server that clients see.
+    pub presentation: PresentationSettings,
     /// Shards and the routing between them.
     pub sharding: ShardingSettings,
     /// The memcached listener and cache mode.
@@ -330,6 +334,7 @@ impl Default for Settings {
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
             network: NetworkSettings::default(),
+            presentation: PresentationSettings::default(),
             sharding: ShardingSettings::default(),
             memcache: MemcacheSettings::default(),
             postgres: PostgresSettings::default(),

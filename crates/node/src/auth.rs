@@ -97,6 +97,11 @@ pub fn may_run(account: &Account, name: &str) -> bool {
     entry.is_some_and(|entry| account.user.check(entry, words.args()).is_ok())
 }
 
+/// Whether a stream may count subscribers. A password alone does not show that it comes from a node.
+pub(crate) fn may_take_census(login: &Login) -> bool {
+    login.is_delegated || login.account.as_ref().is_some_and(|it| may_run(it, "pubsub|channels"))
+}
+
 /// SESSION USER, with which a restarted follower logs in to ask its leader for the peer port.
 pub fn authenticate_node(
     call: &mut NodeCall<'_>,

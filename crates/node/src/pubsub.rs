@@ -17,6 +17,7 @@ use trefoil_commands::glob_match;
 use trefoil_replica::host::Audience;
 use trefoil_replica::outbox::Kind;
 
+use crate::mail::census::{Query, Tally};
 use crate::mail::delivery::{Delivery, Source, encode};
 use crate::mail::{Address, Mail, Post};
 use crate::sync::{Mutex, MutexGuard, RwLock};
@@ -257,6 +258,29 @@ impl Hub {
     #[must_use]
     pub fn channels(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Arc<[u8]>> {
         self.of(kind).names(pattern)
+    }
+
+    /// This node's answer to a census.
+    #[must_use]
+    pub fn tally(&self, query: &Query) -> Tally {
+        let kind = |is_sharded| if is_sharded { Kind::Shard } else { Kind::Plain };
+        let count = |is_sharded, name: &[u8]| {
+            let count = self.subscribers(kind(is_sharded), name) as u64;
+            (count > 0).then(|| (name.to_vec(), count))
+        };
+        match query {
+            Query::Subscribers { is_sharded, names } => {
+                names.iter().filter_map(|name| count(*is_sharded, name)).collect()
+            }
+            Query::Channels { is_sharded, pattern } => {
+                let names = self.channels(kind(*is_sharded), pattern.as_deref());
+                names.iter().filter_map(|name| count(*is_sharded, name)).collect()
+            }
+            Query::Patterns => {
+                let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
+                patterns.iter().map(|(name, all)| (name.to_vec(), all.len() as u64)).collect()
+            }
+        }
     }
 
     /// How many patterns have subscribers.

@@ -5,6 +5,7 @@ use trefoil_config::version;
 use trefoil_node::auth;
 use trefoil_node::clients::DEFAULT_USER;
 use trefoil_node::session::Restrictions;
+use trefoil_node::session::{Presentation, ServerMode};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_status::is_master;
 use trefoil_wire::resp::Protocol;
@@ -157,10 +158,11 @@ fn wanted<'a>(call: &NodeCall<'a>) -> Result<Wanted<'a>, CommandError> {
 fn introduce(call: &mut NodeCall<'_>) {
     let id = call.session.address.id as i64;
     let version = if call.session.protocol == Protocol::Resp3 { 3 } else { 2 };
-    let is_master = is_master(&call.worker.node.replication);
-    let mode = call.session.server_mode(&call.worker.node);
+    let Presentation { mode, hides_role, .. } = call.session.presentation(&call.worker.node);
+    let is_master = hides_role || is_master(&call.worker.node.replication);
+    let has_role = mode != ServerMode::Sentinel;
     let mut reply = call.reply();
-    reply.map(7);
+    reply.map(6 + usize::from(has_role));
     reply.bulk(b"server");
     reply.bulk(version::SERVER.as_bytes());
     reply.bulk(b"version");
@@ -170,9 +172,11 @@ fn introduce(call: &mut NodeCall<'_>) {
     reply.bulk(b"id");
     reply.integer(id);
     reply.bulk(b"mode");
-    reply.bulk(mode.as_bytes());
-    reply.bulk(b"role");
-    reply.bulk(if is_master { b"master" } else { b"replica" });
+    reply.bulk(mode.name().as_bytes());
+    if has_role {
+        reply.bulk(b"role");
+        reply.bulk(if is_master { b"master" } else { b"replica" });
+    }
     reply.bulk(b"modules");
     reply.empty_array();
 }

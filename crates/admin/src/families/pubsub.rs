@@ -1,6 +1,7 @@
 //! SUBSCRIBE and its like, PUBLISH, PUBSUB.
 
 use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
+use trefoil_node::mail::census::{Query, Tally};
 use trefoil_node::session::subscriptions::Topic;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::outbox::Kind;
@@ -77,6 +78,10 @@ fn ssubscribe(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn subscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow, CommandError> {
+    let may_be_missed = !call.session.is_sentinel() && !call.worker.node.enroll_subscriber();
+    if may_be_missed && !call.worker.is_in_exec() {
+        return Ok(Flow::Retry);
+    }
     for name in call.args.skip(1) {
         call.session.subscribe(call.session.hub(&call.worker.node), topic, name);
         confirm(call, topic, word, Some(name));
@@ -240,14 +245,22 @@ fn channels(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
     if call.args.len() > 3 {
         return Err(unknown_subcommand(call));
     }
-    let pattern = (call.args.len() == 3).then(|| call.args.get(2));
-    let names = call.worker.node.hub.channels(kind, pattern);
+    let pattern = (call.args.len() == 3).then(|| call.args.get(2).to_vec());
+    let query = Query::Channels { is_sharded: kind == Kind::Shard, pattern };
+    let Some(tally) = census(call, &query) else { return Ok(Flow::Retry) };
     let mut reply = call.reply();
-    reply.array(names.len());
-    for name in names {
-        reply.bulk(&name);
-    }
+    reply.array(tally.len());
+    tally.keys().for_each(|name| reply.bulk(name));
     Ok(Flow::Continue)
+}
+
+/// Returns `None` while other nodes are being asked. A transaction or script holds locks and cannot
+/// wait for them, so it counts this node only.
+fn census(call: &mut NodeCall<'_>, query: &Query) -> Option<Tally> {
+    match call.worker.is_in_exec() {
+        true => Some(call.worker.node.hub.tally(query)),
+        false => call.session.take_census(&call.worker.node, query, call.worker.writer.now_ms),
+    }
 }
 
 const NUMSUB: Command<NodeHandler> = Command::new(
@@ -275,9 +288,12 @@ const SHARDNUMSUB: Command<NodeHandler> = Command::new(
 
 fn numsub(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
     let channels = call.args.skip(2);
+    let names = channels.iter().map(<[u8]>::to_vec).collect();
+    let query = Query::Subscribers { is_sharded: kind == Kind::Shard, names };
+    let Some(tally) = census(call, &query) else { return Ok(Flow::Retry) };
     call.reply().array(channels.len() * 2);
     for channel in channels {
-        let count = call.worker.node.hub.subscribers(kind, channel);
+        let count = tally.get(channel).copied().unwrap_or(0);
         call.reply().bulk(channel);
         call.reply().integer(count as i64);
     }
@@ -287,8 +303,8 @@ fn numsub(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
 const NUMPAT: Command<NodeHandler> = Command::new(
     Spec { name: "numpat", arity: 2, summary: "Counts the patterns with subscribers.", ..LOOKS },
     |call| {
-        let count = call.worker.node.hub.patterns();
-        call.reply().integer(count as i64);
+        let Some(tally) = census(call, &Query::Patterns) else { return Ok(Flow::Retry) };
+        call.reply().integer(tally.len() as i64);
         Ok(Flow::Continue)
     },
 );

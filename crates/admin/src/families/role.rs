@@ -9,7 +9,7 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::redis_links::{LinkPhase, Source};
 use trefoil_replica::replication::{
-    FollowerState, LeaderLink, LinkState, PeerCommand, Replication,
+    FollowerRow, FollowerState, LeaderLink, LinkState, PeerCommand, Replication,
 };
 use trefoil_status::is_master;
 
@@ -149,8 +149,11 @@ fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         names.iter().for_each(|name| reply.bulk(name.as_bytes()));
     } else if let Some(source) = shown_source(&call.worker.node) {
         slave_of_redis(call, &source);
+    } else if call.session.presentation(&call.worker.node).hides_role {
+        master(call, &[]);
     } else if is_master(&call.worker.node.replication) {
-        master(call);
+        let rows = call.worker.node.replication.followers();
+        master(call, &rows);
     } else {
         slave(call);
     }
@@ -181,9 +184,8 @@ fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {
     reply.integer(offset);
 }
 
-fn master(call: &mut NodeCall<'_>) {
+fn master(call: &mut NodeCall<'_>, rows: &[FollowerRow]) {
     let last = call.worker.node.keyspace.sequencer().last_lsn();
-    let rows = call.worker.node.replication.followers();
     let online = || rows.iter().filter(|row| row.state.is_online());
     let mut reply = call.reply();
     reply.array(3);

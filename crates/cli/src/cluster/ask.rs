@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use trefoil_config::settings::PresentationSettings;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
 /// A node on this machine that has not answered after so long is busy.
@@ -59,13 +60,16 @@ fn call(port: u16, words: &[&str]) -> Result<Value> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
     let mut request = Vec::new();
+    encode_command(&mut request, &PresentationSettings::REVEAL_ROLE.map(str::as_bytes));
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     encode_command(&mut request, &words);
     stream.write_all(&request)?;
     let mut bytes = Vec::new();
     let mut piece = [0; 4096];
     loop {
-        if let Some((value, _)) = decode(&bytes)? {
+        if let Some((_, skipped)) = decode(&bytes)?
+            && let Some((value, _)) = decode(&bytes[skipped..])?
+        {
             if let Value::Error(text) = value {
                 bail!("{}", String::from_utf8_lossy(&text));
             }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use trefoil_config::settings::PresentationSettings;
 use trefoil_status::record::{Record, text};
 use trefoil_wire::resp::client::Value;
 
@@ -44,6 +45,7 @@ fn leader(options: &OneOptions, holder: &str) -> Result<String> {
     let shard = shard_of(&mut options.connect(holder)?, options)?;
     for address in nodes(options.target())? {
         let Ok(mut connection) = options.connect(&address) else { continue };
+        let _ = connection.ask(&PresentationSettings::REVEAL_ROLE);
         let role = connection.ask(&["ROLE"]).ok();
         let first = role.as_ref().and_then(|role| role.as_elements()?.first().and_then(text));
         if first.as_deref() == Some("master") && shard_of(&mut connection, options)? == shard {

@@ -3,6 +3,7 @@
 use std::thread;
 
 use anyhow::Result;
+use trefoil_config::settings::PresentationSettings;
 use trefoil_status::text::split_address;
 use trefoil_status::{Answer, Contact, contacts, distinct, local_group};
 use trefoil_wire::resp::client::Value;
@@ -89,6 +90,7 @@ fn report(connection: &mut Connection) -> Result<Value, AskError> {
         Err(refusal @ AskError::Refused(_)) => refusal,
         other => return other,
     };
+    let _ = connection.ask(&PresentationSettings::REVEAL_ROLE);
     let parts: [(&str, &[&str]); 7] = [
         ("info", &["INFO"]),
         ("view", &["CLUSTER", "VIEW"]),

@@ -1,6 +1,7 @@
 //! Parameters for bootstrap, announced client addresses and secret files.
 
 use super::{Parameter, Place, Shape, YES_NO, parameter};
+use crate::settings::PresentationSettings;
 
 pub(super) const DISCOVERY: &[Parameter] = &[
     parameter(
@@ -62,6 +63,21 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         "File that contains `masterauth`. If neither is set, `TREFOIL_MASTERAUTH` is used.",
     )
     .at_start(),
+    parameter(
+        "emulate-topology",
+        Shape::Word(PresentationSettings::EMULATIONS),
+        Place::Word(|s| &s.presentation.emulation),
+        "auto",
+        "Answer Redis Cluster and Sentinel discovery on the client port. `auto` does, except with \
+         `load-balanced`, and on a lone node for libraries that choose their mode by probing.",
+    ),
+    parameter(
+        "load-balanced",
+        YES_NO,
+        Place::Flag(|s| &s.presentation.is_load_balanced),
+        "no",
+        "Present the node to clients as a writable server without replicas, whatever its role.",
+    ),
     parameter(
         "publish-across-regions",
         YES_NO,

@@ -45,7 +45,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use forward::{Bus, Links, Upstreams};
+use forward::{Bus, CensusStreams, Links, Upstreams};
 use slab::Slab;
 use trefoil_telemetry::timing::Event as Slow;
 
@@ -99,6 +99,7 @@ pub struct EventLoop {
     links: Links,
     /// Used by the first worker only.
     bus: Bus,
+    census: CensusStreams,
     /// The loop must take another turn without waiting for an event.
     needs_turn: bool,
     /// The version of the ACL users that all connections were last checked against.
@@ -125,6 +126,7 @@ impl EventLoop {
             timers: Timers::new(),
             links: Links::default(),
             bus: Bus::default(),
+            census: CensusStreams::default(),
             scripts: scripts::Scripts::new(&mut worker),
             worker,
             environment,
@@ -443,6 +445,7 @@ impl EventLoop {
                     self.retry_blocked(key);
                 }
             }
+            Mail::Census(census) => self.census.queue.push(census),
             Mail::Evict(address) => self.evict(address),
             Mail::Kill(addresses) => {
                 for address in addresses {

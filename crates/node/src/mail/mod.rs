@@ -1,5 +1,6 @@
 //! Messages between workers. The mailboxes of the event loops deliver them.
 
+pub mod census;
 pub mod delivery;
 pub mod transfer;
 
@@ -10,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_store::Arrival;
 use trefoil_wire::resp::SharedBytes;
 
+use crate::mail::census::Census;
 use crate::mail::delivery::Delivery;
 use crate::mail::transfer::Transfer;
 
@@ -35,6 +37,8 @@ pub enum Mail {
     Kill(Vec<Address>),
     /// This connection is to be closed, unless it is in use.
     Evict(Address),
+    /// The worker is to ask the nodes that it has census streams with.
+    Census(Arc<Census>),
 }
 
 /// Identifies a connection.

@@ -53,6 +53,16 @@ impl Node {
         self.hub.publish(&*self.post, kind, (channel, payload), after)
     }
 
+    /// The leaders of other shards or regions, or the leaderless nodes, that this leader sends messages to.
+    pub(crate) fn message_peers(&self) -> Vec<NodeId> {
+        if !self.replication.is_leading() {
+            return Vec::new();
+        }
+        let regions = self.regions.iter().filter(|_| self.publishes_to_peers());
+        let peers = regions.flat_map(|regions| regions.reachable_peers());
+        peers.chain(self.other_shard_leaders()).map(|home| home.node).collect()
+    }
+
     /// The leaders of the other shards.
     #[must_use]
     pub fn other_shard_leaders(&self) -> Vec<Arc<Home>> {

@@ -1,6 +1,7 @@
 //! The state that all workers share: the replica, and the registries of clients.
 
 mod broadcast;
+mod census;
 mod gossip;
 mod host;
 mod users;
@@ -54,6 +55,7 @@ pub struct Node {
     pub hub: Arc<Hub>,
     /// Published messages on their way to this node's leader or peers.
     pub broadcasts: Outbox,
+    pub(crate) enrollment: census::Enrollment,
     /// The subscribers on the Sentinel port.
     pub sentinel_hub: Arc<Hub>,
     /// The keys that clients may have cached.
@@ -121,6 +123,7 @@ impl Node {
             sentinel_hub,
             monitors,
             broadcasts: Outbox::default(),
+            enrollment: census::Enrollment::default(),
             tracking: Arc::default(),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),

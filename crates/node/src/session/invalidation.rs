@@ -12,7 +12,8 @@ impl Invalidation {
     /// Appends the messages to a connection's output, if its protocol can carry them.
     pub fn write(&self, session: &Session, out: &mut ReplyBuf) {
         let is_resp3 = session.protocol == Protocol::Resp3;
-        if !is_resp3 && !session.record.is_marked(Mark::PUBSUB) {
+        // The Sentinel port accepts CLIENT TRACKING, but has no keys.
+        if session.is_sentinel() || !is_resp3 && !session.record.is_marked(Mark::PUBSUB) {
             return;
         }
         let mut reply = Reply::new(out, session.protocol);

@@ -3,11 +3,13 @@
 //! Idle connections must be cheap, so rarely used state is boxed.
 
 mod cancel;
+mod census;
 mod clock;
 mod forwarded;
 mod freshness;
 pub(crate) mod invalidation;
 mod login;
+mod presentation;
 mod retry;
 mod routes;
 mod sentinel;
@@ -37,6 +39,7 @@ use crate::waiters::Waiter;
 pub use forwarded::ForwardedRequest;
 pub use freshness::Freshness;
 pub use login::{Caller, Identity, Login};
+pub use presentation::{Presentation, ServerMode};
 pub use routes::Routes;
 pub(crate) use routes::SlotWatch;
 

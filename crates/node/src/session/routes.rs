@@ -7,6 +7,7 @@ use trefoil_cluster::state::SlotSet;
 use trefoil_config::settings::Settings;
 
 use super::Session;
+use super::census::PendingCensus;
 use crate::node::Relay;
 
 /// The nodes that a session has used since it last had nothing in flight.
@@ -30,6 +31,8 @@ pub struct Routes {
     /// Whether the current command was routed with forwarding.
     is_forwarding: bool,
     pub(crate) watch: Option<SlotWatch>,
+    /// The PUBSUB command that waits for other nodes.
+    pub(super) census: Option<PendingCensus>,
 }
 
 /// The watched keys of a session in a sharded cluster.
@@ -79,7 +82,9 @@ impl Session {
     #[must_use]
     pub fn forwards_to_shards(&self, settings: &Settings) -> bool {
         let chosen = self.routes.as_ref().and_then(|routes| routes.forwards);
-        chosen.unwrap_or_else(|| settings.sharding.forwards() && !self.is_peer())
+        // Without the slot map, a client could not make use of redirects.
+        let hides_slots = || settings.presentation.emulates_topology() == Some(false);
+        chosen.unwrap_or_else(|| (settings.sharding.forwards() || hides_slots()) && !self.is_peer())
     }
 
     /// Like [`Session::forwards_to_shards`], and remembers the answer for the current command.

@@ -12,18 +12,6 @@ impl Session {
         self.restrictions.has(Restrictions::SENTINEL)
     }
 
-    /// The server mode that INFO and HELLO report to this client.
-    #[must_use]
-    pub fn server_mode(&self, node: &Node) -> &'static str {
-        if self.is_sentinel() {
-            "sentinel"
-        } else if node.sharding.is_enabled() && !self.forwards_to_shards(&node.settings) {
-            "cluster"
-        } else {
-            "standalone"
-        }
-    }
-
     /// The channels that this client can subscribe to.
     #[must_use]
     pub fn hub<'n>(&self, node: &'n Node) -> &'n Hub {
@@ -32,12 +20,10 @@ impl Session {
 
     /// Whether the command exists on the port that the client connected to.
     pub(crate) fn port_has(&self, entry: &Entry) -> bool {
-        const COMMANDS: &str = "auth command hello info ping psubscribe punsubscribe quit role sentinel subscribe unsubscribe";
+        const COMMANDS: &str = "acl auth command hello info ping psubscribe punsubscribe quit role sentinel subscribe unsubscribe";
         !self.is_sentinel()
             || match entry.full_name.split_once('|').unwrap_or((&entry.full_name, "")) {
-                ("client", subcommand) => {
-                    ["getname", "id", "info", "setinfo", "setname"].contains(&subcommand)
-                }
+                ("client", subcommand) => !["capa", "no-touch"].contains(&subcommand),
                 (name, _) => COMMANDS.split(' ').any(|known| known == name),
             }
     }

@@ -4,11 +4,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{Command, CommandError};
+use trefoil_commands::{Command, CommandError, Group};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use crate::session::Session;
+use crate::session::{Presentation, Session};
 use crate::table::{Entry, TABLE, Table};
 use crate::worker::Worker;
 
@@ -80,6 +80,29 @@ impl Worker {
         if !allows_debug && entry.full_name.starts_with("debug|") {
             return |_| Err(CommandError::Other(DISABLED));
         }
+        if matches!(entry.spec.group, Group::Cluster | Group::Sentinel)
+            && let Some(refusal) = refuse_discovery(entry, session.presentation(&self.node))
+        {
+            return refusal;
+        }
         HANDLERS.wait()[index]
+    }
+}
+
+/// Refuses the discovery commands that a client must not see. Libraries match on these texts.
+fn refuse_discovery(entry: &Entry, presentation: Presentation) -> Option<NodeHandler> {
+    const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
+    const NO_SENTINEL: &str =
+        "ERR unknown command 'SENTINEL'; Sentinel emulation is off, see emulate-topology";
+    const DISCOVERY: [&str; 9] =
+        ["info", "links", "myid", "myshardid", "nodes", "replicas", "shards", "slaves", "slots"];
+    match entry.full_name.split_once('|')? {
+        ("cluster", name) if !presentation.emulates_cluster && DISCOVERY.contains(&name) => {
+            Some(|_| Err(CommandError::Other(NO_CLUSTER)))
+        }
+        ("sentinel", _) if !presentation.emulates_sentinel => {
+            Some(|_| Err(CommandError::Other(NO_SENTINEL)))
+        }
+        _ => None,
     }
 }

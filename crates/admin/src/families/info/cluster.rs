@@ -7,6 +7,7 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{Granted, Shard};
 use trefoil_node::node::Node;
+use trefoil_node::session::ServerMode;
 use trefoil_replica::control_plane::{ControlPlane, FailoverState};
 
 use super::sections::InfoContext;
@@ -16,7 +17,7 @@ use crate::topology::client_address;
 
 pub(super) fn cluster(seen: &InfoContext<'_>, lines: &mut Lines) {
     let control_plane = &seen.node.control_plane;
-    lines.field("cluster_enabled", u8::from(seen.mode == "cluster"));
+    lines.field("cluster_enabled", u8::from(seen.mode == ServerMode::Cluster));
     lines.field("cluster_managed", u8::from(control_plane.is_managed()));
     if let Some(table) = seen.node.sharding.table() {
         lines.field("cluster_shard", table.own.0);

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(super) use memory::MEMORY_STATS;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 use trefoil_node::node::Node;
+use trefoil_node::session::{Presentation, ServerMode};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use sections::{InfoContext, Section};
@@ -37,9 +38,11 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let asked: Vec<&[u8]> = call.args.skip(1).iter().collect();
-    let (mode, now_ms) = (call.session.server_mode(&call.worker.node), call.worker.writer.now_ms);
+    let (node, now_ms) = (&call.worker.node, call.worker.writer.now_ms);
+    let Presentation { mode, hides_role, .. } = call.session.presentation(node);
     let is_for_sentinel = super::redis_sentinel::is_sender(call);
-    let seen = InfoContext { is_for_sentinel, ..context(&call.worker.node, mode, now_ms) };
+    let hides_role = hides_role && !is_for_sentinel;
+    let seen = InfoContext { mode, hides_role, is_for_sentinel, ..context(node, now_ms) };
     let text = text(&seen, |section| {
         // A `role` field would make clients take a Sentinel for a data node.
         let exists = !call.session.is_sentinel()
@@ -53,13 +56,14 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// The sections that REPLICATION STATUS includes.
 pub(super) fn status_sections(node: &Node, now_ms: u64) -> String {
     let titles = ["Server", "Clients", "Memory", "Persistence", "Replication"];
-    text(&context(node, "standalone", now_ms), |section| titles.contains(&section.title))
+    text(&context(node, now_ms), |section| titles.contains(&section.title))
 }
 
-fn context<'n>(node: &'n Node, mode: &'static str, now_ms: u64) -> InfoContext<'n> {
+fn context(node: &Node, now_ms: u64) -> InfoContext<'_> {
     let tracks_latency = node.settings.timing.tracks_latency.load(Relaxed);
     let counters = node.counters.totals();
-    InfoContext { node, mode, now_ms, counters, tracks_latency, is_for_sentinel: false }
+    let (mode, hides_role, is_for_sentinel) = (ServerMode::Standalone, false, false);
+    InfoContext { node, mode, hides_role, now_ms, counters, tracks_latency, is_for_sentinel }
 }
 
 fn text(seen: &InfoContext<'_>, is_wanted: impl Fn(&Section) -> bool) -> String {

@@ -18,7 +18,7 @@ use crate::families::role;
 pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
     let (status, positions) = (NodeStatus::of(node, seen.now_ms), Positions::of(node));
-    let is_master = status.is_master;
+    let is_master = status.is_master || seen.hides_role;
     // A Sentinel reads the priority only of a `slave`, and could otherwise promote a cluster's leader.
     let source =
         if seen.is_for_sentinel { node.own_redis_source() } else { role::shown_source(node) };
@@ -28,7 +28,7 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     } else if !is_master {
         as_slave(seen, &status, &positions, lines);
     }
-    followers(node, &status.followers, lines);
+    followers(node, if seen.hides_role { &[] } else { &status.followers }, lines);
     redis_links::source(seen, lines);
     redis_links::replicas(seen, lines);
     super::cluster::failover(node, lines);

@@ -8,6 +8,7 @@ use trefoil_config::version;
 use trefoil_node::acl::log::Cause;
 use trefoil_node::clients::{ClientRecord, Mark};
 use trefoil_node::node::Node;
+use trefoil_node::session::ServerMode;
 use trefoil_replica::outbox::Kind;
 use trefoil_replica::wal::LogHealth;
 use trefoil_replica::{Held, Replica};
@@ -24,7 +25,9 @@ use super::text::Lines;
 /// What sections are written from.
 pub(super) struct InfoContext<'a> {
     pub(super) node: &'a Node,
-    pub(super) mode: &'static str,
+    pub(super) mode: ServerMode,
+    /// The node reports that it is a master without replicas.
+    pub(super) hides_role: bool,
     pub(super) now_ms: u64,
     pub(super) counters: Totals,
     pub(super) tracks_latency: bool,
@@ -77,7 +80,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_git_sha1", commit);
     lines.field("redis_git_dirty", u8::from(commit != version::GIT_COMMIT));
     lines.field("redis_build_id", format_args!("{}+{commit}", version::TREFOIL_VERSION));
-    lines.field("redis_mode", seen.mode);
+    lines.field("redis_mode", seen.mode.name());
     lines.field("os", process::kernel());
     lines.field("arch_bits", usize::BITS);
     lines.field("multiplexing_api", "epoll");

@@ -25,7 +25,7 @@ const WARNING_INTERVAL_MS: u64 = 10_000;
 /// A stream that leaves messages unanswered for this long is replaced.
 const REPLY_TIMEOUT_MS: u64 = 10_000;
 /// The bus checks its streams in every turn, so their events go to no connection.
-const NO_CONNECTION: usize = usize::MAX;
+pub(super) const NO_CONNECTION: usize = usize::MAX;
 
 /// The outgoing message streams of a node. Times are on the monotonic clock.
 #[derive(Default)]
@@ -128,8 +128,5 @@ fn targets(node: &Node) -> (Purpose, Vec<NodeId>) {
         let leader = node.replication.leader().and_then(|leader| leader.node);
         return (Purpose::MessagesFromFollower, leader.into_iter().collect());
     }
-    let regions = node.regions.iter().filter(|_| node.publishes_to_peers());
-    let peers =
-        regions.flat_map(|regions| regions.reachable_peers()).chain(node.other_shard_leaders());
-    (Purpose::MessagesFromPeer, peers.map(|home| home.node).collect())
+    (Purpose::MessagesFromPeer, node.message_peers())
 }

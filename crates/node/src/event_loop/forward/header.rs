@@ -18,6 +18,11 @@ pub enum Purpose {
     MessagesFromPeer,
     /// Routes commands again that the node with this id did not run. Loopback only.
     Reroute(u128),
+    /// Counts subscribers for PUBSUB. It starts no session.
+    Census {
+        /// The dialer follows the target. Otherwise it is a peer.
+        is_follower: bool,
+    },
 }
 
 /// The first frame of a stream.

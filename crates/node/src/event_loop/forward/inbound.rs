@@ -44,9 +44,16 @@ impl EventLoop {
         let place = (self.worker.index as u32, key as u32);
         let record = clients.register(place, origin.peer, origin.local, self.environment.wall_ms());
         let mut session = Session::new(record, Restrictions::default());
-        if let Err(reason) = self.start_session(&mut session, origin, header) {
-            clients.remove(session.address.id);
-            return stream.refuse(&reason);
+        match self.start_session(&mut session, origin, header) {
+            Ok(Purpose::Census { is_follower }) => {
+                clients.remove(session.address.id);
+                return self.census.accept(stream, origin.node, is_follower);
+            }
+            Ok(_) => {}
+            Err(reason) => {
+                clients.remove(session.address.id);
+                return stream.refuse(&reason);
+            }
         }
         stream.accept(key);
         let mut connection = Connection::new(Box::new(stream), session, self.timers.now_s);
@@ -59,7 +66,7 @@ impl EventLoop {
         session: &mut Session,
         origin: Origin,
         header: &[u8],
-    ) -> Result<(), String> {
+    ) -> Result<Purpose, String> {
         const INVALID: &str = "ERR invalid stream header";
         let node = &self.worker.node;
         let header = StreamHeader::decode(header).ok_or(INVALID)?;
@@ -92,7 +99,9 @@ impl EventLoop {
                 session.put_off(node, NodeId(failed), self.environment.wall_ms());
             }
             Purpose::Reroute(_) => return Err(INVALID.into()),
+            Purpose::Census { .. } if auth::may_take_census(&session.login) => {}
+            Purpose::Census { .. } => return Err("ERR its user may not run PUBSUB".into()),
         }
-        Ok(())
+        Ok(header.purpose)
     }
 }

@@ -13,6 +13,7 @@
 
 mod bus;
 mod cancel;
+mod census;
 mod drive;
 mod failure;
 mod header;
@@ -44,6 +45,7 @@ use lane::{Context, Lane, Target};
 use scan::ReplyScan;
 
 pub(super) use bus::Bus;
+pub(super) use census::CensusStreams;
 pub(super) use drive::Upstreams;
 pub use header::{Purpose, StreamHeader, stream_names};
 pub(super) use links::Links;

@@ -1,0 +1,70 @@
+//! Starts a census, which follows the paths of a published message.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_replica::replication::LinkState;
+
+use crate::mail::Mail;
+use crate::mail::census::{Census, Outcome, Query, Scope};
+use crate::node::Node;
+
+/// Whether a follower keeps a census stream to its leader. It starts to with its first subscriber.
+#[derive(Default)]
+pub(crate) struct Enrollment {
+    /// A client has subscribed on this node.
+    pub(crate) is_wanted: AtomicBool,
+    /// The first attempt to open the stream has succeeded or failed.
+    pub(crate) was_tried: AtomicBool,
+}
+
+impl Node {
+    /// Counts this node's subscribers and asks the others in `scope`. Wakes `worker` once the outcome
+    /// is set, unless it is set on return.
+    pub(crate) fn start_census(&self, query: Query, scope: Scope, worker: u32) -> Outcome {
+        let tally = self.hub.tally(&query);
+        // Followers' streams can be on any worker. The first worker opens all others.
+        let workers = match scope {
+            Scope::Node => 0,
+            _ if !self.feature_level.allows(FeatureLevel::V0_3) => 0,
+            _ if self.replication.is_leading() && self.outbox.is_wanted() => self.workers,
+            Scope::Followers => 0,
+            Scope::Cluster { .. } => {
+                usize::from(self.census_leader().is_some() || !self.message_peers().is_empty())
+            }
+        };
+        if workers == 0 {
+            return Arc::new(tally.into());
+        }
+        let (outcome, post) = (Outcome::default(), Arc::clone(&self.post));
+        let (tally, result) = (Mutex::new(tally), Arc::clone(&outcome));
+        let census = Arc::new(Census { query, scope, tally, outcome, worker, post });
+        (0..workers as u32).for_each(|to| self.post.post(to, Mail::Census(Arc::clone(&census))));
+        result
+    }
+
+    /// The leader that this follower receives messages from, if it can take part in a census.
+    pub(crate) fn census_leader(&self) -> Option<NodeId> {
+        if self.replication.is_leading() || !self.feature_level.allows(FeatureLevel::V0_3) {
+            return None;
+        }
+        self.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node
+    }
+
+    /// Prepares for a subscription. Returns false while a follower opens its first census stream, so
+    /// that a confirmed subscription is counted on all nodes. The workers are woken afterwards.
+    #[must_use]
+    pub fn enroll_subscriber(&self) -> bool {
+        let Enrollment { is_wanted, was_tried } = &self.enrollment;
+        if was_tried.load(Relaxed) {
+            return true;
+        }
+        let (is_first, is_follower) =
+            (!is_wanted.swap(true, Relaxed), self.census_leader().is_some());
+        if is_first && is_follower {
+            self.post.post(0, Mail::Wake);
+        }
+        !is_follower
+    }
+}

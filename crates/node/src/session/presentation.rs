@@ -1,0 +1,105 @@
+//! Decides what kind of server a client sees. INFO, HELLO, ROLE, CLUSTER and SENTINEL follow it.
+
+use super::Session;
+use crate::node::Node;
+
+/// The kind of server that a node presents itself as, to one client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Presentation {
+    /// The server mode in INFO and HELLO.
+    pub mode: ServerMode,
+    /// The node reports that it is a master without replicas, whatever its role.
+    pub hides_role: bool,
+    /// It answers Redis Cluster's discovery commands.
+    pub emulates_cluster: bool,
+    /// It answers SENTINEL.
+    pub emulates_sentinel: bool,
+}
+
+/// Redis's server modes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServerMode {
+    /// The client can use all keys on this connection.
+    Standalone,
+    /// The client is redirected between shards.
+    Cluster,
+    /// The client connected to `sentinel-port`.
+    Sentinel,
+}
+
+impl ServerMode {
+    /// The name in INFO and HELLO.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            ServerMode::Standalone => "standalone",
+            ServerMode::Cluster => "cluster",
+            ServerMode::Sentinel => "sentinel",
+        }
+    }
+}
+
+impl Session {
+    /// How the node presents itself to this client.
+    #[must_use]
+    pub fn presentation(&self, node: &Node) -> Presentation {
+        if self.is_sentinel() {
+            return Presentation {
+                mode: ServerMode::Sentinel,
+                hides_role: false,
+                emulates_cluster: false,
+                emulates_sentinel: true,
+            };
+        }
+        let (settings, labels) = (&node.settings.presentation, self.record.labels());
+        let (emulates_cluster, emulates_sentinel) = match settings.emulates_topology() {
+            Some(emulates) => (emulates, emulates),
+            None => match probes_of(&labels.lib_name, &labels.name) {
+                Some(probes) if is_lone(node) => (false, probes == Probes::Cluster),
+                _ => (true, true),
+            },
+        };
+        let redirects = node.sharding.is_enabled() && !self.forwards_to_shards(&node.settings);
+        Presentation {
+            mode: if redirects { ServerMode::Cluster } else { ServerMode::Standalone },
+            hides_role: settings.hides_role_from(&labels.lib_name),
+            emulates_cluster,
+            emulates_sentinel,
+        }
+    }
+}
+
+/// The commands whose success makes a library leave its standalone mode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Probes {
+    Cluster,
+    ClusterAndSentinel,
+}
+
+/// Recognizes the libraries that probe, by CLIENT SETINFO's library name or the connection's name.
+fn probes_of(library: &[u8], name: &[u8]) -> Option<Probes> {
+    // Releases without CLIENT SETINFO have this in their default connection name.
+    let is_old_stack_exchange = memchr::memmem::find(name, b"(SE.Redis-v").is_some();
+    match library {
+        // valkey-go calls itself `valkey`. Both send SENTINEL only if they are configured for it.
+        b"rueidis" | b"valkey" => Some(Probes::Cluster),
+        // Frameworks append their own names.
+        _ if library.starts_with(b"SE.Redis") || is_old_stack_exchange => {
+            Some(Probes::ClusterAndSentinel)
+        }
+        _ => None,
+    }
+}
+
+/// Whether discovery could not lead to another node. Members that are down count, so that an outage
+/// does not change a client's mode.
+fn is_lone(node: &Node) -> bool {
+    let replication = &node.replication;
+    let has_members = match node.control_plane.view() {
+        Some(view) if node.control_plane.is_managed() => view.state.members.len() != 1,
+        _ => node.control_plane.is_managed() || !replication.members().is_empty(),
+    };
+    let is_linked = replication.leader().is_some() && !replication.is_leading()
+        || replication.followers().iter().any(|row| row.state.is_attached());
+    !has_members && !is_linked && node.regions.is_none() && !node.sharding.is_enabled()
+}
