@@ -47,6 +47,18 @@ def test_any_node_recognizes_a_repeat(cluster):
     assert ask(f"ONCE e EVALSHA {sha} 1 n").startswith("-READONLY")
 
 
+def test_a_repeat_is_not_acknowledged_before_the_first_run_commits(cluster):
+    leader, follower = upgraded(cluster(2))
+    leader.alter(acks="semi-sync:1")
+    leader.ask("CONFIG", "SET", "ack-timeout", 200)
+    with follower.frozen():
+        for _ in range(2):
+            assert Client(leader)("ONCE id INCR n").startswith(("-UNKNOWN", "-NOREPLICAS"))
+    leader.ask("CONFIG", "SET", "ack-timeout", 60_000)
+    assert until(lambda: leader.ask("ONCE", "id", "INCR", "n")) == 1
+    assert leader.ask("GET", "n") == b"1"
+
+
 def test_a_disabled_command_does_not_run_through_once(node):
     leader = node()
     config = node.new_folder() / "trefoil.conf"

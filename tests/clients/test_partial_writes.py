@@ -129,3 +129,4 @@ def test_a_script_whose_node_starts_to_refuse_writes(regions):
         client.connection.read_response()
     assert client.get("{k}") == b"written"
     assert error_of(client, "EVAL", "redis.call('SET', KEYS[1], 1)", 1, "{k}").startswith("MISCONF ")
+    assert client.eval("return redis.call('EXISTS', KEYS[1])", 1, "{k}absent") == 0

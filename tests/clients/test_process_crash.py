@@ -261,6 +261,9 @@ def test_a_full_disk_refuses_writes_before_any_is_left_unwritten(node):
     with RawConnection(server.port) as client:
         done, reply = fill_megabytes(client, 100)
         assert reply.startswith(b"-MISCONF") and done > 50
+        read, write = ([b"EVAL", b"return redis.call('%s', 'absent')" % name, b"0"] for name in (b"exists", b"incr"))
+        assert client.ask([[b"MULTI"], read, write, [b"EXEC"]])[-1].startswith(b"*2\r\n:0\r\n-MISCONF")
+        assert client.ask([[b"ONCE", b"id", *read[:2], b"1", b"absent"]])[0].startswith(b"-MISCONF")
         info = server.info("everything")
         assert info["log_written_lsn"] == info["master_repl_offset"]
         assert call(client, "GETRANGE large 0 1") == b"$2\r\n%d\r\n" % (done - 1)
