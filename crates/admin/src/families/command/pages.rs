@@ -29,6 +29,7 @@ const DIFFERENT: &[&str] = &[
     "multi",
     "object",
     "psync",
+    "pubsub",
     "readonly",
     "readwrite",
     "rename",
