@@ -132,14 +132,13 @@ def test_clients_of_other_nodes_do_not_notice_that_the_leader_stops(nodes):
     assert all(one.unknown == 0 for one in loads if one.node is not former)
 
 
-def test_a_killed_leader_leaves_unknown_what_was_in_flight_and_nothing_else(nodes):
+def test_clients_of_other_nodes_do_not_notice_that_the_leader_is_killed(nodes):
     with load(nodes) as loads:
         former = leader_of(nodes)
         former.kill()
         until(lambda: leader_of(nodes) is not former)
-    assert [error for error in errors(loads) if "UNKNOWN" not in error] == []
-    # One connection has one command in flight.
-    assert all(one.unknown <= 1 for one in loads)
+    assert errors(loads) == []
+    assert all(one.unknown == 0 for one in loads if one.node is not former)
 
 
 def test_a_transaction_outlives_the_leader_and_what_it_watches_does_not(nodes):

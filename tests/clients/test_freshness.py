@@ -404,7 +404,7 @@ def test_an_answer_that_does_not_come_is_unknown(pair):
     leader, follower = pair()
     with RawConnection(follower.port) as known, RawConnection(follower.port) as new:
         assert known.ask([[b"SET", b"k", b"1"]]) == [b"+OK\r\n"]
-        follower.client().config_set("forward-timeout", 300)
+        follower.client().config_set("forward-timeout", 300, "leader-wait", 300)
         stop(leader)
         try:
             answers = known.ask([[b"SET", b"k", b"2"], [b"GET", b"k"], [b"SET", b"k", b"3"]])

@@ -95,6 +95,8 @@ defects! {
     NoPrimary,
     /// A primary counts acknowledgements from replicas that know of its successor.
     UnfencedPrimary,
+    /// A leader does not log the replies to forwarded writes, so they look as if they had not run.
+    ReplyNotLogged,
 }
 
 thread_local! {

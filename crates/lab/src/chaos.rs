@@ -198,14 +198,25 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
         let stopped = (0..nodes.count()).map(|node| nodes.stop(node));
         broken.extend(stopped.filter_map(Result::err).map(|error| format!("{error:#}")));
     }
-    if let (false, Some(lost)) = (lossy, arena.errors().get("LOSTBRANCH")) {
-        let first = lost.first.join("\n    ");
-        broken.push(format!(
-            "a branch is lost, where nothing may be lost, {} times:\n    {first}",
-            lost.count
-        ));
-    }
+    broken.extend(forbidden_errors(&arena, options.topology));
     Ok(Outcome { findings, broken })
+}
+
+/// Describes the error replies that the cluster's guarantees rule out.
+fn forbidden_errors(arena: &Arena, topology: Topology) -> Vec<String> {
+    let is_exactly_once = !arena.nodes.by_hand()
+        && topology != Topology::Leaderless
+        && !(arena.lossy && topology == Topology::MultiLeader);
+    let kinds = [
+        (!arena.lossy, "LOSTBRANCH", "a branch is lost, where nothing may be lost"),
+        (is_exactly_once, workload::FORWARDED_UNKNOWN, "a forwarded write ended in UNKNOWN (P19)"),
+    ];
+    let errors = arena.errors();
+    let describe = |(is_forbidden, kind, text): (bool, &str, &str)| {
+        let found = errors.get(kind).filter(|_| is_forbidden)?;
+        Some(format!("{text}, {} times:\n    {}", found.count, found.first.join("\n    ")))
+    };
+    kinds.into_iter().filter_map(describe).collect()
 }
 
 /// Node 0 leads, the others join it over their links; clients come when all have caught up.

@@ -10,6 +10,7 @@ pub mod applier;
 pub mod apply_queue;
 pub mod backup_state;
 pub mod clock;
+pub mod completions;
 pub mod control;
 pub mod control_plane;
 pub mod data_dir;

@@ -2,6 +2,7 @@
 //! READWRITE matter only in a sharded cluster. ASKING has no effect, because slots move atomically.
 
 mod level;
+mod outcome;
 mod reads;
 mod token;
 
@@ -29,7 +30,18 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
             ..BASE
         },
         run: container,
-        subcommands: &[HELP, LEADER, reads::READS, RESUME, ROUTE, ROUTING, SHARDS, TOKEN, USER],
+        subcommands: &[
+            HELP,
+            LEADER,
+            outcome::OUTCOME,
+            reads::READS,
+            RESUME,
+            ROUTE,
+            ROUTING,
+            SHARDS,
+            TOKEN,
+            USER,
+        ],
     },
 ];
 

@@ -106,6 +106,11 @@ pub(super) const METRICS: &[Metric] = &[
         |seen, out| out.put(seen.node.replication.unknown.load(Relaxed)),
     ),
     counter(
+        "trefoil_replication_recovered_replies",
+        "Replies to forwarded commands that were lost on the way and found in the leader's log.",
+        |seen, out| out.put(seen.node.replication.recovered.load(Relaxed)),
+    ),
+    counter(
         "trefoil_replication_full_syncs",
         "Full syncs, in which a follower loaded a snapshot.",
         |seen, out| out.put(seen.node.replication.full_syncs.load(Relaxed)),

@@ -31,6 +31,9 @@ pub(super) use logs::once_value;
 pub(super) use queues::values_of;
 pub(super) use registers::joined;
 
+/// The kind of error for a forwarded write whose outcome its node could not learn.
+pub(super) const FORWARDED_UNKNOWN: &str = "forwarded UNKNOWN";
+
 /// So many errors of a kind are kept in full.
 const ERRORS_SHOWN: usize = 3;
 
@@ -91,10 +94,15 @@ impl Arena {
     }
 
     fn count_error(&self, client: u32, node: usize, text: &str) {
-        let word = text.split_whitespace().next().unwrap_or("?").to_owned();
+        let is_forwarded = text.starts_with("UNKNOWN the reply to the forwarded command");
+        let word = if is_forwarded {
+            FORWARDED_UNKNOWN
+        } else {
+            text.split_whitespace().next().unwrap_or("?")
+        };
         let seconds = self.now_us() as f64 / 1e6;
         let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_word = errors.entry(word).or_default();
+        let of_word = errors.entry(word.to_owned()).or_default();
         of_word.count += 1;
         if of_word.first.len() < ERRORS_SHOWN {
             of_word.first.push(format!("{seconds:.6} s, client {client}, node {node}: {text}"));

@@ -244,8 +244,18 @@ impl Connection {
         };
         let Some(first) = self.waits.iter().position(is_late) else { return 0 };
         let error = if is_unwritten(&self.waits[first]) { UNWRITTEN } else { UNKNOWN };
+        self.give_up_replies(first, error)
+    }
+
+    /// Replaces the replies from wait number `first` on with an error, and returns their number. A recorded stream
+    /// ends instead, so that its node asks for their outcome.
+    fn give_up_replies(&mut self, first: usize, error: &str) -> u64 {
         self.discard_output(self.waits[first].position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();
+        if self.session.journal.is_some() {
+            self.closing = true;
+            return 0;
+        }
         for _ in 0..unknown {
             Reply::new(&mut self.out, self.session.protocol).error(error);
         }
@@ -257,13 +267,7 @@ impl Connection {
     pub(super) fn fail_uncommitted_replies(&mut self, committed: Lsn) -> u64 {
         let has_lease = committed > Lsn::ZERO;
         self.forget_released(Released { usual: committed, has_lease, node: None });
-        let Some(first) = self.waits.front() else { return 0 };
-        self.discard_output(first.position);
-        let unknown = self.waits.drain(..).map(|wait| u64::from(wait.replies)).sum();
-        for _ in 0..unknown {
-            Reply::new(&mut self.out, self.session.protocol).error(UNKNOWN);
-        }
-        unknown
+        if self.waits.is_empty() { 0 } else { self.give_up_replies(0, UNKNOWN) }
     }
 
     fn forget_released(&mut self, released: Released<'_>) {

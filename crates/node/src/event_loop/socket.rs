@@ -50,6 +50,9 @@ pub trait Socket: Any + Send {
         Ok(())
     }
 
+    /// Sends a mark beside the data, if this is a stream of a forwarding link.
+    fn mark(&mut self, _bytes: &[u8]) {}
+
     /// Frees the buffers that an idle connection does not need.
     fn release_buffers(&mut self) {}
 }

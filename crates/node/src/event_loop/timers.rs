@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::EventLoop;
 use super::connection::{Connection, Released};
+use super::forward::send_mark;
 use crate::mail::Address;
 
 /// The ticks in one pass over all connections.
@@ -90,6 +91,10 @@ impl EventLoop {
             if idle_s > 0 {
                 connection.release_buffers();
                 idle_upstreams.extend(connection.upstream.as_ref().map(|_| key));
+            }
+            // A closing stream may have dropped a command that has run.
+            if !connection.closing {
+                send_mark(&mut connection.session, &mut *connection.socket, &self.worker.node);
             }
             let fits = connection.aborted || connection.measure(state_bytes_max);
             if !fits || has_timed_out(connection, idle_s, timeout_s) {

@@ -250,6 +250,7 @@ impl Turn {
                     (consumed, Some(self.lines.len() as u32 - 1))
                 }
                 Ok(Parsed::Empty { consumed }) => {
+                    connection.session.journal.iter_mut().for_each(|it| it.on_settled());
                     at += consumed;
                     continue;
                 }
@@ -313,6 +314,7 @@ impl Turn {
                     true => worker.run_tracked(session, args, prepared, out),
                     false => worker.run(session, args, prepared, out),
                 };
+                session.count_command(ran.flow, out, position);
                 match ran.flow {
                     Flow::Continue => {
                         worker.note_sizes(session, prepared, args, out.position() - position);

@@ -19,6 +19,7 @@ use trefoil_telemetry::counters::Counters;
 
 use crate::acl::Acl;
 use crate::clients::{ClientRecord, Clients, Mark};
+use crate::journal::Streams;
 use crate::long_calls::LongCalls;
 use crate::mail::Post;
 use crate::monitors::Monitors;
@@ -66,6 +67,8 @@ pub struct Node {
     pub scripting: Scripting,
     /// Clients that wait for a list or a sorted set.
     pub waiters: Waiters,
+    /// The forwarding streams whose replies are logged.
+    pub(crate) streams: Streams,
     /// The address of the HTTP listener, if there is one.
     pub http: std::sync::OnceLock<std::net::SocketAddr>,
 }
@@ -128,6 +131,7 @@ impl Node {
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
             waiters: Waiters::default(),
+            streams: Streams::default(),
             http: std::sync::OnceLock::new(),
             counters: Counters::new(workers, TABLE.len()),
             run_id: new_run_id(),

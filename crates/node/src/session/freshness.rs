@@ -215,9 +215,11 @@ impl Session {
         let is_placed = node.regions.as_ref().is_some_and(|it| {
             it.map().copies().is_some() || it.serializes(node, self.quorums(node))
         });
-        if !node.control_plane.is_managed() && !is_placed {
-            return false;
-        }
+        (node.control_plane.is_managed() || is_placed) && self.back_off(node, by, now_ms)
+    }
+
+    /// Like [`Session::put_off`], also without automatic failover, for when a leader is known to be there.
+    pub(crate) fn back_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
         let patience_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
         let freshness = self.freshness.get_or_insert_default();
         freshness.stays_until_ms = now_ms + STAYS_MS;

@@ -26,6 +26,7 @@ use trefoil_replica::redis_links::Handshake;
 use trefoil_wire::resp::{Protocol, ProtocolError};
 
 use crate::clients::{ClientRecord, Mark, NO_COMMAND};
+use crate::journal::Journal;
 use crate::long_calls::Completion;
 use crate::mail::Address;
 use crate::mail::transfer::Migration;
@@ -117,6 +118,8 @@ pub struct Session {
     pub is_pipelined: bool,
     /// The pending script gave up its stripe locks and has to run behind the exclusive gate.
     pub(crate) restarts_script: bool,
+    /// The pending script has tried to write, and waits for followers.
+    pub(crate) is_script_postponed: bool,
     /// The progress of REPLICATION DIVERGED APPLY.
     pub reapply: Option<Box<Reapply>>,
     /// The progress of REPLICATION DIVERGED DIFF.
@@ -138,6 +141,8 @@ pub struct Session {
     /// Consistency settings, the session clock and forwarding state.
     pub freshness: Option<Box<Freshness>>,
     routes: Option<Box<Routes>>,
+    /// Set on a forwarding stream whose replies are logged.
+    pub(crate) journal: Option<Box<Journal>>,
     pub(crate) history: clock::HistoryMarks,
     /// How its command names are looked up.
     pub names: Names,
@@ -264,6 +269,7 @@ impl Session {
             silence: Silence::None,
             is_pipelined: false,
             restarts_script: false,
+            is_script_postponed: false,
             reapply: None,
             diff: None,
             waiting: None,
@@ -275,6 +281,7 @@ impl Session {
             redis_handshake: None,
             freshness: None,
             routes: None,
+            journal: None,
             history: clock::HistoryMarks::default(),
             names: Names::Client,
         }

@@ -2,9 +2,12 @@
 //!
 //! Invariant: a session's commands on one shard are in flight on at most one node.
 
+use std::sync::Arc;
+
 use trefoil_clock::{NodeId, Shards};
 use trefoil_cluster::state::SlotSet;
 use trefoil_config::settings::Settings;
+use trefoil_replica::completions::Lookup;
 
 use super::Session;
 use super::census::PendingCensus;
@@ -33,6 +36,8 @@ pub struct Routes {
     pub(crate) watch: Option<SlotWatch>,
     /// The PUBSUB command that waits for other nodes.
     pub(super) census: Option<PendingCensus>,
+    /// The search that SESSION OUTCOME waits for.
+    pub(crate) lookup: Option<Arc<Lookup>>,
 }
 
 /// The watched keys of a session in a sharded cluster.

@@ -66,8 +66,8 @@ impl Entry {
 
     /// Whether the command is a node's own if it arrives on a stream outside a transaction.
     fn is_stream_protocol(&self) -> bool {
-        const NAMES: [&str; 4] =
-            ["session|token", "ping", "client|tracking", "replication|promise"];
+        const NAMES: [&str; 5] =
+            ["session|token", "session|outcome", "ping", "client|tracking", "replication|promise"];
         // MULTI stands for the client's.
         (self.sets_stream_context() && self.spec.name != "multi")
             || NAMES.contains(&self.full_name.as_str())

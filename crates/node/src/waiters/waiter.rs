@@ -10,6 +10,7 @@ use trefoil_store::txn::Txn;
 use trefoil_wire::resp::Protocol;
 use trefoil_wire::{Args, Span};
 
+use crate::journal::Journal;
 use crate::mail::Address;
 use crate::sync::Ordering::SeqCst;
 use crate::sync::{AtomicU8, Mutex};
@@ -24,6 +25,8 @@ pub struct Waiter {
     pub(crate) request: Request,
     /// The term in which a conditional command blocked on its shard's primary.
     pub(crate) term: Option<Term>,
+    /// The state of its forwarding stream, if its reply must be logged.
+    pub(crate) journal: Option<Box<Journal>>,
     kind: Kind,
     state: AtomicU8,
     /// Set once, after the record that it depends on was handed to the log.
@@ -113,6 +116,7 @@ impl Waiter {
             protocol,
             request,
             term: None,
+            journal: None,
             kind: wait.kind,
             state: AtomicU8::new(State::Waiting as u8),
             answer: Mutex::new(None),

@@ -82,6 +82,7 @@ fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
         "session|token" | "session|resume" | "session|shards" | "session|reads" | "multi" => {
             session.is_peer()
         }
+        "session|outcome" => session.names.is_stream(),
         "session|routing" => session.is_peer() || session.login.is_delegated,
         "select"
         | "consistency"

@@ -7,7 +7,7 @@ use crossbeam_epoch::Guard;
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::CommandError::{NeedsRecacheToken, NeedsTransfer, TakesLong};
-use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold};
+use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold, Wait};
 use trefoil_config::event_classes;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::txn::{Outcome, Txn};
@@ -21,6 +21,7 @@ use super::memory::Room;
 use super::serve::{Served, serve};
 use super::waits::begin_to_wait;
 use super::{Prepared, Ran, UNDER_LEASE, Worker};
+use crate::journal::{Journal, Recorded};
 use crate::long_calls::PANICKED;
 use crate::node::Node;
 use crate::session::Session;
@@ -231,6 +232,11 @@ impl Worker {
             out.truncate_to(start);
             flow = Flow::Wait;
         }
+        if let Some(journal) = &mut session.journal
+            && entry.spec.flags.has(Flags::WRITE)
+        {
+            record_reply(journal, &mut txn, &result, Recorded::Output(out, start));
+        }
         let own_len = serve_arrived(node, &mut txn, &mut self.served);
         let Outcome { depends_on, written } = with_planted_defect(txn.commit());
         self.settle(entry.spec.events(args), written, own_len);
@@ -263,6 +269,22 @@ impl Worker {
         if !self.writer.arrivals.is_empty() {
             self.serve_left();
         }
+    }
+}
+
+/// Logs the reply of a forwarded command that has written. One that will run again has only deleted expired keys.
+fn record_reply(
+    journal: &mut Journal,
+    txn: &mut Txn<'_>,
+    result: &std::thread::Result<Result<Option<Wait>, CommandError>>,
+    reply: Recorded<'_>,
+) {
+    match result {
+        _ if txn.stamp().is_none() => {}
+        Ok(Ok(None)) => journal.record(txn, reply),
+        Ok(Ok(Some(_)) | Err(TakesLong(_) | NeedsTransfer | NeedsRecacheToken)) => {}
+        Ok(Err(error)) => journal.record(txn, Recorded::Error(error)),
+        Err(_) => journal.record(txn, Recorded::Error(&PANICKED)),
     }
 }
 

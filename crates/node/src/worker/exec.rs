@@ -24,6 +24,7 @@ use super::errors::unknown_command;
 use super::memory::Room;
 use super::serve::serve;
 use super::{MISCONF, Ran, Worker};
+use crate::journal::Recorded;
 use crate::long_calls::PANICKED;
 use crate::session::Session;
 use crate::session::transaction::{Queue, QueuedCall, Transaction};
@@ -195,7 +196,11 @@ impl Worker {
         let (flow, depends_on) = self.in_transaction(session.db, alone, |worker, txn| {
             let is_lost = transaction.has_lost_watch(worker.node.replication.role_generation());
             if !is_lost && transaction.is_untouched(txn) {
-                return worker.run_queued(session, queue, txn, out);
+                let start = out.position();
+                let flow = worker.run_queued(session, queue, txn, out);
+                let may_write = queue.flags().has_any(Flags::WRITE | Flags::MAY_REPLICATE);
+                worker.record_reply(session, txn, may_write, Recorded::Output(out, start));
+                return flow;
             }
             Reply::new(out, session.protocol).null_array();
             Flow::Continue

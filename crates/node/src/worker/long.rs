@@ -11,6 +11,7 @@ use trefoil_wire::resp::ReplyBuf;
 
 use super::admission::is_paused;
 use super::{Ran, UNDER_LEASE, Wake, Worker};
+use crate::journal::Recorded;
 use crate::long_calls::{Completion, Effort, Finished, LongCall};
 use crate::session::{Restrictions, Session};
 use crate::table::{Entry, Run};
@@ -127,6 +128,11 @@ impl Worker {
             let (keyspace, db) = (&node.keyspace, session.db);
             let mut txn = Txn::several(keyspace, &mut self.writer, db, &mut self.stripes);
             is_valid = txn.adopt(&apart, &mut writer);
+            if is_valid {
+                let reply =
+                    result.as_ref().map_or_else(Recorded::Error, |_| Recorded::Bytes(&reply));
+                session.journal.iter_mut().for_each(|journal| journal.record(&mut txn, reply));
+            }
             let own_len = super::serve_arrived(&node, &mut txn, &mut self.served);
             let Outcome { written, .. } = txn.commit();
             self.settle(entry.spec.events(args), written, own_len);

@@ -23,6 +23,7 @@ mod memory;
 mod migrate;
 mod notice;
 mod once;
+mod outcome;
 mod overlong;
 mod policy;
 mod publish;

@@ -33,6 +33,11 @@ impl Worker {
         self.node.broadcast(kind, channel, payload, None)
     }
 
+    /// Whether the current transaction has published a message of its own.
+    pub(super) fn has_published(&self) -> bool {
+        self.publications.iter().flatten().any(|publication| !publication.is_notification)
+    }
+
     /// Drops the messages of a script that is restarted. Keys that it found expired stay deleted,
     /// so their notifications are kept.
     pub(super) fn discard_script_messages(&mut self) {

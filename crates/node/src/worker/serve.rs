@@ -19,6 +19,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
 use super::route::withdraw_if_deposed;
+use crate::journal::Recorded;
 use crate::long_calls::PANICKED;
 use crate::mail::Mail;
 use crate::node::Node;
@@ -151,9 +152,12 @@ fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
         node.counters.on_error(&error.text());
         Reply::new(&mut out, waiter.protocol).error(&error.text());
     }
-    let written = txn.stamp().map(|(lsn, _)| lsn);
+    let (reply, written) = (out.into_bytes(), txn.stamp().map(|(lsn, _)| lsn));
+    if let Some(journal) = waiter.journal.as_ref().filter(|_| written.is_some()) {
+        journal.clone().record(txn, Recorded::Bytes(&reply));
+    }
     Answer {
-        reply: out.into_bytes(),
+        reply,
         depends_on: written.unwrap_or_else(|| node.keyspace.sequencer().last_lsn()),
         role_generation: node.replication.role_generation(),
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::Wait;
+use trefoil_commands::{Flags, Wait};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
@@ -35,6 +35,9 @@ pub(super) fn begin_to_wait(
     let until_ms = wait.timeout_ms.map_or(u64::MAX, |timeout_ms| now_ms.saturating_add(timeout_ms));
     let mut waiter = Waiter::new((session.address, session.db, session.protocol), request, wait);
     waiter.term = session.term();
+    if waiter.request.entry.spec.flags.has(Flags::WRITE) {
+        waiter.journal.clone_from(&session.journal);
+    }
     let waiter = Arc::new(waiter);
     node.keyspace.begin_to_wait();
     node.waiters.add(&waiter);
@@ -107,7 +110,11 @@ impl Worker {
         let replication = &self.node.replication;
         let is_of_now = answer.role_generation == replication.role_generation();
         if !is_of_now && answer.depends_on > replication.final_commit(answer.role_generation) {
-            return self.refuse(session, UNKNOWN, out);
+            return match session.journal {
+                // The forwarding node asks the next leader.
+                Some(_) => Ran::independent(Flow::Close),
+                None => self.refuse(session, UNKNOWN, out),
+            };
         }
         out.extend(&answer.reply);
         let depends_on = if is_of_now { answer.depends_on } else { Lsn::ZERO };

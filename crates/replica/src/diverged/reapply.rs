@@ -3,6 +3,9 @@
 //! A key has changed if its version is later than the fork. A missing key has no version, so
 //! effects that create it are applied even if the new history deleted it, and partial updates are
 //! skipped. FLUSHDB, SWAPDB, expiry and eviction are never reapplied.
+//!
+//! A forwarded write whose reply may not have arrived is an exception: its node may have sent it again. It creates no
+//! key that the new history may have deleted.
 
 use std::collections::HashMap;
 
@@ -14,6 +17,7 @@ use trefoil_store::txn::{Deadline, NewString, StripeId, Txn, Writer};
 use trefoil_store::{Keyspace, Value};
 
 use super::DivergedError;
+use crate::completions::for_each_completion;
 
 /// Counts of the work done so far.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -33,6 +37,10 @@ pub struct Reapplied {
 /// An incremental REPLICATION DIVERGED APPLY.
 pub struct Reapply {
     reader: DivergedReader<FsFile>,
+    /// The first pass, which fills `settled`.
+    survey: Option<DivergedReader<FsFile>>,
+    /// For each forwarding stream, the number of the first command whose reply may not have arrived.
+    settled: HashMap<u64, u64>,
     /// The last record that both histories have.
     fork: Lsn,
     /// The versions that this operation wrote, by table and key.
@@ -54,7 +62,15 @@ impl Reapply {
     pub fn new(disk: &FsDisk, archive: &DivergedName) -> Result<Reapply, DivergedError> {
         let reader = DivergedReader::open(disk, archive)?;
         let fork = Lsn(archive.first.0.saturating_sub(1));
-        Ok(Reapply { reader, fork, own: HashMap::new(), report: Reapplied::default() })
+        let (survey, settled) = (Some(DivergedReader::open(disk, archive)?), HashMap::new());
+        Ok(Reapply {
+            reader,
+            survey,
+            settled,
+            fork,
+            own: HashMap::new(),
+            report: Reapplied::default(),
+        })
     }
 
     /// Processes the next run. Returns false at the end of the archive.
@@ -63,9 +79,21 @@ impl Reapply {
         keyspace: &Keyspace,
         writer: &mut Writer,
     ) -> Result<bool, DivergedError> {
+        if let Some(survey) = &mut self.survey {
+            match survey.next()? {
+                // The second pass reports a malformed record.
+                Some(run) => {
+                    _ = for_each_completion(&run, |it| {
+                        _ = self.settled.insert(it.stream, it.settled)
+                    })
+                }
+                None => self.survey = None,
+            }
+            return Ok(true);
+        }
         let Some(run) = self.reader.next()? else { return Ok(false) };
-        let (fork, own, report) = (self.fork, &mut self.own, &mut self.report);
-        apply_run(&run, &mut Target { keyspace, writer, fork, own, report })?;
+        let Reapply { fork, own, report, settled, .. } = self;
+        apply_run(&run, &mut Target { keyspace, writer, fork: *fork, settled, own, report })?;
         Ok(true)
     }
 }
@@ -74,6 +102,7 @@ struct Target<'t> {
     keyspace: &'t Keyspace,
     writer: &'t mut Writer,
     fork: Lsn,
+    settled: &'t HashMap<u64, u64>,
     own: &'t mut HashMap<(u8, Box<[u8]>), u64>,
     report: &'t mut Reapplied,
 }
@@ -95,12 +124,15 @@ impl Target<'_> {
     fn apply_record(&mut self, effects: &[Effect<'_>]) {
         self.report.records += 1;
         let keyspace = self.keyspace;
+        let mut completions = effects.iter().filter_map(Effect::completion);
+        let may_be_resent = completions.any(|it| Some(&it.number) >= self.settled.get(&it.stream));
         let is_foreign = |effect: &&Effect<'_>| {
             effect
                 .key()
                 .is_some_and(|(_, key)| self.writer.hides(keyspace.key(key).stripe() as u16))
         };
-        let (foreign, effects): (Vec<&Effect<'_>>, Vec<_>) = effects.iter().partition(is_foreign);
+        let (foreign, effects): (Vec<&Effect<'_>>, Vec<_>) =
+            effects.iter().filter(|it| it.completion().is_none()).partition(is_foreign);
         self.report.ignored += foreign.len() as u64;
         let keys = || effects.iter().filter_map(|effect| effect.key());
         let mut stripes: Vec<StripeId> = keys()
@@ -109,7 +141,7 @@ impl Target<'_> {
         let mut txn = Txn::several(keyspace, self.writer, 0, &mut stripes);
         let mut written = Vec::new();
         for effect in effects {
-            let fate = apply(&mut txn, effect, self.fork, self.own);
+            let fate = apply(&mut txn, effect, (self.fork, may_be_resent), self.own);
             match fate {
                 Disposition::Applied => self.report.applied += 1,
                 Disposition::Changed => self.report.changed += 1,
@@ -131,7 +163,7 @@ impl Target<'_> {
 fn apply(
     txn: &mut Txn<'_>,
     effect: &Effect<'_>,
-    fork: Lsn,
+    (fork, may_be_resent): (Lsn, bool),
     own: &HashMap<(u8, Box<[u8]>), u64>,
 ) -> Disposition {
     let Some((table, bytes)) = effect.key() else { return Disposition::Ignored };
@@ -147,6 +179,9 @@ fn apply(
             || txn.stamp().is_some_and(|(lsn, _)| lsn.0 == version)
     };
     if version.is_some_and(|version| version > fork.0 && !is_ours(version)) {
+        return Disposition::Changed;
+    }
+    if may_be_resent && version.is_none() && txn.last_delete_near(&key) > fork {
         return Disposition::Changed;
     }
     let is_over = |deadline: Option<u64>| deadline.is_some_and(|ms| ms <= txn.now_ms());

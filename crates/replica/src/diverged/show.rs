@@ -111,6 +111,9 @@ fn describe(effect: &Effect<'_>, list_value: ListValue) -> String {
             let names = entries.iter().map(|it| format!("{:?} {}", it.namespace, quoted(it.name)));
             format!("# catalog change: {}", names.collect::<Vec<_>>().join(", "))
         }
+        Effect::Note(Note::Completed(it)) => {
+            format!("# forwarded: command {} of stream {}", it.number, it.stream)
+        }
         Effect::Note(note) => match note.key() {
             Some((table, key)) => at(table, format!("# CRDT metadata for {}", quoted(key))),
             None => "# replication progress".to_string(),

@@ -25,6 +25,7 @@ use trefoil_telemetry::timing::Timing;
 use crate::apply_queue::ApplyQueue;
 use crate::backup_state::BackupState;
 use crate::clock::NodeClock;
+use crate::completions::Lookups;
 use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, Wake};
 use crate::health::Vitals;
@@ -72,6 +73,8 @@ pub struct Replica {
     pub redis: RedisLinks,
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
+    /// Searches for the replies to forwarded commands.
+    pub(crate) lookups: Lookups,
     /// The progress of the threads, and the problems found in it.
     pub vitals: Vitals,
     /// The slow log and latency events.
@@ -139,6 +142,7 @@ impl Replica {
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),
             backup: BackupState::default(),
+            lookups: Lookups::default(),
             vitals: Vitals::new(workers),
             timing: Timing::default(),
             special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),

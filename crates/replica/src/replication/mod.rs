@@ -94,6 +94,8 @@ pub struct Replication {
     fresh_at_ms: AtomicU64,
     /// Replies abandoned because their outcome is unknown.
     pub unknown: AtomicU64,
+    /// Lost replies to forwarded commands that were found in a leader's log.
+    pub recovered: AtomicU64,
     /// Writes that were acknowledged while degraded.
     pub degraded_acks: AtomicU64,
     /// Diverged archives written that may hold acknowledged writes.
@@ -154,6 +156,7 @@ impl Replication {
             has_leader_time: AtomicBool::new(false),
             fresh_at_ms: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
+            recovered: AtomicU64::new(0),
             degraded_acks: AtomicU64::new(0),
             lossy_archives: AtomicU64::new(0),
             full_syncs: AtomicU64::new(0),

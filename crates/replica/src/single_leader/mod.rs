@@ -38,6 +38,7 @@ use trefoil_wire::peer::{
     Credentials, Fence, Hello, Message, Peer, Refuse, RefuseReason, SecretState, VersionRange,
 };
 
+use crate::completions::Pass;
 use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole, save_role};
 use crate::exclusive::GateHandle;
 use crate::manifest::{ACK_POLICIES, store_policies};
@@ -121,6 +122,7 @@ pub struct Peers<D: Disk> {
     subscribers: Subscribers<D>,
     pacing: pacing::Pacing,
     sources: sources::Sources,
+    lookups: Option<Pass<D>>,
 }
 
 /// The state machine of the node's current role.
@@ -182,6 +184,7 @@ impl<D: Disk> Peers<D> {
             subscribers: Subscribers::default(),
             pacing: pacing::Pacing::default(),
             sources: sources::Sources::default(),
+            lookups: None,
         };
         // No client has seen any of the data yet.
         peers.replica.replication.set_ready(false);
@@ -218,6 +221,7 @@ impl<D: Disk> Peers<D> {
         self.read_links();
         self.tell_progress_when_due();
         self.ship_log();
+        Pass::step(&mut self.lookups, &self.replica, &self.disk);
         self.on_timeouts();
         self.advance_handover();
         self.advance_transition();
@@ -254,6 +258,7 @@ impl<D: Disk> Peers<D> {
             Part::Following(following) => following.deadline(self.may_dial()),
         };
         let change = self.is_handing_over().then_some(self.now_ms + CHANGE_POLL_MS);
+        let change = self.lookups.as_ref().map(|_| self.now_ms + 1).or(change);
         let greetings = self.inbound.values().filter(|link| link.greeting.is_some());
         let greeting = greetings.map(|link| link.since_ms + GREETING_MS_MAX).min();
         let paced = self.pacing.deadline(self.now_ms, self.log_ends());

@@ -13,6 +13,7 @@
 //! Invariants: the output keeps log order, which is a causal order. It starts at a progress report
 //! before which the receiver lacks nothing.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId, ShardId, Shards, VersionVector};
@@ -185,10 +186,12 @@ impl LogFilter {
                 let shard = self.shards.map_or(ShardId(0), |_| shard_of(&effect));
                 let effects = match effect {
                     // The handler's results follow. Each replica computes them for itself.
-                    Effect::Note(Note::Handler { .. }) => &effects[..effects.len() - rest.len()],
-                    _ => effects,
+                    Effect::Note(Note::Handler { .. }) => {
+                        effects[..effects.len() - rest.len()].into()
+                    }
+                    _ => without_completions(effects, rest)?,
                 };
-                self.send_local(Dot { stamp: hlc, origin: origin.in_shard(shard) }, effects, out);
+                self.send_local(Dot { stamp: hlc, origin: origin.in_shard(shard) }, &effects, out);
             }
         }
         Ok(())
@@ -332,6 +335,22 @@ fn by_shard(mut effects: &[u8]) -> Result<BTreeMap<ShardId, Vec<u8>>, DecodeErro
         shards.iter().for_each(|shard| by_shard.entry(shard).or_default().extend_from_slice(bytes));
     }
     Ok(by_shard)
+}
+
+/// Removes the replies of forwarded commands, which other regions have no use for, from the `rest` of a record.
+fn without_completions<'r>(
+    effects: &'r [u8],
+    mut rest: &[u8],
+) -> Result<Cow<'r, [u8]>, DecodeError> {
+    let mut kept = Cow::Borrowed(effects);
+    while !rest.is_empty() {
+        let start = kept.len() - rest.len();
+        if Effect::decode(&mut rest)?.completion().is_some() {
+            let end = kept.len() - rest.len();
+            kept.to_mut().drain(start..end);
+        }
+    }
+    Ok(kept)
 }
 
 #[cfg(test)]

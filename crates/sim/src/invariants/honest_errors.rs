@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::Checker;
 use super::history::{Outcome, WriteId};
+use super::{Checker, Survivor};
 
 /// The errors that promise that a command was not executed.
 const REFUSALS: [&str; 13] = [
@@ -35,13 +35,20 @@ impl Checker {
         }
     }
 
-    pub(super) fn check_errors(&mut self, lists: &[Vec<WriteId>]) {
+    pub(super) fn check_errors(&mut self, lists: &[Vec<WriteId>], survivors: &[Survivor]) {
         lists.iter().for_each(|list| self.check_no_duplicates(list));
         let lists: Vec<BTreeSet<_>> = lists.iter().map(|list| list.iter().collect()).collect();
         let finding = self.history.writes.iter().enumerate().find_map(|(id, write)| {
             let kept = write.keys.iter().filter(|key| lists[**key].contains(&id)).count();
+            // Only a forwarded write is refused after a failover has discarded its record.
+            let has_run = |error: &str| {
+                write.record.is_some_and(|(epoch, _)| {
+                    !error.contains("MASTERDOWN")
+                        || write.lsn_max <= Survivor::last_of(survivors, epoch)
+                })
+            };
             match &write.outcome {
-                Outcome::Refused(error) if write.record.is_some() => {
+                Outcome::Refused(error) if kept > 0 || has_run(error) => {
                     Some(format!("write {id} was executed, but got: {error}"))
                 }
                 _ => (kept != 0 && kept != write.keys.len())

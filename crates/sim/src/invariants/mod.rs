@@ -10,6 +10,7 @@ mod bounded_loss;
 mod commit_is_final;
 mod conditional;
 mod convergence;
+mod exactly_once;
 mod fresh_reads;
 mod history;
 mod honest_errors;
@@ -80,6 +81,8 @@ pub(crate) struct Promises {
     pub(crate) restored: BTreeSet<NodeId>,
     /// When a leaderless replica last lost unsynced records. Quorums of earlier writes may no longer overlap.
     pub(crate) quorum_forgot_at: Option<Micros>,
+    /// When a node last ran below the newest feature level.
+    pub(crate) below_level_at: Micros,
     /// When a wall clock was last stepped.
     pub(crate) clock_stepped_at: Option<Micros>,
 }
@@ -125,7 +128,7 @@ impl Checker {
             .map(|node| Survivor { epochs: node.replication.epochs(), end: node.log.appended() })
             .collect();
         let lists: Vec<_> = (0..KEYS).map(|key| convergence::final_list(&leaders, key)).collect();
-        self.check_errors(&lists);
+        self.check_errors(&lists, &survivors);
         self.check_commits_survive(&survivors);
         let lost = self.check_acknowledged_survive(&lists);
         self.check_logged_survive(&lost, &survivors);

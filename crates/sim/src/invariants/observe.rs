@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, ShardId};
+use trefoil_clock::{Epoch, EpochTable, FeatureLevel, Lsn, NodeId, ShardId};
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::AckPolicy;
 
 use super::Checker;
-use super::history::{KEYS, walk_back};
+use super::history::{KEYS, WriteId, walk_back};
 use crate::world::{Host, Thread, World};
 
 /// An epoch and its leader. Under REPLICAOF, two nodes can lead in epochs of the same number.
@@ -61,6 +61,8 @@ pub(super) struct Observed {
 pub(super) struct Leading {
     pub(super) epoch: EpochId,
     pub(super) written: Lsn,
+    /// The last element of each list.
+    pub(super) tails: [Option<WriteId>; KEYS],
     pub(super) commit: Lsn,
     /// Replies wait for the commit position.
     pub(super) is_gated: bool,
@@ -94,6 +96,9 @@ impl Checker {
             self.check_recovered(host, &node);
             self.nodes[host] = Observed { starts: machine.starts, ..Observed::default() };
         }
+        if !node.feature_level.allows(FeatureLevel::SUPPORTED) {
+            self.promises.below_level_at = world.now;
+        }
         if thread == Thread::Control {
             self.check_agreement(world, host, &node);
             self.check_revocations(world, host);
@@ -107,7 +112,7 @@ impl Checker {
             return;
         }
         self.observe_role(world, host, &node);
-        self.observe_writes(host, &node);
+        self.observe_writes(host, &node, thread);
         self.observe_log(host, &node);
         self.check_snapshot(host, &node, thread);
         self.check_state(host, &node);
@@ -129,8 +134,14 @@ impl Checker {
             return;
         }
         let (written, commit) = (Lsn::ZERO, Lsn::ZERO);
-        observed.leading =
-            epoch.map(|epoch| Leading { epoch, written, commit, is_gated: true, strict: None });
+        observed.leading = epoch.map(|epoch| Leading {
+            epoch,
+            written,
+            tails: [None; KEYS],
+            commit,
+            is_gated: true,
+            strict: None,
+        });
         if let Some(epoch) = epoch {
             self.epochs.entry(epoch).or_default().shard = Some(group_of(node));
             self.check_new_leader(world, host, epoch);
@@ -140,7 +151,7 @@ impl Checker {
     }
 
     /// Notes the records of the elements that a leader has appended since its last step.
-    fn observe_writes(&mut self, host: Host, node: &Node) {
+    fn observe_writes(&mut self, host: Host, node: &Node, thread: Thread) {
         let Some(leading) = &mut self.nodes[host].leading else { return };
         let (epoch, last) = (leading.epoch, node.keyspace.sequencer().last_lsn());
         let before = std::mem::replace(&mut leading.written, last);
@@ -148,9 +159,14 @@ impl Checker {
             return;
         }
         for key in 0..KEYS {
+            let tail = leading.tails[key].take();
+            // A forwarded write runs again if its first record was lost.
+            let mut has_just_run = before > Lsn::ZERO && Thread::WORKERS.contains(&thread);
             walk_back(&node.keyspace, key, |id| {
+                leading.tails[key].get_or_insert(id);
+                has_just_run &= Some(id) != tail;
                 let write = &mut self.history.writes[id];
-                if write.record.is_none() {
+                if write.record.is_none() || has_just_run {
                     (write.record, write.lsn_max) = (Some((epoch, before.next())), last);
                 }
                 write.record == Some((epoch, before.next()))

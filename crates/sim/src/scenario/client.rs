@@ -211,6 +211,9 @@ impl Client {
                     format!("n{host} answers with an undocumented error: {error}"),
                 );
             }
+            Request::Append { .. } if code == Some("UNKNOWN") => {
+                checker.check_unknown(host, (self.sent_at, world.now), error);
+            }
             Request::Resume => self.session = Session::default(),
             _ => {}
         }

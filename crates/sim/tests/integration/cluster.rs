@@ -205,6 +205,7 @@ detects! {
     detects_an_unsynced_vote: Managed, VoteNotSynced, 5, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 121, ["P5: max-loss"];
+    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 1, ["honest errors"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 56, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 27, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];

@@ -15,7 +15,7 @@ use crossbeam_epoch::Guard;
 use crate::key::{Key, KeyHash};
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
-use crate::record::{DecodeError, Effect, Note};
+use crate::record::{Completion, DecodeError, Effect, Note};
 use crate::txn::{StripeId, Touch, Txn, Writer};
 
 use super::{Record, Replay, apply};
@@ -95,7 +95,7 @@ fn look_ahead<'r>(keyspace: &Keyspace, records: &[Record<'r>], ahead: &mut [Ahea
         }
         if let Ok(effect) = Effect::decode(&mut rest)
             && let Some((table, bytes)) = effect.key()
-            && rest.is_empty()
+            && (rest.is_empty() || Completion::is_all_of(rest))
         {
             let hash = keyspace.key(bytes).hash();
             (*key, *ahead) = (Some((table, hash)), Ahead::Single(effect, hash));
@@ -143,7 +143,12 @@ fn apply_any(
                 stripes.push(StripeId::new(table, stripe));
                 continue;
             }
-            Effect::Note(Note::Progress { .. } | Note::Holds { .. } | Note::Begins { .. }) => {
+            Effect::Note(
+                Note::Progress { .. }
+                | Note::Holds { .. }
+                | Note::Begins { .. }
+                | Note::Completed(_),
+            ) => {
                 continue;
             }
             _ => {}

@@ -19,7 +19,7 @@ use trefoil_clock::{Hlc, Lsn};
 
 use crate::keyspace::Keyspace;
 use crate::record::codec::{Table, decode_version};
-use crate::record::{DecodeError, Effect, Note, Stamp};
+use crate::record::{Completion, DecodeError, Effect, Note, Stamp};
 use crate::txn::{Touch, Txn, Writer};
 
 pub use live::{Progress, Stop, apply_live};
@@ -52,7 +52,7 @@ pub fn apply(
         first = Effect::decode(&mut effects)?;
     }
     let mut more = Vec::new();
-    while !effects.is_empty() {
+    while !effects.is_empty() && !Completion::is_all_of(effects) {
         more.push(Effect::decode(&mut effects)?);
     }
     let mut txn = Txn::replaying(keyspace, writer, stamp);

@@ -6,11 +6,13 @@
 mod buffer;
 mod catalog;
 pub mod codec;
+mod completion;
 mod edits;
 mod note;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
 pub use catalog::{CatalogEntries, CatalogEntry, Namespace};
 pub use codec::{Cause, DecodeError, Effect, Scope};
+pub use completion::{Completion, put_reply_header, take_reply};
 pub use edits::{Edit, Edits};
 pub use note::Note;

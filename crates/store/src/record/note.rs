@@ -6,6 +6,7 @@ use super::catalog::CatalogEntries;
 use super::codec::{
     DecodeError, Effect, Scope, Table, put_bytes, take_byte, take_bytes, take_origin,
 };
+use super::completion::{self, Completion};
 use crate::key::STRIPES;
 use crate::ownership::ShardOwnership;
 use crate::varint;
@@ -13,11 +14,13 @@ use crate::varint;
 /// See the module. Clocks, sums and what is remembered are encoded as [`crate::crdt`] does it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Note<'a> {
-    /// Writes to the [catalog](crate::catalog). Unlike the other notes, it occurs in every mode.
+    /// Writes to the [catalog](crate::catalog). It occurs in every mode.
     Catalog {
         /// The entries that are written or deleted.
         entries: CatalogEntries<'a>,
     },
+    /// A forwarded command has run. It occurs in single-leader and multi-leader modes.
+    Completed(Completion<'a>),
     /// More about the next effect of this key.
     Detail {
         /// Where.
@@ -198,6 +201,7 @@ impl<'a> Note<'a> {
             | Note::Progress { .. }
             | Note::Handler { .. }
             | Note::Catalog { .. }
+            | Note::Completed(_)
             | Note::Digest { .. }
             | Note::Spans { .. }
             | Note::Lies { .. }
@@ -239,6 +243,7 @@ impl<'a> Note<'a> {
                 out.extend_from_slice(&[CATALOG, 0]);
                 put_bytes(out, entries.0);
             }
+            Note::Completed(completion) => completion.encode(out),
             Note::Holds { clock } => {
                 out.extend_from_slice(&[HOLDS, 0]);
                 put_all(out, &[clock]);
@@ -311,6 +316,7 @@ impl<'a> Note<'a> {
                 Note::Digest { table, stripe, clock: take_bytes(input)?, keys: take_bytes(input)? }
             }
             CATALOG => Note::Catalog { entries: CatalogEntries::parse(next()?)? },
+            completion::OPCODE => Note::Completed(Completion::decode(input)?),
             HOLDS => Note::Holds { clock: next()? },
             STANDING => {
                 let (origin, clock) = (take_origin(input)?, take_bytes(input)?);

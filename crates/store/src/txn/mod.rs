@@ -39,7 +39,7 @@ use crate::hyperloglog::EstimateCache;
 use crate::item::CasIssuer;
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
-use crate::record::{LogBuffer, Stamp};
+use crate::record::{Completion, LogBuffer, Note, Stamp};
 use crate::stripe::Held;
 use crate::tally::Tally;
 use crate::toil;
@@ -396,6 +396,11 @@ impl<'a> Txn<'a> {
         self.stamp.is_none_or(|stamp| changed <= stamp.lsn.0 && may_be_of_record)
     }
 
+    /// The LSN of the last delete in a key's stripe. A key that is missing has not changed since.
+    pub fn last_delete_near(&mut self, key: &Key<'_>) -> Lsn {
+        Lsn(self.held(key.stripe() as u16).state().last_delete)
+    }
+
     fn try_hold(&mut self, id: StripeId) -> bool {
         let is_it = |held: &Held<'a>| (held.table, held.number) == (id.table, id.stripe);
         if self.first.as_ref().is_some_and(is_it) {
@@ -460,6 +465,12 @@ impl<'a> Txn<'a> {
         self.finish_record();
         let written = if self.logs() { self.stamp.map(|stamp| stamp.lsn) } else { None };
         Outcome { written, depends_on: written.unwrap_or(Lsn(self.seen)) }
+    }
+
+    /// Notes in this transaction's record that a forwarded command has run. It starts a record if there is none.
+    pub fn complete(&mut self, completion: Completion<'_>) {
+        self.begin(completion.replies.len());
+        Note::Completed(completion).encode(self.writer.log.effects());
     }
 
     /// The stamp of this transaction's record, taken at the first mutation.

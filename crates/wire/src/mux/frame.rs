@@ -11,6 +11,7 @@ pub(super) enum Kind {
     Credit = 3,
     Finish = 4,
     Close = 5,
+    Mark = 6,
 }
 
 pub(super) struct Frame<'a> {
@@ -37,6 +38,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, &[u8])>, Protoco
         3 => Kind::Credit,
         4 => Kind::Finish,
         5 => Kind::Close,
+        6 => Kind::Mark,
         _ => return Err(ProtocolError("unknown frame type")),
     };
     let Some((id, rest)) = rest.split_first_chunk() else { return Ok(None) };

@@ -50,6 +50,8 @@ pub enum Event {
     Writable(usize),
     /// No more data will arrive.
     Ended(usize),
+    /// The other side has called [`Mux::mark`]. Fetch the bytes with [`Mux::take_mark`].
+    Marked(usize),
 }
 
 #[derive(Default)]
@@ -61,6 +63,8 @@ struct Stream {
     /// Bytes that the other side may send. With `input`, at most the window.
     receive_credit: usize,
     is_finished: bool,
+    /// The latest mark, until it is taken.
+    mark: Option<Vec<u8>>,
     /// The reason, once the other side has closed the stream or the connection has failed.
     closed: Option<String>,
 }
@@ -180,6 +184,16 @@ impl Mux {
         self.streams.get(&id).is_some_and(is_quiet)
     }
 
+    /// Sends a few bytes beside a stream's data. They need no credit, and replace the previous mark.
+    pub fn mark(&mut self, id: StreamId, bytes: &[u8]) {
+        encode(&mut self.output, Kind::Mark, id, bytes);
+    }
+
+    /// Takes the latest mark that has arrived.
+    pub fn take_mark(&mut self, id: StreamId) -> Option<Vec<u8>> {
+        self.streams.get_mut(&id)?.mark.take()
+    }
+
     /// Half-closes a stream: this side sends no more, but still reads.
     pub fn finish(&mut self, id: StreamId) {
         encode(&mut self.output, Kind::Finish, id, &[]);
@@ -259,6 +273,10 @@ impl Mux {
                 let credit = credit.filter(|&credit| credit <= WINDOW_BYTES - stream.send_credit);
                 stream.send_credit += credit.ok_or(ProtocolError("invalid credit"))?;
                 stream.token.map(Event::Writable)
+            }
+            (Kind::Mark, Some(stream)) => {
+                stream.mark = Some(payload.to_vec());
+                stream.token.map(Event::Marked)
             }
             (Kind::Finish, Some(stream)) => {
                 stream.is_finished = true;

@@ -175,6 +175,20 @@ impl ReplyBuf {
         self.compact();
     }
 
+    /// Appends to `out` the bytes from `position` on, which must be the start of an unsent reply.
+    pub fn copy_from(&self, position: u64, out: &mut Vec<u8>) {
+        let later = self.shared.iter().rev().take_while(|value| value.start >= position).count();
+        let later = self.shared.range(self.shared.len() - later..);
+        let later_len: u64 = later.clone().map(|value| value.len as u64).sum();
+        let mut from = self.index_of(position - (self.shared_total - later_len));
+        for Shared { own, len, value, .. } in later {
+            let to = self.index_of(*own);
+            out.extend_from_slice(&self.bytes[std::mem::replace(&mut from, to)..to]);
+            out.extend_from_slice(&value[..*len]);
+        }
+        out.extend_from_slice(&self.bytes[from..]);
+    }
+
     /// All that was not sent, in one piece.
     #[must_use]
     pub fn into_bytes(mut self) -> Vec<u8> {

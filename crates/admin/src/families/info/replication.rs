@@ -200,6 +200,7 @@ pub(super) fn stats(node: &Node, lines: &mut Lines) {
     lines.field("sync_full", replication.full_syncs.load(Relaxed));
     lines.field("sync_partial_ok", replication.partial_syncs.load(Relaxed));
     lines.field("replies_unknown", replication.unknown.load(Relaxed));
+    lines.field("replies_recovered", replication.recovered.load(Relaxed));
     lines.field("writes_acknowledged_degraded", replication.degraded_acks.load(Relaxed));
     lines.field("lag_alerts", replication.lag_alerts.load(Relaxed));
 }

@@ -7,11 +7,12 @@ use trefoil_clock::NodeId;
 use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
-use super::Target;
 use super::failure::LaneFailure;
 use super::header::Purpose;
 use super::links::StreamRequest;
+use super::{Lane, Target};
 use crate::node::Node;
+use crate::table::Names;
 
 /// A client's streams are closed after this long without a command.
 const IDLE_MS_MAX: u64 = 60_000;
@@ -45,12 +46,15 @@ impl Upstreams {
 
 impl EventLoop {
     pub(super) fn on_lane_event(&mut self, event: &Event) {
-        let (Event::Readable(key) | Event::Writable(key) | Event::Ended(key)) = *event else {
+        let (Event::Readable(key) | Event::Writable(key) | Event::Ended(key) | Event::Marked(key)) =
+            *event
+        else {
             return;
         };
         let Some(connection) = self.connections.get_mut(key) else { return };
         let Some(upstream) = &mut connection.upstream else { return };
         let (is_listed, list) = match event {
+            Event::Marked(_) => return upstream.update_marks(),
             Event::Writable(_) => (&mut upstream.touched, &mut self.upstreams.touched),
             _ => (&mut upstream.readable, &mut self.upstreams.readable),
         };
@@ -87,6 +91,10 @@ impl EventLoop {
         while let Some(failure) =
             failure.take().or_else(|| upstream.receive(connection, node, now_ms).err())
         {
+            let Some(failure) = upstream.inquire(failure, node, now_ms) else {
+                upstream.report(&mut connection.session);
+                continue;
+            };
             let resolution = connection.on_lane_failed(&mut upstream, &failure, node, now_ms);
             node.replication.unknown.fetch_add(resolution.unknown, Relaxed);
             if resolution.again && !std::mem::replace(&mut connection.parked, true) {
@@ -97,7 +105,8 @@ impl EventLoop {
             }
             self.needs_turn |= connection.parked;
         }
-        if upstream.has_withheld_commands() && !std::mem::replace(&mut upstream.touched, true) {
+        let has_unsent = upstream.has_withheld_commands() || upstream.inquiry.is_some();
+        if has_unsent && !std::mem::replace(&mut upstream.touched, true) {
             self.upstreams.touched.push(key);
         }
         if upstream.is_paused(connection) && !std::mem::replace(&mut upstream.readable, true) {
@@ -125,19 +134,27 @@ impl EventLoop {
                 continue;
             }
             upstream.touched = false;
-            for at in 0..upstream.lanes.len() {
-                let (end, lane) = (upstream.sendable_end(at), &mut upstream.lanes[at]);
-                if lane.written >= end {
-                    continue;
+            let (names, login) = (upstream.names, &connection.session.login);
+            let mut send = |lane: &mut Lane, end: u64| {
+                if lane.written >= end || lane.has_failed {
+                    return;
                 }
                 let (to, purpose) = match lane.target {
                     Target::Rerouted => (node.id, Purpose::Reroute(lane.to.0)),
-                    Target::Leader | Target::Replica => (lane.to, Purpose::Commands),
+                    _ if names == Names::Original => (lane.to, Purpose::RecordedCommands),
+                    _ => (lane.to, Purpose::Commands),
                 };
-                let (names, login) = (upstream.names, &connection.session.login);
                 let request = StreamRequest { to, purpose, names, login, token: key };
                 lane.stream.get_or_insert_with(|| self.links.open(node, &request, environment));
                 lane.write(end);
+            };
+            for at in 0..upstream.lanes.len() {
+                let end = upstream.sendable_end(at);
+                send(&mut upstream.lanes[at], end);
+            }
+            if let Some(attempt) = upstream.inquiry.as_mut().and_then(|it| it.attempt.as_mut()) {
+                let end = attempt.end();
+                send(attempt, end);
             }
             upstream.report(&mut connection.session);
             connection.cancel_forwarded(self.worker.writer.now_ms);
@@ -184,12 +201,17 @@ impl EventLoop {
                 continue;
             };
             self.upstreams.waiting.push(key);
-            if upstream.readable {
+            if upstream.readable && upstream.inquiry.is_none() {
                 // The client is slow, not the target.
                 upstream.progress_ms = now_ms;
                 continue;
             }
             let lane = &upstream.lanes[first.lane];
+            if lane.has_failed {
+                // An inquiry has its own timeouts.
+                self.relay_to(key, None);
+                continue;
+            }
             let due_ms = first.since_ms.max(upstream.progress_ms).saturating_add(timeout_ms);
             // Once a rerouting session has the commands, its own timeouts apply.
             let is_due = timeout_ms != 0
@@ -203,7 +225,7 @@ impl EventLoop {
             if is_deposed || (is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX)) {
                 self.relay_to(key, Some(LaneFailure::Gone("the leader changed".into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
-                self.relay_to(key, Some(LaneFailure::Gone("it is not responding".into())));
+                self.relay_to(key, Some(LaneFailure::TimedOut));
             }
         }
     }
@@ -220,7 +242,7 @@ impl EventLoop {
 }
 
 /// The leader that this node knows of.
-fn known_leader(node: &Node) -> Option<NodeId> {
+pub(super) fn known_leader(node: &Node) -> Option<NodeId> {
     let replication = &node.replication;
     match replication.is_leading() {
         true => Some(replication.identity().node),

@@ -2,6 +2,7 @@
 //!
 //! Invariants: each command is answered once or run again; a command that may have changed data is
 //! never run again; neither is an earlier command of its lane, which could then see that change.
+//! [`super::inquiry`] comes first, and usually leaves no command in doubt.
 
 use trefoil_clock::{Position, Shards};
 use trefoil_wire::resp::client::encode_command;
@@ -15,14 +16,29 @@ use crate::session::{ForwardedRequest, Session, Silence};
 use crate::table::Names;
 use crate::worker::{BEYOND_LOG, LOST};
 
-const UNKNOWN: &str = "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been \
-     executed";
+/// The error for a write whose outcome cannot be known.
+pub(super) fn unknown_error(cause: &str) -> String {
+    format!(
+        "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been executed ({cause})"
+    )
+}
 
 /// The reason for giving up a lane.
 #[derive(Debug)]
 pub(in crate::event_loop) enum LaneFailure {
-    /// The stream has ended or timed out. The commands that were sent may have run.
+    /// The stream has ended, or its target was replaced. The commands that were sent may have run.
     Gone(String),
+    /// Like `Gone`, after `forward-timeout`.
+    TimedOut,
+    /// The stream has failed, and the leader has supplied the replies that its log holds.
+    Resolved {
+        /// Those replies are committed up to here.
+        position: Position,
+        /// A recorded command without a reply has not run, and never will.
+        is_complete: bool,
+        /// The target still leads, but did not answer within `forward-timeout`.
+        is_late: bool,
+    },
     /// The target is no longer the leader, and has run none of the unanswered commands. If it reports
     /// a position, the answered ones are committed up to there.
     Refused(Option<Position>),
@@ -35,7 +51,7 @@ pub(in crate::event_loop) enum LaneFailure {
 
 /// How far a command has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+pub(super) enum Stage {
     /// The target has certainly not run it.
     NotRun,
     /// The target may have run it.
@@ -89,16 +105,29 @@ impl LaneFailure {
         format!("{abort}MASTERDOWN cannot forward to the {whom}: {}", self.reason())
     }
 
+    /// The error for a write that may have run.
+    fn doubt(&self) -> String {
+        unknown_error(match self {
+            LaneFailure::Resolved { is_complete: true, .. } => "this command's reply is not logged",
+            LaneFailure::Resolved { .. } => "another region or shard may have received it",
+            _ => self.reason(),
+        })
+    }
+
     fn is_refusal(&self) -> bool {
         matches!(self, LaneFailure::Refused(_) | LaneFailure::Rejected(_))
     }
 
     /// The cause, for error messages.
-    fn reason(&self) -> &str {
+    pub(super) fn reason(&self) -> &str {
         match self {
             LaneFailure::Gone(reason)
             | LaneFailure::Fatal(reason)
             | LaneFailure::Rejected(reason) => reason,
+            LaneFailure::TimedOut | LaneFailure::Resolved { is_late: true, .. } => {
+                "it is not responding"
+            }
+            LaneFailure::Resolved { .. } => "the connection was lost",
             LaneFailure::Refused(_) => "it is no longer the leader",
         }
     }
@@ -115,10 +144,29 @@ pub(in crate::event_loop) struct Resolution {
 
 impl Upstream {
     /// How far an unanswered command has come, given that the oldest one's lane has failed.
-    fn stage(&self, expected: &Expected, failure: &LaneFailure) -> Stage {
-        let is_refused = failure.is_refusal() && expected.lane == self.expected[0].lane;
+    pub(super) fn stage(&self, expected: &Expected, failure: &LaneFailure) -> Stage {
+        let has_not_run = match failure {
+            LaneFailure::Resolved { is_complete, .. } => {
+                *is_complete && self.request(expected).is_none_or(|it| it.is_recorded)
+            }
+            _ => failure.is_refusal(),
+        };
+        let is_refused = has_not_run && expected.lane == self.expected[0].lane;
         let is_unsent = expected.range.end > self.lanes[expected.lane].written;
         if is_refused || is_unsent { Stage::NotRun } else { Stage::Sent }
+    }
+
+    /// The client's command that a reply belongs to, or a part of.
+    pub(super) fn request<'a>(&'a self, expected: &'a Expected) -> Option<&'a ForwardedRequest> {
+        match &expected.kind {
+            ReplyKind::Reply(forwarded) => Some(forwarded),
+            ReplyKind::Part => self.split.as_ref().map(|split| &split.forwarded),
+            _ => None,
+        }
+    }
+
+    fn owes_only_position(&self, at: usize) -> bool {
+        self.expected.iter().all(|it| it.lane != at || matches!(it.kind, ReplyKind::Token))
     }
 
     /// Removes all unsettled commands and resets their lanes.
@@ -196,7 +244,7 @@ impl Upstream {
                 let text = if disposition == Some(Disposition::Failed) {
                     failure.error(&forwarded)
                 } else {
-                    UNKNOWN.into()
+                    failure.doubt()
                 };
                 self.expected.push_back(Expected { kind: ReplyKind::Lost(text), ..expected });
             }
@@ -204,12 +252,13 @@ impl Upstream {
         unknown
     }
 
-    /// Sends the oldest part of a split command again, through a session on this node, because
-    /// its keys have moved. Returns false if that part cannot be repeated by itself.
-    fn reroute_part(&mut self, at: usize, session: &mut Session) -> bool {
+    /// Sends the oldest part of a split command again, through a session on this node, because its
+    /// keys or its leader have moved. Returns false if that part cannot be repeated by itself.
+    fn reroute_part(&mut self, at: usize, failure: &LaneFailure, session: &mut Session) -> bool {
         let part = self.expected.iter().position(|it| matches!(it.kind, ReplyKind::Part));
         let Some(part) = part.filter(|&part| self.expected[part].lane == at) else { return false };
         if self.lanes[at].target == Target::Rerouted
+            || self.stage(&self.expected[part], failure) != Stage::NotRun
             || !self.split.as_ref().is_some_and(|split| split.gather.is_by_key())
         {
             return false;
@@ -238,8 +287,9 @@ impl Connection {
         let Some(at) = upstream.expected.front().map(|first| first.lane) else {
             return Resolution::default();
         };
-        if let (LaneFailure::Refused(Some(position)), Target::Leader) =
-            (failure, upstream.lanes[at].target)
+        if let LaneFailure::Refused(Some(position)) | LaneFailure::Resolved { position, .. } =
+            failure
+            && upstream.lanes[at].target == Target::Leader
         {
             self.session.on_leader_position(node, *position);
             upstream.settle();
@@ -250,30 +300,43 @@ impl Connection {
         if matches!(failure, LaneFailure::Rejected(text) if text == BEYOND_LOG) {
             self.session.drop_claim();
         }
-        match upstream.held.as_ref().map(|held| held.start).or(upstream.reply.begun_at) {
-            Some(start) if self.out.sent() > start => self.abort(),
-            Some(start) => self.discard_output(start),
-            None => {}
-        }
-        (upstream.reply, upstream.progress_ms) = (Incoming::default(), now_ms);
-        if upstream.expected.iter().any(|it| matches!(it.kind, ReplyKind::Reads(_))) {
+        self.take_back_replies(upstream);
+        upstream.progress_ms = now_ms;
+        let is_resolved = matches!(failure, LaneFailure::Resolved { .. });
+        // An invalidation may have overtaken a reply that was relayed a second time.
+        if is_resolved || upstream.expected.iter().any(|it| matches!(it.kind, ReplyKind::Reads(_)))
+        {
             self.session.on_untracked_read(None);
         }
-        if upstream.lanes[at].written == 0 {
+        if upstream.lanes[at].written == 0 || (is_resolved && upstream.blocked.is_none()) {
             self.session.on_connect_failed(now_ms.saturating_sub(upstream.used_ms));
         }
+        if upstream.split.is_some() && upstream.owes_only_position(at) {
+            // The part is committed, and the next read's probe covers it.
+            self.session.probe_again();
+            upstream.reset_lane(at, &mut self.session);
+            upstream.expected.retain(|expected| expected.lane != at);
+            if upstream.expected.is_empty() {
+                upstream.end_split(self, node);
+            }
+            return Resolution::default();
+        }
         let cancel = upstream.cancelled();
-        let tries_again = !matches!(failure, LaneFailure::Fatal(_) | LaneFailure::Rejected(_))
-            && !self.closing
-            && cancel.is_none()
-            && self.session.put_off(node, upstream.lanes[at].to, now_ms);
+        let to = upstream.lanes[at].to;
+        let tries_again = match failure {
+            _ if self.closing || cancel.is_some() => false,
+            LaneFailure::Fatal(_) | LaneFailure::Rejected(_) => false,
+            LaneFailure::Resolved { is_late, .. } => {
+                !is_late && self.session.back_off(node, to, now_ms)
+            }
+            _ => self.session.put_off(node, to, now_ms),
+        };
         let is_sharded = node.sharding.is_enabled();
         if is_sharded {
             // A rerouted write may reach this follower's leader without advancing the session.
             self.session.probe_again();
         }
-        let has_moved = is_sharded && tries_again && failure.is_refusal();
-        if has_moved && upstream.reroute_part(at, &mut self.session) {
+        if is_sharded && tries_again && upstream.reroute_part(at, failure, &mut self.session) {
             return Resolution::default();
         }
         let is_interleaved =
@@ -285,6 +348,23 @@ impl Connection {
         let commands = upstream.take_unsettled(failure, &mut self.session);
         self.session.on_forwarded_lost(commands.len());
         self.answer_or_retry(cancel, commands, failure, tries_again)
+    }
+
+    /// Removes the unsettled replies from the output, and restores the database that they have changed.
+    pub(super) fn take_back_replies(&mut self, upstream: &mut Upstream) {
+        match upstream.held.take().map(|held| held.start).or(upstream.reply.begun_at) {
+            Some(start) if self.out.sent() > start => self.abort(),
+            Some(start) => self.discard_output(start),
+            None => {}
+        }
+        upstream.reply = Incoming::default();
+        for expected in upstream.answered.iter_mut().rev() {
+            if let ReplyKind::Reply(forwarded) = &mut expected.kind
+                && let Some(db) = forwarded.deselected.take()
+            {
+                self.session.select(db);
+            }
+        }
     }
 
     /// Answers each unsettled command with an error, or puts it back into the input.
@@ -311,7 +391,7 @@ impl Connection {
                 Disposition::Again => self.put_back(forwarded, &frame, &mut frames),
                 Disposition::Unknown => {
                     resolution.unknown += 1;
-                    self.reply_with_error(&forwarded, UNKNOWN);
+                    self.reply_with_error(&forwarded, &failure.doubt());
                 }
                 Disposition::Failed => {
                     self.reply_with_error(&forwarded, &failure.error(&forwarded));

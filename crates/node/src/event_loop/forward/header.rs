@@ -23,6 +23,8 @@ pub enum Purpose {
         /// The dialer follows the target. Otherwise it is a peer.
         is_follower: bool,
     },
+    /// Like `Commands`, and asks the target to log the replies to writes. It needs feature level 3.
+    RecordedCommands,
 }
 
 /// The first frame of a stream.

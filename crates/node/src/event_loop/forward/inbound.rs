@@ -2,7 +2,10 @@
 //!
 //! Such connections use no descriptor and don't count against `maxclients`.
 
-use trefoil_clock::NodeId;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{FeatureLevel, NodeId, Position};
 use trefoil_wire::mux::Event;
 
 use super::header::{Purpose, StreamHeader};
@@ -10,9 +13,10 @@ use super::links::Activity;
 use super::stream::Stream;
 use crate::auth::{self, Trust};
 use crate::event_loop::connection::Connection;
-use crate::event_loop::{EventLoop, Origin};
-use crate::node::Relay;
+use crate::event_loop::{EventLoop, Origin, Socket};
+use crate::node::{Node, Relay};
 use crate::session::{Restrictions, Session};
+use crate::waiters::{State, Waiter};
 
 impl EventLoop {
     /// Reads the links, and treats their streams' events like those of sockets.
@@ -24,6 +28,7 @@ impl EventLoop {
                     (Some(origin), Event::Opened(id, header)) => {
                         self.accept_stream(mux.stream(id), origin, &header);
                     }
+                    (Some(_), Event::Marked(_)) => {}
                     (Some(_), Event::Readable(key)) => self.on_readable(key),
                     (Some(_), Event::Writable(key)) => self.on_writable(key),
                     (Some(_), Event::Ended(key)) => {
@@ -36,7 +41,7 @@ impl EventLoop {
         }
     }
 
-    fn accept_stream(&mut self, stream: Stream, origin: Origin, header: &[u8]) {
+    fn accept_stream(&mut self, mut stream: Stream, origin: Origin, header: &[u8]) {
         if !stream.is_quiet() {
             return;
         }
@@ -55,6 +60,8 @@ impl EventLoop {
                 return stream.refuse(&reason);
             }
         }
+        // The first mark precedes the credit, so no command is sent without one.
+        send_mark(&mut session, &mut stream, &self.worker.node);
         stream.accept(key);
         let mut connection = Connection::new(Box::new(stream), session, self.timers.now_s);
         connection.is_forwarded = true;
@@ -85,11 +92,18 @@ impl EventLoop {
         let role_generation = node.replication.role_generation();
         let freshness = session.freshness.get_or_insert_default();
         match header.purpose {
-            Purpose::Commands if self.worker.serves_peers() => {
+            Purpose::Commands | Purpose::RecordedCommands if self.worker.serves_peers() => {
                 freshness.peer_generation = Some(role_generation);
                 session.routes().origin = Some(origin.node);
+                if header.purpose == Purpose::RecordedCommands && logs_replies(node) {
+                    let now_ms = self.environment.wall_ms();
+                    let owner = (session.address, session.login.name());
+                    session.journal = Some(node.streams.open(owner, node.id.0, now_ms).into());
+                }
             }
-            Purpose::Commands => return Err("it is not the leader".into()),
+            Purpose::Commands | Purpose::RecordedCommands => {
+                return Err("it is not the leader".into());
+            }
             Purpose::MessagesFromFollower => {
                 session.routes().relay = Some(Relay::Follower(origin.node));
             }
@@ -103,5 +117,36 @@ impl EventLoop {
             Purpose::Census { .. } => return Err("ERR its user may not run PUBSUB".into()),
         }
         Ok(header.purpose)
+    }
+}
+
+/// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on any replica.
+fn logs_replies(node: &Node) -> bool {
+    let quorums = node.quorums();
+    let is_leaderless = quorums.reads.max(quorums.writes) > 1
+        || node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some());
+    !is_leaderless && node.settings.memcache.persistence.load(Relaxed)
+}
+
+/// Sends a recorded stream a new mark if the log has grown, which keeps a search for its commands short.
+pub(in crate::event_loop) fn send_mark(
+    session: &mut Session,
+    stream: &mut dyn Socket,
+    node: &Node,
+) {
+    let Some(journal) = &mut session.journal else { return };
+    // In this order: a blocked command is claimed before the record that serves it is written.
+    let lsn = node.log.appended();
+    let waiter = session.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref());
+    // A command that blocked before the first mark will not log its reply.
+    let is_uncovered = |waiter: &Arc<Waiter>| {
+        waiter.state() == State::Served || waiter.journal.as_ref().is_some_and(|it| !it.is_active())
+    };
+    if waiter.is_some_and(is_uncovered) || !node.feature_level.allows(FeatureLevel::V0_3) {
+        return;
+    }
+    let token = || node.token_for(Position { epoch: node.replication.epoch(), lsn }).encode();
+    if let Some(mark) = journal.mark(lsn, || (token(), node.slot_map_version())) {
+        stream.mark(&postcard::to_extend(&mark, Vec::new()).expect("a vector takes any mark"));
     }
 }

@@ -9,6 +9,7 @@ use trefoil_wire::resp::Protocol;
 use super::failure::LaneFailure;
 use super::stream::Stream;
 use crate::event_loop::Socket as _;
+use crate::journal::Mark;
 
 /// Settled bytes are removed from the buffer once there are this many.
 const COMPACT_BYTES: usize = 64 << 10;
@@ -54,6 +55,16 @@ pub(super) struct Lane {
     /// Replies, of which the first `consumed` bytes have been relayed.
     pub(super) input: Vec<u8>,
     pub(super) consumed: usize,
+    /// The number of the next command. Both ends count the commands of a stream from 0.
+    pub(super) number: u64,
+    /// Set if the target logs replies. It covers all unsettled commands.
+    pub(super) mark: Option<Mark>,
+    /// A newer mark, which may cover only the later ones.
+    next_mark: Option<Mark>,
+    /// The stream has failed, and no other takes its place.
+    pub(super) has_failed: bool,
+    /// The failure to report after the recovered replies in `input`.
+    pub(super) verdict: Option<LaneFailure>,
 }
 
 impl Lane {
@@ -77,6 +88,11 @@ impl Lane {
             answered: 0,
             input: Vec::new(),
             consumed: 0,
+            number: 0,
+            mark: None,
+            next_mark: None,
+            has_failed: false,
+            verdict: None,
         }
     }
 
@@ -92,8 +108,19 @@ impl Lane {
     /// Whether an idle lane can take more commands.
     pub(super) fn is_reusable(&self) -> bool {
         self.target != Target::Rerouted
+            && !self.has_failed
             && self.input.is_empty()
             && self.stream.as_ref().is_none_or(Stream::is_quiet)
+    }
+
+    /// Takes in the target's marks, given the number of the first unsettled command.
+    pub(super) fn update_mark(&mut self, unsettled: u64) {
+        let received = self.stream.as_ref().and_then(Stream::take_mark);
+        let received = received.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+        for mark in [self.next_mark.take(), received].into_iter().flatten() {
+            let slot = if mark.number <= unsettled { &mut self.mark } else { &mut self.next_mark };
+            *slot = Some(mark);
+        }
     }
 
     pub(super) fn bytes(&self, range: &Range<u64>) -> &[u8] {
@@ -127,6 +154,9 @@ impl Lane {
             return Ok(Some(std::mem::take(&mut self.input)));
         }
         self.consumed = 0;
+        if let Some(verdict) = self.verdict.take() {
+            return Err(verdict);
+        }
         match self.stream.as_ref().map(Stream::take).transpose() {
             Ok(Some(bytes)) if bytes.is_empty() => {
                 Err(LaneFailure::Gone("it has ended the stream".into()))

@@ -18,6 +18,7 @@ mod drive;
 mod failure;
 mod header;
 mod inbound;
+mod inquiry;
 mod lane;
 mod links;
 mod naming;
@@ -36,11 +37,13 @@ use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Protocol, ReplyBuf};
 
 use crate::fan_out::{Part, ScatterGather};
+use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
 use crate::session::{ForwardedRequest, Identity, Session};
 use crate::table::Names;
 use crate::worker::Worker;
 use cancel::Blocked;
+use inquiry::Inquiry;
 use lane::{Context, Lane, Target};
 use scan::ReplyScan;
 
@@ -48,6 +51,7 @@ pub(super) use bus::Bus;
 pub(super) use census::CensusStreams;
 pub(super) use drive::Upstreams;
 pub use header::{Purpose, StreamHeader, stream_names};
+pub(super) use inbound::send_mark;
 pub(super) use links::Links;
 
 /// The most commands between two requests for the leader's position.
@@ -73,6 +77,8 @@ pub(super) struct Upstream {
     expected: VecDeque<Expected>,
     /// A lane has failed in mid-pipeline. New commands wait until `expected` is empty.
     is_draining: bool,
+    /// The lane of the oldest reply has failed, and the leader is being asked what it ran.
+    inquiry: Option<Box<Inquiry>>,
     reply: Incoming,
     held: Option<Held>,
     /// Commands sent since the leader was last asked for its position.
@@ -98,6 +104,8 @@ struct Incoming {
     partial: Vec<u8>,
     /// Its start in the client's output.
     begun_at: Option<u64>,
+    /// Its length in the client's output.
+    len: usize,
     /// Pushes that wait for its end.
     pushes: ReplyBuf,
 }
@@ -113,6 +121,8 @@ struct Split {
 struct Expected {
     kind: ReplyKind,
     lane: usize,
+    /// The command's number in its lane.
+    number: u64,
     /// The command's offsets in its lane.
     range: Range<u64>,
     /// When it was queued; `u64::MAX` if it may block.
@@ -174,7 +184,9 @@ impl Upstream {
     /// The position in the client's output from which bytes may not be sent yet.
     #[inline]
     pub(super) fn held_from(&self) -> u64 {
-        self.held.as_ref().map_or(u64::MAX, |held| held.from)
+        // A reply that is short enough to be in the log is sent whole, so that it can be recovered.
+        let partial = self.reply.begun_at.filter(|_| self.reply.len <= REPLY_BYTES_MAX);
+        self.held.as_ref().map(|held| held.from).or(partial).unwrap_or(u64::MAX)
     }
 
     /// The buffer for pushes, while the client's output ends in the middle of a reply.
@@ -185,7 +197,10 @@ impl Upstream {
     /// Updates the session's window. A full window makes later commands wait on this node.
     fn report(&mut self, session: &mut Session) {
         self.is_draining &= !self.expected.is_empty();
-        let is_full = self.blocked.is_some() || self.split.is_some() || self.is_draining;
+        let is_full = self.blocked.is_some()
+            || self.split.is_some()
+            || self.is_draining
+            || self.lanes.iter().any(|lane| lane.has_failed);
         let kept_bytes = self.lanes.iter().map(|lane| lane.output.len()).sum();
         session.set_in_flight(self.expected.len(), if is_full { usize::MAX } else { kept_bytes });
     }
@@ -385,13 +400,20 @@ impl Upstream {
     }
 
     fn put(&mut self, lane: usize, kind: ReplyKind, encode: impl FnOnce(&mut Vec<u8>)) {
-        let start = self.lanes[lane].end();
-        encode(&mut self.lanes[lane].output);
+        let to = &mut self.lanes[lane];
+        if to.mark.is_some() && to.is_idle() {
+            // An empty line tells the target that it need not log any earlier reply.
+            to.output.extend_from_slice(b"\r\n");
+        }
+        let (start, number) = (to.end(), to.number);
+        to.number += 1;
+        encode(&mut to.output);
         let may_block = matches!(&kind, ReplyKind::Reply(forwarded) if forwarded.patient);
         let since_ms = if may_block { u64::MAX } else { self.used_ms };
         self.expected.push_back(Expected {
             kind,
             lane,
+            number,
             range: start..self.lanes[lane].end(),
             since_ms,
         });

@@ -11,6 +11,7 @@ use super::failure::LaneFailure;
 use super::scan::Outcome;
 use super::{Expected, Held, ReplyKind, Split, Target, Upstream};
 use crate::clients::Mark;
+use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
 use crate::worker::NOT_DONE;
 
@@ -29,6 +30,9 @@ impl Upstream {
         node: &Node,
         now_ms: u64,
     ) -> Result<(), LaneFailure> {
+        if self.inquiry.is_some() && !self.receive_outcome(client, node, now_ms)? {
+            return Ok(());
+        }
         while let Some(first) = self.expected.front().filter(|_| !self.is_paused(client)) {
             if let ReplyKind::Lost(text) = &first.kind {
                 Reply::new(&mut client.out, client.session.protocol).error(text);
@@ -61,7 +65,7 @@ impl Upstream {
 
     /// Whether the client must read first. Held replies can't drain until more has been received.
     pub(super) fn is_paused(&self, client: &Connection) -> bool {
-        client.is_behind() && self.held.is_none()
+        client.is_behind() && self.held_from() == u64::MAX
     }
 
     /// Consumes bytes of the oldest reply, and returns their number.
@@ -121,9 +125,10 @@ impl Upstream {
 
     fn on_replied(&mut self, outcome: Outcome, client: &mut Connection) {
         client.session.on_forward_succeeded();
-        let Some(expected) = self.pop_answered() else { return };
-        let ReplyKind::Reply(forwarded) = &expected.kind else { return };
+        let Some(mut expected) = self.pop_answered() else { return };
+        let ReplyKind::Reply(forwarded) = &mut expected.kind else { return };
         if let (Outcome::Value, Some(db)) = (outcome, forwarded.selects) {
+            forwarded.deselected = Some(client.session.db);
             client.session.select(db);
             self.lanes[expected.lane].context.db = db;
         }
@@ -204,7 +209,7 @@ impl Upstream {
     }
 
     /// Replies to a split command after all its parts were answered.
-    fn end_split(&mut self, client: &mut Connection, node: &Node) {
+    pub(super) fn end_split(&mut self, client: &mut Connection, node: &Node) {
         let Some(Split { gather, forwarded, .. }) = self.split.take().map(|it| *it) else { return };
         client.session.on_forward_succeeded();
         if forwarded.writes && gather.is_partial() {
@@ -233,13 +238,15 @@ impl Upstream {
     }
 
     fn append(&mut self, piece: &[u8], is_end: bool, client: &mut Connection) {
-        let from = client.out.position();
-        let start = *self.reply.begun_at.get_or_insert(from);
+        let position = client.out.position();
+        let start = *self.reply.begun_at.get_or_insert(position);
+        let from = if self.reply.len <= REPLY_BYTES_MAX { start } else { position };
+        self.reply.len += piece.len();
         client.out.extend(piece);
         if !is_end {
             return;
         }
-        self.reply.begun_at = None;
+        (self.reply.begun_at, self.reply.len) = (None, 0);
         if !self.reply.pushes.is_empty() {
             client.out.extend(&std::mem::take(&mut self.reply.pushes).into_bytes());
         }

@@ -44,6 +44,10 @@ impl Stream {
         self.mux.lock().take(self.id)
     }
 
+    pub(super) fn take_mark(&self) -> Option<Vec<u8>> {
+        self.mux.lock().take_mark(self.id)
+    }
+
     pub(super) fn finish(&self) {
         self.mux.lock().finish(self.id);
     }
@@ -60,6 +64,10 @@ impl Socket for Stream {
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.mux.lock().write(self.id, bytes)
+    }
+
+    fn mark(&mut self, bytes: &[u8]) {
+        self.mux.lock().mark(self.id, bytes);
     }
 }
 

@@ -20,6 +20,7 @@ use super::locks::Locks;
 use super::memory::Room;
 use super::script::Ending;
 use super::{Flow, Ran, UNDER_LEASE, Worker};
+use crate::journal::Recorded;
 use crate::session::Session;
 use crate::session::transaction::QueuedCall;
 use crate::table::{Entry, Names, Run, TABLE, WRAPPED_AT};
@@ -99,7 +100,11 @@ impl Worker {
         let (is_exclusive, start) = (locks == Locks::Everything, out.position());
         let admitted = self.admit_once(room == Room::None);
         let (result, depends_on) = self.in_transaction(session.db, is_exclusive, |worker, txn| {
-            worker.run_data_once(session, (once, admitted), txn, out)
+            let result = worker.run_data_once(session, (once, admitted), txn, out);
+            let reply =
+                result.as_ref().map_or_else(Recorded::Error, |()| Recorded::Output(out, start));
+            worker.record_reply(session, txn, true, reply);
+            result
         });
         if is_exclusive {
             self.leave_exclusive();

@@ -6,6 +6,7 @@ use trefoil_commands::Flags;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
+use super::kind::is_recorded;
 use super::{Command, Kind, Route, Scope, Target};
 use crate::fan_out::{Merge, Part, ScatterGather};
 use crate::session::{ForwardedRequest, Restrictions, Session};
@@ -122,10 +123,12 @@ impl Worker {
             home: Some(Arc::clone(first)),
             heard: true,
             writes: entry.spec.flags.has(Flags::WRITE),
+            is_recorded: true,
             patient: entry.spec.flags.has(Flags::BLOCKING),
             queue: None,
             watched: false,
             selects: None,
+            deselected: None,
             spread: Some(Box::new(ScatterGather::new(parts, Merge::of(entry.spec.tips)))),
         };
         session.freshness.get_or_insert_default().forwarded = Some(request);
@@ -192,8 +195,15 @@ pub(super) fn send(session: &mut Session, entry: &Entry, target: Target) -> Ran 
         home,
         heard: true,
         writes: matches!(kind, Kind::Write | Kind::End),
+        is_recorded: match &queue {
+            Some(queue) => {
+                queue.calls().all(|it| is_recorded(it.entry) || Kind::of(it.entry) != Kind::Write)
+            }
+            None => is_recorded(entry),
+        },
         patient: entry.spec.flags.has(Flags::BLOCKING),
         selects: queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db),
+        deselected: None,
         queue,
         watched: session.needs_leader() && kind == Kind::End,
         spread: None,

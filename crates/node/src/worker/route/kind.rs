@@ -74,3 +74,10 @@ pub(in crate::worker) fn needs_leader(session: &Session, entry: &Entry) -> bool 
         Kind::End | Kind::Multi | Kind::Unwatch | Kind::Local => false,
     }
 }
+
+/// Whether all that a command changes is in one record, which can hold its reply. MIGRATE changes another server.
+pub(super) fn is_recorded(entry: &Entry) -> bool {
+    entry.runs_script()
+        || entry.spec.flags.has(Flags::WRAPS)
+        || (matches!(entry.run, Run::Data(..)) && entry.spec.name != "migrate")
+}

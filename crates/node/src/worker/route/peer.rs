@@ -81,6 +81,10 @@ impl Worker {
             && waiter.state() == State::Served
         {
             // An element was popped for it, and that record may not be in the log yet.
+            if session.journal.is_some() {
+                // The forwarding node asks for the outcome once the stream has ended.
+                return;
+            }
             Reply::new(out, session.protocol).error(STOPPED);
         }
         let replication = &self.node.replication;

@@ -25,6 +25,7 @@ use super::exec::STRIPES_MAX;
 use super::memory::Room;
 use super::once::Once;
 use super::{Ran, UNDER_LEASE, Worker};
+use crate::journal::Recorded;
 use crate::mail::Address;
 use crate::scripting::{Lookup, Plan, Retention};
 use crate::session::Session;
@@ -221,6 +222,14 @@ impl Worker {
         if may_write && self.node.log.holds_writes() {
             return false;
         }
+        // ONCE has been admitted as a write.
+        self.scripts.write_refusal = self.lack_of_followers().filter(|_| !is_once);
+        call.awaits_followers = self.scripts.write_refusal.is_some() && self.may_wait_for_leader();
+        // Before the gate is taken, because releasing it would have the script tried again at once.
+        let will_write = session.is_script_postponed || call.target.flags.is_some();
+        if call.awaits_followers && may_write && will_write {
+            return false;
+        }
         call.is_exclusive = session.restarts_script
             || call.key_count > STRIPES_MAX
             || (may_write && call.target.plan == Plan::Exclusive);
@@ -248,13 +257,7 @@ impl Worker {
             Room::Soon if may_write => return false,
             room => call.is_out_of_memory = room == Room::None,
         }
-        // ONCE has been admitted as a write.
-        self.scripts.write_refusal = self.lack_of_followers().filter(|_| !is_once);
-        call.awaits_followers = self.scripts.write_refusal.is_some() && self.may_wait_for_leader();
-        if call.awaits_followers && may_write && call.target.flags.is_some() {
-            return false;
-        }
-        session.restarts_script = false;
+        (session.restarts_script, session.is_script_postponed) = (false, false);
         let keyspace = &self.node.keyspace;
         self.stripes.clear();
         if !call.is_exclusive {
@@ -276,17 +279,25 @@ impl Worker {
         let start = out.position();
         let (ending, depends_on) =
             self.in_transaction(session.db, call.is_exclusive, |worker, txn| {
-                worker.execute_script(runtime, session, call, txn, out)
+                let ending = worker.execute_script(runtime, session, call, txn, out);
+                let ending = ending.map_err(|error| forward::escape_refusal(session, error));
+                let reply = match &ending {
+                    Ok(Ending::Restart | Ending::Postponed) => return ending,
+                    Ok(Ending::Replied) => Recorded::Output(out, start),
+                    Err(error) => Recorded::Error(error),
+                };
+                worker.record_reply(session, txn, !call.is_read_only(), reply);
+                ending
             });
         // An error can reveal data or follow writes, so it waits for the log like any other reply.
         let flow = match ending {
             Ok(Ending::Restart) => return None,
-            Ok(Ending::Postponed) => Flow::Retry,
-            Ok(Ending::Replied) => Flow::Continue,
-            Err(error) => {
-                let error = forward::escape_refusal(session, error);
-                self.fail(call.entry, session, &error, start, out)
+            Ok(Ending::Postponed) => {
+                session.is_script_postponed = true;
+                Flow::Retry
             }
+            Ok(Ending::Replied) => Flow::Continue,
+            Err(error) => self.fail(call.entry, session, &error, start, out),
         };
         Some(Ran {
             flow,

@@ -1,6 +1,7 @@
 //! Scripted runs: a test decides each fault and command, and the checkers watch as in a random run.
 
 mod failover;
+mod forwarding;
 mod partial;
 mod placement;
 mod recovery;

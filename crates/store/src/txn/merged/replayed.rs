@@ -28,6 +28,7 @@ impl Txn<'_> {
                 Effect::Note(Note::Spans { shards }) if is_first => {
                     (spans, effects) = (Some(shards), rest);
                 }
+                Effect::Note(Note::Completed(_)) if !is_first => {}
                 effect if self.is_plain_and_new(crdt, stamp, &effect) => {}
                 _ => return Ok(false),
             }
@@ -35,7 +36,7 @@ impl Txn<'_> {
         spans.iter().flat_map(|shards| shards.iter()).for_each(|it| _ = crdt.name(stamp, it));
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
-            let (table, key) = effect.key().expect("checked above");
+            let Some((table, key)) = effect.key() else { continue };
             let stripe = self.keyspace.key(key).stripe();
             let dot = crdt.name(stamp, crdt.shard_of(stripe));
             let mut keys = crdt.keys(table, stripe);

@@ -1,0 +1,243 @@
+//! Recovers the replies to writes whose lane has failed, by asking the current leader (ADR 50).
+//!
+//! The logged replies are then relayed as if the lane had delivered them, and the lane fails once more, with the
+//! certainty that its remaining commands have not run. If no leader answers, its writes end in `-UNKNOWN`.
+//!
+//! Invariant: the client forwards nothing from the failure until its lane has been reset.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{NodeId, Position, ShardId};
+use trefoil_replication::single_leader::Token;
+use trefoil_wire::resp::client::{Value, decode, encode_command};
+use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
+
+use super::super::connection::Connection;
+use super::drive::known_leader;
+use super::failure::{LaneFailure, Stage, unknown_error};
+use super::scan::ReplyScan;
+use super::{Expected, Lane, ReplyKind, Target, Upstream};
+use crate::node::Node;
+
+/// The pause before the same node is asked again.
+const RETRY_MS: u64 = 20;
+const READ_LOST: &str =
+    "MASTERDOWN the reply to the forwarded command was lost; nothing was changed";
+
+/// The attempts to learn the outcome of one lane's commands.
+pub(super) struct Inquiry {
+    /// The lane was given up after `forward-timeout`.
+    has_timed_out: bool,
+    /// The shard whose leader is asked, unless that is this follower's leader.
+    shard: Option<ShardId>,
+    request: Vec<u8>,
+    pub(super) attempt: Option<Lane>,
+    scan: ReplyScan,
+    reply: Vec<u8>,
+    /// When the lane and the last attempt failed, in Unix milliseconds.
+    since_ms: u64,
+    failed_ms: u64,
+}
+
+/// The reply to SESSION OUTCOME.
+struct Answer {
+    token: Vec<u8>,
+    position: Position,
+    is_complete: bool,
+    /// The commands before this number have run.
+    next: u64,
+    /// Sorted by number.
+    replies: Vec<(u64, Vec<u8>)>,
+}
+
+impl Upstream {
+    /// The number of a lane's first command whose reply has not been released.
+    fn first_unsettled(&self, at: usize) -> u64 {
+        let mut unsettled = self.answered.iter().chain(&self.expected);
+        unsettled.find(|it| it.lane == at).map_or(self.lanes[at].number, |it| it.number)
+    }
+
+    /// Takes in the marks that the targets have sent.
+    pub(super) fn update_marks(&mut self) {
+        for at in 0..self.lanes.len() {
+            let unsettled = self.first_unsettled(at);
+            self.lanes[at].update_mark(unsettled);
+        }
+    }
+
+    /// Starts an inquiry if the failure leaves a write in doubt. Otherwise returns the failure.
+    pub(super) fn inquire(
+        &mut self,
+        failure: LaneFailure,
+        node: &Node,
+        now_ms: u64,
+    ) -> Option<LaneFailure> {
+        let Some(at) = self.expected.front().map(|first| first.lane) else { return Some(failure) };
+        let writes = |it: &Expected| it.lane == at && self.request(it).is_some_and(|it| it.writes);
+        let is_in_doubt = match failure {
+            LaneFailure::Gone(_) | LaneFailure::TimedOut | LaneFailure::Refused(None) => {
+                let may_have_run = |it: &&Expected| self.stage(it, &failure) != Stage::NotRun;
+                self.answered.iter().chain(self.expected.iter().filter(may_have_run)).any(writes)
+            }
+            _ => false,
+        };
+        self.update_marks();
+        let (first, lane) = (self.first_unsettled(at), &mut self.lanes[at]);
+        let is_possible =
+            !lane.has_failed && (lane.target == Target::Leader || node.sharding.is_enabled());
+        let mark = lane.mark.as_ref().filter(|_| is_in_doubt && is_possible);
+        let Some((mark, Ok(token))) = mark.map(|it| (it, Token::decode(it.token.as_bytes())))
+        else {
+            return Some(failure);
+        };
+        let (mut request, numbers) =
+            (Vec::new(), [mark.stream, first, mark.slot_map].map(|it| it.to_string()));
+        let words = ["SESSION", "OUTCOME", &numbers[0], &numbers[1], &mark.token, &numbers[2]];
+        encode_command(&mut request, &words.map(str::as_bytes));
+        (lane.has_failed, lane.stream) = (true, None);
+        node.vitals.suspect_forwarding();
+        let mut inquiry = Inquiry {
+            has_timed_out: matches!(failure, LaneFailure::TimedOut),
+            shard: (lane.target != Target::Leader).then_some(token.shard),
+            request,
+            attempt: None,
+            scan: ReplyScan::default(),
+            reply: Vec::new(),
+            since_ms: now_ms,
+            failed_ms: 0,
+        };
+        inquiry.follow_leader(node, now_ms);
+        self.inquiry = Some(Box::new(inquiry));
+        None
+    }
+
+    /// Continues the inquiry. Returns true once the recovered replies are in the failed lane's input.
+    ///
+    /// # Errors
+    /// The inquiry was given up, and the lane's writes stay in doubt.
+    pub(super) fn receive_outcome(
+        &mut self,
+        client: &mut Connection,
+        node: &Node,
+        now_ms: u64,
+    ) -> Result<bool, LaneFailure> {
+        let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
+        let wait_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
+        match inquiry.read() {
+            Ok(Some(answer)) => {
+                self.replay(&inquiry, &answer, client, node);
+                return Ok(true);
+            }
+            Ok(None) => {}
+            // Without automatic failover, no other leader is about to appear.
+            Err(LaneFailure::Gone(_)) if node.control_plane.is_managed() => {
+                (inquiry.attempt, inquiry.failed_ms) = (None, now_ms);
+            }
+            Err(cause) => {
+                return Err(LaneFailure::Gone(cause.reason().trim_start_matches("ERR ").into()));
+            }
+        }
+        if now_ms.abs_diff(inquiry.since_ms) >= wait_ms || client.aborted {
+            return Err(LaneFailure::Gone("no leader has answered within leader-wait".into()));
+        }
+        inquiry.follow_leader(node, now_ms);
+        self.inquiry = Some(inquiry);
+        Ok(false)
+    }
+
+    /// Replaces the failed lane's input with a reply for each command that has run.
+    fn replay(&mut self, inquiry: &Inquiry, answer: &Answer, client: &mut Connection, node: &Node) {
+        let at = self.expected[0].lane;
+        // The new leader may lack a write whose reply has arrived but was not released.
+        client.take_back_replies(self);
+        while let Some(answered) = self.answered.pop_back() {
+            self.lanes[at].answered = answered.range.start;
+            self.expected.push_front(answered);
+        }
+        let mut input = ReplyBuf::new();
+        for expected in self.expected.iter().filter(|it| it.lane == at && it.number < answer.next) {
+            let mut out = Reply::new(&mut input, Protocol::Resp2);
+            match (&expected.kind, self.request(expected), answer.reply_to(expected.number)) {
+                (ReplyKind::Token, ..) => out.bulk(&answer.token),
+                // The keys are unknown, so the client's whole cache is invalidated.
+                (ReplyKind::Reads(_), ..) => out.null_array(),
+                (_, None, _) => out.ok(),
+                (_, Some(_), Some(reply)) => {
+                    node.replication.recovered.fetch_add(1, Relaxed);
+                    input.extend(reply);
+                }
+                (_, Some(request), None) => {
+                    node.replication.unknown.fetch_add(request.writes.into(), Relaxed);
+                    let unknown = request.writes.then(|| unknown_error("it was too long to log"));
+                    out.error(unknown.as_deref().unwrap_or(READ_LOST));
+                }
+            }
+        }
+        let lane = &mut self.lanes[at];
+        let is_late = inquiry.has_timed_out
+            && inquiry.attempt.as_ref().is_some_and(|attempt| attempt.to == lane.to);
+        let Answer { position, is_complete, .. } = *answer;
+        (lane.input, lane.consumed) = (input.into_bytes(), 0);
+        lane.verdict = Some(LaneFailure::Resolved { position, is_complete, is_late });
+    }
+}
+
+impl Inquiry {
+    /// Directs the attempt at the current leader.
+    fn follow_leader(&mut self, node: &Node, now_ms: u64) {
+        let leader: Option<NodeId> = match self.shard {
+            None => known_leader(node),
+            Some(shard) => node.sharding.table().and_then(|it| Some(it.leaders.get(&shard)?.node)),
+        };
+        let is_current = self.attempt.as_ref().map(|attempt| attempt.to) == leader;
+        let Some(leader) =
+            leader.filter(|_| !is_current && now_ms.abs_diff(self.failed_ms) >= RETRY_MS)
+        else {
+            return;
+        };
+        let mut attempt = Lane::new(leader, Target::Replica);
+        attempt.output.clone_from(&self.request);
+        (self.attempt, self.scan, self.reply) = (Some(attempt), ReplyScan::default(), Vec::new());
+    }
+
+    /// Reads the answer, if all of it has arrived.
+    fn read(&mut self) -> Result<Option<Answer>, LaneFailure> {
+        let malformed = || LaneFailure::Fatal("the answer is malformed".into());
+        while let Some(bytes) = self.attempt.as_mut().map(Lane::take_input).transpose()?.flatten() {
+            let (used, end) = self.scan.feed(&bytes).map_err(|_| malformed())?;
+            self.reply.extend_from_slice(&bytes[..used]);
+            if end.is_none() {
+                continue;
+            }
+            return match decode(&self.reply).ok().flatten().ok_or_else(malformed)?.0 {
+                Value::Error(text) => {
+                    Err(LaneFailure::of_close(String::from_utf8_lossy(&text).into()))
+                }
+                value => Answer::parse(value).map(Some).ok_or_else(malformed),
+            };
+        }
+        Ok(None)
+    }
+}
+
+impl Answer {
+    fn parse(value: Value) -> Option<Answer> {
+        let Value::Array(values) = value else { return None };
+        let mut values = values.into_iter();
+        let number = |value: Value| u64::try_from(value.as_integer()?).ok();
+        let bytes = |value: Value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
+        let token = bytes(values.next()?)?;
+        let position = Token::decode(&token).ok()?.position;
+        let (is_complete, next) = (number(values.next()?)? == 1, number(values.next()?)?);
+        let mut replies = Vec::new();
+        while let Some(value) = values.next() {
+            replies.push((number(value)?, bytes(values.next()?)?));
+        }
+        Some(Answer { token, position, is_complete, next, replies })
+    }
+
+    fn reply_to(&self, number: u64) -> Option<&[u8]> {
+        let at = self.replies.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        Some(&self.replies[at].1)
+    }
+}

@@ -1,0 +1,120 @@
+//! SESSION OUTCOME: tells a forwarding node which commands of a failed stream have run, and their replies.
+//!
+//! Invariant: the answer is final. The stream is closed first, and the answer waits until the log that it describes is
+//! committed.
+
+use std::sync::{Arc, OnceLock};
+
+use trefoil_clock::{Lsn, Position};
+use trefoil_commands::CommandError;
+use trefoil_replica::completions::Lookup;
+use trefoil_replica::wal::LogHealth;
+use trefoil_replication::single_leader::{OnLost, Token};
+use trefoil_store::txn::Txn;
+
+use super::{Flow, NodeCall, UNDER_LEASE, Worker};
+use crate::journal::{Recorded, logged_id};
+use crate::mail::Mail;
+use crate::node::Node;
+use crate::session::Session;
+
+impl Node {
+    /// A token for a position in this node's log, without a version vector.
+    pub(crate) fn token_for(&self, position: Position) -> Token {
+        Token { shard: self.sharding.shard(), ..Token::new(self.replication.cluster(), position) }
+    }
+
+    pub(crate) fn slot_map_version(&self) -> u64 {
+        self.control_plane.view().map_or(0, |view| view.state.sharding.version)
+    }
+
+    /// Whether a write that is missing from this leader's log is gone for good. An earlier leader that did not wait for
+    /// its followers may have passed it to another region, or to another shard together with its slot.
+    fn has_all_surviving_writes(&self, since: Position, slot_map: u64) -> bool {
+        (self.regions.is_none() && slot_map == self.slot_map_version())
+            || since.epoch == self.replication.epoch()
+            || (self.replication.gates()
+                && self.settings.replication.policy().on_lost == OnLost::Block)
+    }
+}
+
+impl NodeCall<'_> {
+    /// Replies with the outcome of the commands from number `first` on, which have no record up to `since`.
+    /// `slot_map` is the version of the slot map at that time.
+    ///
+    /// # Errors
+    /// The caller is not a forwarding node, or the log cannot tell.
+    pub fn report_outcome(
+        &mut self,
+        stream: u64,
+        first: u64,
+        (since, slot_map): (&Token, u64),
+    ) -> Result<Flow, CommandError> {
+        let node = Arc::clone(&self.worker.node);
+        let own = node.token_for(since.position);
+        // Any client can claim to be a peer, but not to be a stream.
+        if !self.session.names.is_stream() || !self.session.is_peer() {
+            return Err(CommandError::Other("ERR SESSION OUTCOME is only for forwarding nodes"));
+        }
+        if (since.cluster, since.shard) != (own.cluster, own.shard) {
+            return Err(CommandError::Other("ERR the stream was in another cluster or shard"));
+        }
+        let stream = logged_id(stream, self.session.login.name());
+        if let Some(address) = node.streams.find(stream) {
+            node.post.post(address.worker, Mail::Kill(vec![address]));
+        } else {
+            let lookup = self.session.routes().lookup.get_or_insert_with(|| {
+                let (after, end) = (since.position.lsn, node.keyspace.sequencer().last_lsn());
+                let lookup =
+                    Arc::new(Lookup { stream, first, after, end, result: OnceLock::new() });
+                node.look_up(&lookup);
+                lookup
+            });
+            if lookup.result.get().is_some() {
+                return self.reply_with_outcome(since.position, slot_map);
+            }
+        }
+        self.worker.put_off();
+        Ok(Flow::Retry)
+    }
+
+    fn reply_with_outcome(&mut self, since: Position, slot_map: u64) -> Result<Flow, CommandError> {
+        let lookup = self.session.routes().lookup.take().expect("the caller has found it");
+        let outcome = lookup.result.get().expect("the caller has found it").as_ref();
+        let outcome = outcome.map_err(|cause| CommandError::Detailed(format!("ERR {cause}")))?;
+        let node = &self.worker.node;
+        let token = node.token_for(node.replication.epochs().position(lookup.end)).encode();
+        let is_complete = node.has_all_surviving_writes(since, slot_map);
+        self.depends_on = lookup.end.max(if self.worker.leased { UNDER_LEASE } else { Lsn::ZERO });
+        let mut reply = self.reply();
+        reply.array(3 + 2 * outcome.replies.len());
+        reply.bulk(token.as_bytes());
+        reply.integer(is_complete.into());
+        reply.integer(outcome.next as i64);
+        for (number, bytes) in &outcome.replies {
+            reply.integer(*number as i64);
+            reply.bulk(bytes);
+        }
+        Ok(Flow::Continue)
+    }
+}
+
+impl Worker {
+    /// Logs the reply of a forwarded transaction or script that has written. One that has only published gets a record
+    /// too if it `may_write`, so that its messages are not published again.
+    pub(super) fn record_reply(
+        &self,
+        session: &mut Session,
+        txn: &mut Txn<'_>,
+        may_write: bool,
+        reply: Recorded<'_>,
+    ) {
+        let Some(journal) = &mut session.journal else { return };
+        let can_commit = self.writer.following_ms.is_none()
+            && self.node.log.health() == LogHealth::Writing
+            && !self.node.replication.is_blocked();
+        if txn.stamp().is_some() || (may_write && can_commit && self.has_published()) {
+            journal.record(txn, reply);
+        }
+    }
+}

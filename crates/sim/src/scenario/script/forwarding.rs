@@ -1,0 +1,192 @@
+//! Exactly-once forwarding (P19): clients of nodes that stay up count through failovers and broken links.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::ShardId;
+use trefoil_clock::defect::{Defect, plant};
+use trefoil_replication::single_leader::{AckPolicy, Acks, OnLost};
+use trefoil_wire::resp::client::Value;
+
+use super::Script;
+use crate::rng::Rng;
+use crate::scenario::Topology;
+use crate::scenario::plan::Plan;
+use crate::world::{Connection, Host, MS, words};
+
+/// The second one computes its key, so it runs behind the exclusive gate.
+const SCRIPTS: [&str; 2] =
+    ["return(redis.call('INCR',KEYS[1]))", "return(redis.call('INCR',KEYS[1]:sub(1)))"];
+
+/// A client that knows every reply in advance, because only it uses its keys.
+struct Counter {
+    connection: Connection,
+    key: String,
+    count: i64,
+    expected: VecDeque<Value>,
+}
+
+impl Counter {
+    fn send(&mut self, rng: &mut Rng) {
+        let (key, mut commands) = (&self.key, Vec::new());
+        let simple = |text: &str| Value::Simple(text.into());
+        for _ in 0..rng.one_of([1, 1, 3, 8]) {
+            let kind = rng.below(8);
+            self.count += i64::from(kind > 2 || self.count == 0);
+            let (number, text) =
+                (Value::Integer(self.count), Value::Bulk(self.count.to_string().into()));
+            let steps = match kind {
+                _ if self.count == 1 && kind <= 2 => vec![(format!("SET {key} 1"), simple("OK"))],
+                0 => vec![(format!("GET {key}"), text)],
+                1 => vec![(format!("SETNX {key} 0"), Value::Integer(0))],
+                2 => vec![
+                    (format!("RPUSH {key}:jobs {}", self.count), Value::Integer(1)),
+                    (
+                        format!("BLPOP {key}:jobs 0"),
+                        Value::Array(vec![Value::Bulk(format!("{key}:jobs").into()), text]),
+                    ),
+                ],
+                3 => vec![(format!("EVAL {} 1 {key}", rng.one_of(SCRIPTS)), number)],
+                4 => vec![
+                    ("MULTI".into(), simple("OK")),
+                    (format!("INCR {key}"), simple("QUEUED")),
+                    ("EXEC".into(), Value::Array(vec![number])),
+                ],
+                _ => vec![(format!("INCR {key}"), number)],
+            };
+            for (line, reply) in steps {
+                commands.push(words(&line));
+                self.expected.push_back(reply);
+            }
+        }
+        self.connection.send(&commands);
+    }
+
+    fn receive(&mut self) -> Result<(), String> {
+        while let Some(reply) =
+            self.connection.receive().map_err(|_| "the connection was closed")?
+        {
+            let expected = self.expected.pop_front();
+            if Some(&reply) != expected.as_ref() {
+                let text =
+                    if let Value::Error(text) = &reply { &text[..] } else { b"" }.escape_ascii();
+                return Err(format!("{} expected {expected:?}, got {reply:?} {text}", self.key));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Script {
+    /// Groups of three nodes under `semi-sync:1`, which keep their logs.
+    fn forwarding(topology: Topology, seed: u64) -> Script {
+        let mut rng = Rng::new(seed);
+        let drawn = Plan::draw(topology, &mut rng);
+        let (shards, nodes) = match topology {
+            Topology::Sharded => (3, 9),
+            Topology::Regions => (2, 7),
+            _ => (1, 3),
+        };
+        let plan = Plan {
+            nodes,
+            shards,
+            shard_size: 3,
+            far_from: nodes,
+            voters: 3,
+            witness: None,
+            policy: AckPolicy { acks: Acks::SemiSync(1), on_lost: OnLost::Block, ..drawn.policy },
+            drifts_most: false,
+            restart_after: MS,
+            ..drawn
+        };
+        Script::of(plan, rng)
+    }
+
+    /// Keeps the counters busy for `ms`.
+    fn count(&mut self, counters: &mut [Counter], rng: &mut Rng, ms: u64) -> Result<(), String> {
+        let mut result = Ok(());
+        self.run_until(ms, |_| {
+            for counter in counters.iter_mut() {
+                result = result.clone().and_then(|()| counter.receive());
+                if counter.expected.is_empty() {
+                    counter.send(rng);
+                }
+            }
+            result.is_err()
+        });
+        result
+    }
+}
+
+/// Runs counters on the followers through one fault of the leader. Returns the number of recovered replies.
+fn count_through_a_fault(
+    topology: Topology,
+    seed: u64,
+    defect: Option<Defect>,
+) -> Result<u64, String> {
+    let (mut script, mut rng) = (Script::forwarding(topology, seed), Rng::new(seed));
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks semi-sync:1"), "OK");
+    script.run(1_000);
+    plant(defect);
+    let leader = script.cluster.leader_of(ShardId(0)).expect("the cluster has formed");
+    // With shards, the fourth node and its followers forward between shards.
+    let hosts = 0..if topology == Topology::Sharded { 6 } else { 3 };
+    let hosts: Vec<Host> = hosts.filter(|host| *host != leader).collect();
+    let counter = |number: usize| Counter {
+        connection: Connection::open(&script.cluster.world.network, hosts[number % hosts.len()], 0),
+        key: format!("{{{number}}}"),
+        count: 0,
+        expected: VecDeque::new(),
+    };
+    let mut counters: Vec<Counter> = (0..10).map(counter).collect();
+    script.count(&mut counters, &mut rng, 20 + seed % 7)?;
+    match seed % 4 {
+        0 => script.isolate(leader, 60_000),
+        1 => script.pause(leader, 2_500),
+        2 => script.kill(leader),
+        _ => (0..60).for_each(|_| _ = script.cluster.world.network.lock().reset_any()),
+    }
+    // Every client must get on, through the failover and after it.
+    let before: Vec<i64> = counters.iter().map(|counter| counter.count).collect();
+    for round in 0.. {
+        script.count(&mut counters, &mut rng, 20)?;
+        if counters.iter().zip(&before).all(|(counter, before)| counter.count > before + 20) {
+            break;
+        }
+        assert!(round < 400, "a client is stuck: {:#?}", script.logged);
+    }
+    let nodes = script.cluster.world.machines.iter().filter_map(|machine| machine.node());
+    Ok(nodes.map(|node| node.replication.recovered.load(Relaxed)).sum())
+}
+
+fn assert_exactly_once(topology: Topology, seeds: u64) {
+    let run = |seed| {
+        count_through_a_fault(topology, seed, None).unwrap_or_else(|it| panic!("seed {seed}: {it}"))
+    };
+    assert!((1..=seeds).map(run).sum::<u64>() > 0, "no reply was recovered");
+}
+
+#[test]
+fn forwarded_writes_run_once_and_get_their_replies() {
+    assert_exactly_once(Topology::Managed, 24);
+}
+
+#[test]
+fn forwarded_writes_run_once_across_shards() {
+    assert_exactly_once(Topology::Sharded, 8);
+}
+
+#[test]
+fn forwarded_writes_run_once_in_a_region() {
+    assert_exactly_once(Topology::Regions, 8);
+}
+
+#[test]
+fn counters_notice_a_leader_that_does_not_log_replies() {
+    let run = |seed| count_through_a_fault(Topology::Managed, seed, Some(Defect::ReplyNotLogged));
+    let error = (1..=24).find_map(|seed| run(seed).err()).expect("some write runs twice");
+    assert!(
+        error.contains("got Integer") || error.contains("got Array") || error.contains("got Bulk"),
+        "{error}"
+    );
+}
