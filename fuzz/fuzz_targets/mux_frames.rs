@@ -24,6 +24,10 @@ fuzz_target!(|data: &[u8]| {
                     assert!(input.len() <= WINDOW_BYTES);
                     let _ = mux.write(streams[at], &input);
                 }
+                Event::Marked(at) => {
+                    let mark = mux.take_mark(streams[at]).unwrap_or_default();
+                    mux.mark(streams[at], &mark);
+                }
                 Event::Ended(at) => mux.close(streams[at], "ended"),
             }
         }

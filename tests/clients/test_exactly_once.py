@@ -152,7 +152,8 @@ def test_the_part_of_a_split_write_for_the_followers_own_shard_is_recovered(node
     leader.alter(failover_timeout=5_000)
     leader.alter(acks="semi-sync:2")
     with RawConnection(entry.port) as client:
-        assert [call(client, line) for line in ("SESSION ROUTING FORWARD", f"MSET {keys.replace(' ', ' 1 ')} 1")] == [OK, OK]
+        assert call(client, "SESSION ROUTING FORWARD") == OK
+        assert call(client, f"MSET {keys.replace(' ', ' 1 ')} 1") == OK
         with other.frozen():
             send(client, f"DEL {keys}")
             has_run(leader, "del")

@@ -1,23 +1,18 @@
-//! Searches the log for the replies to the commands of a forwarding stream that has failed (ADR 50).
+//! Questions about the commands of a forwarding stream that has failed, and their answers (ADR 50).
 //!
-//! Workers request lookups, and the peer thread reads the log for them. After a failover many streams ask about the
-//! same records, so one pass serves all lookups that are waiting when it starts.
+//! Workers request lookups, and the peer thread reads the log for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use trefoil_clock::Lsn;
-use trefoil_log::{Disk, Run, TailReader, WrittenEnd};
+use trefoil_log::Run;
 use trefoil_store::record::{Completion, Effect, take_reply};
 
-use crate::Replica;
-use crate::data_dir::stream;
 use crate::sync::lock;
 
-/// The bytes of log that one step reads.
-const STEP_BYTES: u64 = 4 << 20;
 /// One lookup returns at most this many bytes of replies. The others count as lost.
 const OUTCOME_BYTES_MAX: usize = 64 << 20;
 
@@ -52,17 +47,37 @@ pub struct Lookups {
     has_waiting: AtomicBool,
 }
 
-impl Replica {
-    /// Requests a lookup. The workers are woken when its result is set.
-    pub fn look_up(&self, lookup: &Arc<Lookup>) {
-        lock(&self.lookups.waiting).push(Arc::downgrade(lookup));
-        self.lookups.has_waiting.store(true, SeqCst);
-        self.host.wake_peers();
+impl Lookups {
+    /// Requests a lookup. The caller wakes the peer thread, and the workers are woken when the result is set.
+    pub fn request(&self, lookup: &Arc<Lookup>) {
+        lock(&self.waiting).push(Arc::downgrade(lookup));
+        self.has_waiting.store(true, SeqCst);
+    }
+
+    /// Takes the waiting lookups, one for each stream.
+    pub(crate) fn take(&self) -> Vec<Arc<Lookup>> {
+        let mut taken: Vec<Arc<Lookup>> = Vec::new();
+        if self.has_waiting.swap(false, SeqCst) {
+            let (mut waiting, mut streams) = (lock(&self.waiting), BTreeSet::new());
+            for lookup in std::mem::take(&mut *waiting).iter().filter_map(Weak::upgrade) {
+                if streams.insert(lookup.stream) {
+                    taken.push(lookup);
+                } else {
+                    waiting.push(Arc::downgrade(&lookup));
+                    self.has_waiting.store(true, SeqCst);
+                }
+            }
+        }
+        taken
     }
 }
 
 impl Outcome {
-    fn add(&mut self, Completion { number, mut replies, .. }: Completion<'_>, first: u64) {
+    pub(crate) fn add(
+        &mut self,
+        Completion { number, mut replies, .. }: Completion<'_>,
+        first: u64,
+    ) {
         self.next = self.next.max(number.saturating_add(1));
         while let Ok((number, reply)) = take_reply(&mut replies) {
             if number >= first && self.bytes + reply.len() <= OUTCOME_BYTES_MAX {
@@ -70,102 +85,6 @@ impl Outcome {
                 self.replies.insert(number, reply.to_vec());
             }
         }
-    }
-}
-
-/// One pass over the log.
-pub(crate) struct Pass<D: Disk> {
-    /// Created once the log has all the records.
-    reader: Option<TailReader<D>>,
-    end: Lsn,
-    /// By stream. A repeated question about a stream waits for the next pass.
-    lookups: BTreeMap<u64, (Weak<Lookup>, u64, Outcome)>,
-}
-
-impl<D: Disk> Pass<D> {
-    /// Continues the current pass or starts the next. Call it again soon unless it leaves `None`.
-    pub(crate) fn step(pass: &mut Option<Pass<D>>, replica: &Replica, disk: &D) {
-        if let Some(current) = pass.as_mut() {
-            current.lookups.retain(|_, (lookup, ..)| lookup.strong_count() > 0);
-            let result = current.read(replica, disk);
-            if result != Ok(false) {
-                for (lookup, _, outcome) in std::mem::take(&mut current.lookups).into_values() {
-                    let result = result.clone().map(|_| outcome);
-                    lookup.upgrade().map(|lookup| lookup.result.set(result));
-                }
-                *pass = None;
-                replica.host.wake_waiting();
-            }
-        }
-        if pass.is_none() && replica.lookups.has_waiting.swap(false, SeqCst) {
-            *pass = Some(Pass::begin(&replica.lookups));
-        }
-    }
-
-    fn begin(waiting: &Lookups) -> Pass<D> {
-        let mut pass = Pass { reader: None, end: Lsn::ZERO, lookups: BTreeMap::new() };
-        lock(&waiting.waiting).retain(|weak| {
-            let Some(lookup) = weak.upgrade() else { return false };
-            if pass.lookups.contains_key(&lookup.stream) {
-                waiting.has_waiting.store(true, SeqCst);
-                return true;
-            }
-            pass.end = pass.end.max(lookup.end);
-            pass.lookups.insert(lookup.stream, (weak.clone(), lookup.first, Outcome::default()));
-            false
-        });
-        pass
-    }
-
-    /// Reads the next part of the log. Returns whether the pass is complete.
-    fn read(&mut self, replica: &Replica, disk: &D) -> Result<bool, String> {
-        if self.lookups.is_empty() {
-            return Ok(true);
-        }
-        let Some(written) = replica.log.written_end().filter(|it| it.lsn >= self.end) else {
-            return Ok(false);
-        };
-        let reader = match &mut self.reader {
-            Some(reader) => reader,
-            None => {
-                let after = self.start(&written);
-                if after == self.end {
-                    return Ok(true);
-                }
-                let mut reader =
-                    TailReader::new(disk.clone(), replica.replication.identity(), stream());
-                reader.seek(&written, after).map_err(|error| error.to_string())?;
-                self.reader.insert(reader)
-            }
-        };
-        let mut is_intact = true;
-        let read = reader.read(&written, self.end, STEP_BYTES, |run| {
-            is_intact &= for_each_completion(&run, |completion| {
-                if let Some((_, first, outcome)) = self.lookups.get_mut(&completion.stream) {
-                    outcome.add(completion, *first);
-                }
-            })
-            .is_some();
-        });
-        read.map_err(|error| error.to_string())?;
-        if is_intact { Ok(reader.after() >= self.end) } else { Err("a record is malformed".into()) }
-    }
-
-    /// Fails the lookups whose records have left the log, and returns the record after which the others start.
-    fn start(&self, written: &WrittenEnd) -> Lsn {
-        let mut start = self.end;
-        for lookup in self.lookups.values().filter_map(|(lookup, ..)| lookup.upgrade()) {
-            if lookup.after >= lookup.end {
-                continue;
-            }
-            if lookup.after.next() < written.floor.lsn {
-                let gone = format!("the records after {} have left the log", lookup.after);
-                _ = lookup.result.set(Err(gone));
-            } else {
-                start = start.min(lookup.after);
-            }
-        }
-        start
     }
 }
 

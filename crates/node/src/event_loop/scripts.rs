@@ -147,7 +147,7 @@ impl EventLoop {
             connection.out.extend(piece);
             reply.advance(piece.len());
         }
-        connection.session.count_command(ran.flow, &connection.out, position);
+        forward::count_command(&mut connection.session, ran.flow, &connection.out, position);
         if worker.gated && connection.out.position() > position {
             if connection.waits(ran.depends_on, Lsn::ZERO) {
                 lists.wait(key, connection, position, ran.depends_on, worker);

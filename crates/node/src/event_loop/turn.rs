@@ -314,7 +314,7 @@ impl Turn {
                     true => worker.run_tracked(session, args, prepared, out),
                     false => worker.run(session, args, prepared, out),
                 };
-                session.count_command(ran.flow, out, position);
+                forward::count_command(session, ran.flow, out, position);
                 match ran.flow {
                     Flow::Continue => {
                         worker.note_sizes(session, prepared, args, out.position() - position);

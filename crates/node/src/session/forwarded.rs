@@ -4,15 +4,12 @@ use std::sync::Arc;
 
 use trefoil_clock::NodeId;
 use trefoil_replica::regions::Home;
-use trefoil_wire::resp::ReplyBuf;
 
 use crate::fan_out::ScatterGather;
-use crate::journal::Recorded;
 use crate::node::Relay;
 use crate::session::transaction::Queue;
 use crate::session::{Restrictions, Session};
 use crate::table::{Entry, TABLE};
-use crate::worker::Flow;
 
 /// How a command goes to the leader, and what is done with its reply.
 pub struct ForwardedRequest {
@@ -53,19 +50,6 @@ impl Session {
             && entry.sets_stream_context()
             // Inside a transaction, these commands are the client's, and are only queued.
             && (entry.spec.name == "multi" || !self.restrictions.has(Restrictions::IN_MULTI))
-    }
-
-    /// Advances a recorded stream's journal. Every loop that runs a connection's commands must call it after each
-    /// one, with the start of its reply: the forwarding node counts them too.
-    #[inline]
-    pub(crate) fn count_command(&mut self, flow: Flow, out: &ReplyBuf, start: u64) {
-        if let Some(journal) = &mut self.journal
-            && !matches!(flow, Flow::Retry | Flow::Wait)
-        {
-            // The forwarding node has answered MULTI and the queued commands itself.
-            let is_for_client = !self.restrictions.has(Restrictions::IN_MULTI);
-            journal.on_ran(is_for_client.then_some(Recorded::Output(out, start)));
-        }
     }
 
     /// Whether the current command has this name in the table, whatever the client called it.

@@ -21,7 +21,7 @@ use super::memory::Room;
 use super::serve::{Served, serve};
 use super::waits::begin_to_wait;
 use super::{Prepared, Ran, UNDER_LEASE, Worker};
-use crate::journal::{Journal, Recorded};
+use crate::journal::Recorded;
 use crate::long_calls::PANICKED;
 use crate::node::Node;
 use crate::session::Session;
@@ -204,7 +204,7 @@ impl Worker {
         let hold = if locks == Locks::Everything || insists { Hold::Long } else { Hold::Brief };
         let node = &*self.node;
         let (keyspace, writer, db) = (&node.keyspace, &mut self.writer, session.db);
-        let writer_ms = writer.now_ms;
+        let (writer_ms, start) = (writer.now_ms, out.position());
         let mut txn = match (locks, first_key) {
             (Locks::First, Some(key)) => Txn::single(keyspace, writer, db, &key),
             (Locks::Everything, _) => Txn::exclusive(keyspace, writer, db),
@@ -212,7 +212,6 @@ impl Worker {
                 Txn::several(keyspace, writer, db, &mut self.stripes)
             }
         };
-        let start = out.position();
         let string_len_max = node.settings.proto_max_bulk_len.load(Relaxed) as usize;
         let result = catch_unwind(AssertUnwindSafe(|| {
             if locks == Locks::First {
@@ -232,11 +231,7 @@ impl Worker {
             out.truncate_to(start);
             flow = Flow::Wait;
         }
-        if let Some(journal) = &mut session.journal
-            && entry.spec.flags.has(Flags::WRITE)
-        {
-            record_reply(journal, &mut txn, &result, Recorded::Output(out, start));
-        }
+        record_reply(session, entry, &mut txn, &result, Recorded::Output(out, start));
         let own_len = serve_arrived(node, &mut txn, &mut self.served);
         let Outcome { depends_on, written } = with_planted_defect(txn.commit());
         self.settle(entry.spec.events(args), written, own_len);
@@ -273,14 +268,17 @@ impl Worker {
 }
 
 /// Logs the reply of a forwarded command that has written. One that will run again has only deleted expired keys.
+#[inline]
 fn record_reply(
-    journal: &mut Journal,
+    session: &mut Session,
+    entry: &Entry,
     txn: &mut Txn<'_>,
     result: &std::thread::Result<Result<Option<Wait>, CommandError>>,
     reply: Recorded<'_>,
 ) {
+    let Some(journal) = &mut session.journal else { return };
     match result {
-        _ if txn.stamp().is_none() => {}
+        _ if txn.stamp().is_none() || !entry.spec.flags.has(Flags::WRITE) => {}
         Ok(Ok(None)) => journal.record(txn, reply),
         Ok(Ok(Some(_)) | Err(TakesLong(_) | NeedsTransfer | NeedsRecacheToken)) => {}
         Ok(Err(error)) => journal.record(txn, Recorded::Error(error)),

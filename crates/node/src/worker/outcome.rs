@@ -67,7 +67,8 @@ impl NodeCall<'_> {
                 let (after, end) = (since.position.lsn, node.keyspace.sequencer().last_lsn());
                 let lookup =
                     Arc::new(Lookup { stream, first, after, end, result: OnceLock::new() });
-                node.look_up(&lookup);
+                node.lookups.request(&lookup);
+                node.host.wake_peers();
                 lookup
             });
             if lookup.result.get().is_some() {

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use trefoil_clock::Lsn;
 use trefoil_log::{DivergedName, DivergedReader, FsDisk, FsFile, Run};
 use trefoil_store::record::codec::TABLES;
-use trefoil_store::record::{Cause, Effect};
+use trefoil_store::record::{Cause, Completion, Effect};
 use trefoil_store::txn::{Deadline, NewString, StripeId, Txn, Writer};
 use trefoil_store::{Keyspace, Value};
 
@@ -80,13 +80,10 @@ impl Reapply {
         writer: &mut Writer,
     ) -> Result<bool, DivergedError> {
         if let Some(survey) = &mut self.survey {
+            let settle = |it: Completion<'_>| _ = self.settled.insert(it.stream, it.settled);
             match survey.next()? {
                 // The second pass reports a malformed record.
-                Some(run) => {
-                    _ = for_each_completion(&run, |it| {
-                        _ = self.settled.insert(it.stream, it.settled)
-                    })
-                }
+                Some(run) => _ = for_each_completion(&run, settle),
                 None => self.survey = None,
             }
             return Ok(true);
@@ -228,4 +225,37 @@ fn apply(
         }
     }
     Disposition::Applied
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use trefoil_store::record::Note;
+
+    use super::*;
+    use crate::Replica;
+    use crate::host::NoHost;
+
+    #[test]
+    fn a_write_that_may_have_been_resent_does_not_recreate_a_deleted_key() {
+        let (replica, mut writer) = (Replica::for_tests(NoHost), Writer::new(0, 1));
+        let keyspace = &replica.keyspace;
+        let key = keyspace.key(b"job");
+        let mut txn = Txn::single(keyspace, &mut writer, 0, &key);
+        let value = NewString { value: Value::Inline(b"resent"), raw: false };
+        txn.put_with_item(&key, value, None, Deadline::None);
+        let encoded = txn.effects_since(0).to_vec();
+        txn.delete(&key);
+        txn.commit();
+
+        let put = Effect::decode(&mut &encoded[..]).expect("it was just logged");
+        let (settled, mut report) = (HashMap::from([(7, 5)]), Reapplied::default());
+        for (number, counts) in [(5, (0, 1)), (4, (1, 1))] {
+            let note = Note::Completed(Completion { stream: 7, number, settled: 0, replies: b"" });
+            let (own, fork) = (&mut HashMap::new(), Lsn::ZERO);
+            let (writer, settled) = (&mut writer, &settled);
+            Target { keyspace, writer, fork, settled, own, report: &mut report }
+                .apply_record(&[put, note.into()]);
+            assert_eq!((report.applied, report.changed, report.ignored), (counts.0, counts.1, 0));
+        }
+    }
 }

@@ -104,20 +104,24 @@ fn describe(effect: &Effect<'_>, list_value: ListValue) -> String {
         ),
         Effect::Flush { table } => at(table, "FLUSHDB".to_string()),
         Effect::Swap { a, b } => format!("SWAPDB {a} {b}"),
-        Effect::Note(Note::Merged { dot, .. }) => {
+        Effect::Note(note) => describe_note(&note),
+    }
+}
+
+fn describe_note(note: &Note<'_>) -> String {
+    match (note, note.key()) {
+        (Note::Merged { dot, .. }, _) => {
             format!("# from another region: {} {}", dot.stamp.millis(), dot.origin.0)
         }
-        Effect::Note(Note::Catalog { entries }) => {
+        (Note::Catalog { entries }, _) => {
             let names = entries.iter().map(|it| format!("{:?} {}", it.namespace, quoted(it.name)));
             format!("# catalog change: {}", names.collect::<Vec<_>>().join(", "))
         }
-        Effect::Note(Note::Completed(it)) => {
+        (Note::Completed(it), _) => {
             format!("# forwarded: command {} of stream {}", it.number, it.stream)
         }
-        Effect::Note(note) => match note.key() {
-            Some((table, key)) => at(table, format!("# CRDT metadata for {}", quoted(key))),
-            None => "# replication progress".to_string(),
-        },
+        (_, Some((table, key))) => format!("[{table}] # CRDT metadata for {}", quoted(key)),
+        (_, None) => "# replication progress".to_string(),
     }
 }
 

@@ -74,7 +74,7 @@ pub struct Replica {
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
     /// Searches for the replies to forwarded commands.
-    pub(crate) lookups: Lookups,
+    pub lookups: Lookups,
     /// The progress of the threads, and the problems found in it.
     pub vitals: Vitals,
     /// The slow log and latency events.

@@ -12,11 +12,13 @@ mod following;
 mod intact;
 mod leading;
 mod link;
+mod lookups;
 mod pacing;
 mod publications;
 mod recovering;
 mod relay;
 mod report;
+mod saved;
 mod snapshots;
 mod sources;
 mod subscribers;
@@ -38,10 +40,8 @@ use trefoil_wire::peer::{
     Credentials, Fence, Hello, Message, Peer, Refuse, RefuseReason, SecretState, VersionRange,
 };
 
-use crate::completions::Pass;
-use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole, save_role};
+use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole};
 use crate::exclusive::GateHandle;
-use crate::manifest::{ACK_POLICIES, store_policies};
 use crate::replica::Replica;
 use crate::replication::{LagMonitor, PeerCommand, Role};
 use directives::ControlState;
@@ -50,6 +50,7 @@ use intact::{Found, LogIntegrity};
 use leading::Leading;
 use link::Inbound;
 pub use link::Outbound;
+use lookups::Pass;
 use recovering::RecoveryDriver;
 use subscribers::Subscribers;
 use transition::Transition;
@@ -666,30 +667,6 @@ impl<D: Disk> Peers<D> {
         replica.restrain();
         // The control thread maintains the lease.
         replica.host.wake_control();
-    }
-
-    /// Stores the role in which the node restarts. Returns false if that failed.
-    fn save_role(&mut self, role: SavedRole) -> bool {
-        if let Err(error) = save_role(&self.disk, &role) {
-            tracing::error!(
-                "cannot save this node's role; a restart would restore the previous one: {error}"
-            );
-            return false;
-        }
-        self.role = role;
-        true
-    }
-
-    /// Persists the acknowledgement policy, so that a KEYSPACE ALTER survives a restart.
-    fn keep_policy(&self) {
-        if let Err(error) =
-            store_policies(self.replica.manifest.get(), &self.replica.settings, &ACK_POLICIES)
-        {
-            tracing::error!(
-                "cannot save the acknowledgement policy; a restart would restore the previous \
-                 one: {error}"
-            );
-        }
     }
 
     fn policy(&self) -> AckPolicy {

@@ -239,10 +239,7 @@ impl<'a> Note<'a> {
                 varint::put(out, stripe.into());
                 put_all(out, &[clock, keys]);
             }
-            Note::Catalog { entries } => {
-                out.extend_from_slice(&[CATALOG, 0]);
-                put_bytes(out, entries.0);
-            }
+            Note::Catalog { entries } => put_bytes(start(out, CATALOG, 0), entries.0),
             Note::Completed(completion) => completion.encode(out),
             Note::Holds { clock } => {
                 out.extend_from_slice(&[HOLDS, 0]);

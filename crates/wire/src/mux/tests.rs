@@ -68,3 +68,14 @@ fn protocol_violations_are_refused() {
         assert!(Mux::listener().receive(bytes, &mut Vec::new()).is_err());
     }
 }
+
+#[test]
+fn a_mark_needs_no_credit_and_replaces_the_previous_one() {
+    let (mut dialer, mut listener) = (Mux::dialer(), Mux::listener());
+    let id = connect(&mut dialer, &mut listener, 1);
+    assert_eq!(listener.write(id, &vec![0; 2 * WINDOW_BYTES]).ok(), Some(WINDOW_BYTES));
+    listener.mark(id, b"old");
+    listener.mark(id, b"new");
+    assert_eq!(deliver(&mut listener, &mut dialer, 4_096).last(), Some(&Event::Marked(1)));
+    assert_eq!((dialer.take_mark(id), dialer.take_mark(id)), (Some(b"new".to_vec()), None));
+}

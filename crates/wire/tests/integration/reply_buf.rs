@@ -145,3 +145,21 @@ fn what_was_sent_cannot_be_cut() {
     buf.advance(3);
     buf.truncate_to(2);
 }
+
+#[test]
+fn a_reply_is_copied_with_its_shared_values() {
+    let (mut buffer, value) = (ReplyBuf::new(), std::sync::Arc::new(b"shared".to_vec()));
+    let mut starts = Vec::new();
+    for _ in 0..3 {
+        starts.push(buffer.position());
+        buffer.extend(b"<");
+        buffer.extend_shared(&value);
+        buffer.extend(b">");
+    }
+    buffer.advance(4);
+    for (start, expected) in [(starts[1], "<shared><shared>"), (starts[2], "<shared>")] {
+        let mut copy = Vec::new();
+        buffer.copy_from(start, &mut copy);
+        assert_eq!(copy, expected.as_bytes());
+    }
+}

@@ -4,7 +4,7 @@
 //! never run again; neither is an earlier command of its lane, which could then see that change.
 //! [`super::inquiry`] comes first, and usually leaves no command in doubt.
 
-use trefoil_clock::{Position, Shards};
+use trefoil_clock::{NodeId, Position, Shards};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Parser, Reply};
 
@@ -322,15 +322,8 @@ impl Connection {
             return Resolution::default();
         }
         let cancel = upstream.cancelled();
-        let to = upstream.lanes[at].to;
-        let tries_again = match failure {
-            _ if self.closing || cancel.is_some() => false,
-            LaneFailure::Fatal(_) | LaneFailure::Rejected(_) => false,
-            LaneFailure::Resolved { is_late, .. } => {
-                !is_late && self.session.back_off(node, to, now_ms)
-            }
-            _ => self.session.put_off(node, to, now_ms),
-        };
+        let tries_again =
+            cancel.is_none() && self.schedule_retry(failure, upstream.lanes[at].to, node, now_ms);
         let is_sharded = node.sharding.is_enabled();
         if is_sharded {
             // A rerouted write may reach this follower's leader without advancing the session.
@@ -348,6 +341,24 @@ impl Connection {
         let commands = upstream.take_unsettled(failure, &mut self.session);
         self.session.on_forwarded_lost(commands.len());
         self.answer_or_retry(cancel, commands, failure, tries_again)
+    }
+
+    /// Starts the backoff for the commands that `target` has not run. Returns false if they fail instead.
+    fn schedule_retry(
+        &mut self,
+        failure: &LaneFailure,
+        target: NodeId,
+        node: &Node,
+        now_ms: u64,
+    ) -> bool {
+        match failure {
+            _ if self.closing => false,
+            LaneFailure::Fatal(_) | LaneFailure::Rejected(_) => false,
+            LaneFailure::Resolved { is_late, .. } => {
+                !is_late && self.session.back_off(node, target, now_ms)
+            }
+            _ => self.session.put_off(node, target, now_ms),
+        }
     }
 
     /// Removes the unsettled replies from the output, and restores the database that they have changed.

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, NodeId, Position};
 use trefoil_wire::mux::Event;
+use trefoil_wire::resp::ReplyBuf;
 
 use super::header::{Purpose, StreamHeader};
 use super::links::Activity;
@@ -14,9 +15,11 @@ use super::stream::Stream;
 use crate::auth::{self, Trust};
 use crate::event_loop::connection::Connection;
 use crate::event_loop::{EventLoop, Origin, Socket};
+use crate::journal::Recorded;
 use crate::node::{Node, Relay};
 use crate::session::{Restrictions, Session};
 use crate::waiters::{State, Waiter};
+use crate::worker::Flow;
 
 impl EventLoop {
     /// Reads the links, and treats their streams' events like those of sockets.
@@ -148,5 +151,23 @@ pub(in crate::event_loop) fn send_mark(
     let token = || node.token_for(Position { epoch: node.replication.epoch(), lsn }).encode();
     if let Some(mark) = journal.mark(lsn, || (token(), node.slot_map_version())) {
         stream.mark(&postcard::to_extend(&mark, Vec::new()).expect("a vector takes any mark"));
+    }
+}
+
+/// Advances a recorded stream's journal. Every loop that runs a connection's commands must call it after each one, with
+/// the start of its reply, because the forwarding node counts them too.
+#[inline]
+pub(in crate::event_loop) fn count_command(
+    session: &mut Session,
+    flow: Flow,
+    out: &ReplyBuf,
+    start: u64,
+) {
+    if let Some(journal) = &mut session.journal
+        && !matches!(flow, Flow::Retry | Flow::Wait)
+    {
+        // The forwarding node has answered MULTI and the queued commands itself.
+        let is_for_client = !session.restrictions.has(Restrictions::IN_MULTI);
+        journal.on_ran(is_for_client.then_some(Recorded::Output(out, start)));
     }
 }

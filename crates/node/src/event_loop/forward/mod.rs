@@ -51,7 +51,7 @@ pub(super) use bus::Bus;
 pub(super) use census::CensusStreams;
 pub(super) use drive::Upstreams;
 pub use header::{Purpose, StreamHeader, stream_names};
-pub(super) use inbound::send_mark;
+pub(super) use inbound::{count_command, send_mark};
 pub(super) use links::Links;
 
 /// The most commands between two requests for the leader's position.
