@@ -24,6 +24,7 @@ mod output;
 mod paint;
 mod parameters;
 mod progress;
+mod proxy;
 mod repair;
 mod reply_json;
 mod sharding;
@@ -61,6 +62,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         None => configuration::serve(&ServerOptions::default()).map(done),
         Some(Command::Server(options)) => configuration::serve(&options).map(done),
         Some(Command::Witness(options)) => witness::run(&options).map(done),
+        Some(Command::Proxy(options)) => proxy::run(options).map(done),
         Some(Command::Memcached(options)) => memcached::run(&options).map(done),
         Some(Command::Cluster(options)) => cluster::run(&options),
         Some(Command::Status(options)) => status::run(&options),

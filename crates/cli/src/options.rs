@@ -39,6 +39,8 @@ pub(crate) enum Command {
     Server(ServerOptions),
     /// Start a witness: a voter without data that lets two data nodes fail over.
     Witness(crate::witness::WitnessOptions),
+    /// Start a proxy: one local address that follows a cluster's leaders and shards.
+    Proxy(crate::proxy::ProxyOptions),
     /// Start a memcached-compatible cache that writes nothing to disk.
     Memcached(crate::memcached::MemcachedOptions),
     /// Start a local test cluster, or manage the members and shards of a running cluster.

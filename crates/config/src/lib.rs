@@ -24,7 +24,7 @@ use crate::settings::Settings;
 pub use file::{RewriteError, rewrite};
 pub use loader::Loader;
 pub use place::Place;
-pub use registry::{Change, FSYNC, POLICIES, Parameter, SECTIONS, all, find, is_secret};
+pub use registry::{Change, FSYNC, POLICIES, PROXY, Parameter, SECTIONS, all, find, is_secret};
 pub use shape::{OUTPUT_CLASSES, OutputLimit, SavePoint, Shape, Value};
 
 /// Why nothing was changed.

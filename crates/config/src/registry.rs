@@ -10,6 +10,7 @@ mod migration;
 mod network;
 mod postgres;
 mod process;
+mod proxy;
 mod replication;
 mod scripting;
 mod sharding;
@@ -26,6 +27,7 @@ use freshness::FRESHNESS;
 use logging::LOGGING;
 use memcache::MEMCACHE;
 use network::DISCOVERY;
+pub use proxy::PROXY;
 use replication::REPLICATION;
 use scripting::SCRIPTING;
 use timing::TIMING;
@@ -108,6 +110,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Replication", REPLICATION),
     ("Sharding", sharding::SHARDING),
     ("Read consistency and forwarding", FRESHNESS),
+    ("Proxy (`trefoil proxy` only)", PROXY),
     ("Encodings", ENCODINGS),
     ("Slow log and latency", TIMING),
     ("Scripting", SCRIPTING),
@@ -136,7 +139,15 @@ impl Parameter {
     /// Whether a configuration file may give its value as several words.
     pub(crate) fn takes_several_words(&self) -> bool {
         matches!(self.shape, Shape::Checked(_) | Shape::SavePoints | Shape::OutputLimits)
-            || ["bind", "import-skip-keys", "join", "proc-title-template"].contains(&self.name)
+            || [
+                "bind",
+                "cluster",
+                "cluster-peers",
+                "import-skip-keys",
+                "join",
+                "proc-title-template",
+            ]
+            .contains(&self.name)
     }
 
     const fn also(self, aliases: &'static [&'static str]) -> Parameter {

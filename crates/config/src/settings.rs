@@ -12,6 +12,7 @@ mod network;
 mod postgres;
 pub(crate) mod presentation;
 mod process;
+mod proxy;
 mod replication;
 pub mod secrets;
 mod sharding;
@@ -38,6 +39,7 @@ pub use network::NetworkSettings;
 pub use postgres::PostgresSettings;
 pub use presentation::PresentationSettings;
 pub use process::{Directive, ProcessSettings};
+pub use proxy::ProxySettings;
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
 };
@@ -144,6 +146,8 @@ pub struct Settings {
     pub presentation: PresentationSettings,
     /// Shards and the routing between them.
     pub sharding: ShardingSettings,
+    /// The cluster that a proxy forwards to.
+    pub proxy: ProxySettings,
     /// The memcached listener and cache mode.
     pub memcache: MemcacheSettings,
     /// The SQL endpoint and PostgreSQL's settings.
@@ -336,6 +340,7 @@ impl Default for Settings {
             network: NetworkSettings::default(),
             presentation: PresentationSettings::default(),
             sharding: ShardingSettings::default(),
+            proxy: ProxySettings::default(),
             memcache: MemcacheSettings::default(),
             postgres: PostgresSettings::default(),
             migration: MigrationSettings::default(),

@@ -17,6 +17,7 @@ pub mod mail;
 pub mod monitors;
 pub mod node;
 pub mod peer_auth;
+pub mod proxy;
 pub mod pubsub;
 pub mod scripting;
 pub mod session;

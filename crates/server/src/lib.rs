@@ -16,6 +16,7 @@ mod migration;
 mod node_client;
 mod peers;
 mod polling;
+mod proxy;
 mod redis_links;
 mod runtime_file;
 mod serve;
@@ -32,7 +33,7 @@ mod wal_receiver;
 mod worker_thread;
 
 pub use logging::report_fatal;
-pub use serve::{serve, serve_gateways};
+pub use serve::{serve, serve_gateways, serve_proxy};
 pub use trefoil_transport::pem;
 
 /// [`allocator`] tunes and collects this allocator's heaps.

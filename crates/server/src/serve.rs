@@ -3,6 +3,8 @@
 //! The decisions of start-up and shutdown are in `trefoil_node::startup` and `trefoil_node::shutdown`.
 
 mod cache;
+mod diskless;
+mod proxy;
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -37,6 +39,8 @@ use crate::spawn::{join, or_exit, spawn};
 use crate::threads::{Threads, Wiring, sleep_until};
 use crate::{sql, startup, supervision};
 
+pub use proxy::serve_proxy;
+
 /// Runs a node until it is told to stop.
 ///
 /// # Errors
@@ -55,18 +59,27 @@ pub fn serve_gateways(settings: Settings) -> Result<()> {
 
 /// Runs a node with the client listeners that `bind` creates.
 fn start(settings: Settings, bind: fn(&Settings) -> Result<Vec<Listener>>) -> Result<()> {
-    if supervision::daemonize(&settings.process)? {
+    trefoil_node::proxy::refuse_on_node(&settings).map_err(anyhow::Error::msg)?;
+    if !prepare_process(&settings)? {
         return Ok(());
     }
-    crate::logging::start(&settings.logging)?;
-    startup::apply_directives(&settings)?;
     configured_location(&settings).context("invalid --backup-to or --backup-key-file")?;
-    startup::make_room_for_clients(&settings, worker_count(&settings));
     let listeners = bind(&settings)?;
     if !settings.memcache.persistence.load(Ordering::Relaxed) {
         return cache::run(settings, listeners);
     }
     recover_and_run(settings, listeners)
+}
+
+/// Sets up logging and limits. Returns false in the parent of a daemon, which has nothing more to do.
+fn prepare_process(settings: &Settings) -> Result<bool> {
+    if supervision::daemonize(&settings.process)? {
+        return Ok(false);
+    }
+    crate::logging::start(&settings.logging)?;
+    startup::apply_directives(settings)?;
+    startup::make_room_for_clients(settings, worker_count(settings));
+    Ok(true)
 }
 
 /// Opens the data directory, loads it and runs the node.
@@ -169,6 +182,7 @@ fn run(
     let threads = Threads::start(started, wiring, &connector)?;
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
     let feature_level = LevelThread::start(&node, &connector)?;
+    crate::proxy::answer_proxies(&node, &connector);
     let archiver = Archiver::start(&node.replica, spawn_with_empty_heap)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     clock.await_first_check();

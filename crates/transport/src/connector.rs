@@ -98,9 +98,11 @@ impl Connector {
             LinkKind::Status | LinkKind::Level | LinkKind::Control | LinkKind::Membership => {
                 PEER_VERSIONS
             }
-            LinkKind::Replication | LinkKind::Forward | LinkKind::Shard | LinkKind::Clock => {
-                VersionRange::since(self.required_level())
-            }
+            LinkKind::Replication
+            | LinkKind::Forward
+            | LinkKind::Shard
+            | LinkKind::Clock
+            | LinkKind::Proxy => VersionRange::since(self.required_level()),
         }
     }
 

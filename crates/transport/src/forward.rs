@@ -38,6 +38,10 @@ pub fn dial_for(
 }
 
 fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, SocketAddr)> {
+    if let Some(proxy) = node.proxy.get() {
+        let address = proxy.view().addresses.get(&to).map(|it| (it.host(), it.port()));
+        return address.into_iter().flat_map(resolve).collect();
+    }
     // A read replica's replication link may lead to a follower.
     let view = node.control_plane.view().filter(|_| node.settings.replication.is_read_replica());
     if view.is_none() && node.replication.leader().is_some_and(|leader| leader.node == Some(to)) {
@@ -49,9 +53,10 @@ fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, Soc
     let member = view.as_ref().and_then(|view| view.state.members.get(&to));
     let known = member.map(|it| &it.addresses).into_iter().chain(leader.map(|it| &it.addresses));
     let names = names.chain(known.take(1).map(|it| (it.peers.host(), it.peers.port())));
-    let resolve = |(host, port): (String, u16)| {
-        let found = (host.as_str(), port).to_socket_addrs().unwrap_or_default();
-        found.map(move |address| (host.clone(), address))
-    };
     names.flat_map(resolve).collect()
+}
+
+fn resolve((host, port): (String, u16)) -> impl Iterator<Item = (String, SocketAddr)> {
+    let found = (host.as_str(), port).to_socket_addrs().unwrap_or_default();
+    found.map(move |address| (host.clone(), address))
 }

@@ -63,6 +63,7 @@ pub use action::{Action, ControlWrite, Ticket};
 pub use local::LocalReport;
 pub use options::{ControlOptions, ControlStart};
 pub use recovery::{Recovery, RecoveryError};
+pub use snapshot::{decode as decode_state, encode as encode_state};
 pub use view::ControlView;
 
 use address_book::AddressBook;

@@ -1,4 +1,4 @@
-//! Encodes the replicated state for Raft's snapshots.
+//! Encodes the replicated state for Raft's snapshots and for proxies.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ const VERSION: u8 = 3;
 type Level3 = (Timers, BTreeMap<ShardId, Epoch>, Placement, LostShards, bool);
 
 /// Uses version 2, which 0.2.0 can read, until a command of feature level 0.3 has been applied.
-pub(super) fn encode(state: &ControlState) -> Vec<u8> {
+#[must_use]
+pub fn encode(state: &ControlState) -> Vec<u8> {
     let v2 = (state, state.incarnation, &state.sharding);
     let ControlState { timers, lossless_from, placement, lost_shards, .. } = state;
     let v3: Level3 = (
@@ -33,7 +34,8 @@ pub(super) fn encode(state: &ControlState) -> Vec<u8> {
 }
 
 /// Returns `None` if the snapshot is damaged or has an unknown version.
-pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
+#[must_use]
+pub fn decode(bytes: &[u8]) -> Option<ControlState> {
     let (&version, rest) = bytes.split_first()?;
     let (state, rest) = postcard::take_from_bytes(rest).ok()?;
     let ((incarnation, sharding), rest) = match version {

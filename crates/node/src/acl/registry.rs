@@ -13,8 +13,8 @@ use crate::clients::DEFAULT_USER;
 /// A node's access control state.
 pub struct Acl {
     users: Mutex<Arc<Users>>,
-    /// The leader's LSN after the last ACL change that this follower forwarded.
-    pub(crate) awaited_lsn: AtomicU64,
+    /// The leader's LSN after the last ACL change that this follower forwarded. On a proxy, the time.
+    pub(crate) awaited_mark: AtomicU64,
     /// When to stop waiting for it, on the lease clock. 0 if nothing is awaited.
     pub(crate) awaited_until_ms: AtomicU64,
     /// Recent denials, for ACL LOG.
@@ -72,7 +72,7 @@ impl Acl {
     pub(crate) fn new(catalog: &Catalog) -> Acl {
         Acl {
             users: Mutex::new(Arc::new(Users::default().rebuilt(catalog))),
-            awaited_lsn: AtomicU64::new(0),
+            awaited_mark: AtomicU64::new(0),
             awaited_until_ms: AtomicU64::new(0),
             log: DenialLog::default(),
         }

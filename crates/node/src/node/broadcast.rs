@@ -39,6 +39,9 @@ impl Node {
             self.outbox.put_from(posted(), origin);
             self.post.wake_peers();
         }
+        if relay != Some(Relay::Peer) || self.regions.is_some() {
+            self.taps.put(posted, origin);
+        }
         let travels_on = match self.replication.is_leading() {
             true => {
                 let crosses_shards = kind == Kind::Plain && self.sharding.is_enabled();
@@ -76,11 +79,15 @@ impl Node {
     /// `publish-across-regions`.
     #[must_use]
     pub fn publishes_to_peers(&self) -> bool {
+        let crosses_regions = self.settings.network.publish_across_regions.load(Relaxed);
+        self.is_leaderless() || (self.regions.is_some() && crosses_regions)
+    }
+
+    /// Whether commands use quorums or a placement, so that no single node has all writes.
+    pub(crate) fn is_leaderless(&self) -> bool {
         self.regions.as_ref().is_some_and(|regions| {
             let quorums = self.quorums();
-            quorums.reads.max(quorums.writes) > 1
-                || regions.map().copies().is_some()
-                || self.settings.network.publish_across_regions.load(Relaxed)
+            quorums.reads.max(quorums.writes) > 1 || regions.map().copies().is_some()
         })
     }
 }

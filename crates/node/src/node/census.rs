@@ -24,11 +24,12 @@ impl Node {
     /// is set, unless it is set on return.
     pub(crate) fn start_census(&self, query: Query, scope: Scope, worker: u32) -> Outcome {
         let tally = self.hub.tally(&query);
+        let has_followers = self.outbox.is_wanted() || self.taps.is_tapped();
         // Followers' streams can be on any worker. The first worker opens all others.
         let workers = match scope {
             Scope::Node => 0,
             _ if !self.feature_level.allows(FeatureLevel::V0_3) => 0,
-            _ if self.replication.is_leading() && self.outbox.is_wanted() => self.workers,
+            _ if self.replication.is_leading() && has_followers => self.workers,
             Scope::Followers => 0,
             Scope::Cluster { .. } => {
                 usize::from(self.census_leader().is_some() || !self.message_peers().is_empty())

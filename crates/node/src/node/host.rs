@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use trefoil_clock::Lsn;
 use trefoil_replica::host::{Audience, Host};
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::outbox::{Kind, Posted};
 use trefoil_store::Arrival;
 
+use super::Taps;
 use crate::mail::{Mail, Post};
 use crate::monitors::Monitors;
 use crate::pubsub::Hub;
@@ -16,6 +17,7 @@ pub(super) struct NodeHost {
     pub(super) hub: Arc<Hub>,
     pub(super) sentinel_hub: Arc<Hub>,
     pub(super) monitors: Arc<Monitors>,
+    pub(super) taps: Arc<Taps>,
 }
 
 impl Host for NodeHost {
@@ -44,6 +46,9 @@ impl Host for NodeHost {
     }
 
     fn publish(&self, kind: Kind, message: (&[u8], &[u8]), after: Lsn) -> usize {
+        let (channel, payload) = message;
+        let posted = || Posted { kind, channel: channel.into(), payload: payload.into(), after };
+        self.taps.put(posted, None);
         self.hub.publish(&*self.post, kind, message, after)
     }
 

@@ -4,6 +4,8 @@ mod broadcast;
 mod census;
 mod gossip;
 mod host;
+mod proxy;
+mod taps;
 mod users;
 
 use std::sync::Arc;
@@ -30,6 +32,8 @@ use crate::tracking::Tracking;
 use crate::waiters::{State, Waiters};
 
 pub use broadcast::Relay;
+pub use proxy::{Proxy, ProxyView};
+pub use taps::{Tap, Taps};
 pub use users::load_users;
 
 /// A replica that serves clients. It dereferences to its [`Replica`].
@@ -57,6 +61,10 @@ pub struct Node {
     /// Published messages on their way to this node's leader or peers.
     pub broadcasts: Outbox,
     pub(crate) enrollment: census::Enrollment,
+    /// Published messages on their way to proxies.
+    pub taps: Arc<Taps>,
+    /// Set if this process is a proxy.
+    pub proxy: std::sync::OnceLock<Arc<Proxy>>,
     /// The subscribers on the Sentinel port.
     pub sentinel_hub: Arc<Hub>,
     /// The keys that clients may have cached.
@@ -108,12 +116,13 @@ impl Node {
         post: Arc<dyn Post>,
     ) -> Node {
         let (hub, monitors) = (Arc::new(Hub::new()), Arc::default());
-        let sentinel_hub = Arc::new(Hub::new());
+        let (sentinel_hub, taps) = (Arc::new(Hub::new()), Arc::default());
         let host = Box::new(host::NodeHost {
             post: Arc::clone(&post),
             hub: Arc::clone(&hub),
             sentinel_hub: Arc::clone(&sentinel_hub),
             monitors: Arc::clone(&monitors),
+            taps: Arc::clone(&taps),
         });
         Node {
             id: history.0.node,
@@ -127,6 +136,8 @@ impl Node {
             monitors,
             broadcasts: Outbox::default(),
             enrollment: census::Enrollment::default(),
+            taps,
+            proxy: std::sync::OnceLock::new(),
             tracking: Arc::default(),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),

@@ -80,10 +80,23 @@ impl Node {
 
     /// The leader has acknowledged an ACL change that this follower forwarded.
     pub(crate) fn await_users(&self, lsn: Lsn) {
+        if self.proxy.get().is_none() {
+            self.await_users_at(lsn.0);
+        }
+    }
+
+    /// Like [`Node::await_users`]. A proxy applies no log, so it waits for a poll that starts later.
+    pub(crate) fn await_users_on_proxy(&self) {
+        if self.proxy.get().is_some() {
+            self.await_users_at(self.control_plane.lease.now_ms() + 1);
+        }
+    }
+
+    fn await_users_at(&self, mark: u64) {
         if self.awaits_users() {
-            self.acl.awaited_lsn.fetch_max(lsn.0, Relaxed);
+            self.acl.awaited_mark.fetch_max(mark, Relaxed);
         } else {
-            self.acl.awaited_lsn.store(lsn.0, Relaxed);
+            self.acl.awaited_mark.store(mark, Relaxed);
         }
         self.acl.awaited_until_ms.store(self.control_plane.lease.now_ms() + AWAIT_MS_MAX, Relaxed);
     }
@@ -91,8 +104,12 @@ impl Node {
     /// Returns whether such a change has yet to be applied here.
     pub(crate) fn awaits_users(&self) -> bool {
         let until_ms = self.acl.awaited_until_ms.load(Relaxed);
+        let applied = || match self.proxy.get() {
+            Some(proxy) => proxy.users_asked_ms.load(Relaxed),
+            None => self.keyspace.sequencer().last_lsn().0,
+        };
         until_ms != 0
-            && self.keyspace.sequencer().last_lsn().0 < self.acl.awaited_lsn.load(Relaxed)
+            && applied() < self.acl.awaited_mark.load(Relaxed)
             && self.control_plane.lease.now_ms() < until_ms
     }
 }

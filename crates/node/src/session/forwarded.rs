@@ -29,6 +29,8 @@ pub struct ForwardedRequest {
     pub queue: Option<Box<Queue>>,
     /// For EXEC: it depends on a WATCH made over the current forwarding connection.
     pub watched: bool,
+    /// A proxy sends this read to a follower.
+    pub is_follower_read: bool,
     /// Set if the command is split across several nodes.
     pub spread: Option<Box<ScatterGather>>,
     /// The database that is selected once this (EXEC) was carried out.
@@ -44,10 +46,17 @@ impl Session {
         self.routes.as_ref()?.relay
     }
 
+    /// If the session is a proxy's read stream, the role generation in which it was opened.
+    pub(crate) fn read_stream_generation(&self) -> Option<u64> {
+        self.routes.as_ref()?.read_stream_generation
+    }
+
     /// Whether this is a stream, and the command selects the database or other context for the commands after it.
     pub(crate) fn depends_on_success_of(&self, entry: &Entry) -> bool {
         self.names.is_stream()
             && entry.sets_stream_context()
+            // A read stream answers this at admission, and closes itself if that fails.
+            && !(entry.full_name == "session|resume" && self.read_stream_generation().is_some())
             // Inside a transaction, these commands are the client's, and are only queued.
             && (entry.spec.name == "multi" || !self.restrictions.has(Restrictions::IN_MULTI))
     }

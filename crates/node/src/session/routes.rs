@@ -27,6 +27,8 @@ pub struct Routes {
     pub relay: Option<Relay>,
     /// The node that forwards this session's commands over a peer link.
     pub origin: Option<NodeId>,
+    /// See [`Session::read_stream_generation`].
+    pub(crate) read_stream_generation: Option<u64>,
     /// SESSION ROUTING: whether commands for other shards are forwarded. `None` follows `shard-routing`.
     pub forwards: Option<bool>,
     /// Set by READONLY.

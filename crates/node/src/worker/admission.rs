@@ -45,17 +45,15 @@ impl Worker {
         {
             return Some(ran);
         }
-        if restrictions.has(Restrictions::UNAUTHENTICATED) {
-            if !self.node.requires_auth() {
-                session.restrictions.clear(Restrictions::UNAUTHENTICATED);
-                session.record.unmark(Mark::UNAUTHENTICATED);
-            } else if !entry.spec.flags.has(Flags::NO_AUTH) {
-                return Some(self.reject(session, NOAUTH, out));
-            }
+        if self.must_log_in(session) && !entry.spec.flags.has(Flags::NO_AUTH) {
+            return Some(self.reject(session, NOAUTH, out));
         }
         if session.is_peer()
             && let Some(ran) = self.refuse_peer(session, out)
         {
+            return Some(ran);
+        }
+        if let Some(ran) = self.admit_read_stream(session, (entry, args), out) {
             return Some(ran);
         }
         if let Some(ran) = self.authorize(session, entry, args, out) {
@@ -101,6 +99,15 @@ impl Worker {
         let regions = self.node.regions.as_ref()?;
         let flags = if entry.runs_script() { Flags::READONLY } else { entry.spec.flags };
         multi_leader::refusal(&self.node, regions, &Spec { flags, ..entry.spec })
+    }
+
+    /// Whether the session has yet to authenticate. It no longer has to once the password is removed.
+    fn must_log_in(&self, session: &mut Session) -> bool {
+        if session.restrictions.has(Restrictions::UNAUTHENTICATED) && !self.node.requires_auth() {
+            session.restrictions.clear(Restrictions::UNAUTHENTICATED);
+            session.record.unmark(Mark::UNAUTHENTICATED);
+        }
+        session.restrictions.has(Restrictions::UNAUTHENTICATED)
     }
 
     /// Starts a pause. Returns false if an earlier command may still be running on another worker; retry when woken.

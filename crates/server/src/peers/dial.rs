@@ -59,67 +59,68 @@ impl Dialler {
         if *door == PortKind::Clients && self.node.settings.migration.tls.load(Relaxed) {
             return Err(ONLY_REDIS_OVER_TLS.into());
         }
-        let stream = connect(host, *port)?;
-        let stream = match door {
-            PortKind::Peers => stream,
-            PortKind::Clients => {
-                let port = self.ask(stream).map_err(|error| {
-                    format!("cannot get the peer port from {host}:{port}: {error}")
-                })?;
-                connect(host, port)?
-            }
+        let port = match door {
+            PortKind::Peers => *port,
+            PortKind::Clients => look_up_peer_port(&self.node, host, *port)?,
         };
+        let stream = connect(host, port)?;
         stream.set_nonblocking(true).map_err(|error| error.to_string())?;
         Ok(stream)
     }
+}
 
-    /// Asks at the door for clients where the door for nodes is.
-    fn ask(&self, stream: TcpStream) -> Result<u16, String> {
-        let settings = &self.node.settings.replication;
-        let (user, password) = (bytes(&settings.masteruser), bytes(&settings.masterauth));
-        // Without masterauth, a follower that holds the stored users can still log in.
-        let login = auth::node_login(&self.node).filter(|_| password.is_empty());
-        let request = |auth_name: &[u8]| {
-            let mut request = login.clone().unwrap_or_default();
-            match (user.is_empty(), password.is_empty()) {
-                (_, true) => {}
-                (true, false) => encode_command(&mut request, &[auth_name, &password]),
-                (false, false) => encode_command(&mut request, &[auth_name, &user, &password]),
-            }
-            encode_command(&mut request, &[b"REPLICATION", b"PEER"]);
-            request
-        };
-        let mut lines = Lines::new(stream);
-        lines.send(&request(b"AUTH")).map_err(|error| error.to_string())?;
-        if !password.is_empty() {
-            let mut answer = lines.next_line()?;
-            if answer.starts_with(UNKNOWN_COMMAND)
-                && let Some(renamed) = TABLE.translate(b"AUTH", Names::Original, Names::Client)
-            {
-                lines.next_line()?;
-                lines.send(&request(renamed)).map_err(|error| error.to_string())?;
-                answer = lines.next_line()?;
-            }
-            if answer.starts_with(UNKNOWN_COMMAND) {
-                // The reply repeats the password.
-                return Err(
-                    "it has renamed or disabled AUTH; give AUTH one name on both nodes".into()
-                );
-            }
-            if !answer.starts_with("+OK") {
-                return Err(format!("it rejected masterauth: {answer}"));
-            }
+/// Asks the node at a client address for its peer port. Blocks.
+pub(crate) fn look_up_peer_port(node: &Node, host: &str, port: u16) -> Result<u16, String> {
+    ask(node, connect(host, port)?)
+        .map_err(|error| format!("cannot get the peer port from {host}:{port}: {error}"))
+}
+
+fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
+    let settings = &node.settings.replication;
+    let (user, mut password) = (bytes(&settings.masteruser), bytes(&settings.masterauth));
+    if password.is_empty() && node.proxy.get().is_some() {
+        password = bytes(&node.settings.requirepass);
+    }
+    // Without masterauth, a follower that holds the stored users can still log in.
+    let login = auth::node_login(node).filter(|_| password.is_empty());
+    let request = |auth_name: &[u8]| {
+        let mut request = login.clone().unwrap_or_default();
+        match (user.is_empty(), password.is_empty()) {
+            (_, true) => {}
+            (true, false) => encode_command(&mut request, &[auth_name, &password]),
+            (false, false) => encode_command(&mut request, &[auth_name, &user, &password]),
         }
-        if login.is_some() {
-            // A leader with other users refuses the login, but may not require one.
+        encode_command(&mut request, &[b"REPLICATION", b"PEER"]);
+        request
+    };
+    let mut lines = Lines::new(stream);
+    lines.send(&request(b"AUTH")).map_err(|error| error.to_string())?;
+    if !password.is_empty() {
+        let mut answer = lines.next_line()?;
+        if answer.starts_with(UNKNOWN_COMMAND)
+            && let Some(renamed) = TABLE.translate(b"AUTH", Names::Original, Names::Client)
+        {
             lines.next_line()?;
+            lines.send(&request(renamed)).map_err(|error| error.to_string())?;
+            answer = lines.next_line()?;
         }
-        let answer = lines.next_line()?;
-        match answer.strip_prefix(':').and_then(|port| port.parse().ok()) {
-            Some(0) => Err("it has no peer port (its `peer` parameter is off)".into()),
-            Some(port) => Ok(port),
-            None => Err(format!("it replied: {answer}")),
+        if answer.starts_with(UNKNOWN_COMMAND) {
+            // The reply repeats the password.
+            return Err("it has renamed or disabled AUTH; give AUTH one name on both nodes".into());
         }
+        if !answer.starts_with("+OK") {
+            return Err(format!("it rejected masterauth: {answer}"));
+        }
+    }
+    if login.is_some() {
+        // A leader with other users refuses the login, but may not require one.
+        lines.next_line()?;
+    }
+    let answer = lines.next_line()?;
+    match answer.strip_prefix(':').and_then(|port| port.parse().ok()) {
+        Some(0) => Err("it has no peer port (its `peer` parameter is off)".into()),
+        Some(port) => Ok(port),
+        None => Err(format!("it replied: {answer}")),
     }
 }
 

@@ -31,7 +31,7 @@ use trefoil_transport::{Arrival, Connector, Ends};
 
 use crate::clock::wall_ms;
 use dial::Dialler;
-pub(crate) use dial::connect;
+pub(crate) use dial::{connect, look_up_peer_port};
 use farewell::Farewells;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};

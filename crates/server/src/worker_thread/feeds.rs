@@ -1,5 +1,5 @@
 //! Invalidation feeds, for client-side caching in a leaderless cluster with `n`, and for reads
-//! that are forwarded to other shards.
+//! that are forwarded to other shards or by a proxy.
 //!
 //! A node there doesn't receive writes to shards that it doesn't store. While it has tracking
 //! clients, it subscribes to the names of changed keys on every other node (CLIENT TRACKING BCAST),
@@ -45,6 +45,13 @@ impl Feeds {
         if node.sharding.tracks_other_shards.load(Relaxed) {
             missing.extend(node.other_shard_leaders());
         }
+        if node.proxy.get().is_some() {
+            missing.extend(node.replication.leader().and_then(|leader| {
+                Some(Arc::new(Home { node: leader.node?, host: leader.host, port: leader.port }))
+            }));
+        }
+        missing.sort_by_key(|home| home.node);
+        missing.dedup_by_key(|home| home.node);
         missing.retain(|home| !self.0.contains_key(&home.node));
         for home in missing {
             let (id, shared) = (home.node, Arc::clone(node));

@@ -90,12 +90,16 @@ pub enum LinkKind {
     Level = 6,
     /// Repeated exchanges of clock reports. From version 3.
     Clock = 7,
+    /// Reports or published messages for a proxy. From version 3.
+    Proxy = 8,
 }
 
 impl LinkKind {
     fn from_byte(byte: u8) -> Option<LinkKind> {
-        use LinkKind::{Clock, Control, Forward, Level, Membership, Replication, Shard, Status};
-        [Replication, Control, Membership, Forward, Status, Shard, Level, Clock]
+        use LinkKind::{
+            Clock, Control, Forward, Level, Membership, Proxy, Replication, Shard, Status,
+        };
+        [Replication, Control, Membership, Forward, Status, Shard, Level, Clock, Proxy]
             .into_iter()
             .find(|&kind| kind as u8 == byte)
     }

@@ -232,7 +232,10 @@ fn is_stored_elsewhere(node: &Node, token: &Token) -> bool {
 }
 
 fn own_region(node: &Node) -> RegionId {
-    node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own())
+    match node.proxy.get() {
+        Some(proxy) => proxy.view().region,
+        None => node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own()),
+    }
 }
 
 /// Resumes from this node's own position if it has the writes that the token's version vector covers.

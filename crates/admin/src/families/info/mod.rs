@@ -5,6 +5,7 @@ mod backup;
 mod cluster;
 mod commands;
 mod memory;
+mod proxy;
 mod redis_links;
 mod replication;
 mod sections;
@@ -68,7 +69,11 @@ fn context(node: &Node, now_ms: u64) -> InfoContext<'_> {
 
 fn text(seen: &InfoContext<'_>, is_wanted: impl Fn(&Section) -> bool) -> String {
     let mut lines = Lines::default();
-    for section in sections::ALL.iter().filter(|section| is_wanted(section)) {
+    let all: Vec<&Section> = match seen.node.proxy.get() {
+        Some(_) => proxy::all().collect(),
+        None => sections::ALL.iter().collect(),
+    };
+    for section in all.into_iter().filter(|section| is_wanted(section)) {
         lines.section(section.title);
         (section.write)(seen, &mut lines);
     }

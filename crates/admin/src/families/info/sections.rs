@@ -43,7 +43,10 @@ pub(super) struct Section {
     pub(super) write: fn(&InfoContext<'_>, &mut Lines),
 }
 
-const fn section(title: &'static str, write: fn(&InfoContext<'_>, &mut Lines)) -> Section {
+pub(super) const fn section(
+    title: &'static str,
+    write: fn(&InfoContext<'_>, &mut Lines),
+) -> Section {
     Section { title, is_default: true, write }
 }
 

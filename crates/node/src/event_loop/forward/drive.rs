@@ -141,6 +141,7 @@ impl EventLoop {
                 }
                 let (to, purpose) = match lane.target {
                     Target::Rerouted => (node.id, Purpose::Reroute(lane.to.0)),
+                    Target::Follower => (lane.to, Purpose::Reads),
                     _ if names == Names::Original => (lane.to, Purpose::RecordedCommands),
                     _ => (lane.to, Purpose::Commands),
                 };
@@ -222,7 +223,9 @@ impl EventLoop {
                 && table
                     .as_ref()
                     .is_some_and(|it| it.leaders.values().all(|it| it.node != lane.to));
-            if is_deposed || (is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX)) {
+            if lane.target == Target::Follower && self.worker.node.read_replica() != Some(lane.to) {
+                self.relay_to(key, Some(LaneFailure::Gone("it no longer serves reads".into())));
+            } else if is_deposed || (is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX)) {
                 self.relay_to(key, Some(LaneFailure::Gone("the leader changed".into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
                 self.relay_to(key, Some(LaneFailure::TimedOut));

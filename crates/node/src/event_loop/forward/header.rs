@@ -25,6 +25,8 @@ pub enum Purpose {
     },
     /// Like `Commands`, and asks the target to log the replies to writes. It needs feature level 3.
     RecordedCommands,
+    /// Runs a proxy's reads on a follower, or refuses them with NOTDONE.
+    Reads,
 }
 
 /// The first frame of a stream.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, NodeId, Position};
+use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::mux::Event;
 use trefoil_wire::resp::ReplyBuf;
 
@@ -107,6 +108,10 @@ impl EventLoop {
             Purpose::Commands | Purpose::RecordedCommands => {
                 return Err("it is not the leader".into());
             }
+            Purpose::Reads => {
+                freshness.consistency = Some(Consistency::Session);
+                session.routes().read_stream_generation = Some(role_generation);
+            }
             Purpose::MessagesFromFollower => {
                 session.routes().relay = Some(Relay::Follower(origin.node));
             }
@@ -125,10 +130,7 @@ impl EventLoop {
 
 /// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on any replica.
 fn logs_replies(node: &Node) -> bool {
-    let quorums = node.quorums();
-    let is_leaderless = quorums.reads.max(quorums.writes) > 1
-        || node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some());
-    !is_leaderless && node.settings.memcache.persistence.load(Relaxed)
+    !node.is_leaderless() && node.settings.memcache.persistence.load(Relaxed)
 }
 
 /// Sends a recorded stream a new mark if the log has grown, which keeps a search for its commands short.

@@ -3,13 +3,14 @@
 use std::io::ErrorKind;
 use std::ops::Range;
 
-use trefoil_clock::{NodeId, Shards};
+use trefoil_clock::{NodeId, Position, Shards};
 use trefoil_wire::resp::Protocol;
 
 use super::failure::LaneFailure;
 use super::stream::Stream;
 use crate::event_loop::Socket as _;
 use crate::journal::Mark;
+use crate::session::ForwardedRequest;
 
 /// Settled bytes are removed from the buffer once there are this many.
 const COMPACT_BYTES: usize = 64 << 10;
@@ -18,10 +19,27 @@ const COMPACT_BYTES: usize = 64 << 10;
 pub(super) enum Target {
     /// This follower's leader, whose log position advances the client's session.
     Leader,
+    /// The follower that serves a proxy's reads. Its position advances the session too.
+    Follower,
     /// A leaderless replica or a shard's leader, which may be this node.
     Replica,
     /// A session on this node that finds other replicas for the commands of a failed lane.
     Rerouted,
+}
+
+impl Target {
+    pub(super) fn of(forwarded: &ForwardedRequest) -> Target {
+        match forwarded.home {
+            Some(_) => Target::Replica,
+            None if forwarded.is_follower_read => Target::Follower,
+            None => Target::Leader,
+        }
+    }
+
+    /// Whether replies are held back until the target's position has advanced the session.
+    pub(super) fn reports_position(self) -> bool {
+        matches!(self, Target::Leader | Target::Follower)
+    }
 }
 
 /// The settings that the remote session shares with the client's.
@@ -45,6 +63,8 @@ pub(super) struct Lane {
     pub(super) context: Context,
     /// The leader has been asked whether it has the writes that the session has observed.
     pub(super) has_resumed: bool,
+    /// The newest position that a follower has been told to wait for.
+    pub(super) resumed_at: Option<Position>,
     /// Commands from offset `base` of the stream on.
     pub(super) output: Vec<u8>,
     base: u64,
@@ -82,6 +102,7 @@ impl Lane {
             stream: None,
             context,
             has_resumed: false,
+            resumed_at: None,
             output: Vec::new(),
             base: 0,
             written: 0,

@@ -16,6 +16,7 @@ mod cancel;
 mod census;
 mod drive;
 mod failure;
+mod follower_read;
 mod header;
 mod inbound;
 mod inquiry;
@@ -297,13 +298,14 @@ impl Upstream {
         if self.unasked >= BATCH_MAX || forwarded.patient {
             self.ask_position();
         }
-        let target = if forwarded.home.is_some() { Target::Replica } else { Target::Leader };
+        let target = Target::of(&forwarded);
         let lane = self.lane_to(forwarded.to, target);
         if session.needs_leader() && session.is_running("watch") {
             self.watch_lane = Some(lane);
         }
         self.set_context(lane, session, Shards::NONE);
         self.resume_on_leader(lane, session, node);
+        self.resume_on_follower(lane, session, node);
         let declared = session.take_declared_reads();
         if declared.is_some() {
             self.put_words(lane, ReplyKind::Own, &[b"SESSION", b"READS", b"START"]);
@@ -315,7 +317,7 @@ impl Upstream {
             }
         }
         self.put_relayed(lane, ReplyKind::Reply(forwarded), session, |out| put_command(out, args));
-        self.unasked += u32::from(target == Target::Leader);
+        self.unasked += u32::from(target.reports_position());
         if let Some(declared) = declared {
             self.put_words(lane, ReplyKind::Reads(declared), &[b"SESSION", b"READS", b"STOP"]);
         }

@@ -9,7 +9,7 @@ use trefoil_wire::resp::client::{Value, decode};
 use super::super::connection::Connection;
 use super::failure::LaneFailure;
 use super::scan::Outcome;
-use super::{Expected, Held, ReplyKind, Split, Target, Upstream};
+use super::{Expected, Held, ReplyKind, Split, Upstream};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
@@ -52,6 +52,9 @@ impl Upstream {
         }
         if self.answered.is_empty() {
             self.settle();
+        }
+        if client.session.login.changes_users {
+            node.await_users_on_proxy();
         }
         self.end_blocking(&mut client.session);
         for at in 0..self.lanes.len() {
@@ -251,7 +254,7 @@ impl Upstream {
             client.out.extend(&std::mem::take(&mut self.reply.pushes).into_bytes());
         }
         client.count_reply();
-        if self.lanes[self.expected[0].lane].target == Target::Leader {
+        if self.lanes[self.expected[0].lane].target.reports_position() {
             self.held.get_or_insert(Held { from, start });
         }
     }

@@ -127,6 +127,7 @@ impl Worker {
             patient: entry.spec.flags.has(Flags::BLOCKING),
             queue: None,
             watched: false,
+            is_follower_read: false,
             selects: None,
             deselected: None,
             spread: Some(Box::new(ScatterGather::new(parts, Merge::of(entry.spec.tips)))),
@@ -206,6 +207,7 @@ pub(super) fn send(session: &mut Session, entry: &Entry, target: Target) -> Ran 
         deselected: None,
         queue,
         watched: session.needs_leader() && kind == Kind::End,
+        is_follower_read: kind == Kind::FollowerRead,
         spread: None,
     };
     match kind {

@@ -1,5 +1,6 @@
 //! Routing on a follower: it forwards writes and transactions to the leader, and serves reads once it is fresh enough.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{Flags, stream_read_blocks};
@@ -83,6 +84,9 @@ impl Worker {
 
     /// A read is answered here if it can be.
     fn route_follower_read(&mut self, session: &mut Session, kind: Kind) -> Route {
+        if self.node.proxy.get().is_some() {
+            return self.route_to_leader(kind);
+        }
         let settings = &self.node.settings;
         if !self.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
             return Route::refuse(STALE);
@@ -106,7 +110,7 @@ impl Worker {
     fn route_behind_forwarded(&mut self, session: &Session, kind: Kind) -> Route {
         let writes = self.node.settings.freshness.follower_writes();
         let goes = match kind {
-            Kind::Read | Kind::Asks => true,
+            Kind::Read | Kind::FollowerRead | Kind::Asks => true,
             Kind::Write | Kind::Watch => writes == FollowerWrites::Forward,
             Kind::Unwatch => session.needs_leader(),
             Kind::Multi | Kind::Scan | Kind::End | Kind::Local => false,
@@ -119,6 +123,10 @@ impl Worker {
     }
 
     pub(super) fn route_to_leader(&mut self, kind: Kind) -> Route {
+        // A proxy has one stream per shard, which keeps keyless commands in order with the others.
+        if let (Some(_), Some(table)) = (self.node.proxy.get(), &self.slots.table) {
+            return Route::to_home(Arc::clone(&self.slots.homes[&table.owner(0)]), kind);
+        }
         match self.follower.leader {
             Some(node) => Route::Forward(Target { node, home: None, kind }),
             None => self.wait_for_leader(NO_LEADER),

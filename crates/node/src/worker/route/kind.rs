@@ -10,6 +10,8 @@ use crate::table::{Entry, Run};
 pub(in crate::worker) enum Kind {
     Write,
     Read,
+    /// A read that a proxy sends to a follower. No command has this kind by itself.
+    FollowerRead,
     /// SCAN: its cursor means something to this node only.
     Scan,
     /// WATCH.
@@ -67,7 +69,9 @@ pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
 /// Whether a command accesses data and so needs a leader. Queueing it inside MULTI does not.
 pub(in crate::worker) fn needs_leader(session: &Session, entry: &Entry) -> bool {
     match Kind::of(entry) {
-        Kind::Write | Kind::Read | Kind::Scan | Kind::Watch | Kind::Asks => !session.queues(entry),
+        Kind::Write | Kind::Read | Kind::FollowerRead | Kind::Scan | Kind::Watch | Kind::Asks => {
+            !session.queues(entry)
+        }
         Kind::End if entry.spec.name == "exec" => {
             session.queue().is_some_and(|queue| !queue.is_broken())
         }

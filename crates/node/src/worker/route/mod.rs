@@ -16,6 +16,8 @@ mod leader;
 mod peer;
 mod pipeline;
 mod primary;
+mod proxy;
+mod read_stream;
 mod replicas;
 mod slots;
 mod transaction;
@@ -141,6 +143,9 @@ impl Worker {
     fn route(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         if self.node.settings.replication.is_witness() {
             return leader::route_idle(session, command, WITNESS);
+        }
+        if let Some(route) = self.route_on_proxy(session, command) {
+            return route;
         }
         if let Some(route) = self.route_by_slot(session, command) {
             return route;

@@ -1,4 +1,4 @@
-//! Lets a leaderless node, or a shard's leader, have one client's pipeline in flight on several nodes.
+//! Lets a leaderless node, a shard's leader or a proxy have one client's pipeline in flight on several nodes.
 //!
 //! A session normally uses one node at a time. For plain commands on keys it only keeps each shard on one node; see
 //! [`crate::session::Routes`].
@@ -35,8 +35,8 @@ impl Worker {
             || session.routes().is_sequential;
         let shards: Shards =
             entry.key_indexes(args).map(|at| shard_of_slot(slot_of(args.get(at)))).collect();
-        (is_plain && !is_ordered && !shards.is_empty() && self.node.replication.is_leading())
-            .then_some(shards)
+        let fans_out = self.node.replication.is_leading() || self.node.proxy.get().is_some();
+        (is_plain && !is_ordered && !shards.is_empty() && fans_out).then_some(shards)
     }
 
     /// Forwards a command although other nodes have not answered earlier ones.

@@ -1,0 +1,63 @@
+//! The state that a proxy's workers share with the threads that watch its cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, MutexGuard};
+
+use trefoil_clock::{NodeId, RegionId};
+use trefoil_cluster::state::PeerAddress;
+use trefoil_replica::replication::{LinkState, Role};
+use trefoil_replica::sync::lock;
+
+use super::Node;
+
+/// What a proxy knows beyond a follower's leader link and slot table.
+#[derive(Default)]
+pub struct Proxy {
+    view: Mutex<ProxyView>,
+    /// When the leader was asked for the ACL users that are in force, on the lease clock.
+    pub(crate) users_asked_ms: AtomicU64,
+    /// A client has subscribed, so the proxy needs the leaders' messages.
+    pub(crate) wants_messages: AtomicBool,
+}
+
+/// The cluster as a proxy sees it.
+#[derive(Default)]
+pub struct ProxyView {
+    /// The peer address of each known node.
+    pub addresses: BTreeMap<NodeId, PeerAddress>,
+    /// The leader of each shard.
+    pub leaders: BTreeSet<NodeId>,
+    /// The leaders that are sending their published messages.
+    pub feeds: BTreeSet<NodeId>,
+    /// The follower that serves reads.
+    pub replica: Option<NodeId>,
+    /// The region in the cluster's session tokens.
+    pub region: RegionId,
+    /// The watched addresses, and whether each has responded within the last second.
+    pub links: Vec<(String, bool)>,
+}
+
+impl Proxy {
+    /// Locks the view. Every worker needs it, so hold it briefly.
+    pub fn view(&self) -> MutexGuard<'_, ProxyView> {
+        lock(&self.view)
+    }
+}
+
+impl Node {
+    /// Whether this node is a follower that a proxy may read from.
+    pub(crate) fn serves_proxy_reads(&self) -> bool {
+        let replication = &self.replication;
+        replication.role() == Role::Following
+            && replication.is_ready()
+            && replication.leader().is_some_and(|link| link.state == LinkState::Streaming)
+            && !self.settings.replication.is_witness()
+            && !self.sharding.is_enabled()
+    }
+
+    /// On a proxy, the follower that serves reads.
+    pub(crate) fn read_replica(&self) -> Option<NodeId> {
+        self.proxy.get()?.view().replica
+    }
+}

@@ -1,0 +1,126 @@
+//! The report with which a node answers each poll of a proxy (docs/formats/proxy.md).
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::{ClusterId, Epoch, EpochEntry, Lsn, NodeId, RegionId};
+use trefoil_cluster::control::encode_state;
+use trefoil_cluster::feature_level::Levels;
+use trefoil_store::catalog::Namespace;
+
+use crate::auth::read;
+use crate::node::Node;
+
+/// One node's knowledge of its cluster. Large parts are left out until they change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    pub(super) node: NodeId,
+    /// The id of the log, which session tokens carry.
+    pub(super) cluster: ClusterId,
+    /// The id of the control plane. Nodes that are linked by REPLICAOF each have their own.
+    pub(super) control_cluster: Option<ClusterId>,
+    pub(super) region: RegionId,
+    pub(super) zone: Vec<u8>,
+    pub(super) levels: Levels,
+    pub(super) is_leaderless: bool,
+    pub(super) requires_auth: bool,
+    pub(super) databases: u8,
+    pub(super) serves_reads: bool,
+    /// Present if the cluster is managed and its state has changed.
+    pub(super) control: Option<ControlUpdate>,
+    /// Present if the node leads and holds its lease.
+    pub(super) leading: Option<Leading>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ControlUpdate {
+    /// The number of disaster recoveries, and the index of the last applied entry.
+    pub(super) version: (u64, u64),
+    pub(super) voters: BTreeSet<NodeId>,
+    pub(super) state: Vec<u8>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Leading {
+    pub(super) epoch: Epoch,
+    /// The last record, which orders the reports that arrive on different links.
+    pub(super) last: Lsn,
+    /// Present in the first of consecutive reports as the leader, and after either part has changed.
+    pub(super) history: Option<History>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct History {
+    pub(super) epochs: Vec<EpochEntry>,
+    pub(super) users: Vec<u8>,
+}
+
+impl Report {
+    /// Returns `None` if the bytes are malformed. Later releases may append fields.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Report> {
+        postcard::from_bytes(bytes).ok()
+    }
+
+    pub(super) fn cluster_ids(&self) -> Vec<ClusterId> {
+        self.control_cluster.into_iter().chain([self.cluster]).collect()
+    }
+}
+
+/// A node's end of one link. It remembers what the proxy has received.
+#[derive(Default)]
+pub struct Reporter {
+    control: Option<(u64, u64)>,
+    /// The role generation, the epoch and the version of the users.
+    history: Option<(u64, Epoch, u64)>,
+}
+
+impl Reporter {
+    /// Encodes the next report.
+    pub fn report(&mut self, node: &Node) -> Vec<u8> {
+        let report = Report {
+            node: node.id,
+            cluster: node.replication.cluster(),
+            control_cluster: node.control_plane.view().map(|view| view.state.cluster),
+            region: node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own()),
+            zone: read(&node.settings.replication.zone),
+            levels: node.feature_level.report().levels,
+            is_leaderless: node.is_leaderless(),
+            requires_auth: node.requires_auth(),
+            databases: node.keyspace.databases,
+            serves_reads: node.serves_proxy_reads(),
+            control: self.control(node),
+            leading: self.leading(node),
+        };
+        postcard::to_extend(&report, Vec::new()).expect("a vector takes any report")
+    }
+
+    fn control(&mut self, node: &Node) -> Option<ControlUpdate> {
+        let view = node.control_plane.view().filter(|view| view.state.is_managed())?;
+        let version = (view.state.incarnation.count, view.index.0);
+        (self.control.replace(version) != Some(version)).then(|| ControlUpdate {
+            version,
+            voters: view.voters.clone(),
+            state: encode_state(&view.state),
+        })
+    }
+
+    fn leading(&mut self, node: &Node) -> Option<Leading> {
+        let (sent, replication) = (self.history.take(), &node.replication);
+        let generation = replication.role_generation();
+        if !replication.is_leading() || !node.control_plane.lease.holds() {
+            return None;
+        }
+        let (epoch, last) = (replication.epoch(), node.keyspace.sequencer().last_lsn());
+        let version = (generation, epoch, node.users_version());
+        let history = (sent != Some(version)).then(|| {
+            let mut users = Vec::new();
+            let catalog = node.keyspace.catalog();
+            catalog.encode_some(|namespace, _| namespace == Namespace::Users, &mut users);
+            History { epochs: replication.epochs().entries().to_vec(), users }
+        });
+        // A node that has stopped leading may have emptied its catalog for a full sync.
+        self.history = Some(version).filter(|_| replication.role_generation() == generation);
+        self.history.map(|_| Leading { epoch, last, history })
+    }
+}

@@ -1,0 +1,131 @@
+//! The parameters that a proxy accepts. It refuses the others, because they would have no effect.
+
+use std::sync::RwLock;
+
+use trefoil_config::settings::Settings;
+
+use super::Contact;
+use crate::auth::read;
+
+/// Besides these, a proxy accepts its own parameters.
+const PARAMETERS: &[&str] = &[
+    "bind",
+    "port",
+    "unixsocket",
+    "unixsocketperm",
+    "tcp-backlog",
+    "tcp-keepalive",
+    "protected-mode",
+    "tls-port",
+    "tls-cert-file",
+    "tls-key-file",
+    "tls-ca-cert-file",
+    "tls-auth-clients",
+    "threads",
+    "requirepass",
+    "requirepass-file",
+    "aclfile",
+    "acllog-max-len",
+    "acl-pubsub-default",
+    "maxclients",
+    "maxmemory-clients",
+    "timeout",
+    "client-query-buffer-limit",
+    "client-output-buffer-limit",
+    "proto-max-bulk-len",
+    "databases",
+    "peer-secret",
+    "peer-secret-file",
+    "peer-secret-alternate",
+    "peer-secret-alternate-file",
+    "peer-tls-cert-file",
+    "peer-tls-key-file",
+    "peer-tls-ca-cert-file",
+    "masterauth",
+    "masterauth-file",
+    "masteruser",
+    "zone",
+    "forward-timeout",
+    "leader-wait",
+    "default-consistency",
+    "session-scope",
+    "tracking-table-max-keys",
+    "loglevel",
+    "logfile",
+    "log-format",
+    "daemonize",
+    "supervised",
+    "pidfile",
+];
+
+/// The settings that make a node behave as a proxy.
+const FIXED: &[(&[u8], &[u8])] = &[
+    (b"persistence", b"no"),
+    (b"http", b"off"),
+    (b"peer", b"off"),
+    (b"session-wait", b"0"),
+    (b"shard-routing", b"forward"),
+    (b"load-balanced", b"yes"),
+];
+
+/// Checks and completes a proxy's settings. Returns the addresses at which it looks for its cluster.
+///
+/// # Errors
+/// A parameter is missing, invalid or not for a proxy.
+pub fn configure(settings: &Settings) -> Result<Vec<Contact>, String> {
+    let is_own = |name: &str| trefoil_config::PROXY.iter().any(|it| it.name == name);
+    let mut given = trefoil_config::all().map(|it| it.name).filter(|it| settings.is_given(it));
+    if let Some(name) = given.find(|name| !PARAMETERS.contains(name) && !is_own(name)) {
+        return Err(format!("--{name} has no effect on a proxy; set it on the cluster's nodes"));
+    }
+    if settings.is_given("zone") && !settings.proxy.reads_from_replica() {
+        return Err("--zone only chooses the replica to read from; add --read-from replica".into());
+    }
+    let mut seeds = parse("cluster", &settings.proxy.cluster, Contact::Client)?;
+    if !seeds.is_empty() && settings.is_given("peer-tls-cert-file") {
+        return Err("--cluster asks for the nodes' peer ports in plaintext; with peer TLS, give \
+                    their peer addresses in --cluster-peers instead"
+            .into());
+    }
+    seeds.extend(parse("cluster-peers", &settings.proxy.cluster_peers, Contact::Peer)?);
+    if seeds.is_empty() {
+        return Err("a proxy needs --cluster HOST:PORT,... with some of the cluster's nodes".into());
+    }
+    trefoil_config::put(settings, FIXED).expect("the fixed values are valid");
+    Ok(seeds)
+}
+
+/// Fails if a node was given a parameter of `trefoil proxy`.
+///
+/// # Errors
+/// The text names the parameter.
+pub fn refuse_on_node(settings: &Settings) -> Result<(), String> {
+    match trefoil_config::PROXY.iter().map(|it| it.name).find(|name| settings.is_given(name)) {
+        Some(name) => Err(format!(
+            "--{name} is a parameter of `trefoil proxy`; a node finds its cluster with --join"
+        )),
+        None => Ok(()),
+    }
+}
+
+fn parse(
+    flag: &str,
+    list: &RwLock<Vec<u8>>,
+    contact: fn(trefoil_cluster::state::PeerAddress) -> Contact,
+) -> Result<Vec<Contact>, String> {
+    let list = String::from_utf8_lossy(&read(list)).replace(',', " ");
+    let invalid = |word| format!("--{flag} {word}: expected HOST:PORT");
+    list.split_whitespace().map(|it| it.parse().map(contact).map_err(|_| invalid(it))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_accepted_parameters_exist_under_these_names() {
+        for name in PARAMETERS {
+            assert_eq!(trefoil_config::find(name.as_bytes()).map(|it| it.name), Some(*name));
+        }
+    }
+}

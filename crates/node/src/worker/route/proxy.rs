@@ -1,0 +1,130 @@
+//! Routing on a proxy, where it differs from a follower's: the proxy has no data to read, and no
+//! cluster state to report or change.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Lsn, Shards};
+use trefoil_commands::{Flags, Group};
+use trefoil_replication::single_leader::{Consistency, Token};
+
+use super::{Command, Kind, LOCAL, Route, Target};
+use crate::node::Proxy;
+use crate::session::Session;
+use crate::table::{Entry, Run};
+use crate::worker::Worker;
+use crate::worker::follower_read::ReadRoute;
+
+const NO_FEED: &str =
+    "MASTERDOWN the proxy cannot receive messages from every leader; nothing was done";
+const FOREIGN_TOKEN: &str =
+    "ERR the session token is from another cluster or region, which a proxy cannot wait for";
+
+impl Worker {
+    /// Returns `None` if the command is routed as on a follower.
+    pub(super) fn route_on_proxy(
+        &mut self,
+        session: &mut Session,
+        command @ Command { entry, kind, .. }: Command<'_>,
+    ) -> Option<Route> {
+        let proxy = &Arc::clone(self.node.proxy.get()?);
+        if kind == Kind::Local && !is_available(entry) {
+            return Some(Route::refuse(format!(
+                "ERR '{}' is not available through a proxy; send it to a node of the cluster",
+                entry.full_name
+            )));
+        }
+        if self.slots.table.is_some() {
+            // Commands and watches from before the cluster was sharded are on another stream.
+            if command.is_behind_others && session.routes().node_of(Shards::ALL).is_none() {
+                return Some(Route::Wait);
+            }
+            if session.slot_watch().is_none() {
+                session.abandon_leader();
+            }
+        }
+        if session.queue().is_some() {
+            return None;
+        }
+        match entry.full_name.as_str() {
+            "subscribe" | "psubscribe" | "ssubscribe" if command.is_behind_others => {
+                Some(Route::Wait)
+            }
+            "subscribe" | "psubscribe" | "ssubscribe" => Some(self.await_feeds(proxy, session)),
+            "session|resume" if self.is_foreign_token(proxy, command.args.get(2)) => {
+                Some(Route::refuse(FOREIGN_TOKEN))
+            }
+            "session|token" | "config|get" => Some(self.route_to_leader(Kind::Asks)),
+            _ if self.may_read_from_follower(session, command) => {
+                let node = proxy.view().replica?;
+                let is_in_order = !command.is_behind_others || command.preferred == Some(node);
+                is_in_order.then_some(Route::Forward(Target {
+                    node,
+                    home: None,
+                    kind: Kind::FollowerRead,
+                }))
+            }
+            _ => None,
+        }
+    }
+
+    /// Delays a subscription until the leaders send their messages, so that it misses none.
+    fn await_feeds(&mut self, proxy: &Proxy, session: &mut Session) -> Route {
+        proxy.wants_messages.store(true, Relaxed);
+        let view = proxy.view();
+        if view.leaders.is_subset(&view.feeds) {
+            session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
+            return LOCAL;
+        }
+        drop(view);
+        let patience_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        if self.wait_or_forward(session, patience_ms) != ReadRoute::Wait {
+            return Route::refuse(NO_FEED);
+        }
+        self.put_off();
+        Route::Wait
+    }
+
+    fn is_foreign_token(&self, proxy: &Proxy, token: &[u8]) -> bool {
+        Token::decode(token).is_ok_and(|token| {
+            let is_empty = token.position.lsn == Lsn::ZERO && token.clock.ends().len() == 0;
+            let own = (self.node.replication.cluster(), proxy.view().region);
+            (token.cluster, token.region) != own && !is_empty
+        })
+    }
+
+    fn may_read_from_follower(&self, session: &Session, command: Command<'_>) -> bool {
+        let (Command { entry, kind, .. }, settings) = (command, &self.node.settings);
+        settings.proxy.reads_from_replica()
+            && kind == Kind::Read
+            && matches!(entry.run, Run::Data(..))
+            && !entry.spec.flags.has(Flags::BLOCKING)
+            // A cursor is valid on one node only.
+            && !entry.spec.name.ends_with("scan")
+            // Invalidations come from the leader, and could overtake a follower's reply.
+            && !session.is_tracking()
+            && !session.needs_leader()
+            // Only the leader can verify a token.
+            && session.claim().is_none()
+            && !session.stays(self.writer.now_ms)
+            && match session.consistency(settings) {
+                // The first command learns what the leader had acknowledged when the client connected.
+                Consistency::Session => session.is_probe_done(),
+                Consistency::Eventual => true,
+                Consistency::Bounded(_) | Consistency::Linearizable => false,
+            }
+    }
+}
+
+/// Whether a connection or server command makes sense on a proxy.
+fn is_available(entry: &Entry) -> bool {
+    let name = entry.full_name.as_str();
+    match name.split_once('|').unwrap_or((name, "")) {
+        (_, "help") | ("config", "get" | "resetstat") | ("session", "token" | "resume") => true,
+        // The presentation answers these as a standalone server does.
+        ("cluster", "info" | "nodes" | "shards" | "slots" | "keyslot") | ("sentinel", _) => true,
+        ("acl", "save") | ("session", _) | ("function", "stats") => false,
+        ("acl" | "command" | "info" | "module" | "role" | "shutdown" | "time", _) => true,
+        _ => matches!(entry.spec.group, Group::Connection | Group::Pubsub | Group::Scripting),
+    }
+}

@@ -1,0 +1,36 @@
+//! `trefoil proxy`: workers that forward to a cluster, without data, files or a peer port.
+
+use std::sync::Arc;
+
+use anyhow::{Error, Result};
+use trefoil_clock::{EpochTable, FeatureLevel, NodeId};
+use trefoil_config::settings::Settings;
+use trefoil_log::{ClusterId, Identity};
+use trefoil_transport::{Connector, PeerTls};
+
+use super::diskless::Diskless;
+use super::prepare_process;
+use crate::proxy::Watcher;
+use crate::{front, startup};
+
+/// Runs a proxy until it is told to stop.
+///
+/// # Errors
+/// The settings are invalid, or the cluster is unreachable or unsuitable.
+pub fn serve_proxy(settings: Settings) -> Result<()> {
+    let seeds = trefoil_node::proxy::configure(&settings).map_err(Error::msg)?;
+    if !prepare_process(&settings)? {
+        return Ok(());
+    }
+    let (listeners, tls) = (front::bind(&settings)?, PeerTls::configured(&settings)?);
+    // The cluster's id replaces this one once its leader has answered.
+    let identity = Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) };
+    let process = Diskless::new(settings, (identity, EpochTable::default()))?;
+    let node = Arc::clone(&process.node);
+    let connector = Connector::new(&node.settings, identity, Some(FeatureLevel::V0_3), None, tls);
+    connector.set_node(&node);
+    startup::reload_secrets_on_hangup(&node);
+    Watcher::start(&node, &connector, seeds)?;
+    tracing::info!("trefoil {} is a proxy: it stores no data", env!("CARGO_PKG_VERSION"));
+    process.run(listeners, &connector)
+}
