@@ -128,9 +128,9 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         let server = std::thread::spawn(move || {
-            for answer in ["-LOADING the data is being read\r\n", "*1\r\n"] {
+            for answer in ["+OK\r\n-LOADING the data is being read\r\n", "+OK\r\n*1\r\n"] {
                 let (mut stream, _) = listener.accept().expect("somebody asks");
-                let mut request = [0; 64];
+                let mut request = [0; 1_024];
                 let _ = stream.read(&mut request).expect("a question");
                 stream.write_all(answer.as_bytes()).expect("an answer");
             }
