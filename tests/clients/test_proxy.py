@@ -197,7 +197,6 @@ def test_passwords_and_acls_apply(sharded, proxy, shards):
     group = sharded(shards, 2, **credentials)
     peers = f"127.0.0.1:{group.nodes[0].peer_port}"
     assert "NOAUTH" in refusal(cluster=addresses(group.nodes), peer_secret=SECRET, leader_wait=0)
-    assert "the cluster requires a password" in refusal(cluster_peers=peers, peer_secret=SECRET)
     assert "secret" in refusal(cluster_peers=peers, requirepass="sesame", peer_secret=SECRET * 2, leader_wait=0)
 
     front = proxy(group.nodes, **credentials)
@@ -209,6 +208,47 @@ def test_passwords_and_acls_apply(sharded, proxy, shards):
     assert admin("ACL SETUSER app -set") == "+OK" and app("SET app:1 w").startswith("-NOPERM")
     group.leader(0).ask("ACL", "DELUSER", "app")
     assert app.socket.recv(1) == b""
+
+
+@pytest.mark.parametrize("own", [{}, {"requirepass": "old"}], ids=["no password", "old password"])
+@pytest.mark.parametrize("is_stored", [False, True], ids=["built-in default", "stored default"])
+def test_it_follows_the_leaders_password(node, proxy, own, is_stored):
+    leader = node(peer_secret=SECRET, **own)
+    front = proxy([leader], peer_secret=SECRET, **own)
+    admin = Client(leader, *(["AUTH old"] if own else []))
+    if is_stored:
+        assert admin("ACL SETUSER default -debug") == "+OK"
+    for password, former in (("new", "old"), ("newer", "new")):
+        assert admin(f"CONFIG SET requirepass {password}") == "+OK"
+        until(lambda password=password: Client(front)(f"AUTH {password}") == "+OK", "the new password")
+        assert Client(front)(f"AUTH {former}").startswith("-WRONGPASS")
+        assert Client(front)("PSUBSCRIBE *").startswith("-NOAUTH")
+        assert Client(front, f"AUTH {password}")("SET k v") == "+OK"
+
+
+def test_it_applies_the_leaders_acl_file(node, proxy, tmp_path):
+    users = tmp_path / "users.acl"
+    users.write_text("user default on nopass ~pub:* resetchannels +get +ping\nuser app on >pw ~* &* +@all\n")
+    leader = node(peer_secret=SECRET, aclfile=users)
+    front = proxy([], cluster_peers=f"127.0.0.1:{leader.peer_port}", peer_secret=SECRET)
+    for line in ("PSUBSCRIBE *", "ACL GETUSER app", "GET private"):
+        assert Client(front)(line).startswith("-NOPERM"), line
+    assert Client(front, "AUTH app pw")("SET private v") == "+OK"
+
+
+def test_it_follows_users_that_do_not_fit_a_small_report(node, proxy):
+    leader = node()
+    front = proxy([leader])
+    for number in range(6):
+        leader.ask("ACL", "SETUSER", f"large{number}", *(f"~{at}{'k' * 8_000}" for at in range(100)))
+    leader.ask("ACL", "SETUSER", "late", "on", ">pw")
+    until(lambda: Client(front)("AUTH late pw") == "+OK", "the last user")
+
+
+def test_it_does_not_reveal_renamed_commands(node, tmp_path):
+    config = tmp_path / "trefoil.conf"
+    config.write_text("rename-command FLUSHALL hidden\n")
+    assert "rename-command" in refusal(cluster=addresses([node(config=config)]))
 
 
 def test_tls_on_both_sides(node, proxy, tmp_path):

@@ -42,7 +42,15 @@ pub fn dial(connector: &Connector, address: &str, kind: LinkKind) -> Result<Peer
 }
 
 /// Reads one value. Blocks.
-pub fn receive(PeerStream { transport, unread, .. }: &mut PeerStream) -> io::Result<Value> {
+pub fn receive(stream: &mut PeerStream) -> io::Result<Value> {
+    receive_up_to(stream, REPORT_BYTES_MAX)
+}
+
+/// Like [`receive`], for a value of up to `bytes_max`.
+pub fn receive_up_to(
+    PeerStream { transport, unread, .. }: &mut PeerStream,
+    bytes_max: usize,
+) -> io::Result<Value> {
     let mut buffer = vec![0; 64 << 10];
     retry(transport, Interest::READABLE, READ_TIMEOUT, |transport| {
         loop {
@@ -52,7 +60,7 @@ pub fn receive(PeerStream { transport, unread, .. }: &mut PeerStream) -> io::Res
             }
             match transport.read(&mut buffer)? {
                 0 => return Err(io::Error::other("it closed the connection")),
-                count if unread.len() + count > REPORT_BYTES_MAX => {
+                count if unread.len() + count > bytes_max => {
                     return Err(io::Error::other("its report is too long"));
                 }
                 count => unread.extend_from_slice(&buffer[..count]),

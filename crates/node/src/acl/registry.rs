@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_store::catalog::{Catalog, Namespace};
 
-use super::account::Account;
+use super::account::{Account, Source};
 use super::log::DenialLog;
 use crate::clients::DEFAULT_USER;
 
@@ -29,6 +29,8 @@ pub struct Users {
     /// All accounts by username.
     pub accounts: BTreeMap<Arc<[u8]>, Arc<Account>>,
     pub(crate) from_file: Vec<Arc<Account>>,
+    /// On a proxy: the hash of the leader's `requirepass`, if it differs from the proxy's own.
+    pub(crate) leader_password: Option<Vec<u8>>,
     /// The catalog's entries, to avoid parsing unchanged ones again.
     pub(crate) stored: BTreeMap<Vec<u8>, Arc<[u8]>>,
 }
@@ -64,7 +66,18 @@ impl Users {
         {
             accounts.insert(Arc::clone(&account.name), account);
         }
-        Users { version, accounts, from_file: self.from_file.clone(), stored }
+        let leader_password = self.leader_password.clone();
+        if let (Some(hash), Some(default)) = (&leader_password, accounts.get_mut(DEFAULT_USER))
+            && default.uses_requirepass
+        {
+            let default = Arc::make_mut(default);
+            (default.user.passwords, default.uses_requirepass) = (Some(vec![hash.clone()]), false);
+            if default.source == Source::BuiltIn {
+                // Its clients' own passwords are then passed on where a link needs one.
+                default.source = Source::File;
+            }
+        }
+        Users { version, accounts, from_file: self.from_file.clone(), leader_password, stored }
     }
 }
 

@@ -8,6 +8,7 @@ pub mod feed;
 mod report;
 mod settings;
 mod tracker;
+mod users;
 
 pub use report::{Report, Reporter};
 pub use settings::{configure, refuse_on_node};

@@ -1,6 +1,7 @@
 //! The report with which a node answers each poll of a proxy (docs/formats/proxy.md).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, Lsn, NodeId, RegionId};
@@ -8,8 +9,10 @@ use trefoil_cluster::control::encode_state;
 use trefoil_cluster::feature_level::Levels;
 use trefoil_store::catalog::Namespace;
 
+use crate::acl::{Account, password_hash};
 use crate::auth::read;
 use crate::node::Node;
+use crate::table::TABLE;
 
 /// One node's knowledge of its cluster. Large parts are left out until they change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,7 +26,7 @@ pub struct Report {
     pub(super) zone: Vec<u8>,
     pub(super) levels: Levels,
     pub(super) is_leaderless: bool,
-    pub(super) requires_auth: bool,
+    pub(super) has_renames: bool,
     pub(super) databases: u8,
     pub(super) serves_reads: bool,
     /// Present if the cluster is managed and its state has changed.
@@ -45,7 +48,7 @@ pub(super) struct Leading {
     pub(super) epoch: Epoch,
     /// The last record, which orders the reports that arrive on different links.
     pub(super) last: Lsn,
-    /// Present in the first of consecutive reports as the leader, and after either part has changed.
+    /// Present in the first of consecutive reports as the leader, and after any part has changed.
     pub(super) history: Option<History>,
 }
 
@@ -53,6 +56,10 @@ pub(super) struct Leading {
 pub(super) struct History {
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) users: Vec<u8>,
+    /// The name and rules of each user from `aclfile`.
+    pub(super) file_users: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The hash of `requirepass`.
+    pub(super) password: Option<Vec<u8>>,
 }
 
 impl Report {
@@ -71,8 +78,8 @@ impl Report {
 #[derive(Default)]
 pub struct Reporter {
     control: Option<(u64, u64)>,
-    /// The role generation, the epoch and the version of the users.
-    history: Option<(u64, Epoch, u64)>,
+    /// The role generation, the epoch, the version of the users and the hash of `requirepass`.
+    history: Option<(u64, Epoch, u64, Option<Vec<u8>>)>,
 }
 
 impl Reporter {
@@ -86,7 +93,7 @@ impl Reporter {
             zone: read(&node.settings.replication.zone),
             levels: node.feature_level.report().levels,
             is_leaderless: node.is_leaderless(),
-            requires_auth: node.requires_auth(),
+            has_renames: TABLE.has_renames(),
             databases: node.keyspace.databases,
             serves_reads: node.serves_proxy_reads(),
             control: self.control(node),
@@ -112,15 +119,23 @@ impl Reporter {
             return None;
         }
         let (epoch, last) = (replication.epoch(), node.keyspace.sequencer().last_lsn());
-        let version = (generation, epoch, node.users_version());
-        let history = (sent != Some(version)).then(|| {
+        let version = (generation, epoch, node.users_version(), requirepass_hash(node));
+        let history = (sent.as_ref() != Some(&version)).then(|| {
             let mut users = Vec::new();
             let catalog = node.keyspace.catalog();
             catalog.encode_some(|namespace, _| namespace == Namespace::Users, &mut users);
-            History { epochs: replication.epochs().entries().to_vec(), users }
+            let describe = |it: &Arc<Account>| (it.name.to_vec(), it.user.describe());
+            let file_users = node.users().from_file.iter().map(describe).collect();
+            let epochs = replication.epochs().entries().to_vec();
+            History { epochs, users, file_users, password: version.3.clone() }
         });
         // A node that has stopped leading may have emptied its catalog for a full sync.
         self.history = Some(version).filter(|_| replication.role_generation() == generation);
-        self.history.map(|_| Leading { epoch, last, history })
+        self.history.as_ref().map(|_| Leading { epoch, last, history })
     }
+}
+
+pub(super) fn requirepass_hash(node: &Node) -> Option<Vec<u8>> {
+    let password = read(&node.settings.requirepass);
+    (!password.is_empty()).then(|| password_hash(&password))
 }

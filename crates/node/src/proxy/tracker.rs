@@ -8,17 +8,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{ClusterId, Epoch, EpochTable, FeatureLevel, Identity, Lsn, NodeId, ShardId};
 use trefoil_cluster::control::decode_state;
 use trefoil_cluster::state::{ControlState, FIRST_SHARD, PeerAddress};
 use trefoil_replica::replication::{LeaderLink, LinkState, Role};
-use trefoil_store::catalog::Namespace;
 
 use super::report::{ControlUpdate, History, Report};
+use crate::acl::Account;
 use crate::auth::read;
 use crate::node::Node;
+use crate::table::TABLE;
 
 /// A node that has not reported for this long counts as down.
 const SILENCE_MS_MAX: u64 = 1_000;
@@ -82,6 +84,8 @@ pub struct Tracker {
     /// That leader's position in the last report that was adopted.
     position: Option<(Epoch, Lsn)>,
     history: Option<History>,
+    /// The users of the proxy's own ACL file.
+    own_users: Option<Vec<Arc<Account>>>,
     is_serving: bool,
 }
 
@@ -103,6 +107,7 @@ impl Tracker {
             leader: None,
             position: None,
             history: None,
+            own_users: None,
             is_serving: false,
         }
     }
@@ -134,7 +139,9 @@ impl Tracker {
         }
         if !report.cluster_ids().iter().any(|id| self.clusters.contains(id)) {
             if !matches!(self.links.insert(contact.clone(), Link::Foreign), Some(Link::Foreign)) {
-                tracing::warn!("the node at {address} belongs to another cluster and is ignored");
+                tracing::warn!(
+                    "the node at {address} belongs to another cluster and is ignored; restart the proxy if the cluster was recreated"
+                );
             }
             return;
         }
@@ -231,11 +238,10 @@ impl Tracker {
         node.feature_level.set(report.levels);
         proxy.view().region = report.region;
         if self.history.as_ref() != Some(history) {
-            if !node.keyspace.catalog().replace(Namespace::Users, &history.users) {
+            let own = self.own_users.get_or_insert_with(|| node.users().from_file.clone());
+            if super::users::adopt(node, own, history).is_none() {
                 return tracing::error!("node {} has sent malformed ACL users", report.node);
             }
-            // Rebuilding the users makes the workers close revoked connections.
-            node.users();
             let epochs = EpochTable::from_entries(history.epochs.clone());
             let epochs = epochs.filter(|_| !node.sharding.is_enabled());
             node.replication.set_epochs(epochs.unwrap_or_default());
@@ -349,9 +355,9 @@ impl Tracker {
 
 /// Checks the settings that must agree with the leader's.
 fn check_settings(node: &Node, leader: &Report) -> Result<(), String> {
-    if leader.requires_auth && !node.requires_auth() {
-        return Err("the cluster requires a password, but this proxy would not; give it the \
-                    nodes' --requirepass or --aclfile"
+    if leader.has_renames && !TABLE.has_renames() {
+        return Err("the cluster renames commands, but this proxy would offer them under their \
+                    original names; give it the nodes' rename-command directives with --config"
             .into());
     }
     if leader.databases != node.keyspace.databases {

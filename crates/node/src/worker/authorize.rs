@@ -7,7 +7,7 @@ use trefoil_wire::resp::ReplyBuf;
 use super::{Ran, Worker};
 use crate::mail::Mail;
 use crate::node::Node;
-use crate::session::{Restrictions, Session};
+use crate::session::{Caller, Restrictions, Session};
 use crate::table::Entry;
 use crate::waiters::State;
 use crate::worker::Flow;
@@ -31,12 +31,12 @@ impl Worker {
                 return Some(Ran::independent(Flow::Retry));
             }
             session.login.changes_users &= is_in_flight || is_in_multi;
-            session.login.changes_users |= entry.spec.flags.has(Flags::CATALOG);
         }
         if !session.login.refresh(&self.node) {
             return Some(Ran::independent(Flow::Close));
         }
         if session.login.admits(&self.node, entry, args) || is_forwarding_protocol(session, entry) {
+            self.note_user_change(session, entry);
             return None;
         }
         if is_in_flight {
@@ -46,13 +46,24 @@ impl Worker {
         let now_ms = self.writer.now_ms;
         session.publish(now_ms);
         let context = if is_in_multi { "multi" } else { "toplevel" };
-        let caller = session.restricted_caller()?;
-        let denial = caller.check(&self.node, entry, args, context, now_ms).err()?;
+        let check = |caller: Caller| caller.check(&self.node, entry, args, context, now_ms).err();
+        let Some(denial) = session.restricted_caller().and_then(check) else {
+            self.note_user_change(session, entry);
+            return None;
+        };
         let text = denial.error(session.login.name(), entry);
         if entry.spec.name == "exec" {
             session.abandon_leader();
         }
         Some(self.turn_down_or_abort(session, entry, &text, out))
+    }
+
+    /// Notes a permitted command after which this node must catch up with the leader's catalog. That delays all its
+    /// clients. A proxy has only the users.
+    fn note_user_change(&self, session: &mut Session, entry: &Entry) {
+        session.login.changes_users |= self.writer.following_ms.is_some()
+            && entry.spec.flags.has(Flags::CATALOG)
+            && (self.node.proxy.get().is_none() || entry.full_name.starts_with("acl|"));
     }
 
     /// Checks a queued command again, since the rules may have changed after it was queued.

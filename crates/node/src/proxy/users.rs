@@ -1,0 +1,28 @@
+//! Gives a proxy the users of its leader. The proxy alone checks logins, subscriptions and reads of the ACL, so its own
+//! configuration must never allow what the leader's forbids.
+
+use std::sync::Arc;
+
+use trefoil_replica::exclusive::Wake;
+use trefoil_store::catalog::Namespace;
+
+use super::report::{History, requirepass_hash};
+use crate::acl::{Account, NewChannels, User, Users};
+use crate::node::Node;
+
+/// Lays the leader's users over those of the proxy's `own` ACL file. Returns `None` if they are malformed.
+pub(super) fn adopt(node: &Node, own: &[Arc<Account>], leader: &History) -> Option<()> {
+    let mut from_file = own.to_vec();
+    for (name, rules) in &leader.file_users {
+        from_file.push(Arc::new(Account::local(name, User::parse(rules, NewChannels::None).ok()?)));
+    }
+    let leader_password =
+        leader.password.clone().filter(|_| leader.password != requirepass_hash(node));
+    let (mut users, catalog) = (node.acl.lock(), node.keyspace.catalog());
+    catalog.replace(Namespace::Users, &leader.users).then_some(())?;
+    *users = Arc::new(Users { from_file, leader_password, ..Users::default() }.rebuilt(catalog));
+    drop(users);
+    // Each worker closes its connections that have lost access.
+    node.wake(Wake::All);
+    Some(())
+}
