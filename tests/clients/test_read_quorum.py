@@ -9,6 +9,7 @@ import redis
 import test_regions
 from clusters import BRIEF, SlowLink, hang_up, node, until
 from sharded import error_of
+from test_feature_level import reach_new_level
 from test_quorums import Replicas
 from test_regions import regions
 
@@ -84,12 +85,15 @@ def data_commands(client):
     rows = client.connection.read_response()
     for name, arity, flags, *_ in rows + [sub for row in rows for sub in row[9]]:
         words = name.split("|")
-        if {"write", "readonly"} & set(flags):
+        if name == "once":
+            yield [name, "id", "incr", "k"]
+        elif {"write", "readonly"} & set(flags):
             yield words + ["1"] * (abs(arity) - len(words))
 
 
 def test_every_data_command_waits_for_the_read_quorum(node):
     world = Replicas(node, 2, {"r": 2, "w": 1, "ack_timeout": 1})
+    reach_new_level(world.nodes)
     client = world.clients()[0]
     calls = [*data_commands(client), ["CONFLICT", "SIBLINGS", "k"], ["EVAL", "return 1", 0], ["FCALL", "f", 0]]
     assert len(calls) > 200
