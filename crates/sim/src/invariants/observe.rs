@@ -166,7 +166,11 @@ impl Checker {
                 leading.tails[key].get_or_insert(id);
                 has_just_run &= Some(id) != tail;
                 let write = &mut self.history.writes[id];
-                if write.record.is_none() || has_just_run {
+                // A deposed leader can still run its copy of the command, and never commits it.
+                let is_superseded = write.record.is_some_and(|(other, _)| {
+                    other.0 > epoch.0 && self.epochs[&other].shard == Some(group_of(node))
+                });
+                if write.record.is_none() || (has_just_run && !is_superseded) {
                     (write.record, write.lsn_max) = (Some((epoch, before.next())), last);
                 }
                 write.record == Some((epoch, before.next()))
