@@ -10,11 +10,12 @@ mod users;
 
 use std::sync::Arc;
 
-use trefoil_clock::{EpochTable, Identity, NodeId};
+use trefoil_clock::{EpochTable, Identity, NodeId, Position};
 use trefoil_config::settings::Settings;
 use trefoil_replica::Replica;
 use trefoil_replica::outbox::Outbox;
 use trefoil_replica::wal::LogQueue;
+use trefoil_replication::single_leader::Token;
 use trefoil_store::Keyspace;
 use trefoil_telemetry::client_counts::ClientCounts;
 use trefoil_telemetry::counters::Counters;
@@ -91,6 +92,12 @@ impl std::ops::Deref for Node {
 }
 
 impl Node {
+    /// A session token for a position in this node's log, without a version vector.
+    #[must_use]
+    pub fn token_for(&self, position: Position) -> Token {
+        Token { shard: self.sharding.shard(), ..Token::new(self.replication.cluster(), position) }
+    }
+
     /// Takes a connection out of the registry, before `Mail::Kill` has its worker close it. Returns
     /// false if it has already been killed.
     pub fn unregister(&self, record: &ClientRecord) -> bool {

@@ -220,12 +220,8 @@ impl Session {
             observed = clock.shared.as_ref().map(|it| it.observed().clone()).unwrap_or_default();
             clock.own.positions().for_each(|position| observed.raise(position));
         }
-        let token = |position| Token {
-            shard: node.sharding.shard(),
-            ..Token::new(node.replication.cluster(), position)
-        };
         let claim = clock.claim.filter(|claim| claim.lsn > Lsn::ZERO);
-        observed.positions().chain(claim).map(token).collect()
+        observed.positions().chain(claim).map(|position| node.token_for(position)).collect()
     }
 
     /// Advances the session to the leader's position after a forwarded command.

@@ -19,11 +19,6 @@ use crate::node::Node;
 use crate::session::Session;
 
 impl Node {
-    /// A token for a position in this node's log, without a version vector.
-    pub(crate) fn token_for(&self, position: Position) -> Token {
-        Token { shard: self.sharding.shard(), ..Token::new(self.replication.cluster(), position) }
-    }
-
     pub(crate) fn slot_map_version(&self) -> u64 {
         self.control_plane.view().map_or(0, |view| view.state.sharding.version)
     }

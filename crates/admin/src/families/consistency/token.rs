@@ -68,9 +68,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     // The current version vector covers everything that the session has read.
     let (region, clock) = (own_region(&node), node.keyspace.clock());
-    let shard = node.sharding.shard();
-    let token = Token { shard, region, clock, ..Token::new(replication.cluster(), position) };
-    let token = token.encode();
+    let token = Token { region, clock, ..node.token_for(position) }.encode();
     call.reply().bulk(token.as_bytes());
     Ok(Flow::Continue)
 }

@@ -64,7 +64,7 @@ impl EventLoop {
                 return stream.refuse(&reason);
             }
         }
-        // The first mark precedes the credit, so no command is sent without one.
+        // Before the credit, so that the mark covers the first command.
         send_mark(&mut session, &mut stream, &self.worker.node);
         stream.accept(key);
         let mut connection = Connection::new(Box::new(stream), session, self.timers.now_s);
