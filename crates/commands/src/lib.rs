@@ -6,6 +6,7 @@
 //! server are declared the same way where those things are, in the node.
 //!
 //! Adding a family is adding a file to `families/` and its commands to [`families::all`].
+//! A new data type goes in [`types`] instead.
 
 #![forbid(unsafe_code)]
 
@@ -15,22 +16,25 @@ mod error;
 mod extended;
 pub mod families;
 mod fingerprint;
+mod flag_sets;
 mod glob;
+mod help;
 mod hold;
 mod numbers;
 mod part;
 mod pick;
 pub mod rdb;
+mod rdb_format;
 mod scan;
 mod spec;
 #[cfg(test)]
 mod testing;
+pub mod types;
 mod wait;
 mod words;
 
 pub use call::{Call, DataHandler};
 pub use error::CommandError;
-pub use families::stream::{is_stream_read_ready, pin_stream_read, stream_read_blocks};
 pub use families::{Migrate, dumped, encoding_of};
 pub use fingerprint::Fingerprint;
 pub use glob::glob_match;

@@ -67,7 +67,7 @@ pub fn class_of(kind: Kind) -> u64 {
         Kind::Set => 1 << 5,
         Kind::Hash => 1 << 6,
         Kind::SortedSet => 1 << 7,
-        Kind::Stream => 1 << 10,
+        Kind::Other(other) => classes(&[other.event_class()]).unwrap_or(GENERIC),
     }
 }
 

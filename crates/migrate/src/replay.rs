@@ -135,6 +135,7 @@ impl<'k> Replayer<'k> {
     fn put(&mut self, Entry { db, key, value, deadline }: Entry<'_>) -> Result<(), CommandError> {
         let key = self.keyspace.key(key);
         let mut txn = Txn::single(self.keyspace, &mut self.writer, db, &key);
+        value.check_level(txn.feature_level())?;
         txn.check_room(value.lens().chain([key.bytes().len()]))?;
         Ok(put_value(&mut txn, &key, value, deadline)?)
     }

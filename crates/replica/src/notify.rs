@@ -10,7 +10,6 @@ use trefoil_commands::Events;
 use trefoil_config::event_classes::{BY_EVENT, BY_KEY, EVICTED, EXPIRED, GENERIC, NEW, class_of};
 use trefoil_store::once::is_reply_key;
 use trefoil_store::record::{Cause, Edit, Edits, Effect, LogBuffer};
-use trefoil_store::stream::Name;
 use trefoil_store::{Keyspace, Kind};
 
 /// Something that happened to a key.
@@ -28,7 +27,7 @@ impl Event {
 /// The default event names of an edit.
 fn edit_names(kind: Kind, edit: Edit<'_>) -> &'static [&'static str] {
     match (kind, edit) {
-        (Kind::Stream, _) => stream_edit_names(edit),
+        (Kind::Other(other), _) => edit.of_elements().map_or(&[], |edit| other.events(edit)),
         (_, Edit::Append(_)) => &["rpush"],
         (_, Edit::Insert(0, _)) => &["lpush"],
         (_, Edit::Insert(..)) => &["linsert"],
@@ -43,22 +42,6 @@ fn edit_names(kind: Kind, edit: Edit<'_>) -> &'static [&'static str] {
         (_, Edit::Add(_)) => &["sadd"],
         (_, Edit::Set(..)) => &["hset"],
         (_, Edit::SetUntil(..)) => &["hset", "hexpire"],
-    }
-}
-
-/// The events of a stream edit. Deliveries, claims and acknowledgements have none.
-fn stream_edit_names(edit: Edit<'_>) -> &'static [&'static str] {
-    let (Edit::Set(name, _) | Edit::Add(name) | Edit::Remove(name)) = edit else {
-        return &["xtrim"];
-    };
-    match (edit, Name::decode(name)) {
-        (Edit::Set(..), Some(Name::Entry(_))) => &["xadd"],
-        (Edit::Add(_), Some(Name::Group(_))) => &["xgroup-create"],
-        (Edit::Add(_), Some(Name::Consumer(..))) => &["xgroup-createconsumer"],
-        (Edit::Remove(_), Some(Name::Entry(_))) => &["xdel"],
-        (Edit::Remove(_), Some(Name::Group(_))) => &["xgroup-destroy"],
-        (Edit::Remove(_), Some(Name::Consumer(..))) => &["xgroup-delconsumer"],
-        _ => &[],
     }
 }
 
@@ -131,12 +114,11 @@ fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
 /// The first letters of a type's event names, which match those of its commands.
 fn initial(kind: Kind) -> &'static [char] {
     match kind {
-        Kind::String => &[],
+        Kind::String | Kind::Other(_) => &[],
         Kind::List => &['l', 'r'],
         Kind::Set => &['s'],
         Kind::Hash => &['h'],
         Kind::SortedSet => &['z'],
-        Kind::Stream => &['x'],
     }
 }
 

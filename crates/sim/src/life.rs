@@ -351,15 +351,8 @@ impl Life {
 
 /// A random command, mostly on one key.
 pub(crate) fn line(now_ms: u64, rng: &mut Rng) -> Line {
-    const KINDS: [(Kind, &str); 6] = [
-        (Kind::String, "string"),
-        (Kind::List, "list"),
-        (Kind::Hash, "hash"),
-        (Kind::Set, "set"),
-        (Kind::SortedSet, "sorted"),
-        (Kind::Stream, "stream"),
-    ];
-    let (kind, name) = KINDS[rng.below(KINDS.len() as u64) as usize];
+    let kinds: Vec<_> = crate::invariants::typed_keys().collect();
+    let (kind, name) = kinds[rng.below(kinds.len() as u64) as usize];
     let (a, b) = (rng.below(KEYS_OF_KIND), rng.below(KEYS_OF_KIND));
     if !rng.one_in(8) {
         return Line::new(draw(kind, &format!("{name}:{a}"), now_ms, Lengths::Any, rng));
@@ -372,7 +365,7 @@ pub(crate) fn line(now_ms: u64, rng: &mut Rng) -> Line {
         (Kind::Set, _) => format!("SUNIONSTORE set:{a} set:{a} set:{b}"),
         (Kind::SortedSet, 2) => format!("ZUNIONSTORE sorted:{a} 2 set:{b} sorted:{b}"),
         (Kind::SortedSet, _) => format!("ZRANGESTORE sorted:{a} sorted:{b} 0 3"),
-        (Kind::String | Kind::Hash | Kind::Stream, _) => {
+        (Kind::String | Kind::Hash | Kind::Other(_), _) => {
             format!("MSET string:{a} {b} string:{b} {a}")
         }
     })

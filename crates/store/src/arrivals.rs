@@ -9,7 +9,7 @@ use crate::record::Effect;
 /// A place to look at.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Arrival {
-    /// This key of a table holds a list, a sorted set or a stream that was changed, or no longer holds its stream.
+    /// This key of a table holds a changed value of a type that clients can wait for, or has lost one with blocked readers.
     Key {
         /// The table, whatever database it is.
         table: u8,
@@ -42,7 +42,10 @@ pub(crate) fn may_bring(effect: &Effect<'_>) -> bool {
 }
 
 fn is_awaited(kind: Kind) -> bool {
-    matches!(kind, Kind::List | Kind::SortedSet | Kind::Stream)
+    match kind {
+        Kind::Other(other) => other.is_awaited(),
+        _ => matches!(kind, Kind::List | Kind::SortedSet),
+    }
 }
 
 /// Notes where an effect has brought something.

@@ -256,7 +256,7 @@ impl Entry {
 
     #[inline(always)]
     pub(crate) fn is_string(self) -> bool {
-        (self.head() >> KIND_SHIFT) as u8 == Kind::String as u8
+        (self.head() >> KIND_SHIFT) as u8 == Kind::String.number()
     }
 
     #[inline(always)]

@@ -1,38 +1,76 @@
 //! What an entry says of its value: the type, and marks for OBJECT ENCODING.
 
+use crate::types::Registered;
+
 /// The type of a key's value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[repr(u8)]
 pub enum Kind {
     /// A string of bytes.
-    String = 0,
+    String,
     /// Values in order.
-    List = 1,
+    List,
     /// Members, each once.
-    Set = 2,
+    Set,
     /// Fields with values.
-    Hash = 3,
+    Hash,
     /// Members in the order of their scores.
-    SortedSet = 4,
-    /// Entries in the order of their ids, with consumer groups.
-    Stream = 5,
+    SortedSet,
+    /// A type from the [registry](crate::types).
+    Other(Registered),
 }
 
 impl Kind {
-    /// All of them, by their numbers.
-    const ALL: [Kind; 6] =
-        [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream];
+    /// A stream.
+    pub const STREAM: Kind = Kind::Other(Registered::Stream);
+
+    /// The types outside the registry, by their numbers.
+    const CLASSIC: [Kind; 5] = [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet];
+
+    /// All types, in the order of their numbers.
+    pub fn all() -> impl Iterator<Item = Kind> {
+        Kind::CLASSIC.into_iter().chain(Registered::ALL.iter().copied().map(Kind::Other))
+    }
 
     /// The number that stands for it in entries, in the log and in snapshots.
+    #[inline]
     #[must_use]
-    pub fn number(self) -> u8 {
-        self as u8
+    pub const fn number(self) -> u8 {
+        match self {
+            Kind::String => 0,
+            Kind::List => 1,
+            Kind::Set => 2,
+            Kind::Hash => 3,
+            Kind::SortedSet => 4,
+            Kind::Other(other) => other as u8,
+        }
     }
 
     /// The kind of a number.
+    #[inline]
     #[must_use]
     pub fn of_number(number: u8) -> Option<Kind> {
-        Kind::ALL.get(usize::from(number)).copied()
+        let classic = Kind::CLASSIC.get(usize::from(number)).copied();
+        classic.or_else(|| Registered::of_number(number).map(Kind::Other))
+    }
+
+    /// The reply of TYPE.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::String => "string",
+            Kind::List => "list",
+            Kind::Set => "set",
+            Kind::Hash => "hash",
+            Kind::SortedSet => "zset",
+            Kind::Other(other) => other.name(),
+        }
+    }
+
+    /// The registry's entry, unless this is a classic type.
+    #[inline]
+    #[must_use]
+    pub fn registered(self) -> Option<Registered> {
+        if let Kind::Other(other) = self { Some(other) } else { None }
     }
 }
 

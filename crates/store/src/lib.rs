@@ -32,12 +32,12 @@ pub mod record;
 mod sequencer;
 mod size_class;
 pub mod slot;
-pub mod stream;
 mod stripe;
 mod sync;
 mod tally;
 mod toil;
 pub mod txn;
+pub mod types;
 mod varint;
 
 pub use arrivals::Arrival;
@@ -51,3 +51,4 @@ pub use sequencer::Sequencer;
 pub use size_class::size_class;
 pub use tally::{Count, Tally};
 pub use txn::walk;
+pub use types::stream;

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use trefoil_clock::{Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId, VersionVector};
 use trefoil_cluster::state::SlotSet;
+use trefoil_commands::types::spec_of;
 use trefoil_log::{FormatVersion, FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
 use trefoil_replica::data_dir::PROGRESS_TABLE;
 use trefoil_replica::data_dir::SHARD;
@@ -114,7 +115,10 @@ impl Seed {
     ) -> Result<()> {
         let (mut input, mut payload, mut keys) =
             (&entries[..], Vec::with_capacity(entries.len()), 0);
-        let differs = |kind| matches!(kind, Kind::List | Kind::Stream);
+        let differs = |kind| match kind {
+            Kind::Other(other) => spec_of(other).depends_on_mode(),
+            _ => kind == Kind::List,
+        };
         // SWAPDB may have renamed the table. In the new keyspace, each database has its own number.
         let db = from.db_of(table);
         while !input.is_empty() {
@@ -207,8 +211,8 @@ fn convert(from: &Keyspace, to: &Keyspace, db: u8, name: &[u8], deadline: Option
     let mut source = Txn::single(from, &mut reader, db, &old_key);
     let mut txn = Txn::single(to, &mut writer, db, &key);
     let value = source.peek_collection(&old_key).expect("the walk has just met the key");
-    if let Some(stream) = value.stream() {
-        txn.edit_stream(&key).expect("the key is new").restore(stream);
+    if let Some(other) = value.other() {
+        spec_of(other.data_type()).restore(&mut txn, &key, other).expect("the key is new");
     } else if let Some(list) = value.list(&source) {
         let mut copy = txn.edit_list(&key).expect("the key is new");
         list.walk(Direction::Forward, 0, |element| {

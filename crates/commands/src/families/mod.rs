@@ -9,14 +9,14 @@ mod list;
 mod memcached;
 mod set;
 mod sorted_set;
-pub(crate) mod stream;
 mod string;
 
 pub use generic::{Migrate, dumped, encoding_of, put_value, value_of};
 pub use memcached::memcached_equivalents;
 
 use crate::call::DataHandler;
-use crate::spec::{Command, Flags};
+use crate::flag_sets::{READS, READS_FAST, STORES, STORES_FAST, WRITES, WRITES_FAST};
+use crate::spec::Command;
 
 /// Every command that works on data.
 pub fn all() -> impl Iterator<Item = &'static Command<DataHandler>> {
@@ -27,26 +27,13 @@ pub fn all() -> impl Iterator<Item = &'static Command<DataHandler>> {
         set::COMMANDS,
         hash::COMMANDS,
         sorted_set::COMMANDS,
-        stream::COMMANDS,
         hyperloglog::COMMANDS,
         geo::COMMANDS,
         generic::COMMANDS,
         memcached::COMMANDS,
     ]
     .into_iter()
+    .chain(crate::types::all().map(|spec| spec.commands()))
     .flatten()
     .copied()
 }
-
-/// Flags of a command that reads.
-const READS: Flags = Flags::READONLY;
-/// Flags of a command that reads in constant time for each key.
-const READS_FAST: Flags = READS.with(Flags::FAST);
-/// Flags of a command that needs no more memory than there was.
-const WRITES: Flags = Flags::WRITE;
-/// The same in constant time.
-const WRITES_FAST: Flags = WRITES.with(Flags::FAST);
-/// Flags of a command that stores something.
-const STORES: Flags = Flags::WRITE.with(Flags::DENYOOM);
-/// The same in constant time.
-const STORES_FAST: Flags = STORES.with(Flags::FAST);

@@ -7,11 +7,11 @@
 
 use std::borrow::Cow;
 
-use super::input::Input;
 use super::libraries::LIBRARY_OPCODE;
-use super::string::{put_count, put_string};
 use super::write::put_portable;
 use super::{Flavor, Value, footer, form, read, skip, unsupported};
+use crate::rdb_format::input::Input;
+use crate::rdb_format::string::{put_count, put_string};
 
 /// The length of the magic string and the version.
 pub const HEADER_LEN: usize = 9;
@@ -104,7 +104,9 @@ pub fn parse_item(bytes: &[u8]) -> Result<(Item<'_>, usize), ItemError> {
 fn key<'p>(form: u8, input: &mut Input<'p>) -> Option<Item<'p>> {
     let key = input.string()?;
     match form {
-        form::MODULE => Some(Item::Unsupported(Some(key), unsupported::module(input)?)),
+        form::MODULE if crate::types::claimant(form, input).is_none() => {
+            Some(Item::Unsupported(Some(key), unsupported::module(input)?))
+        }
         form::ARRAY => Some(Item::Unsupported(Some(key), unsupported::array(input)?)),
         _ => {
             let mut start = input.clone();

@@ -4,7 +4,7 @@
 //! u32 width, u32 members, members
 //! ```
 
-use super::input::Input;
+use crate::rdb_format::input::Input;
 use crate::words::Words;
 
 /// Its members. None: it is no intset.

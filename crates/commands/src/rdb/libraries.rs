@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use super::input::Input;
-use super::string::put_string;
 use super::{REDIS_7, Refused, footer, seal};
+use crate::rdb_format::input::Input;
+use crate::rdb_format::string::put_string;
 
 pub(super) const LIBRARY_OPCODE: u8 = 245;
 /// The total size to which compressed sources may expand.

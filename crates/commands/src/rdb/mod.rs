@@ -11,18 +11,12 @@
 //! payload claims is believed before the bytes are there.
 
 mod checksum;
-mod compressed;
 pub mod file;
 mod footer;
-mod form;
-mod input;
 mod intset;
 mod libraries;
-mod listpack;
+mod marked_hash;
 mod read;
-mod skip;
-mod stream;
-mod string;
 #[cfg(test)]
 pub(crate) mod tests;
 mod unsupported;
@@ -31,6 +25,7 @@ mod write;
 mod ziplist;
 mod zipmap;
 
+use crate::rdb_format::{form, listpack, skip};
 pub use footer::{REDIS_7, seal};
 pub use libraries::{decode_libraries, encode_libraries};
 pub use value::{Fields, Members, Value};

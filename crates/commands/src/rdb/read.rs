@@ -2,9 +2,10 @@
 
 use trefoil_store::collection::{Field, Ranked, Score};
 
-use super::input::Input;
-use super::{Fields, Members, Value, form, intset, listpack, stream, ziplist, zipmap};
+use super::{Fields, Members, Value, form, intset, listpack, marked_hash, ziplist, zipmap};
 use crate::numbers::parse_f64;
+use crate::rdb_format::input::Input;
+use crate::types;
 use crate::words::Words;
 
 /// Reads packed elements.
@@ -36,12 +37,10 @@ pub(super) fn of_form<'p>(form: u8, input: &mut Input<'p>) -> Option<Value<'p>> 
         form::SORTED_SET_TEXT => Value::SortedSet(members(input, text_score)?),
         form::SORTED_SET_ZIPLIST => Value::SortedSet(scored(&packed(input, ziplist::read)?)?),
         form::SORTED_SET_LISTPACK => Value::SortedSet(scored(&packed(input, listpack::read)?)?),
-        form::STREAM
-        | form::STREAM_COUNTED
-        | form::STREAM_ACTIVE
-        | form::STREAM_PRODUCERS
-        | form::STREAM_RELEASED => Value::Stream(stream::read(form, input)?),
-        _ => Value::Hash(hash_of_form(form, input)?),
+        _ => match types::claimant(form, input) {
+            Some(spec) => Value::Other(spec.read_rdb(form, input)?),
+            None => marked_hash::value_of(hash_of_form(form, input)?),
+        },
     })
 }
 
@@ -170,7 +169,7 @@ fn scored(words: &Words) -> Option<Members> {
 /// Whether a collection has an element, none twice that may be there only once, and none that outlives all time.
 pub(super) fn is_sound(value: &Value<'_>) -> bool {
     match value {
-        Value::String(_) | Value::Stream(_) => true,
+        Value::String(_) | Value::Other(_) => true,
         Value::List(values) => !values.is_empty(),
         Value::Set(members) => are_different(members.iter()),
         Value::Hash(fields) => {

@@ -122,7 +122,7 @@ fn named(name: &str) -> Value<'static> {
 /// A value whose elements are in an order that only depends on which they are.
 pub(crate) fn in_order(value: &Value<'_>) -> Vec<(Vec<u8>, Vec<u8>, Option<u64>)> {
     let mut elements: Vec<_> = match value {
-        Value::Stream(_) => unreachable!("streams have their own tests"),
+        Value::Other(_) => unreachable!("registered types have their own tests"),
         Value::String(bytes) => vec![(bytes.to_vec(), Vec::new(), None)],
         Value::List(values) => {
             return values.iter().map(|value| (value.to_vec(), Vec::new(), None)).collect();

@@ -1,6 +1,6 @@
 //! Skips values that Trefoil cannot store, and describes them for the operator.
 
-use super::input::Input;
+use crate::rdb_format::input::Input;
 
 /// A module id packs nine of these characters above a 10-bit version.
 const NAME_CHARACTERS: &[u8; 64] =

@@ -2,9 +2,11 @@
 
 use std::borrow::Cow;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_store::collection::{Field, Ranked, Score};
-use trefoil_store::stream::Stream;
+use trefoil_store::types::Elements;
 
+use crate::error::CommandError;
 use crate::words::Words;
 
 /// A value. A collection has at least one element.
@@ -20,8 +22,8 @@ pub enum Value<'p> {
     Hash(Fields),
     /// Its members, each once.
     SortedSet(Members),
-    /// Its entries, which may be none, and its consumer groups.
-    Stream(Stream),
+    /// A value of a registered type.
+    Other(Box<dyn Elements>),
 }
 
 impl Value<'_> {
@@ -32,11 +34,30 @@ impl Value<'_> {
             Value::List(words) | Value::Set(words) => (None, Some(words)),
             Value::Hash(fields) => (None, Some(&fields.words)),
             Value::SortedSet(members) => (None, Some(&members.words)),
-            Value::Stream(_) => (None, None),
+            Value::Other(_) => (None, None),
         };
         let words = words.into_iter().flat_map(|words| words.iter().map(<[u8]>::len));
-        let stream = if let Value::Stream(stream) = self { Some(stream) } else { None };
-        string.into_iter().chain(words).chain(stream.into_iter().flat_map(Stream::encoded_lens))
+        let mut others = Vec::new();
+        if let Value::Other(other) = self {
+            other.for_each(|name, value| others.push(name.len() + value.len()));
+        }
+        string.into_iter().chain(words).chain(others)
+    }
+
+    /// Checks that a cluster at this feature level can store the value.
+    ///
+    /// # Errors
+    /// Its type is too new for one of the nodes.
+    pub fn check_level(&self, level: FeatureLevel) -> Result<(), CommandError> {
+        match self {
+            Value::Other(other) if other.data_type().level() > level => {
+                Err(CommandError::Detailed(format!(
+                    "ERR values of type {} cannot be stored until all nodes are upgraded",
+                    other.data_type().name()
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

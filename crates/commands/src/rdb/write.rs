@@ -1,7 +1,8 @@
 //! Writing a value, in the form that most servers read.
 
-use super::string::{put_count, put_string};
-use super::{Fields, Value, footer, form, stream};
+use super::{Fields, Value, footer, form, marked_hash};
+use crate::rdb_format::string::{put_count, put_string};
+use crate::types::{self, RdbVersion};
 
 /// The server that will read a value. The two encode hash field expiry differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,12 +17,8 @@ pub enum Flavor {
 #[must_use]
 pub fn encode(value: &Value<'_>) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut version = footer::REDIS_7;
-    match value {
-        Value::Stream(value) => stream::write(&mut out, value, form::STREAM_ACTIVE),
-        _ => version = version.max(put_portable(&mut out, value, Flavor::Valkey)),
-    }
-    footer::seal(out, version)
+    let version = put(&mut out, value, Flavor::Valkey, RdbVersion::Redis7_2);
+    footer::seal(out, version.max(footer::REDIS_7))
 }
 
 /// A payload that Redis 7.0 reads too, unless hash fields expire. It omits consumers' active times.
@@ -34,6 +31,10 @@ pub fn encode_portable(value: &Value<'_>, flavor: Flavor) -> Vec<u8> {
 
 /// Appends a form and a value, and returns the version that they need.
 pub(super) fn put_portable(out: &mut Vec<u8>, value: &Value<'_>, flavor: Flavor) -> u16 {
+    put(out, value, flavor, RdbVersion::Redis7_0)
+}
+
+fn put(out: &mut Vec<u8>, value: &Value<'_>, flavor: Flavor, oldest: RdbVersion) -> u16 {
     let mut version = footer::REDIS_7_0;
     match value {
         Value::String(bytes) => {
@@ -54,7 +55,11 @@ pub(super) fn put_portable(out: &mut Vec<u8>, value: &Value<'_>, flavor: Flavor)
             let words = fields.iter().flat_map(|field| [field.name, field.value]);
             put_strings(out, form::HASH, fields.len(), words);
         }
-        Value::Stream(value) => stream::write(out, value, form::STREAM_COUNTED),
+        Value::Other(other) => {
+            if !types::spec_of(other.data_type()).write_rdb(&**other, oldest, out) {
+                put(out, &Value::Hash(marked_hash::of_elements(&**other)), flavor, oldest);
+            }
+        }
         Value::SortedSet(members) => {
             out.push(form::SORTED_SET);
             put_count(out, members.len());

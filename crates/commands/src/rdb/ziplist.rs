@@ -5,7 +5,7 @@
 //! ```
 //! Before each element stands the length of the one before it, for walks from the end. It is passed over here.
 
-use super::input::Input;
+use crate::rdb_format::input::Input;
 use crate::words::Words;
 
 const END: u8 = 0xff;

@@ -4,7 +4,7 @@
 //! u8 fields, then for each: length, name, length, u8 of unused bytes, value, the unused bytes; 0xff
 //! ```
 
-use super::input::Input;
+use crate::rdb_format::input::Input;
 use crate::words::Words;
 
 const END: u8 = 0xff;

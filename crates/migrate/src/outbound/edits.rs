@@ -7,7 +7,6 @@ use std::fmt::Display;
 
 use trefoil_store::Kind;
 use trefoil_store::record::{Edit, Edits};
-use trefoil_store::stream::{Element, Name, Pending};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::format_double;
 
@@ -21,9 +20,6 @@ const LIST_REMOVE: &[u8] = b"local r,k,m=redis.call,KEYS[1],'\\0trefoil' local n
     while r('LPOS',k,m) do m=m..'.' end \
     for a=1,#ARGV,2 do for i=ARGV[a],math.min(n,ARGV[a]+ARGV[a+1])-1 do r('LSET',k,i,m) end end \
     r('LREM',k,0,m)";
-/// Removes the `ARGV[1]` oldest entries.
-const STREAM_TRIM: &[u8] =
-    b"redis.call('XTRIM',KEYS[1],'MAXLEN',redis.call('XLEN',KEYS[1])-ARGV[1])";
 
 /// Encoded commands.
 #[derive(Default)]
@@ -86,79 +82,5 @@ pub(super) fn collection(out: &mut Commands, key: &[u8], edits: Edits<'_>) {
             Edit::Remove(name) if kind == Kind::Hash => out.push(&[b"HDEL", key, name]),
             Edit::Remove(name) => out.push(&[b"ZREM", key, name]),
         }
-    }
-}
-
-/// Translates edits of a stream that exists.
-pub(super) fn stream(out: &mut Commands, key: &[u8], edits: Edits<'_>) {
-    let (mut destroyed, mut follows_entry) = (None, false);
-    for edit in edits.iter() {
-        let counters_are_implied = std::mem::take(&mut follows_entry);
-        match edit {
-            Edit::Set(name, value) => match Element::decode(name, value) {
-                Some(Element::Counters(..)) if counters_are_implied => {}
-                Some(element) => {
-                    follows_entry = matches!(element, Element::Entry(_));
-                    put_element(out, key, element);
-                }
-                None => {}
-            },
-            Edit::Add(name) => match Name::decode(name) {
-                Some(Name::Group(group)) => out.push(&[b"XGROUP", b"CREATE", key, group, b"0"]),
-                Some(Name::Consumer(group, consumer)) => {
-                    out.push(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]);
-                }
-                _ => {}
-            },
-            Edit::Remove(name) => match Name::decode(name) {
-                Some(Name::Entry(id)) => {
-                    follows_entry = true;
-                    out.push(&[b"XDEL", key, &text(id)]);
-                }
-                Some(Name::Group(group)) => {
-                    destroyed = Some(group);
-                    out.push(&[b"XGROUP", b"DESTROY", key, group]);
-                }
-                Some(Name::Consumer(group, consumer)) if destroyed != Some(group) => {
-                    out.push(&[b"XGROUP", b"DELCONSUMER", key, group, consumer]);
-                }
-                Some(Name::Pending(group, id)) if destroyed != Some(group) => {
-                    out.push(&[b"XACK", key, group, &text(id)]);
-                }
-                _ => {}
-            },
-            Edit::RemoveRange(_, count) => {
-                out.push(&[b"EVAL", STREAM_TRIM, b"1", key, &text(count)]);
-            }
-            _ => {}
-        }
-    }
-}
-
-fn put_element(out: &mut Commands, key: &[u8], element: Element<'_>) {
-    match element {
-        Element::Entry(entry) => {
-            let fields: Vec<_> =
-                entry.fields().flat_map(|(name, value)| [name.into(), value.to_bytes()]).collect();
-            out.push_with(&[b"XADD", key, &text(entry.id())], &fields);
-        }
-        Element::Counters(_, counters) => {
-            let (last, added) = (text(counters.last_id), text(counters.added));
-            let deleted = text(counters.max_deleted_id);
-            out.push(&[b"XSETID", key, &last, b"ENTRIESADDED", &added, b"MAXDELETEDID", &deleted]);
-        }
-        Element::Group(group, position) => {
-            let (last, read) =
-                (text(position.last_id), position.entries_read.map_or(text(-1), text));
-            out.push(&[b"XGROUP", b"SETID", key, group, &last, b"ENTRIESREAD", &read]);
-        }
-        Element::Pending(group, Pending { id, consumer, delivered_ms, deliveries }) => out
-            .push_with(
-                &[b"XCLAIM", key, group, consumer, b"0", &text(id), b"FORCE", b"JUSTID"],
-                &[text("TIME"), text(delivered_ms), text("RETRYCOUNT"), text(deliveries)],
-            ),
-        Element::Acknowledged(group, id) => out.push(&[b"XACK", key, group, &text(id)]),
-        // Redis does not replicate a consumer's activity, and single-leader mode has no cursors.
-        Element::Consumer(..) | Element::Cursor(..) => {}
     }
 }

@@ -5,6 +5,7 @@
 
 use trefoil_clock::{Hlc, Lsn};
 use trefoil_commands::rdb::{Flavor, encode_portable};
+use trefoil_commands::types::spec_of;
 use trefoil_store::apply::apply;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::codec::TABLES;
@@ -71,8 +72,8 @@ impl Translator {
             }
             Effect::PutCollection { table, key, .. } => self.restore(table, key, effect)?,
             Effect::Edit { table, key, edits, creates } => match edits.kind() {
-                Kind::Stream if creates => self.restore(table, key, effect)?,
-                Kind::Stream => edits::stream(out, key, edits),
+                Kind::Other(_) if creates => self.restore(table, key, effect)?,
+                Kind::Other(other) => spec_of(other).replicate(key, edits, &mut |it| out.push(it)),
                 _ => edits::collection(out, key, edits),
             },
             Effect::Delete { key, .. } => out.push(&[b"UNLINK", key]),

@@ -118,11 +118,11 @@ impl Waiters {
         all
     }
 
-    /// The clients blocked on a stream, longest waiting first.
-    pub(crate) fn stream_readers(&self, db: u8, key: &[u8]) -> Vec<Arc<Waiter>> {
+    /// The clients blocked on a value of a registered type, longest waiting first.
+    pub(crate) fn readers(&self, db: u8, key: &[u8]) -> Vec<Arc<Waiter>> {
         let queues = self.lock(key);
         let all = queues.get(key).into_iter().flatten();
-        all.filter(|it| it.waits_for(db, Kind::Stream) && it.state() == State::Waiting)
+        all.filter(|it| it.db == db && it.blocking().is_some() && it.state() == State::Waiting)
             .cloned()
             .collect()
     }

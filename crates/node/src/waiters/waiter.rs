@@ -3,7 +3,8 @@
 use std::sync::PoisonError;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{Wait, pin_stream_read};
+use trefoil_commands::Wait;
+use trefoil_commands::types::{Blocking, spec_of};
 use trefoil_replication::leaderless::Term;
 use trefoil_store::Kind;
 use trefoil_store::txn::Txn;
@@ -79,7 +80,7 @@ impl Request {
         Request { entry, bytes, spans }
     }
 
-    /// The command to run when a wait ends. A stream read keeps the meaning that `$` has now.
+    /// The command to run when a wait ends. A read keeps the meaning that `$` has now.
     #[cold]
     pub(crate) fn blocked(
         entry: &'static Entry,
@@ -87,9 +88,9 @@ impl Request {
         wait: Wait,
         txn: &mut Txn<'_>,
     ) -> Request {
-        match wait.kind {
-            Kind::Stream => Request::new(entry, pin_stream_read(txn, args).iter()),
-            _ => Request::new(entry, args),
+        match blocking_of(wait.kind) {
+            Some(blocking) => Request::new(entry, (blocking.pin)(txn, args).iter()),
+            None => Request::new(entry, args),
         }
     }
 
@@ -134,6 +135,11 @@ impl Waiter {
         self.db == db && self.kind == kind
     }
 
+    /// How it waits, if it reads a registered type instead of popping an element.
+    pub(crate) fn blocking(&self) -> Option<Blocking> {
+        blocking_of(self.kind)
+    }
+
     pub(crate) fn state(&self) -> State {
         State::of(self.state.load(SeqCst))
     }
@@ -151,6 +157,10 @@ impl Waiter {
     pub(crate) fn take_answer(&self) -> Option<Answer> {
         self.answer.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
+}
+
+fn blocking_of(kind: Kind) -> Option<Blocking> {
+    spec_of(kind.registered()?).blocking()
 }
 
 impl State {

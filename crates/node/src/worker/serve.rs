@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Call, Events, Flags, Hold, is_stream_read_ready};
+use trefoil_commands::{Call, Events, Flags, Hold};
 use trefoil_config::event_classes;
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
@@ -82,11 +82,12 @@ fn serve_key(
         return false;
     }
     txn.select(db);
-    // Each reader of a stream has its own position, so one that has to keep waiting does not hold up the others.
-    for waiter in node.waiters.stream_readers(db, key) {
+    // Each reader has its own position, so one that has to keep waiting does not hold up the others.
+    for waiter in node.waiters.readers(db, key) {
         let before = txn.record_len();
         let is_barred = node.follows_redis() && waiter.request.entry.spec.flags.has(Flags::WRITE);
-        if is_barred || !is_stream_read_ready(txn, waiter.request.args(), key) {
+        let args = waiter.request.args();
+        if is_barred || !waiter.blocking().is_some_and(|it| (it.is_ready)(txn, args, key)) {
             continue;
         }
         if !reach_keys(node, txn, &waiter) {
@@ -103,7 +104,8 @@ fn serve_key(
     loop {
         let before = txn.record_len();
         txn.select(db);
-        let Some(meta) = txn.peek(&place).filter(|it| it.kind != Kind::Stream) else { return true };
+        let meta = txn.peek(&place).filter(|it| it.kind.registered().is_none());
+        let Some(meta) = meta else { return true };
         let reaches = |waiter: &Waiter| reach_keys(node, txn, waiter);
         match node.waiters.claim_next((db, key), meta.kind, reaches) {
             Next::Nobody => return true,
@@ -183,7 +185,7 @@ impl Worker {
             if let Arrival::Key { table, key } = arrival {
                 let db = node.keyspace.db_of(*table);
                 self.stripes.push(StripeId::of(&node.keyspace, db, &node.keyspace.key(key)));
-                for waiter in node.waiters.stream_readers(db, key) {
+                for waiter in node.waiters.readers(db, key) {
                     self.stripes.extend(stripes(&node, &waiter));
                 }
                 for kind in [Kind::List, Kind::SortedSet] {

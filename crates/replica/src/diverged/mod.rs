@@ -7,7 +7,6 @@ mod diff;
 mod reapply;
 mod receipt;
 mod show;
-mod show_stream;
 
 use std::io;
 use std::path::PathBuf;

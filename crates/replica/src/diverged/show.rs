@@ -1,5 +1,6 @@
 //! Formats an archive as one equivalent command per effect.
 
+use trefoil_commands::types::{Quoting, spec_of};
 use trefoil_log::{Disk, DivergedName, DivergedReader};
 use trefoil_store::Kind;
 use trefoil_store::collection::{Content, split_placed};
@@ -66,15 +67,13 @@ fn describe(effect: &Effect<'_>, list_value: ListValue) -> String {
         Effect::Extend { table, key, content } => at(table, added(key, content, list_value)),
         Effect::Edit { table, key, edits, .. } => {
             let mut text = String::new();
-            let edited =
-                if edits.kind() == Kind::Stream { super::show_stream::edited } else { edited };
             for edit in edits.iter().map(|edit| with_list_value(edit, list_value)) {
                 if text.len() > SHOWN_MAX {
                     text.push_str("; ...");
                     break;
                 }
                 let separator = if text.is_empty() { "" } else { "; " };
-                text.push_str(&format!("{separator}{}", edited(&quoted(key), edit)));
+                text.push_str(&format!("{separator}{}", edited(edits.kind(), &quoted(key), edit)));
             }
             at(table, text)
         }
@@ -142,7 +141,7 @@ fn added(key: &[u8], content: Content<'_>, list_value: ListValue) -> String {
         Kind::Set => "SADD",
         Kind::Hash => "HSET",
         Kind::SortedSet => "ZADD",
-        Kind::Stream => "XADD",
+        Kind::Other(other) => spec_of(other).add_command(),
     };
     let mut text = format!("{name} {}", quoted(key));
     for word in content.words() {
@@ -157,7 +156,12 @@ fn added(key: &[u8], content: Content<'_>, list_value: ListValue) -> String {
 }
 
 /// The command that makes an edit. Redis has none that removes or inserts at an index.
-fn edited(key: &str, edit: Edit<'_>) -> String {
+fn edited(kind: Kind, key: &str, edit: Edit<'_>) -> String {
+    if let Kind::Other(other) = kind {
+        let quoting = Quoting { quoted, len_max: SHOWN_MAX };
+        let command = edit.of_elements().and_then(|it| spec_of(other).describe(key, it, quoting));
+        return command.unwrap_or_else(|| format!("update {key}"));
+    }
     match edit {
         Edit::Append(value) => format!("RPUSH {key} {}", quoted(value)),
         Edit::Insert(0, value) => format!("LPUSH {key} {}", quoted(value)),

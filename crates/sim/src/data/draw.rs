@@ -1,5 +1,6 @@
 //! Draws commands that write, a key's type being what its name says: `list:3`.
 
+use trefoil_commands::types::spec_of;
 use trefoil_store::Kind;
 
 use crate::rng::Rng;
@@ -44,7 +45,7 @@ fn command(kind: Kind, key: &str, now_ms: u64, lengths: Lengths, rng: &mut Rng) 
         Kind::Hash => of_hash(key, (&a, &b), now_ms, rng),
         Kind::Set => of_set(key, (&a, &b), rng),
         Kind::SortedSet => of_sorted_set(key, (&a, &b), rng),
-        Kind::Stream => of_stream(key, &a, rng),
+        Kind::Other(other) => spec_of(other).sample(key, &a, &mut |bound| rng.below(bound)),
     }
 }
 
@@ -122,26 +123,6 @@ fn of_sorted_set(key: &str, (a, b): (&str, &str), rng: &mut Rng) -> String {
     }
 }
 
-fn of_stream(key: &str, value: &str, rng: &mut Rng) -> String {
-    let (group, consumer) = (rng.below(2), rng.below(3));
-    // Explicit ids are small, so that later commands can name them and concurrent writers collide.
-    let id = 1 + rng.below(8);
-    match rng.below(22) {
-        0..=3 => format!("XADD {key} {id} f {value}"),
-        4 | 5 => format!("XADD {key} * {} {value}", name(rng)),
-        6 | 7 => format!("XADD {key} MAXLEN 6 * f {value}"),
-        8..=10 => format!("XGROUP CREATE {key} {group} 0 MKSTREAM"),
-        11..=13 => format!("XREADGROUP GROUP {group} {consumer} COUNT 2 STREAMS {key} >"),
-        14 | 15 => format!("XACK {key} {group} {id} {} {}", id + 1, id + 2),
-        16 => format!("XAUTOCLAIM {key} {group} {consumer} 0 - COUNT 2"),
-        17 => format!("XDEL {key} {id}"),
-        18 => format!("XTRIM {key} MAXLEN {}", rng.below(4)),
-        19 => format!("XGROUP SETID {key} {group} {id}"),
-        20 => format!("XGROUP DELCONSUMER {key} {group} {consumer}"),
-        _ => format!("XGROUP DESTROY {key} {group}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use trefoil_clock::{Hlc, Lsn};
@@ -156,8 +137,7 @@ mod tests {
         let sequencer = Sequencer::starting_after(Lsn(0), Hlc(0));
         let keyspace = Keyspace::new(KeyHasher::new(1), sequencer, 1);
         let (mut writer, mut rng) = (Writer::new(0, 1), Rng::new(1));
-        for kind in [Kind::String, Kind::List, Kind::Hash, Kind::Set, Kind::SortedSet, Kind::Stream]
-        {
+        for kind in Kind::all() {
             let (mut gone, mut changed, mut before) = (0, 0, None);
             for now_ms in 1..1_000 {
                 writer.now_ms = now_ms;

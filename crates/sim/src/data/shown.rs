@@ -51,12 +51,8 @@ impl Shown {
                         add(value, b"", None);
                         ControlFlow::Continue(())
                     });
-                } else if let Some(stream) = kept.stream() {
-                    for element in stream.elements(0) {
-                        let mut bytes = Vec::new();
-                        element.encode(&mut bytes);
-                        add(&bytes, b"", None);
-                    }
+                } else if let Some(other) = kept.other() {
+                    other.for_each(|name, value| add(name, value, None));
                 } else if let Some(table) = kept.table(&txn) {
                     table.for_each(|field| add(field.name, field.value, field.deadline));
                     elements.sort();

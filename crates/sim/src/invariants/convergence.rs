@@ -4,7 +4,7 @@
 use trefoil_node::node::Node;
 
 use super::history::{KEYS, WriteId, key_name, list};
-use super::state_is_history::TYPED_KEYS;
+use super::state_is_history::typed_keys;
 use crate::data::Shown;
 
 /// Whether a node is one of a key's replicas, as far as the merging modes decide that.
@@ -15,7 +15,7 @@ fn stores(node: &Node, name: &str) -> bool {
 
 /// A key whose replicas differ, if there is one.
 pub(crate) fn diverged_key(leaders: &[&Node]) -> Option<String> {
-    let mut names = (0..KEYS).map(key_name).chain(TYPED_KEYS.map(|(_, name)| name.to_owned()));
+    let mut names = (0..KEYS).map(key_name).chain(typed_keys().map(|(_, name)| name.to_owned()));
     names.find(|name| {
         let replicas = leaders.iter().filter(|node| stores(node, name));
         let values: Vec<_> = replicas

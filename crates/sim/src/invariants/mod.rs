@@ -38,7 +38,7 @@ pub(crate) use history::{
 pub(crate) use honest_errors::is_refusal;
 pub(crate) use honest_health::{alerts, status};
 pub(crate) use sessions::Session;
-pub(crate) use state_is_history::{TYPED_KEYS, digest};
+pub(crate) use state_is_history::{digest, typed_keys};
 
 /// What the configuration and the operator's actions allow the checker to expect.
 #[derive(Default, Debug)]

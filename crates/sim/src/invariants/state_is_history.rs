@@ -14,14 +14,9 @@ use crate::data::Shown;
 use crate::world::Host;
 
 /// The keys on which clients run random commands.
-pub(crate) const TYPED_KEYS: [(Kind, &str); 6] = [
-    (Kind::String, "string"),
-    (Kind::List, "list"),
-    (Kind::Hash, "hash"),
-    (Kind::Set, "set"),
-    (Kind::SortedSet, "sorted"),
-    (Kind::Stream, "stream"),
-];
+pub(crate) fn typed_keys() -> impl Iterator<Item = (Kind, &'static str)> {
+    Kind::all().map(|kind| (kind, if kind == Kind::SortedSet { "sorted" } else { kind.name() }))
+}
 
 /// The digest of the data at a record, and the first node that had it.
 pub(super) type Digests = BTreeMap<(EpochId, Lsn), (u64, Host)>;
@@ -32,7 +27,7 @@ pub(crate) fn digest(keyspace: &Keyspace) -> u64 {
     let mut mix = |number: u64| {
         digest = (digest ^ number).wrapping_mul(0x0000_0100_0000_01b3).wrapping_add(1);
     };
-    for (_, name) in TYPED_KEYS {
+    for (_, name) in typed_keys() {
         mix(Shown::of(keyspace, 0, name.as_bytes()).map_or(0, |shown| shown.print().into()));
     }
     for key in 0..KEYS {

@@ -4,7 +4,7 @@ use trefoil_check::Action;
 
 use crate::data::{Lengths, draw};
 use crate::invariants::{
-    History, KEYS, LOCK, QUEUE, Races, TYPED_KEYS, WriteId, element, key_name,
+    History, KEYS, LOCK, QUEUE, Races, WriteId, element, key_name, typed_keys,
 };
 use crate::world::{Host, MS, START_MS, World, words};
 
@@ -42,7 +42,8 @@ pub(super) fn draw_request(
             return vec![Request::Read(key)];
         }
         4..=6 => {
-            let (kind, name) = rng.one_of(TYPED_KEYS);
+            let keys: Vec<_> = typed_keys().collect();
+            let (kind, name) = keys[rng.below(keys.len() as u64) as usize];
             commands.push(typed_command(&draw(
                 kind,
                 name,

@@ -5,6 +5,7 @@
 //!                   length, position
 //! of a hash, a set  varint (length * 2 + 1 if it expires), [u64 deadline], field, varint length, value
 //! of a sorted set   u64 score, so coded that it sorts as a number; varint length, member
+//! of another type   varint length, name; varint length, value
 //! ```
 //! All integers are little-endian. The elements of a set are fields with empty values.
 //!
@@ -215,7 +216,10 @@ pub(crate) fn whole(kind: Kind, mut input: &[u8]) -> Option<u64> {
         match kind {
             Kind::String => return None,
             Kind::List => skip_bytes(&mut input)?,
-            Kind::Stream => _ = crate::stream::Element::take(&mut input)?,
+            Kind::Other(other) => {
+                let (name, value) = (checked_bytes(&mut input)?, checked_bytes(&mut input)?);
+                other.is_element(name, value).then_some(())?;
+            }
             Kind::Set | Kind::Hash => {
                 let head = checked_len(&mut input)?;
                 let len = (head >> 1).checked_add(if head & 1 == 0 { 0 } else { 8 })?;
@@ -235,9 +239,12 @@ pub(crate) fn whole(kind: Kind, mut input: &[u8]) -> Option<u64> {
 }
 
 fn skip_bytes(input: &mut &[u8]) -> Option<()> {
+    checked_bytes(input).map(drop)
+}
+
+fn checked_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = checked_len(input)?;
-    *input = input.get(len..)?;
-    Some(())
+    input.split_off(..len)
 }
 
 fn checked_len(input: &mut &[u8]) -> Option<usize> {

@@ -5,7 +5,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::element::{FieldElement, Score, ScoredElement, take_bytes, whole};
+use super::element::{FieldElement, Score, ScoredElement, put_bytes, take_bytes, whole};
 use super::lazy_free::Nodes;
 use super::list::{InOrder, ListView};
 use super::sorted::{ByScore, Placed, Sorted, SortedView};
@@ -14,7 +14,7 @@ use super::tree::{NEVER, Order, Tree};
 use super::{Direction, ROW_LEN_MAX};
 use crate::Kind;
 use crate::key::KeyHasher;
-use crate::stream::{Element, Stream};
+use crate::types::Elements;
 
 /// A collection that the store, replies and snapshots share; whoever changes it while others do copies what it
 /// touches.
@@ -30,7 +30,7 @@ enum Form {
     Set(Tree<u64>),
     Hash(Tree<u64>),
     Sorted(Sorted),
-    Stream(Box<Stream>),
+    Other(Box<dyn Elements>),
 }
 
 /// Elements of one kind from outside, known to be whole.
@@ -73,7 +73,7 @@ impl<'a> Content<'a> {
     }
 
     /// Each element as the arguments of a command that adds it: values, members, fields with their values,
-    /// scores with their members. Of a stream: the id of each entry, and its fields as one word.
+    /// scores with their members. Of a registered type: the labels and values that clients see.
     pub fn words(self) -> impl Iterator<Item = std::borrow::Cow<'a, [u8]>> {
         let (kind, mut rest) = (self.kind, self.elements);
         let next = move || {
@@ -83,11 +83,11 @@ impl<'a> Content<'a> {
             Some(match kind {
                 Kind::String | Kind::List => [None, Some(take_bytes(&mut rest).into())],
                 Kind::Set => [None, Some(FieldElement::take(&mut rest).field.into())],
-                Kind::Stream => match Element::take(&mut rest)? {
-                    Element::Entry(entry) => [entry.id().to_string().into_bytes(), entry.to_text()]
-                        .map(|it| Some(it.into())),
-                    _ => [None, None],
-                },
+                Kind::Other(other) => {
+                    let (name, value) = (take_bytes(&mut rest), take_bytes(&mut rest));
+                    let value = other.display(name, value);
+                    [value.as_ref().map(|_| other.label(name)), value]
+                }
                 Kind::Hash => {
                     let FieldElement { field, value, .. } = FieldElement::take(&mut rest);
                     [Some(field.into()), Some(value.into())]
@@ -123,9 +123,9 @@ impl LargeCollection {
             Kind::Set => Form::Set(Tree::of_row::<ByHash<'_>>(row)),
             Kind::Hash => Form::Hash(Tree::of_row::<ByHash<'_>>(row)),
             Kind::SortedSet => Form::Sorted(Sorted::of_row(row)),
-            Kind::Stream => {
-                assert!(row.is_empty(), "a stream is never stored inline");
-                Form::Stream(Box::default())
+            Kind::Other(other) => {
+                assert!(row.is_empty(), "a registered type is never stored inline");
+                Form::Other(other.create())
             }
         })
     }
@@ -133,12 +133,12 @@ impl LargeCollection {
     /// What it is.
     #[must_use]
     pub fn kind(&self) -> Kind {
-        match self.0 {
+        match &self.0 {
             Form::List(_) => Kind::List,
             Form::Set(_) => Kind::Set,
             Form::Hash(_) => Kind::Hash,
             Form::Sorted(_) => Kind::SortedSet,
-            Form::Stream(_) => Kind::Stream,
+            Form::Other(elements) => Kind::Other(elements.data_type()),
         }
     }
 
@@ -149,7 +149,7 @@ impl LargeCollection {
             Form::List(tree) => tree.len(),
             Form::Set(tree) | Form::Hash(tree) => tree.len(),
             Form::Sorted(sorted) => sorted.len(),
-            Form::Stream(stream) => stream.element_count(),
+            Form::Other(elements) => elements.element_count(),
         }
     }
 
@@ -185,7 +185,7 @@ impl LargeCollection {
         match self.0 {
             Form::List(tree) => nodes.lists.push(tree.into_root()),
             Form::Set(tree) | Form::Hash(tree) => nodes.tables.push(tree.into_root()),
-            Form::Stream(stream) => nodes.stream_pages.extend(stream.into_pages()),
+            Form::Other(elements) => nodes.others.extend(elements.into_garbage()),
             Form::Sorted(sorted) => {
                 let (members, scores) = sorted.into_trees();
                 nodes.sorted.push(members.into_root());
@@ -201,7 +201,7 @@ impl LargeCollection {
             Form::List(tree) => tree.memory(),
             Form::Set(tree) | Form::Hash(tree) => tree.memory(),
             Form::Sorted(sorted) => sorted.memory(),
-            Form::Stream(stream) => stream.memory(),
+            Form::Other(elements) => elements.memory(),
         }
     }
 
@@ -211,7 +211,7 @@ impl LargeCollection {
             Form::List(tree) => tree.as_row(),
             Form::Set(tree) | Form::Hash(tree) => tree.as_row(),
             Form::Sorted(sorted) => sorted.members().as_row(),
-            Form::Stream(_) => None,
+            Form::Other(_) => None,
         };
         row.filter(|row| row.len() <= ROW_LEN_MAX)
     }
@@ -222,7 +222,7 @@ impl LargeCollection {
             Form::List(tree) => tree.for_each_row(&mut visit),
             Form::Set(tree) | Form::Hash(tree) => tree.for_each_row(&mut visit),
             Form::Sorted(sorted) => sorted.members().for_each_row(&mut visit),
-            Form::Stream(_) => self.walk(0, |element| {
+            Form::Other(_) => self.walk(0, |element| {
                 visit(element);
                 ControlFlow::Continue(())
             }),
@@ -245,11 +245,12 @@ impl LargeCollection {
                 tree.walk::<ByHash<'_>>(forward, from, &mut visit);
             }
             Form::Sorted(sorted) => sorted.members().walk::<ByScore>(forward, from, &mut visit),
-            Form::Stream(stream) => {
+            Form::Other(elements) => {
                 let mut bytes = Vec::new();
-                let _ = stream.elements(from).try_for_each(|element| {
+                elements.walk(from, &mut |name, value| {
                     bytes.clear();
-                    element.encode(&mut bytes);
+                    put_bytes(&mut bytes, name);
+                    put_bytes(&mut bytes, value);
                     visit(&bytes)
                 });
             }
@@ -266,9 +267,9 @@ impl LargeCollection {
             Form::List(tree) => for_each_chunk::<InOrder>(rest, |row, count| {
                 tree.append_row(&InOrder, row, count);
             }),
-            Form::Stream(stream) => {
-                while let Some(element) = Element::take(&mut rest) {
-                    stream.put(element);
+            Form::Other(elements) => {
+                while !rest.is_empty() {
+                    elements.put_element(take_bytes(&mut rest), take_bytes(&mut rest));
                 }
             }
             Form::Set(tree) | Form::Hash(tree) => {
@@ -291,17 +292,17 @@ impl LargeCollection {
         if let Form::List(tree) = &self.0 { Some(ListView::of_tree(tree)) } else { None }
     }
 
-    /// The stream, if it is one.
+    /// The value, if it has a registered type.
     #[inline]
-    pub(crate) fn as_stream(&self) -> Option<&Stream> {
-        if let Form::Stream(stream) = &self.0 { Some(stream) } else { None }
+    pub(crate) fn as_other(&self) -> Option<&dyn Elements> {
+        if let Form::Other(elements) = &self.0 { Some(&**elements) } else { None }
     }
 
-    /// The stream, for its editor.
+    /// The value of a registered type, for its editor.
     #[inline]
-    pub(crate) fn stream_mut(&mut self) -> &mut Stream {
-        let Form::Stream(stream) = &mut self.0 else { panic!("the editor of a stream holds one") };
-        stream
+    pub(crate) fn other_mut(&mut self) -> &mut dyn Elements {
+        let Form::Other(elements) = &mut self.0 else { panic!("the editor holds another type") };
+        &mut **elements
     }
 
     /// As a hash or a set.
@@ -369,7 +370,8 @@ impl LargeCollection {
     /// Takes a field or a member out. Whether it was there.
     pub(crate) fn remove_member(&mut self, hasher: &KeyHasher, name: &[u8]) -> bool {
         match &mut self.0 {
-            Form::List(_) | Form::Stream(_) => false,
+            Form::List(_) => false,
+            Form::Other(elements) => elements.remove_element(name),
             Form::Set(tree) | Form::Hash(tree) => tree.remove_field(ByHash(hasher), name),
             Form::Sorted(sorted) => sorted.remove(ByHash(hasher), name),
         }

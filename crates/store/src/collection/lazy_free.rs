@@ -37,7 +37,7 @@ pub(super) struct Nodes {
     pub(super) lists: Vec<Node<()>>,
     pub(super) tables: Vec<Node<u64>>,
     pub(super) sorted: Vec<Node<super::sorted::From>>,
-    pub(super) stream_pages: Vec<crate::stream::Page>,
+    pub(super) others: Vec<crate::types::Garbage>,
 }
 
 impl LazyFreeQueue {
@@ -93,7 +93,7 @@ impl Nodes {
         } else if let Some(node) = self.sorted.pop() {
             node.fell(&mut self.sorted);
         } else {
-            return self.stream_pages.pop().is_some();
+            return self.others.pop().is_some();
         }
         true
     }

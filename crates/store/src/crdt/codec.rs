@@ -20,6 +20,7 @@ use super::{Amount, CounterRun, DotMap, Place, Write};
 use crate::Kind;
 use crate::record::DecodeError;
 use crate::record::codec::{decode_version, encode_version, put_bytes, take_bytes, take_origin};
+use crate::types::{MergeRule, Registered};
 
 /// The type byte of [`Place::Deadline`].
 const DEADLINE: u8 = u8::MAX;
@@ -29,7 +30,6 @@ const REGISTER: u8 = u8::MAX - 1;
 const EXPIRED: u8 = u8::MAX - 2;
 /// Added to the origin of a restored copy.
 const RESTORED: u64 = 1 << 32;
-const STREAM: u8 = Kind::Stream as u8;
 
 /// Encodes a version vector, as stored in [`crate::record::Note::Merged`].
 #[must_use]
@@ -172,8 +172,10 @@ pub(super) fn preview_compaction(
         let place = take_bytes(&mut bytes)?;
         let is_deadline = place == [DEADLINE];
         let may_conflict = match place {
-            [STREAM, name @ ..] => !crate::stream::merges_by_maximum(name),
-            _ => !matches!(place, [DEADLINE | REGISTER, ..]),
+            [DEADLINE | REGISTER, ..] => false,
+            [kind, name @ ..] => Registered::of_number(*kind)
+                .is_none_or(|other| other.merge_rule(name) == MergeRule::Siblings),
+            [] => true,
         };
         let mut writes = take_bytes(&mut bytes)?;
         let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;

@@ -117,10 +117,7 @@ impl Place {
     /// The field, member or stream entry id, as shown to clients.
     pub(crate) fn name(&self) -> std::borrow::Cow<'_, [u8]> {
         match self {
-            Place::In(crate::Kind::Stream, name) => match crate::stream::Name::decode(name) {
-                Some(crate::stream::Name::Entry(id)) => id.to_string().into_bytes().into(),
-                _ => name[..].into(),
-            },
+            Place::In(crate::Kind::Other(other), name) => other.label(name),
             Place::In(kind, name) if *kind != crate::Kind::List => name[..].into(),
             _ => b"".into(),
         }

@@ -82,7 +82,7 @@ fn elements(content: Content<'_>) -> Vec<(Place, PlaceValue)> {
                 let (position, value) = split_placed(take_bytes(&mut rest));
                 (position, value.into())
             }
-            Kind::Stream => (take_bytes(&mut rest), take_bytes(&mut rest).into()),
+            Kind::Other(_) => (take_bytes(&mut rest), take_bytes(&mut rest).into()),
             Kind::Set | Kind::Hash => {
                 let element = FieldElement::take(&mut rest);
                 (element.field, field_to_bytes(kind, element.value, element.deadline))
@@ -99,8 +99,8 @@ fn elements(content: Content<'_>) -> Vec<(Place, PlaceValue)> {
 
 fn of_edit(edit: &Edit<'_>, kind: Kind) -> Option<(Place, PlaceValue)> {
     let (name, held) = match *edit {
-        Edit::Add(_) if kind == Kind::Stream => return None,
-        Edit::Set(name, value) if kind == Kind::Stream => (name, Some(value.into())),
+        Edit::Add(_) if kind.registered().is_some() => return None,
+        Edit::Set(name, value) if kind.registered().is_some() => (name, Some(value.into())),
         Edit::Add(member) => (member, Some(Box::default())),
         Edit::Set(field, value) => (field, Some(field_to_bytes(kind, value, None))),
         Edit::SetUntil(field, value, at) => (field, Some(field_to_bytes(kind, value, Some(at)))),

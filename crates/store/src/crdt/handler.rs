@@ -12,7 +12,6 @@ use crate::Kind;
 use crate::crdt::effects::{field_of_bytes, field_to_bytes, score_of_bytes};
 use crate::item::{self, Item};
 use crate::record::Note;
-use crate::stream::{StreamEntry, StreamId};
 
 /// Resolves siblings to one value. It must be a pure function, or replicas would diverge.
 pub trait Resolver: Send + Sync {
@@ -65,7 +64,7 @@ impl Handler {
         let kind =
             place.kind().filter(|kind| matches!(kind, Kind::String | Kind::Hash | Kind::List))?;
         let writes = dots.competing(place)?;
-        let shown: Vec<Write> = writes.iter().map(|write| shown(kind, write)).collect();
+        let shown: Vec<Write> = writes.iter().map(|write| shown(place, write)).collect();
         let siblings = Siblings { key, name: &place.name(), writes: &shown };
         let value = self.decide.as_ref()?.decide(&siblings)?;
         let latest = &writes[writes.len() - 1].value;
@@ -83,16 +82,15 @@ impl Handler {
 }
 
 /// Converts a write's value to its client-visible form.
-pub(crate) fn shown(kind: Kind, write: &Write) -> Write {
+pub(crate) fn shown(place: &Place, write: &Write) -> Write {
     let held = &write.value;
-    let value = match kind {
-        Kind::String => item::unwrap(held).0.into(),
-        Kind::Hash => field_of_bytes(held).0.into(),
-        Kind::SortedSet => score_of_bytes(held).value().to_string().into_bytes().into(),
-        Kind::Stream => StreamEntry::decode(StreamId::MIN, held)
-            .map(StreamEntry::to_text)
-            .unwrap_or_default()
-            .into(),
+    let value = match place {
+        Place::In(Kind::String, _) => item::unwrap(held).0.into(),
+        Place::In(Kind::Hash, _) => field_of_bytes(held).0.into(),
+        Place::In(Kind::SortedSet, _) => {
+            score_of_bytes(held).value().to_string().into_bytes().into()
+        }
+        Place::In(Kind::Other(other), name) => other.display(name, held).unwrap_or_default().into(),
         _ => held.clone(),
     };
     Write { value, ..*write }

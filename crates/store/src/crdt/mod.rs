@@ -44,6 +44,7 @@ use trefoil_clock::{Dot, Hlc, VersionVector};
 use crate::Kind;
 pub use crate::ownership::ShardOwnership;
 use crate::record::DecodeError;
+use crate::types::MergeRule;
 pub use amount::Amount;
 use cell::Cell;
 pub use cell::{CellDelta, CellValue, Clocks, CounterRun, Write};
@@ -80,7 +81,7 @@ impl Place {
     /// Whether concurrent writes resolve to the bytewise largest value instead of becoming siblings.
     fn merges_by_maximum(&self) -> bool {
         match self {
-            Place::In(Kind::Stream, name) => crate::stream::merges_by_maximum(name),
+            Place::In(Kind::Other(other), name) => other.merge_rule(name) == MergeRule::Maximum,
             _ => matches!(self, Place::Register(_)),
         }
     }

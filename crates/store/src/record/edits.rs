@@ -5,13 +5,12 @@
 use super::codec::DecodeError;
 use crate::Kind;
 use crate::collection::Score;
-use crate::stream::{Element, Name};
+use crate::types::ElementEdit;
 use crate::varint;
 
 /// A change within a collection.
 ///
-/// Streams reuse four of these: `Set` and `Remove` for an [`Element`], `RemoveRange` to trim, and `Add` to mark a group or a
-/// consumer as new.
+/// Registered types reuse four of these; see [`Edit::of_elements`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Edit<'a> {
     /// A value comes to the end of a list.
@@ -67,22 +66,36 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Appends the `Set` of a stream element.
-    pub(crate) fn encode_put_element(element: &Element<'_>, out: &mut Vec<u8>) {
+    /// Appends a `Set`. `element` appends the name and the value, each preceded by its length.
+    #[inline]
+    pub(crate) fn encode_set(out: &mut Vec<u8>, element: impl FnOnce(&mut Vec<u8>)) {
         out.push(SET);
-        element.encode(out);
+        element(out);
     }
 
-    /// Appends the `Remove` of a stream element.
-    pub(crate) fn encode_remove_element(name: Name<'_>, out: &mut Vec<u8>) {
+    /// Appends a `Remove`. `name` appends the name, preceded by its length.
+    #[inline]
+    pub(crate) fn encode_remove(out: &mut Vec<u8>, name: impl FnOnce(&mut Vec<u8>)) {
         out.push(REMOVE);
-        name.encode(out);
+        name(out);
     }
 
-    /// Appends the `Add` of a stream element.
-    pub(crate) fn encode_new_element(name: Name<'_>, out: &mut Vec<u8>) {
+    /// Appends an `Add`, like [`Edit::encode_remove`].
+    pub(crate) fn encode_add(out: &mut Vec<u8>, name: impl FnOnce(&mut Vec<u8>)) {
         out.push(ADD);
-        name.encode(out);
+        name(out);
+    }
+
+    /// The meaning of this edit for a registered type, if it has one.
+    #[must_use]
+    pub fn of_elements(self) -> Option<ElementEdit<'a>> {
+        match self {
+            Edit::Set(name, value) => Some(ElementEdit::Put(name, value)),
+            Edit::Remove(name) => Some(ElementEdit::Remove(name)),
+            Edit::Add(name) => Some(ElementEdit::Announce(name)),
+            Edit::RemoveRange(0, count) => Some(ElementEdit::RemoveOldest(count)),
+            _ => None,
+        }
     }
 
     fn decode(input: &mut &'a [u8]) -> Result<Edit<'a>, DecodeError> {
@@ -112,13 +125,8 @@ impl<'a> Edit<'a> {
 
     /// Whether a collection of this kind can be changed so.
     fn suits(&self, kind: Kind) -> bool {
-        if kind == Kind::Stream {
-            return match *self {
-                Edit::Set(name, value) => Element::decode(name, value).is_some(),
-                Edit::Add(name) | Edit::Remove(name) => Name::decode(name).is_some(),
-                Edit::RemoveRange(start, _) => start == 0,
-                _ => false,
-            };
+        if let Kind::Other(other) = kind {
+            return self.of_elements().is_some_and(|edit| other.accepts(edit));
         }
         match self {
             Edit::Append(_) | Edit::Insert(..) | Edit::Replace(..) | Edit::RemoveRange(..) => {

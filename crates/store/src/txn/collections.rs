@@ -6,6 +6,7 @@ use crate::collection::{
 use crate::entry::{Entry, Payload};
 use crate::key::{Key, KeyHasher};
 use crate::kind::Kind;
+use crate::types::Elements;
 
 use super::edit::passed;
 use super::{Txn, WrongType};
@@ -54,10 +55,10 @@ impl Kept {
         self.0.as_sorted(txn.keyspace.hasher())
     }
 
-    /// As a stream.
+    /// As a value of a registered type.
     #[must_use]
-    pub fn stream(&self) -> Option<&crate::stream::Stream> {
-        self.0.as_stream()
+    pub fn other(&self) -> Option<&dyn Elements> {
+        self.0.as_other()
     }
 
     /// What it is.

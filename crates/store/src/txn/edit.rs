@@ -155,7 +155,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     fn replay(&mut self, edit: Edit<'_>) {
         match edit {
             _ if self.kind == Kind::List && self.is_merged() => self.replay_placed(edit),
-            _ if self.kind == Kind::Stream => self.replay_stream(edit),
+            _ if self.kind.registered().is_some() => self.replay_element(edit),
             Edit::Append(value) => self.insert(u64::MAX, value),
             Edit::Insert(index, value) => self.insert(index, value),
             Edit::Replace(index, value) => self.replace(index, value),
@@ -278,7 +278,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         let before = self.found.map_or(Marks::NONE, |(_, entry)| entry.marks());
         let marks = before.with(Marks::when(self.is_mixed, Marks::MIXED));
         let limits = match self.kind {
-            Kind::String | Kind::List | Kind::Stream => return marks,
+            Kind::String | Kind::List | Kind::Other(_) => return marks,
             Kind::Hash => encodings.hash(),
             Kind::SortedSet => encodings.sorted_set(),
             Kind::Set if marks.has(Marks::MIXED) => encodings.set(),

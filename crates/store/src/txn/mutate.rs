@@ -365,7 +365,7 @@ impl<'a> Txn<'a> {
         }
         state.index.remove(key.place(), found, place_of(keyspace.hasher()));
         uncount(self.tally, self.table, entry);
-        self.wake_stream_readers(key, entry);
+        self.wake_readers(key, entry);
         // SAFETY: out of both indexes, so this is the last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
     }
@@ -461,7 +461,7 @@ impl<'a> Txn<'a> {
             }
         }
         state.index.replace(found, replacement.pointer());
-        self.wake_stream_readers(key, entry);
+        self.wake_readers(key, entry);
         // SAFETY: replaced in both indexes, so this is the last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
         let timed = i64::from(content.is_timed()) - i64::from(was_timed);

@@ -133,7 +133,7 @@ impl<'a> Txn<'a> {
     ) {
         let (kind, elements) = (content.kind(), content.elements());
         let shared;
-        let payload = if elements.len() <= ROW_LEN_MAX && kind != crate::Kind::Stream {
+        let payload = if elements.len() <= ROW_LEN_MAX && kind.registered().is_none() {
             Payload::Inline(elements)
         } else {
             let mut large = LargeCollection::empty(kind);

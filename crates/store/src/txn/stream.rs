@@ -2,9 +2,7 @@
 //!
 //! The differences between one leader and several writers end here: command handlers use the same calls in all modes.
 
-use crate::arrivals::Arrival;
 use crate::collection::LargeCollection;
-use crate::entry::{Entry, Payload};
 use crate::key::Key;
 use crate::kind::Kind;
 use crate::record::Edit;
@@ -12,6 +10,7 @@ use crate::stream::{
     Activity, Counters, Cursor, Element, Name, Pending, Position, Source, Stream, StreamEntry,
     StreamId,
 };
+use crate::types::Elements as _;
 
 use super::edit::Editor;
 use super::{RecordTooLong, Txn, WrongType};
@@ -31,33 +30,19 @@ pub struct StreamEditor<'t, 'a> {
 impl<'a> Txn<'a> {
     /// The stream that a key holds. Counts as a use, and as a hit or a miss.
     pub fn stream(&mut self, key: &Key<'_>) -> Result<Option<&Stream>, WrongType> {
-        Ok(self.used_as(key, Kind::Stream)?.and_then(stream_of))
+        self.elements(key)
     }
 
     /// The stream that a key holds, without counting anything.
     pub fn peek_stream(&mut self, key: &Key<'_>) -> Result<Option<&Stream>, WrongType> {
-        self.find_or_hide::<true>(key)
-            .map(|(_, entry)| stream_of(entry).ok_or(WrongType))
-            .transpose()
+        self.peek_elements(key)
     }
 
     /// Opens the stream of a key. A missing key is created by the first change.
     pub fn edit_stream<'t>(&'t mut self, key: &Key<'t>) -> Result<StreamEditor<'t, 'a>, WrongType> {
         let origin = self.keyspace.crdt().map(|crdt| crdt.known().origin);
         let source = origin.map_or(Source::LEADER, Source::of_origin);
-        Ok(StreamEditor { editor: Editor::open(self, *key, Kind::Stream)?, source })
-    }
-
-    /// Called when a key loses its entry: consumers blocked on a stream that is gone get an error.
-    #[inline]
-    pub(super) fn wake_stream_readers(&mut self, key: &Key<'_>, old: Entry) {
-        if !old.is_string()
-            && old.kind() == Kind::Stream
-            && self.logs()
-            && self.keyspace.is_awaited()
-        {
-            self.writer.arrivals.push(Arrival::Key { table: self.table, key: key.bytes().into() });
-        }
+        Ok(StreamEditor { editor: Editor::open(self, *key, Kind::STREAM)?, source })
     }
 
     /// Checks that the record has room for `count` stream edits that each repeat `names_len` bytes of names.
@@ -66,15 +51,11 @@ impl<'a> Txn<'a> {
     }
 }
 
-pub(super) fn stream_of<'t>(entry: Entry) -> Option<&'t Stream> {
-    if let Payload::Large(large) = entry.payload() { large.as_stream() } else { None }
-}
-
 impl StreamEditor<'_, '_> {
     /// The stream with the changes so far.
     #[must_use]
     pub fn view(&self) -> &Stream {
-        self.editor.stream()
+        self.editor.typed()
     }
 
     /// Whether the key exists.
@@ -345,64 +326,27 @@ impl StreamEditor<'_, '_> {
     }
 }
 
+/// These skip decoding the element that they log.
 impl Editor<'_, '_> {
-    /// Applies a logged edit of a stream.
-    pub(super) fn replay_stream(&mut self, edit: Edit<'_>) {
-        match edit {
-            Edit::Set(name, value) => {
-                if let Some(element) = Element::decode(name, value) {
-                    self.put_element(element);
-                }
-            }
-            Edit::Remove(name) => self.show_element(name, None),
-            Edit::RemoveRange(_, count) => self.remove_oldest(count),
-            _ => {}
-        }
-    }
-
-    /// Stores the result of merging one element.
-    pub(super) fn show_element(&mut self, name: &[u8], value: Option<&[u8]>) {
-        let element = value.and_then(|value| Element::decode(name, value));
-        let Some(name) = Name::decode(name) else { return };
-        let Some(element) = element else {
-            self.remove_element(name);
-            return;
-        };
-        if matches!(name, Name::Group(_) | Name::Consumer(..)) && self.stream().get(name).is_none()
-        {
-            self.announce(name);
-        }
-        self.put_element(element);
-    }
-
-    fn stream(&self) -> &Stream {
-        self.value().as_stream().expect("the editor of a stream holds one")
-    }
-
     /// Logs that a group or a consumer is new, for keyspace notifications.
     fn announce(&mut self, name: Name<'_>) {
-        self.change(|_, _| (true, ()), |edits| Edit::encode_new_element(name, edits));
+        self.change(|_, _| (true, ()), |edits| Edit::encode_add(edits, |out| name.encode(out)));
     }
 
     fn put_element(&mut self, element: Element<'_>) {
-        let put = |value: &mut LargeCollection, _: &_| (true, value.stream_mut().put(element));
-        self.change(put, |edits| Edit::encode_put_element(&element, edits));
+        let put = |value: &mut LargeCollection, _: &_| (true, stream_mut(value).put(element));
+        self.change(put, |edits| Edit::encode_set(edits, |out| element.encode(out)));
     }
 
     fn remove_element(&mut self, name: Name<'_>) -> bool {
         let remove = |value: &mut LargeCollection, _: &_| {
-            let existed = value.stream_mut().remove(name);
+            let existed = stream_mut(value).remove(name);
             (existed, existed)
         };
-        self.change(remove, |edits| Edit::encode_remove_element(name, edits))
+        self.change(remove, |edits| Edit::encode_remove(edits, |out| name.encode(out)))
     }
+}
 
-    fn remove_oldest(&mut self, count: u64) {
-        if count > 0 {
-            let remove = |value: &mut LargeCollection, _: &_| {
-                (true, value.stream_mut().remove_oldest(count))
-            };
-            self.change(remove, |edits| Edit::RemoveRange(0, count).encode(edits));
-        }
-    }
+fn stream_mut(value: &mut LargeCollection) -> &mut Stream {
+    value.other_mut().downcast_mut().expect("the editor of a stream holds one")
 }

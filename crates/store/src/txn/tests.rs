@@ -107,7 +107,7 @@ fn has_large_values(keyspace: &Keyspace) -> bool {
 fn elements(kept: &Kept) -> Vec<u8> {
     let mut all = Vec::new();
     kept.shared().for_each_row(|row| all.extend_from_slice(row));
-    if kept.kind() == Kind::Stream {
+    if kept.kind() == Kind::STREAM {
         return all;
     }
     let content = Content::new(kept.kind(), &all).expect("whole elements");
@@ -398,7 +398,7 @@ fn change(txn: &mut Txn<'_>, k: u8, comes: bool, at: u16, count: u16) {
     }
     let names = (at..at.saturating_add(count)).map(|i| format!("element:{}", i % 700).into_bytes());
     match kind {
-        Kind::String | Kind::Stream => unreachable!("not among the kinds chosen above"),
+        Kind::String | Kind::Other(_) => unreachable!("not among the kinds chosen above"),
         Kind::List => {
             let mut list = txn.edit_list(&key).expect("a list");
             let at = u64::from(at) % (list.len() + 1);

@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use trefoil_commands::types::spec_of;
 use trefoil_node::worker::Worker;
 use trefoil_store::collection::Direction;
-use trefoil_store::stream::StreamId;
 use trefoil_store::txn::{Kept, StripeId, Txn};
 use trefoil_store::{Key, Kind};
 use trefoil_wire::resp::format_double;
@@ -117,14 +117,8 @@ impl Digest {
                 self.add_pair(ranked.member, &score);
                 ControlFlow::Continue(())
             });
-        } else if let Some(stream) = kept.stream() {
-            for entry in stream.ascending(StreamId::MIN) {
-                self.mix(format!("{}.{}", entry.id().ms, entry.id().seq).as_bytes());
-                for (name, value) in entry.fields() {
-                    self.mix(name);
-                    self.mix(&value.to_bytes());
-                }
-            }
+        } else if let Some(other) = kept.other() {
+            spec_of(other.data_type()).digest(other, &mut |bytes| self.mix(bytes));
         } else if let Some(table) = kept.table(txn) {
             table.for_each(|field| match kept.kind() {
                 Kind::Set => self.add(field.name),
@@ -142,7 +136,9 @@ fn number(kind: Kind) -> u32 {
         Kind::Set => 2,
         Kind::SortedSet => 3,
         Kind::Hash => 4,
-        Kind::Stream => 6,
+        Kind::STREAM => 6,
+        // A module type.
+        Kind::Other(_) => 5,
     }
 }
 

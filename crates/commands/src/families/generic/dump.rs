@@ -14,6 +14,7 @@ use crate::families::{READS, STORES};
 use crate::hold::Hold;
 use crate::rdb::{self, Fields, Members, Refused, Value};
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
+use crate::types;
 use crate::words::Words;
 
 pub(super) const DUMP: Command<DataHandler> = Command::new(
@@ -69,8 +70,8 @@ pub fn value_of<'t>(
 }
 
 fn collection(txn: &Txn<'_>, kept: &Kept) -> Value<'static> {
-    if let Some(stream) = kept.stream() {
-        return Value::Stream(stream.clone());
+    if let Some(other) = kept.other() {
+        return Value::Other(other.duplicate());
     }
     if let Some(list) = kept.list(txn) {
         let mut values = Words::default();
@@ -185,6 +186,7 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             Refused::Format => "ERR Bad data format",
         })
     })?;
+    value.check_level(call.txn.feature_level())?;
     call.txn.check_room(value.lens())?;
     let now_ms = call.txn.now_ms();
     let deadline = match ttl {
@@ -220,7 +222,7 @@ pub fn put_value(
             );
             return Ok(());
         }
-        Value::Stream(stream) => txn.edit_stream(key)?.restore(stream),
+        Value::Other(other) => types::spec_of(other.data_type()).restore(txn, key, &**other)?,
         Value::List(values) => {
             let mut list = txn.edit_list(key)?;
             values.iter().for_each(|value| list.push(value));

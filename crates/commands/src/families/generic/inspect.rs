@@ -1,6 +1,6 @@
 //! EXISTS, TOUCH, TYPE: what is known of keys without their values.
 
-use super::{KEY, KEYS, type_name};
+use super::{KEY, KEYS};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS_FAST;
@@ -74,7 +74,7 @@ pub(super) const TYPE: Command<DataHandler> = Command::new(
 
 fn type_of(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let key = call.key(1);
-    let name = call.txn.meta(&key).map_or("none", |meta| type_name(meta.kind));
+    let name = call.txn.meta(&key).map_or("none", |meta| meta.kind.name());
     call.out.simple(name);
     Ok(())
 }

@@ -68,7 +68,7 @@ pub fn encoding_of(txn: &mut Txn<'_>, key: &Key<'_>) -> Option<&'static str> {
         },
         Kind::List if is_short_list(txn, key) => "listpack",
         Kind::List => "quicklist",
-        Kind::Stream => "stream",
+        Kind::Other(other) => crate::types::spec_of(other).encoding(),
         Kind::SortedSet if has_grown => "skiplist",
         Kind::Set | Kind::Hash if has_grown => "hashtable",
         Kind::Set if !meta.marks.has(Marks::MIXED) => "intset",

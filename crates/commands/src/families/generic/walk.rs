@@ -1,6 +1,5 @@
 //! SCAN, KEYS, RANDOMKEY, DBSIZE: what looks at a whole database.
 
-use super::type_name;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, READS_FAST};
@@ -8,11 +7,10 @@ use crate::glob::glob_match;
 use crate::numbers::parse_u64;
 use crate::scan::wants_names_only;
 use crate::spec::{Arg, ArgKind, Command, Flags, Group, Spec};
+use trefoil_store::Kind;
 
 /// Keys that a step of SCAN looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
-/// Types that SCAN may be asked for, whether or not we have keys of them.
-const TYPE_NAMES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
 pub(super) const SCAN: Command<DataHandler> = Command::new(
     Spec {
@@ -71,7 +69,7 @@ impl<'c> Filter<'c> {
 }
 
 fn known_type(word: &[u8]) -> Result<&'static str, CommandError> {
-    TYPE_NAMES.into_iter().find(|name| word.eq_ignore_ascii_case(name.as_bytes())).ok_or_else(
+    Kind::all().map(Kind::name).find(|name| word.eq_ignore_ascii_case(name.as_bytes())).ok_or_else(
         || {
             let word = String::from_utf8_lossy(word);
             CommandError::Detailed(format!("ERR unknown type name '{word}'"))
@@ -84,7 +82,7 @@ fn scan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let filter = Filter::parse(call)?;
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     let next = call.txn.scan(cursor, filter.count, |met| {
-        let wanted = filter.type_name.is_none_or(|name| name == type_name(met.kind))
+        let wanted = filter.type_name.is_none_or(|name| name == met.kind.name())
             && filter.pattern.is_none_or(|pattern| glob_match(pattern, met.key));
         if wanted {
             keys.push(met.key.into());

@@ -7,7 +7,8 @@ mod stored;
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{CommandError, Flags, stream_read_blocks};
+use trefoil_commands::types::may_block;
+use trefoil_commands::{CommandError, Flags};
 use trefoil_replica::wal::LogHealth;
 use trefoil_script::Sha;
 use trefoil_store::slot::slot_of;
@@ -198,8 +199,7 @@ impl Worker {
 
 fn why_unsupported(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
     let spec = &entry.spec;
-    let blocks =
-        spec.flags.has(Flags::BLOCKING) && (spec.name != "xreadgroup" || stream_read_blocks(args));
+    let blocks = may_block(spec, args);
     let is_data = matches!(entry.run, Run::Data(..)) && !spec.name.starts_with("mc.");
     if spec.flags.has(Flags::READONLY) {
         Some("it only reads, so send it without ONCE")

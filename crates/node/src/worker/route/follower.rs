@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Flags, stream_read_blocks};
+use trefoil_commands::types::may_block;
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_store::slot::slot_of;
@@ -52,9 +52,7 @@ impl Worker {
             }
             Kind::Write if !forwards => self.refuse_write(session, command, writes),
             // Only the leader wakes blocked clients, so XREAD BLOCK waits there.
-            Kind::Read if entry.spec.flags.has(Flags::BLOCKING) && stream_read_blocks(args) => {
-                self.route_to_leader(kind)
-            }
+            Kind::Read if may_block(&entry.spec, args) => self.route_to_leader(kind),
             Kind::Read | Kind::Scan if !watches => self.route_follower_read(session, kind),
             Kind::Unwatch if !watches => LOCAL,
             Kind::Watch if !forwards && !watches => LOCAL,

@@ -9,7 +9,7 @@
 //! A merge can hide a value without writing anything, for example by deleting a later sibling. The
 //! log therefore gets the difference between the hidden values before and after each merge.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::Dot;
 
@@ -128,9 +128,10 @@ impl Hidden {
 struct Summary {
     /// The registers of a HyperLogLog, and their latest write.
     sketch: Option<(Dot, Registers)>,
-    /// The latest write to a stream's consumer groups and counters.
-    stream: Option<Dot>,
-    has_stream_entry: bool,
+    /// For each registered type, the latest write to an element that merges without conflicts.
+    bookkeeping: BTreeMap<Kind, Dot>,
+    /// The types that have a log entry of their own.
+    logged: BTreeSet<Kind>,
 }
 
 impl Summary {
@@ -142,22 +143,23 @@ impl Summary {
             *dot = lost.dot.max(*dot);
             let rank = lost.value.first().filter(|_| index != PRESENCE);
             registers.extend(rank.and_then(|rank| Update::new(index, *rank)));
-        } else if place.merges_by_maximum() {
-            self.stream = self.stream.max(Some(lost.dot));
+        } else if let Some(kind) = place.kind().filter(|_| place.merges_by_maximum()) {
+            let dot = self.bookkeeping.entry(kind).or_insert(lost.dot);
+            *dot = lost.dot.max(*dot);
         } else {
-            self.has_stream_entry |= place.kind() == Some(Kind::Stream);
+            self.logged.extend(place.kind());
         }
         place.merges_by_maximum()
     }
 
-    /// The registers as one sketch, and an empty value for a stream that no entry stands for.
+    /// The registers as one sketch, and an empty value for each registered type that no entry stands for.
     fn into_values(self) -> impl Iterator<Item = (Class, Write)> {
         let sketch = self.sketch.map(|(dot, registers)| {
             (Class::Sketch, Write::new(dot, registers.encode_canonical().into()))
         });
-        let stream = self.stream.filter(|_| !self.has_stream_entry);
-        let empty = |dot| (Class::Plain(Kind::Stream), Write::new(dot, Box::default()));
-        sketch.into_iter().chain(stream.map(empty))
+        let others = self.bookkeeping.into_iter().filter(move |it| !self.logged.contains(&it.0));
+        let empty = |(kind, dot)| (Class::Plain(kind), Write::new(dot, Box::default()));
+        sketch.into_iter().chain(others.map(empty))
     }
 }
 
@@ -203,7 +205,7 @@ fn visible(place: &Place, cell: &Cell) -> Option<Write> {
 fn client_form(place: &Place, write: &Write) -> Write {
     match (place, place.kind()) {
         (Place::In(Kind::Set, member), _) => Write::new(write.dot, member.clone()),
-        (_, Some(kind)) if !place.merges_by_maximum() => shown(kind, write),
+        (_, Some(_)) if !place.merges_by_maximum() => shown(place, write),
         _ => Write::new(write.dot, Box::default()),
     }
 }
@@ -215,12 +217,7 @@ fn shortened(Write { dot, value, .. }: Write) -> Write {
 /// The name that TYPE returns, except that a HyperLogLog is told apart from other strings.
 fn type_name(class: Class) -> &'static [u8] {
     match class {
-        Class::Plain(Kind::String) => b"string",
-        Class::Plain(Kind::List) => b"list",
-        Class::Plain(Kind::Set) => b"set",
-        Class::Plain(Kind::Hash) => b"hash",
-        Class::Plain(Kind::SortedSet) => b"zset",
-        Class::Plain(Kind::Stream) => b"stream",
+        Class::Plain(kind) => kind.name().as_bytes(),
         Class::Sketch => b"hyperloglog",
     }
 }

@@ -65,8 +65,7 @@ impl Txn<'_> {
         let keys = crdt.keys(self.table, key.stripe());
         let Some(dots) = keys.known.get(key.bytes()) else { return Vec::new() };
         let siblings = dots.siblings().map(|(place, writes)| {
-            let kind = place.kind().expect("deadlines do not compete");
-            (place.name().into(), writes.iter().map(|write| shown(kind, write)).collect())
+            (place.name().into(), writes.iter().map(|write| shown(place, write)).collect())
         });
         siblings.collect()
     }

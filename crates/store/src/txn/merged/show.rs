@@ -14,7 +14,7 @@ use crate::key::{Key, KeyHasher};
 use crate::kind::Kind;
 use crate::txn::collections::{list_of, sorted_of, table_of};
 use crate::txn::edit::Editor;
-use crate::txn::stream::stream_of;
+use crate::txn::elements::other_of;
 use crate::txn::{Deadline, Txn, WrongType};
 
 impl Txn<'_> {
@@ -47,6 +47,7 @@ impl Txn<'_> {
                 for (place, held) in &places {
                     editor.show(place, reading(dots, place, held.as_deref()));
                 }
+                editor.remove_orphans();
             }
         }
         if changes.places.contains(&Place::Deadline) {
@@ -77,7 +78,7 @@ impl Editor<'_, '_> {
     /// Sets a place to `reading`, or removes it.
     fn show(&mut self, place: &Place, reading: Option<CellValue<'_>>) {
         let Place::In(kind, name) = place else { return };
-        if *kind == Kind::Stream {
+        if kind.registered().is_some() {
             return self.show_element(name, reading.and_then(|reading| reading.value));
         }
         if *kind == Kind::List {
@@ -174,7 +175,7 @@ impl StoredValue for Stored<'_> {
         match kind {
             _ if *kind != entry.kind() => None,
             Kind::String => Some(item::wrap(entry.value().bytes(), entry.item())),
-            Kind::Stream => stream_of(entry)?.encoded_value(name),
+            Kind::Other(_) => other_of(entry)?.value_of(name),
             Kind::List => {
                 let list = list_of(entry)?.placed(true);
                 list.get(list.find(name).ok()?).map(Box::from)
@@ -197,7 +198,7 @@ impl StoredValue for Stored<'_> {
                 1 + registers.map_or(0, |registers| registers.updates().count() as u64)
             }
             Kind::List => list_of(entry).map_or(0, ListView::len),
-            Kind::Stream => stream_of(entry).map_or(0, |it| it.element_count()),
+            Kind::Other(_) => other_of(entry).map_or(0, |it| it.element_count()),
             Kind::Set | Kind::Hash => table_of(entry, self.hasher, 0).map_or(0, |it| it.len()),
             Kind::SortedSet => sorted_of(entry, self.hasher).map_or(0, |it| it.len()),
         };

@@ -103,7 +103,7 @@ fn sort(call: &mut Call<'_, '_>, storing: Storing) -> Result<(), CommandError> {
     let options = Options::parse(call, storing)?;
     let key = call.key(1);
     let kept = call.txn.keep(&key)?;
-    if kept.as_ref().is_some_and(|kept| matches!(kept.kind(), Kind::Hash | Kind::Stream)) {
+    if kept.as_ref().is_some_and(|kept| matches!(kept.kind(), Kind::Hash | Kind::Other(_))) {
         return Err(CommandError::WrongType);
     }
     call.hold.writes(kept.as_ref().map_or(0, Kept::len))?;

@@ -1,0 +1,64 @@
+//! Strings that LZF has compressed: runs of bytes, and repetitions of what came before.
+
+use super::input::Input;
+
+/// Runs of up to this many bytes; a greater first byte begins a repetition.
+const RUN_LEN_MAX: u8 = 32;
+
+/// Unpacks a string of `len` bytes. None: it is none, or has another length.
+pub(crate) fn unpack(packed: &[u8], len: usize) -> Option<Vec<u8>> {
+    let (mut input, mut out) = (Input::new(packed), Vec::with_capacity(len.min(1_024)));
+    while !input.is_empty() {
+        let control = input.byte()?;
+        if control < RUN_LEN_MAX {
+            out.extend_from_slice(input.take(usize::from(control) + 1)?);
+        } else {
+            let count = match control >> 5 {
+                7 => usize::from(input.byte()?) + 7,
+                count => usize::from(count),
+            };
+            let distance = usize::from(control & 0x1f) << 8 | usize::from(input.byte()?);
+            let from = out.len().checked_sub(distance + 1)?;
+            repeat(&mut out, from, count + 2);
+        }
+        if out.len() > len {
+            return None;
+        }
+    }
+    (out.len() == len).then_some(out)
+}
+
+/// Adds `count` bytes that are those from `from` on, which may be among the added ones.
+fn repeat(out: &mut Vec<u8>, from: usize, count: usize) {
+    let end = out.len() + count;
+    while out.len() < end {
+        let whole = out.len() - from;
+        out.extend_from_within(from..from + whole.min(end - out.len()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repetitions_may_reach_into_themselves() {
+        assert_eq!(unpack(b"\x01ab\x60\x01\x00c", 8).as_deref(), Some(&b"abababac"[..]));
+        assert_eq!(unpack(b"\x00a\xe0\x03\x00", 13).as_deref(), Some(&[b'a'; 13][..]));
+    }
+
+    #[test]
+    fn what_is_cut_or_claims_another_length_is_refused() {
+        let packed = b"\x01ab\x60\x01\x00c";
+        for (packed, len) in [
+            (&packed[..], 7),
+            (&packed[..], 9),
+            (&packed[..4], 8),
+            (&packed[..1], 0),
+            (b"\x00a\x20\x01", 4),
+            (b"", 4 << 30),
+        ] {
+            assert_eq!(unpack(packed, len), None, "{packed:?} {len}");
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! The commands and external formats of each [registered data type](trefoil_store::types).
+//!
+//! A type implements [`TypeSpec`] in its own folder, and has one line in [`spec_of`].
+
+mod stream;
+mod type_spec;
+
+use trefoil_store::types::Registered;
+use trefoil_wire::Args;
+
+use crate::rdb_format::input::Input;
+use crate::spec::{Flags, Spec};
+pub use type_spec::{Blocking, Draw, Quoting, RdbVersion, RedisCommands, TypeSpec};
+
+/// The specification of a type.
+#[must_use]
+pub fn spec_of(data_type: Registered) -> &'static dyn TypeSpec {
+    match data_type {
+        Registered::Stream => &stream::StreamSpec,
+    }
+}
+
+/// The specifications of all types.
+pub fn all() -> impl Iterator<Item = &'static dyn TypeSpec> {
+    Registered::ALL.iter().copied().map(spec_of)
+}
+
+/// Whether a call may wait. The reads of registered types do so only if an option asks for it.
+#[must_use]
+pub fn may_block(spec: &Spec, args: Args<'_>) -> bool {
+    if !spec.flags.has(Flags::BLOCKING) {
+        return false;
+    }
+    let owner = all().find(|it| it.commands().iter().any(|command| command.spec.name == spec.name));
+    owner.and_then(TypeSpec::blocking).is_none_or(|blocking| (blocking.is_requested)(args))
+}
+
+/// The type that reads the RDB value with this type byte at the start of `input`.
+pub(crate) fn claimant(form: u8, input: &Input<'_>) -> Option<&'static dyn TypeSpec> {
+    all().find(|spec| spec.claims_rdb(form, input))
+}

@@ -1,0 +1,201 @@
+//! XADD and XSETID.
+
+use trefoil_store::stream::{Counters, StreamId};
+
+use super::idempotent::{self, Message};
+use super::remove::{TRIM, Trim};
+use super::{KEY, NONDETERMINISTIC, about, ids, reply, unsigned_or};
+use crate::call::{Call, DataHandler};
+use crate::error::CommandError;
+use crate::flag_sets::STORES_FAST;
+use crate::numbers::parse_u64;
+use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
+
+const EXHAUSTED: CommandError = CommandError::Other(
+    "ERR The stream has exhausted the last possible ID, unable to add more items",
+);
+const NOT_ASCENDING: CommandError = CommandError::Other(
+    "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+);
+const REPEATED_IDMP: CommandError =
+    CommandError::Other("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
+const IDMP_WITH_ID: CommandError =
+    CommandError::Other("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
+
+pub(super) const XADD: Command<DataHandler> = Command::new(
+    Spec {
+        name: "xadd",
+        events: Some(|_| Events::removing("xtrim")),
+        arity: -5,
+        flags: STORES_FAST,
+        summary: "Appends an entry to a stream, and optionally trims the stream.",
+        complexity: "O(1), plus O(N) in the number of entries trimmed",
+        args: &[
+            KEY,
+            Arg::optional("nomkstream", "NOMKSTREAM", ArgKind::PureToken),
+            idempotent::OPTION,
+            Arg { optional: true, ..TRIM },
+            Arg::required(
+                "id-selector",
+                ArgKind::OneOf(&[Arg::word("auto-id", "*"), Arg::required("id", ArgKind::String)]),
+            ),
+            Arg::several(
+                "data",
+                ArgKind::Block(&[
+                    Arg::required("field", ArgKind::String),
+                    Arg::required("value", ArgKind::String),
+                ]),
+            ),
+        ],
+        tips: NONDETERMINISTIC,
+        ..about(&[KeySpec::one(1, Access::Update)])
+    },
+    xadd,
+);
+
+/// The id argument of XADD.
+#[derive(Clone, Copy, PartialEq)]
+enum NewId {
+    Generated,
+    InMillisecond(u64),
+    Explicit(StreamId),
+}
+
+impl NewId {
+    fn parse(text: &[u8]) -> Result<NewId, CommandError> {
+        match text {
+            b"*" => Ok(NewId::Generated),
+            [ms @ .., b'-', b'*'] => parse_u64(ms).map(NewId::InMillisecond).ok_or(ids::INVALID),
+            _ => ids::exact(text).map(NewId::Explicit),
+        }
+    }
+}
+
+fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+    let (mut trim, mut creates, mut wanted, mut at) = (Trim::default(), true, None, 2);
+    let mut message = None;
+    while wanted.is_none() && at < call.len() {
+        if let Some(next) = trim.parse_option(call, at)? {
+            at = next;
+            continue;
+        }
+        if let Some((parsed, next)) = Message::parse(call, at)? {
+            if message.replace(parsed).is_some() {
+                return Err(REPEATED_IDMP);
+            }
+            at = next;
+            continue;
+        }
+        if call.is(at, "NOMKSTREAM") {
+            creates = false;
+        } else {
+            wanted = Some(NewId::parse(call.arg(at))?);
+        }
+        at += 1;
+    }
+    trim.validate()?;
+    let words = call.args.skip(at);
+    let wanted = wanted.filter(|_| !words.is_empty() && words.len().is_multiple_of(2));
+    let wanted = wanted.ok_or(CommandError::WrongArity("xadd"))?;
+    if wanted == NewId::Explicit(StreamId::MIN) {
+        return Err(CommandError::Other("ERR The ID specified in XADD must be greater than 0-0"));
+    }
+    if message.is_some() && wanted != NewId::Generated {
+        return Err(IDMP_WITH_ID);
+    }
+    let key = call.key(1);
+    let reply_key = message.map(|message| message.reply_key(key.bytes(), words));
+    if let Some(id) =
+        reply_key.as_ref().and_then(|it| idempotent::earlier_entry(call.txn, &key, it))
+    {
+        reply::id(&mut call.out, id);
+        return Ok(());
+    }
+    let mut stream = call.txn.edit_stream(&key)?;
+    if !creates && !stream.exists() {
+        call.out.null();
+        return Ok(());
+    }
+    let last_id = || stream.view().counters().last_id;
+    let id = match wanted {
+        NewId::Generated => stream.next_id().ok_or(EXHAUSTED)?,
+        _ if last_id() == StreamId::MAX => return Err(EXHAUSTED),
+        NewId::InMillisecond(ms) => stream.next_id_in(ms).ok_or(NOT_ASCENDING)?,
+        NewId::Explicit(id) if id > last_id() => id,
+        NewId::Explicit(_) => return Err(NOT_ASCENDING),
+    };
+    stream.add(id, (0..words.len() / 2).map(|at| (words.get(2 * at), words.get(2 * at + 1))));
+    stream.trim(trim.excess(stream.view()));
+    drop(stream);
+    if let Some(reply_key) = reply_key {
+        idempotent::remember(call.txn, &reply_key, id);
+    }
+    reply::id(&mut call.out, id);
+    Ok(())
+}
+
+pub(super) const XSETID: Command<DataHandler> = Command::new(
+    Spec {
+        name: "xsetid",
+        event: "xsetid",
+        arity: -3,
+        flags: STORES_FAST,
+        summary: "Sets the last id and the counters of a stream.",
+        args: &[
+            KEY,
+            Arg::required("last-id", ArgKind::String),
+            Arg::optional("entries-added", "ENTRIESADDED", ArgKind::Integer),
+            Arg::optional("max-deleted-id", "MAXDELETEDID", ArgKind::String),
+        ],
+        ..about(&[KeySpec::one(1, Access::Update)])
+    },
+    xsetid,
+);
+
+fn xsetid(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+    let too_small = |than: &str| {
+        Err(CommandError::Detailed(format!(
+            "ERR The ID specified in XSETID is smaller than {than}"
+        )))
+    };
+    let last_id = ids::exact(call.arg(2))?;
+    let (mut added, mut max_deleted_id) = (None, None);
+    for at in (4..=call.len()).step_by(2) {
+        if at < call.len() && call.is(at - 1, "ENTRIESADDED") {
+            added = Some(unsigned_or(call, at, "ERR entries_added must be positive")?);
+        } else if at < call.len() && call.is(at - 1, "MAXDELETEDID") {
+            max_deleted_id = Some(ids::exact(call.arg(at))?).filter(|&id| id != StreamId::MIN);
+            if max_deleted_id > Some(last_id) {
+                return too_small("the provided max_deleted_entry_id");
+            }
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let key = call.key(1);
+    let mut stream = call.txn.edit_stream(&key)?;
+    let old = stream.view().counters();
+    if !stream.exists() {
+        return Err(CommandError::NoSuchKey);
+    }
+    if last_id < old.max_deleted_id {
+        return too_small("current max_deleted_entry_id");
+    }
+    if Some(last_id) < stream.view().last_entry_id() {
+        return too_small("the target stream top item");
+    }
+    if added.is_some_and(|added| added < stream.view().len()) {
+        return Err(CommandError::Other(
+            "ERR The entries_added specified in XSETID is smaller than the target stream length",
+        ));
+    }
+    let added = added.unwrap_or(old.added);
+    let max_deleted_id = max_deleted_id.unwrap_or(old.max_deleted_id);
+    if !stream.set_counters(Counters { last_id, added, max_deleted_id, ..old }) {
+        return Err(CommandError::Other(
+            "ERR XSETID cannot lower an id or a counter in multi-leader or leaderless mode; XINFO STREAM shows the current values",
+        ));
+    }
+    call.out.ok();
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! Streams as a registered data type.
+
+use trefoil_store::Key;
+use trefoil_store::record::Edits;
+use trefoil_store::stream::{Stream, StreamId};
+use trefoil_store::txn::{Txn, WrongType};
+use trefoil_store::types::{ElementEdit, Elements};
+
+use super::{describe, rdb, read, replicate, sample};
+use crate::call::DataHandler;
+use crate::rdb_format::form;
+use crate::rdb_format::input::Input;
+use crate::spec::Command;
+use crate::types::{Blocking, Draw, Quoting, RdbVersion, RedisCommands, TypeSpec};
+
+pub(in crate::types) struct StreamSpec;
+
+fn stream_of(value: &dyn Elements) -> &Stream {
+    value.downcast().expect("the registry passes a stream")
+}
+
+impl TypeSpec for StreamSpec {
+    fn commands(&self) -> &'static [&'static Command<DataHandler>] {
+        super::COMMANDS
+    }
+
+    fn sample(&self, key: &str, word: &str, draw: Draw<'_>) -> String {
+        sample::sample(key, word, draw)
+    }
+
+    fn encoding(&self) -> &'static str {
+        "stream"
+    }
+
+    fn blocking(&self) -> Option<Blocking> {
+        Some(Blocking {
+            is_requested: read::stream_read_blocks,
+            pin: read::pin_stream_read,
+            is_ready: read::is_stream_read_ready,
+        })
+    }
+
+    fn digest(&self, value: &dyn Elements, mix: &mut dyn FnMut(&[u8])) {
+        for entry in stream_of(value).ascending(StreamId::MIN) {
+            mix(format!("{}.{}", entry.id().ms, entry.id().seq).as_bytes());
+            for (name, value) in entry.fields() {
+                mix(name);
+                mix(&value.to_bytes());
+            }
+        }
+    }
+
+    fn restore(
+        &self,
+        txn: &mut Txn<'_>,
+        key: &Key<'_>,
+        value: &dyn Elements,
+    ) -> Result<(), WrongType> {
+        txn.edit_stream(key).map(|mut editor| editor.restore(stream_of(value)))
+    }
+
+    fn depends_on_mode(&self) -> bool {
+        true
+    }
+
+    fn claims_rdb(&self, form: u8, _: &Input<'_>) -> bool {
+        use form::{STREAM, STREAM_ACTIVE, STREAM_COUNTED, STREAM_PRODUCERS, STREAM_RELEASED};
+        [STREAM, STREAM_COUNTED, STREAM_ACTIVE, STREAM_PRODUCERS, STREAM_RELEASED].contains(&form)
+    }
+
+    fn read_rdb(&self, form: u8, input: &mut Input<'_>) -> Option<Box<dyn Elements>> {
+        Some(Box::new(rdb::read(form, input)?))
+    }
+
+    fn write_rdb(&self, value: &dyn Elements, oldest: RdbVersion, out: &mut Vec<u8>) -> bool {
+        let form = match oldest {
+            RdbVersion::Redis7_0 => form::STREAM_COUNTED,
+            RdbVersion::Redis7_2 => form::STREAM_ACTIVE,
+        };
+        rdb::write(out, stream_of(value), form);
+        true
+    }
+
+    fn replicate(&self, key: &[u8], edits: Edits<'_>, out: RedisCommands<'_>) {
+        replicate::edits(out, key, edits);
+    }
+
+    fn add_command(&self) -> &'static str {
+        "XADD"
+    }
+
+    fn describe(&self, key: &str, edit: ElementEdit<'_>, quoting: Quoting) -> Option<String> {
+        describe::edit(key, edit, quoting)
+    }
+}
