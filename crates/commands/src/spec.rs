@@ -286,6 +286,8 @@ pub enum Group {
     SortedSet,
     /// Streams and consumer groups.
     Stream,
+    /// Collaborative documents.
+    Document,
     /// Cardinality estimates.
     HyperLogLog,
     /// Geospatial indexes.
@@ -319,6 +321,7 @@ impl Group {
             Group::Hash => "hash",
             Group::SortedSet => "sorted-set",
             Group::Stream => "stream",
+            Group::Document => "document",
             Group::HyperLogLog => "hyperloglog",
             Group::Geo => "geo",
             Group::Connection => "connection",

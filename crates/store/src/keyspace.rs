@@ -30,6 +30,7 @@ use crate::sequencer::Sequencer;
 use crate::stripe::{Held, Stripe};
 use crate::sync::OnceLock;
 use crate::tally::{Count, Tally};
+use crate::types::Caches;
 
 /// A logical database with its own replication policy.
 pub struct Keyspace {
@@ -55,6 +56,7 @@ pub struct Keyspace {
     most_rows: AtomicU64,
     /// Collections that are gone, and not freed yet.
     lazy_free: Arc<LazyFreeQueue>,
+    caches: Arc<Caches>,
     /// Several regions write it, or what it was made for: values of lists have positions.
     is_merged: bool,
     /// Some: several regions write it, and it is remembered who wrote what.
@@ -81,6 +83,7 @@ impl Keyspace {
             awaited: CachePadded::default(),
             most_rows: AtomicU64::new(0),
             lazy_free: Arc::default(),
+            caches: Arc::default(),
             is_merged: false,
             crdt: None,
         }
@@ -123,6 +126,7 @@ impl Keyspace {
         other.databases = self.databases;
         other.encodings = self.encodings.clone();
         other.lazy_free = Arc::clone(&self.lazy_free);
+        other.caches = Arc::clone(&self.caches);
         other.is_merged = self.is_merged;
         let (tables, version) = self.names();
         other.restore_names(tables, version);
@@ -154,6 +158,13 @@ impl Keyspace {
     #[must_use]
     pub fn observer(&self) -> &ObserverSlot {
         &self.observer
+    }
+
+    /// What registered types have derived from their values. [`Keyspace::memory`] does not include it.
+    #[inline]
+    #[must_use]
+    pub fn caches(&self) -> &Caches {
+        &self.caches
     }
 
     /// Numbers the records.

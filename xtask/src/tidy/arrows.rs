@@ -21,9 +21,10 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/consensus", "clock"),
     ("crates/cluster", "clock consensus replication"),
     ("crates/gossip", "clock"),
+    ("crates/document", ""),
     ("crates/memcache", ""),
     ("crates/membership", "clock cluster consensus gossip"),
-    ("crates/commands", "clock memcache store wire"),
+    ("crates/commands", "clock document memcache store wire"),
     ("crates/script", "wire"),
     ("crates/config", "clock commands log replication store"),
     ("crates/telemetry", "commands store wire"),
@@ -54,7 +55,8 @@ const ALLOWED: &[(&str, &str)] = &[
 ];
 
 /// Crates that are functions of their inputs.
-const PURE: [&str; 12] = [
+const PURE: [&str; 13] = [
+    "crates/document",
     "crates/membership",
     "crates/memcache",
     "crates/script",

@@ -2,6 +2,7 @@
 //!
 //! A type implements [`TypeSpec`] in its own folder, and has one line in [`spec_of`].
 
+mod document;
 mod stream;
 mod type_spec;
 
@@ -17,6 +18,7 @@ pub use type_spec::{Blocking, Draw, Quoting, RdbVersion, RedisCommands, TypeSpec
 pub fn spec_of(data_type: Registered) -> &'static dyn TypeSpec {
     match data_type {
         Registered::Stream => &stream::StreamSpec,
+        Registered::Document => &document::DocumentSpec,
     }
 }
 

@@ -19,6 +19,12 @@ use super::errors::OUT_OF_MEMORY;
 /// Keys evicted before one command at most.
 const EVICTIONS_MAX: usize = 64;
 
+/// How long an unused cache stays, normally and when memory is nearly full.
+const CACHE_IDLE_MS: u64 = 10_000;
+const TIGHT_CACHE_IDLE_MS: u64 = 500;
+/// Freeing this much takes a few milliseconds.
+const CACHE_BYTES_PER_TICK: u64 = 16 << 20;
+
 /// Whether there is memory for a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Room {
@@ -74,8 +80,17 @@ impl Worker {
 
     /// Evicts keys while there is more data than `limit`.
     fn shrink_data(&mut self, limit: u64) -> Room {
-        if self.memory() <= limit {
+        let excess = self.memory().saturating_sub(limit);
+        if excess == 0 {
             return Room::Enough;
+        }
+        // A cache can be rebuilt, so it goes before any key does and before a write is refused.
+        let caches = self.node.keyspace.caches();
+        if caches.memory() > 0 {
+            caches.drop_idle(self.writer.now_ms, 0, excess);
+            if self.memory() <= limit {
+                return Room::Enough;
+            }
         }
         let begun = self.stopwatch.now();
         let room = self.evict(limit);
@@ -89,7 +104,16 @@ impl Worker {
         let node = &self.node;
         let others =
             *self.others_bytes.get_or_insert_with(|| node.keyspace.sum(|tally| &tally.bytes) - own);
-        u64::try_from(own + others).unwrap_or(0)
+        u64::try_from(own + others).unwrap_or(0) + node.keyspace.caches().memory()
+    }
+
+    /// Drops the decoded documents that no command has needed lately.
+    pub(super) fn drop_idle_caches(&self) {
+        let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
+        let used = keyspace.memory() + keyspace.caches().memory();
+        let is_tight = limit != 0 && used > limit / 10 * 9;
+        let idle_ms = if is_tight { TIGHT_CACHE_IDLE_MS } else { CACHE_IDLE_MS };
+        keyspace.caches().drop_idle(self.writer.now_ms, idle_ms, CACHE_BYTES_PER_TICK);
     }
 
     #[cold]

@@ -165,6 +165,7 @@ impl Worker {
     #[must_use]
     pub fn new(node: Arc<Node>, index: usize, seed: u32) -> Worker {
         let mut writer = Writer::new(index, seed);
+        writer.stopwatch = tick::stopwatch_ms;
         if node.regions.is_some() {
             // In the merging modes a record also carries the resulting effects.
             writer.record_len_max /= 3;

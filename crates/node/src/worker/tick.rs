@@ -3,6 +3,7 @@
 //! Each tick grants a time budget. It is spent in slices with commands served in between. A scan that finds few expired
 //! keys stops until the next tick.
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,12 @@ const STEPS_MIN: usize = 512;
 
 /// The time that a deterministic worker charges for the work between two clock reads.
 const NOMINAL_LOOK: Duration = Duration::from_micros(25);
+
+/// See [`trefoil_store::txn::Writer::stopwatch`].
+pub(super) fn stopwatch_ms() -> u64 {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed().as_millis() as u64
+}
 
 /// Measures a slice of background work.
 enum SliceTimer {
@@ -76,6 +83,7 @@ impl Worker {
     /// budgeted by its amount, and a script never counts as slow.
     pub fn make_deterministic(&mut self) {
         self.is_deterministic = true;
+        self.writer.stopwatch = || 0;
     }
 
     fn start_slice(&self) -> SliceTimer {
@@ -90,6 +98,7 @@ impl Worker {
         self.reroute_blocked_clients();
         if self.index == 0 {
             self.sync_policies();
+            self.drop_idle_caches();
         }
         let settings = &self.node.settings;
         self.node.applier.fit_to(settings.maxmemory.load(Relaxed));

@@ -40,6 +40,12 @@ impl<'a> Txn<'a> {
         Ok(ElementEditor { editor, value: PhantomData })
     }
 
+    /// See [`super::Writer::stopwatch`].
+    #[must_use]
+    pub fn stopwatch(&self) -> fn() -> u64 {
+        self.writer.stopwatch
+    }
+
     /// Called when a key loses its entry, so that blocked readers can be told.
     #[inline]
     pub(super) fn wake_readers(&mut self, key: &Key<'_>, old: Entry) {

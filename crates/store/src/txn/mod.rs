@@ -97,6 +97,8 @@ pub struct Writer {
     pub feature_level: FeatureLevel,
     /// Bytes that a record may have, see [`Txn::check_room`].
     pub record_len_max: u64,
+    /// Monotonic milliseconds, for commands that limit their own run time. The default stands still.
+    pub stopwatch: fn() -> u64,
     /// Where its records wait to be published.
     pub log: LogBuffer,
     /// Where something has come that somebody may wait for, since this was last taken.
@@ -129,6 +131,7 @@ impl Writer {
             following_ms: None,
             feature_level: FeatureLevel::SUPPORTED,
             record_len_max: room::RECORD_LEN_MAX,
+            stopwatch: || 0,
             log: LogBuffer::default(),
             arrivals: Vec::new(),
             cas_issuer: CasIssuer::default(),
@@ -151,6 +154,7 @@ impl Writer {
             following_ms,
             hidden: self.hidden,
             confirmed_ms: self.confirmed_ms,
+            stopwatch: self.stopwatch,
             ..Writer::new(worker, self.random())
         }
     }

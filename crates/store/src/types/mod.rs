@@ -4,11 +4,14 @@
 //! element names to element values. A type implements [`DataType`] and [`Elements`] in its own
 //! folder, and has one line in `registry!` below. docs/adding-a-data-type.md lists the steps.
 
+mod cache;
 mod data_type;
+pub mod document;
 pub mod stream;
 
 use std::ops::Deref;
 
+pub use cache::{CacheSlot, Caches};
 pub use data_type::{DataType, ElementEdit, Elements, Garbage, MergeRule, Typed, Visit};
 
 macro_rules! registry {
@@ -50,4 +53,6 @@ macro_rules! registry {
 registry! {
     /// Entries in the order of their ids, with consumer groups.
     Stream = 5 => stream::StreamType,
+    /// A collaborative document, as Yjs updates.
+    Document = 6 => document::DocumentType,
 }

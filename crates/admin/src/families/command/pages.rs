@@ -134,6 +134,7 @@ fn commands() -> String {
         Group::Hash,
         Group::SortedSet,
         Group::Stream,
+        Group::Document,
         Group::HyperLogLog,
         Group::Geo,
         Group::Generic,

@@ -43,7 +43,7 @@ struct Usage {
 impl Usage {
     fn measure(node: &Node) -> Usage {
         let (data, metadata) = (node.keyspace.memory(), node.keyspace.metadata_memory());
-        let used = data + metadata;
+        let used = data + metadata + node.keyspace.caches().memory();
         let clients = node.clients.all().iter().map(|client| client.memory()).sum();
         let (peak, resident) = (node.counters.memory_peak().max(used), process::resident_bytes());
         Usage { data, metadata, used, peak, resident, clients }
@@ -71,7 +71,7 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.bytes("used_memory_rss", usage.resident);
     lines.bytes("used_memory_peak", peak);
     lines.field("used_memory_peak_perc", format_args!("{:.2}%", percent(used, peak)));
-    lines.field("used_memory_overhead", metadata);
+    lines.field("used_memory_overhead", used - data);
     // An empty node has no data, and `used_memory` counts nothing else.
     lines.field("used_memory_startup", 0);
     lines.field("used_memory_dataset", data);
@@ -95,6 +95,7 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("mem_aof_buffer", log.bytes());
     lines.field("mem_apply_queue", applier.bytes());
     lines.field("mem_conflict_log", keyspace.conflicts().map_or(0, |log| log.memory()));
+    lines.field("mem_document_cache", keyspace.caches().memory());
     lines.field("mem_allocator", "mimalloc");
     lines.field("active_defrag_running", 0);
     lines.field("lazyfree_pending_objects", keyspace.lazy_free().pending.load(Relaxed));

@@ -1,0 +1,103 @@
+//! Documents as a registered data type. Redis has no such type, so it gets them as hashes.
+
+use trefoil_store::Key;
+use trefoil_store::txn::{Txn, WrongType};
+use trefoil_store::types::document::{Cursor, Document, Name, Stamp};
+use trefoil_store::types::{ElementEdit, Elements, Registered};
+
+use super::open::new_generation;
+use crate::call::DataHandler;
+use crate::spec::Command;
+use crate::types::{Blocking, Draw, Quoting, TypeSpec};
+
+pub(in crate::types) struct DocumentSpec;
+
+impl TypeSpec for DocumentSpec {
+    fn commands(&self) -> &'static [&'static Command<DataHandler>] {
+        super::COMMANDS
+    }
+
+    fn sample(&self, key: &str, word: &str, draw: Draw<'_>) -> String {
+        match draw(16) {
+            0..=3 => format!("DOC.APPEND {key} {word}"),
+            4..=6 => format!("DOC.INSERT {key} {} {word}é", draw(3)),
+            7..=9 => format!("DOC.DELETE {key} {} {}", draw(4), 1 + draw(6)),
+            10 => format!("DOC.SET {key} a-{word}-b"),
+            11 => format!("DOC.APPEND {key} {word} TEXT title"),
+            12 | 13 => format!("DOC.COMPACT {key}"),
+            14 => format!("DOC.VERSION SAVE {key} v{}", draw(3)),
+            _ => format!("DOC.VERSION DELETE {key} v{}", draw(3)),
+        }
+    }
+
+    fn encoding(&self) -> &'static str {
+        "yjs"
+    }
+
+    fn blocking(&self) -> Option<Blocking> {
+        Some(super::sync::BLOCKING)
+    }
+
+    /// The stored updates, because equal documents can encode to different states.
+    fn digest(&self, value: &dyn Elements, mix: &mut dyn FnMut(&[u8])) {
+        value.for_each(|name, value| {
+            if let Some(update) = Registered::Document.display(name, value) {
+                mix(&Registered::Document.label(name));
+                mix(&update);
+            }
+        });
+    }
+
+    /// The copy is a new generation, so that editors of a replaced document do not write to it.
+    fn restore(
+        &self,
+        txn: &mut Txn<'_>,
+        key: &Key<'_>,
+        value: &dyn Elements,
+    ) -> Result<(), WrongType> {
+        let generation = new_generation(txn);
+        let mut editor = txn.edit_elements::<Document>(key)?;
+        editor.put(&Name::Generation(generation).encode(), &[]);
+        value.for_each(|name, value| {
+            let name = match Name::decode(name) {
+                Some(Name::Base(stamp)) => Name::Base(Stamp { generation, ..stamp }),
+                Some(Name::Update(stamp)) => Name::Update(Stamp { generation, ..stamp }),
+                Some(Name::Version(stamp, it)) => Name::Version(Stamp { generation, ..stamp }, it),
+                _ => return,
+            };
+            editor.put(&name.encode(), value);
+        });
+        Ok(())
+    }
+
+    fn accepts_as_hash(&self, value: &dyn Elements) -> bool {
+        let (start, Some(document)) = (Cursor::default(), value.downcast::<Document>()) else {
+            return false;
+        };
+        let mut chunks = document.since(&start).chain(document.versions());
+        document.generations().next().is_some()
+            && value.orphans().is_empty()
+            && chunks.all(|chunk| trefoil_document::is_update(chunk.update))
+    }
+
+    fn add_command(&self) -> &'static str {
+        "DOC.APPLY"
+    }
+
+    fn describe(&self, key: &str, edit: ElementEdit<'_>, quoting: Quoting) -> Option<String> {
+        let quoted = quoting.quoted;
+        let (ElementEdit::Put(name, _) | ElementEdit::Remove(name)) = edit else { return None };
+        Some(match (edit, Name::decode(name)?) {
+            (ElementEdit::Put(_, update), Name::Update(_)) => {
+                format!("DOC.APPLY {key} {}", quoted(update))
+            }
+            (ElementEdit::Put(..), Name::Base(_)) => format!("DOC.COMPACT {key}"),
+            (ElementEdit::Put(..), Name::Generation(_)) => format!("create {key}"),
+            (ElementEdit::Put(..), Name::Version(_, label)) => {
+                format!("DOC.VERSION SAVE {key} {}", quoted(label))
+            }
+            (_, Name::Version(_, label)) => format!("DOC.VERSION DELETE {key} {}", quoted(label)),
+            _ => return None,
+        })
+    }
+}

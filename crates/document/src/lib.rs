@@ -1,0 +1,35 @@
+//! Collaborative documents in the format of [Yjs](https://docs.yjs.dev), version 1 of its encoding.
+//!
+//! A [`LiveDocument`] applies updates from untrusted clients and edits text. yrs orders the
+//! concurrent edits, but it never sees a client's bytes. Each update is parsed here, checked against
+//! the limits, cut to the part that is new and has its dependencies, and encoded again for yrs in
+//! causal order, with all values wrapped so that they come back out unchanged.
+//!
+//! This crate knows nothing about keys, the log or replication.
+
+#![forbid(unsafe_code)]
+
+mod admission;
+mod diff;
+mod error;
+mod live;
+#[cfg(test)]
+mod tests;
+mod text;
+mod update;
+
+pub use error::Error;
+pub use live::{Applied, LiveDocument, Rules};
+pub use text::Splice;
+
+/// The deepest nesting of shared types, and of the values in them.
+pub const DEPTH_MAX: u8 = 128;
+
+/// The most items, values and deleted ranges in a client's update.
+pub const PARTS_MAX: usize = 500_000;
+
+/// Whether the bytes are a well-formed update.
+#[must_use]
+pub fn is_update(bytes: &[u8]) -> bool {
+    update::read(bytes, usize::MAX).is_ok()
+}

@@ -1,0 +1,229 @@
+//! A document in memory, which applies updates and encodes its state.
+
+use std::mem::ManuallyDrop;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use yrs::updates::decoder::Decode as _;
+use yrs::{ClientID, Doc, OffsetKind, Options, ReadTxn as _, StateVector};
+use yrs::{Transact as _, TransactionMut};
+
+use crate::admission::{Outline, Plan};
+use crate::text::{Layout, Splice};
+use crate::update::{self, Block, Deletion, Form, Update};
+use crate::{Error, PARTS_MAX, diff};
+
+/// Blocks or deleted ranges that are applied between two checks of the time limit.
+const STEP_LEN: usize = 64;
+
+/// Approximate bytes of an empty document in yrs, and of the block that a deletion splits off.
+const EMPTY_BYTES: usize = 1_200;
+const DELETION_BYTES: usize = 180;
+
+/// A document with all its shared types.
+pub struct LiveDocument {
+    doc: Doc,
+    outline: Outline,
+    /// An estimate that grows with each update, and is corrected when the whole state is encoded.
+    memory: usize,
+}
+
+/// The conditions for a client's update.
+#[derive(Clone, Copy)]
+pub struct Rules<'r> {
+    /// Leave out the parts that lack a dependency, instead of refusing the update.
+    pub is_partial: bool,
+    /// Whether the update may add content.
+    pub may_grow: bool,
+    /// Whether the time for this update is over. Ordering hostile edits takes quadratic time.
+    pub is_overdue: &'r dyn Fn() -> bool,
+}
+
+/// The effect of an update or an edit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Applied {
+    /// An update with exactly the changes, or `None` if nothing changed.
+    pub update: Option<Vec<u8>>,
+    /// Nothing was left out for a missing dependency.
+    pub is_complete: bool,
+    /// The units that it deleted: UTF-16 code units, values and shared types.
+    pub deleted: u64,
+}
+
+impl LiveDocument {
+    /// An empty document, whose own edits get this Yjs client id. No other writer may use the id.
+    #[must_use]
+    pub fn new(client: u32) -> LiveDocument {
+        let options = Options {
+            offset_kind: OffsetKind::Utf16,
+            cleanup_formatting: false,
+            ..Options::with_guid_and_client_id("".into(), ClientID::new(client.into()))
+        };
+        let (doc, outline) = (Doc::with_options(options), Outline::default());
+        LiveDocument { doc, outline, memory: EMPTY_BYTES }
+    }
+
+    /// Whether the document has content from this Yjs client id.
+    #[must_use]
+    pub fn has_client(&self, client: u32) -> bool {
+        self.outline.clock(client.into()) > 0
+    }
+
+    /// Approximate bytes of memory.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.memory + self.outline.memory()
+    }
+
+    /// Applies a client's update.
+    pub fn apply(&mut self, bytes: &[u8], rules: Rules<'_>) -> Result<Applied, Error> {
+        let mut update = update::read(bytes, PARTS_MAX)?;
+        let plan = self.outline.plan(&mut update);
+        if plan.is_too_deep {
+            return Err(Error::TooDeep);
+        } else if !plan.is_complete && !rules.is_partial {
+            return Err(Error::Incomplete);
+        } else if !plan.runs.is_empty() && !rules.may_grow {
+            return Err(Error::Full);
+        }
+        let sections: Vec<_> = plan.sections.iter().map(|it| &update.blocks[it.clone()]).collect();
+        let is_complete = plan.is_complete;
+        let deletions = self.integrate(&update, plan, rules.is_overdue)?;
+        applied(&sections, &deletions, Form::Unchanged, is_complete)
+    }
+
+    /// Applies as much as possible of an update that some replica has already accepted.
+    pub fn load(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        let mut update = update::read(bytes, usize::MAX)?;
+        let plan = self.outline.plan(&mut update);
+        self.integrate(&update, plan, &|| false).map(drop)
+    }
+
+    /// The state vector.
+    #[must_use]
+    pub fn vector(&self) -> Vec<u8> {
+        update::write_vector(&self.outline.clocks)
+    }
+
+    /// The whole document as one update, without deleted content.
+    pub fn state(&mut self) -> Result<Vec<u8>, Error> {
+        let (state, memory) = self.encode(&StateVector::default())?;
+        self.memory = EMPTY_BYTES + memory;
+        Ok(state)
+    }
+
+    /// An update with everything that a document with this state vector lacks.
+    pub fn state_since(&mut self, vector: &[u8]) -> Result<Vec<u8>, Error> {
+        let clocks = update::read_vector(vector)?.into_iter();
+        let clocks = clocks.map(|(client, clock)| (client, clock.min(self.outline.clock(client))));
+        let known = clocks.filter(|(_, clock)| *clock > 0);
+        let vector = known.map(|(client, clock)| (ClientID::new(client), clock)).collect();
+        self.encode(&vector).map(|(state, _)| state)
+    }
+
+    /// The characters of the Y.Text at a root, without embeds. A root that does not exist is empty.
+    pub fn text(&mut self, root: &str) -> Result<String, Error> {
+        self.transact(|txn| Layout::of(txn, root)).map(Layout::into_text)
+    }
+
+    /// Edits the Y.Text at a root. `choose` gets its characters, and returns ascending, disjoint splices.
+    pub fn edit<'s>(
+        &mut self,
+        root: &str,
+        choose: impl FnOnce(&str) -> Result<Vec<Splice<'s>>, Error>,
+    ) -> Result<Applied, Error> {
+        let encoded = self.transact(|txn| {
+            let layout = Layout::of(txn, root)?;
+            layout.splice(txn, root, &choose(layout.text())?)?;
+            Ok(txn.encode_update_v1())
+        })?;
+        let mut update = update::read(&encoded, usize::MAX).map_err(|_| Error::Inconsistent)?;
+        let plan = self.outline.plan(&mut update);
+        self.record(&update, plan, update.deletions.len());
+        applied(&sections_of(&update), &update.deletions, Form::Unwrapped, true)
+    }
+
+    /// Replaces the characters at a root by changing only what differs, so that concurrent edits
+    /// and formatting elsewhere stay in place.
+    pub fn set_text(&mut self, root: &str, new: &str) -> Result<Applied, Error> {
+        self.edit(root, |old| Ok(diff::splices(old, new)))
+    }
+
+    /// Hands the planned blocks and the deletions to yrs. Returns the units that were not deleted before.
+    fn integrate(
+        &mut self,
+        update: &Update<'_>,
+        plan: Plan,
+        is_overdue: &dyn Fn() -> bool,
+    ) -> Result<Vec<Deletion>, Error> {
+        let runs = plan.runs.iter().flat_map(|run| update.blocks[run.clone()].chunks(STEP_LEN));
+        let steps = runs.map(|blocks| update::write(&[blocks], &[], Form::Wrapped)).chain(
+            update.deletions.chunks(STEP_LEN).map(|it| update::write(&[], it, Form::Wrapped)),
+        );
+        let deletions: Vec<Deletion> = self.transact(|txn| {
+            for (index, step) in steps.enumerate() {
+                if index > 1 && is_overdue() {
+                    return Err(Error::TooSlow);
+                }
+                let step = step.ok().and_then(|step| yrs::Update::decode_v1(&step).ok());
+                let is_applied = step.is_some_and(|step| txn.apply_update(step).is_ok());
+                if !is_applied || txn.has_missing_updates() {
+                    return Err(Error::Inconsistent);
+                }
+            }
+            let mut deletions = Vec::new();
+            for (client, ranges) in txn.delete_set().iter() {
+                deletions.extend(ranges.iter().map(|clocks| (client.get(), clocks.clone())));
+            }
+            Ok(deletions)
+        })?;
+        self.record(update, plan, deletions.len());
+        Ok(deletions)
+    }
+
+    fn record(&mut self, update: &Update<'_>, plan: Plan, deletions: usize) {
+        let blocks = plan.sections.iter().flat_map(|section| &update.blocks[section.clone()]);
+        let is_live = |block: &&Block<'_>| !matches!(block.content, update::Content::Deleted);
+        self.memory += blocks.filter(is_live).map(Block::memory).sum::<usize>();
+        self.memory += deletions * DELETION_BYTES;
+        self.outline.extend(plan);
+    }
+
+    /// The update since `vector`, and the memory of its blocks.
+    fn encode(&mut self, vector: &StateVector) -> Result<(Vec<u8>, usize), Error> {
+        let encoded = self.transact(|txn| Ok(txn.encode_diff_v1(vector)))?;
+        let update = update::read(&encoded, usize::MAX).map_err(|_| Error::Inconsistent)?;
+        let state = update::write(&sections_of(&update), &update.deletions, Form::Unwrapped)?;
+        Ok((state, update.blocks.iter().map(Block::memory).sum()))
+    }
+
+    /// Runs a yrs transaction, and turns a panic into an error.
+    fn transact<T>(
+        &mut self,
+        run: impl FnOnce(&mut TransactionMut<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            // Dropping commits. During unwinding, a second panic there would abort the process.
+            let mut txn = ManuallyDrop::new(self.doc.transact_mut());
+            let result = run(&mut txn);
+            drop(ManuallyDrop::into_inner(txn));
+            result
+        }));
+        result.unwrap_or(Err(Error::Inconsistent))
+    }
+}
+
+fn sections_of<'u, 'a>(update: &'u Update<'a>) -> Vec<&'u [Block<'a>]> {
+    update.sections.iter().map(|section| &update.blocks[section.clone()]).collect()
+}
+
+fn applied(
+    sections: &[&[Block<'_>]],
+    deletions: &[Deletion],
+    form: Form,
+    is_complete: bool,
+) -> Result<Applied, Error> {
+    let is_changed = !sections.is_empty() || !deletions.is_empty();
+    let update = is_changed.then(|| update::write(sections, deletions, form)).transpose()?;
+    let deleted = deletions.iter().map(|(_, clocks)| clocks.len() as u64).sum();
+    Ok(Applied { update, is_complete, deleted })
+}
