@@ -1,6 +1,7 @@
 //! DEBUG: the subcommands that server and client test suites need.
 
 mod digest;
+mod types;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -43,6 +44,8 @@ const DEBUG: Command<NodeHandler> = Command {
         RELOAD,
         SET_ACTIVE_EXPIRE,
         SLEEP,
+        types::TYPE_SAMPLE,
+        types::TYPES,
     ],
 };
 
@@ -310,6 +313,10 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Switch the search for expired keys off or on.",
             "SLEEP <seconds>",
             "    Stop the worker of this connection for a while. Decimals allowed.",
+            "TYPE-SAMPLE <type> <key> <seed> <count>",
+            "    Random write commands for a registered data type. They are not run.",
+            "TYPES",
+            "    The registered data types, each with the class of its keyspace events.",
             "HELP",
             "    Show this help.",
         ],
