@@ -37,14 +37,14 @@ mod state;
 mod tests;
 mod usage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use crate::Kind;
 pub use crate::ownership::ShardOwnership;
 use crate::record::DecodeError;
-use crate::types::MergeRule;
+use crate::types::{ElementEdit, MergeRule};
 pub use amount::Amount;
 use cell::Cell;
 pub use cell::{CellDelta, CellValue, Clocks, CounterRun, Write};
@@ -296,6 +296,7 @@ impl DotMap {
         if stable.includes(&self.expired) {
             self.expired = VersionVector::default();
         }
+        self.drop_stable_orphans(stable);
         // A hidden type may become visible again, and replicas compact at different times.
         let is_contested = self.is_contested();
         self.cells.retain(|place, cell| {
@@ -304,6 +305,16 @@ impl DotMap {
             !cell.is_empty() && (is_contested || !is_stable || cell.has_siblings(place))
         });
         self.is_empty()
+    }
+
+    /// Ends a type conflict with elements that can never be visible again. They go all at once,
+    /// because one orphan can be what makes another an orphan.
+    fn drop_stable_orphans(&mut self, stable: &VersionVector) {
+        let orphans = self.hidden_orphans();
+        let mut writes = orphans.iter().flat_map(|place| self.cells[place].writes());
+        if writes.all(|write| stable.covers(write.dot)) {
+            orphans.iter().for_each(|place| drop(self.cells.remove(place)));
+        }
     }
 
     /// The key's type after a partial delta.
@@ -340,11 +351,34 @@ impl DotMap {
         (first, self.cells.keys().next_back().and_then(Place::class))
     }
 
-    /// The type of the latest write.
+    /// The type of the latest write. An orphan is never visible, so it cannot win a type conflict.
     fn newest_kind(&self) -> Option<Class> {
-        let cells = self.cells.iter();
+        let orphans = self.hidden_orphans();
+        let cells = self.cells.iter().filter(|(place, _)| !orphans.contains(place));
         let newest = cells.filter_map(|(place, cell)| Some((cell.newest()?, place.class()?)));
         newest.max().map(|(_, kind)| kind)
+    }
+
+    /// The [orphans](crate::types::Elements::orphans) in a type conflict, during which every place
+    /// has a cell. Without a conflict, the stored value finds its own.
+    fn hidden_orphans(&self) -> BTreeSet<Place> {
+        if !self.is_contested() {
+            return BTreeSet::new();
+        }
+        let mut values = BTreeMap::new();
+        for (place, cell) in self.cells.iter() {
+            if let Place::In(Kind::Other(other), name) = place
+                && let Some(value) = cell.reading_at(place).and_then(|reading| reading.value)
+                && other.accepts(ElementEdit::Put(name, value))
+            {
+                values.entry(*other).or_insert_with(|| other.create()).put_element(name, value);
+            }
+        }
+        let mut orphans = BTreeSet::new();
+        for (other, value) in values {
+            orphans.extend(value.orphans().into_iter().map(|it| Place::In(Kind::Other(other), it)));
+        }
+        orphans
     }
 }
 
