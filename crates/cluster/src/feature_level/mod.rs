@@ -224,6 +224,12 @@ impl Survey {
         }
     }
 
+    /// The level in force on a member, by its latest report.
+    #[must_use]
+    pub fn agreed_on(&self, node: NodeId) -> Option<FeatureLevel> {
+        self.reports.get(&node).map(|received| received.report.levels.agreed)
+    }
+
     /// The members that are not known to support `level`.
     #[must_use]
     pub fn holdouts(&self, level: FeatureLevel) -> Vec<Holdout> {

@@ -70,6 +70,13 @@ impl FeatureLevels {
         if self.allows(level) { Vec::new() } else { lock(&self.survey).holdouts(level) }
     }
 
+    /// Whether this node is known to allow every feature that the member `node` does.
+    #[must_use]
+    pub fn has_level_of(&self, node: NodeId) -> bool {
+        self.allows(FeatureLevel::SUPPORTED)
+            || lock(&self.survey).agreed_on(node).is_some_and(|level| self.allows(level))
+    }
+
     /// Checks that `feature`, such as a command, may be used.
     ///
     /// # Errors

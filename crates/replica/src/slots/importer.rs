@@ -20,6 +20,8 @@ use crate::link::{Link, LinkDriver, Now};
 /// How long the sender's view of the cluster may be ahead of this node's.
 const VIEW_TIMEOUT_US: u64 = 2 * SECOND_US;
 const VIEW_MISMATCH: &str = "it does not match this node's view of the cluster";
+/// How long a node that has just joined may take to learn the feature level.
+const LEVEL_TIMEOUT_US: u64 = 5 * SECOND_US;
 
 /// Serves one link that another shard's leader has opened.
 pub struct Importer {
@@ -36,6 +38,12 @@ enum State {
     CheckDialer,
     AwaitCatalog,
     AwaitBegin,
+    /// Waits until this node has the dialer's feature level. It would otherwise refuse commands that
+    /// clients already use on the moving slots.
+    AwaitLevel {
+        id: u64,
+        tables: [Table; TABLES as usize],
+    },
     /// Waits until the routing table shows the migration that the dialer has begun.
     CheckMigration {
         id: u64,
@@ -85,12 +93,16 @@ impl Importer {
                 match self.channel.peek(now_us) {
                     Ok(Message::Begin(id, tables)) => {
                         self.channel.consume();
-                        State::CheckMigration { id, tables }
+                        State::AwaitLevel { id, tables }
                     }
                     Err(Halt::Until(deadline_us)) => return Err(Halt::Until(deadline_us)),
                     // The link ends here if it was only for the catalog.
                     Ok(_) | Err(Halt::Failed(_)) => State::Finished,
                 }
+            }
+            &mut State::AwaitLevel { id, tables } => {
+                self.await_level(now_us)?;
+                State::CheckMigration { id, tables }
             }
             &mut State::CheckMigration { id, tables } => {
                 let migration = self.await_view(now_us, |table| incoming(table, id, from))?;
@@ -105,6 +117,16 @@ impl Importer {
             },
             State::Finished => return Err(Halt::Until(u64::MAX)),
         };
+        Ok(())
+    }
+
+    /// Gives up silently, because a missing report must not keep slots from moving.
+    fn await_level(&mut self, now_us: u64) -> Result<(), Halt> {
+        let has_level = self.context.replica.feature_level.has_level_of(self.from);
+        match self.view_timer.wait_for(has_level, now_us, LEVEL_TIMEOUT_US, "") {
+            Err(Halt::Failed(_)) => self.view_timer = Timer::default(),
+            waiting => waiting?,
+        }
         Ok(())
     }
 
