@@ -97,6 +97,8 @@ defects! {
     UnfencedPrimary,
     /// A leader does not log the replies to forwarded writes, so they look as if they had not run.
     ReplyNotLogged,
+    /// A merge keeps the elements of a deleted document that were written concurrently with the delete.
+    OrphansKept,
 }
 
 thread_local! {

@@ -104,7 +104,8 @@ impl Life {
             buffer_bytes: 1_024 << rng.below(6),
             ..WriterOptions::default()
         };
-        let hasher = KeyHasher::new(rng.roll());
+        let seed = rng.roll();
+        let hasher = KeyHasher::new(seed);
         let options = StartOptions { identity, hasher, tallies: WORKERS + 1, log };
         let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
         let keyspace = Keyspace::new(hasher, sequencer, options.tallies);
@@ -148,11 +149,13 @@ impl Life {
         let clock = Arc::clone(now_ms);
         let driver = LogDriver::new(queue, writer, epoch, Box::new(|_| {}))
             .with_clock(Arc::new(move || Duration::from_millis(clock.load(Relaxed))));
+        // Documents draw their ids from a writer's generator, so no two writers may share a seed.
+        let writer = |worker| Writer::new(worker, (seed as u32).wrapping_add(worker as u32));
         let life = Life {
             node: Arc::new(node),
             disk: disk.clone(),
             driver,
-            writers: (0..WORKERS).map(|worker| Writer::new(worker, 1 + worker as u32)).collect(),
+            writers: (0..WORKERS).map(writer).collect(),
             snapshot: None,
             expiry: ExpiryCursor::default(),
             lost: false,
@@ -218,6 +221,16 @@ impl Life {
         let mut txn = Txn::several(keyspace, writer, db, &mut stripes);
         lines.iter().for_each(|line| line.run(&mut txn, db));
         txn.commit().written
+    }
+
+    /// The text of a document, or `None` if the key does not exist.
+    pub(crate) fn text(&mut self, now_ms: u64, db: u8, name: &str) -> Option<String> {
+        let (keyspace, writer) = (&self.node.keyspace, &mut self.writers[0]);
+        writer.now_ms = now_ms;
+        let mut txn = Txn::single(keyspace, writer, db, &keyspace.key(name.as_bytes()));
+        let text = Line::new(format!("DOC.GET {name}")).read(&mut txn, db);
+        txn.commit();
+        text.unwrap_or_else(|error| panic!("the document {name} is unreadable: {error:?}"))
     }
 
     /// Runs a random transaction on a random worker. Its record, if it wrote one, and what there is now.

@@ -50,6 +50,20 @@ impl Line {
         // An error is an answer like others.
         let _refused = run_handler(command, self.args(), txn, db, &mut ReplyBuf::new());
     }
+
+    /// Runs a command that replies with a string. Returns `None` for a null.
+    pub(crate) fn read(&self, txn: &mut Txn<'_>, db: u8) -> Result<Option<String>, CommandError> {
+        let (mut buf, mut reply) = (ReplyBuf::new(), Vec::new());
+        run_handler(find(self.args()), self.args(), txn, db, &mut buf)?;
+        while !buf.is_empty() {
+            let before = reply.len();
+            reply.extend_from_slice(buf.next_slice(buf.position()));
+            buf.advance(reply.len() - before);
+        }
+        let reply = String::from_utf8_lossy(&reply);
+        let body = reply.split_once("\r\n").and_then(|(_, body)| body.strip_suffix("\r\n"));
+        Ok(body.map(str::to_owned))
+    }
 }
 
 pub(super) fn find(args: Args<'_>) -> &'static Command<DataHandler> {

@@ -5,8 +5,12 @@
 //! In the end all is healed: everybody has to hold the same (P10), with all that was added and acknowledged (P11), and the latest
 //! value where one had to give way (P12), or the one that a handler has chosen (P13). In every second run clients need a majority, and see
 //! what another one has acknowledged (P14). A key whose deadline was extended in time has to be whole (P18).
+//! A deleted document has to stay deleted.
 
 mod checks;
+#[cfg(test)]
+mod document_merges;
+mod documents;
 mod link;
 mod quorums;
 mod region;
@@ -22,6 +26,7 @@ use crate::durability::Failure;
 use crate::life::{Place, line};
 use crate::rng::Rng;
 use checks::Ledger;
+use documents::Editors;
 use link::Link;
 use quorums::Quorums;
 use region::Region;
@@ -64,6 +69,8 @@ pub struct Met {
     pub parted: u64,
     /// Deadlines that were extended or removed, and had to last.
     pub renewals: u64,
+    /// Edits and compactions of a document that another region had already deleted.
+    pub late_edits: u64,
 }
 
 impl Met {
@@ -82,6 +89,7 @@ impl Met {
         self.lost += other.lost;
         self.parted += other.parted;
         self.renewals += other.renewals;
+        self.late_edits += other.late_edits;
     }
 }
 
@@ -93,6 +101,7 @@ struct World {
     /// Who hears whom.
     links: Vec<Link>,
     ledger: Ledger,
+    editors: Editors,
     /// Then no handler is set, and who acknowledges does not forget.
     quorums: Option<Quorums>,
     met: Met,
@@ -113,6 +122,13 @@ struct World {
 /// # Errors
 /// A promise was broken.
 pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
+    defect.plant();
+    let mut world = draw_world(seed, defect);
+    world.go()?;
+    Ok(world.met)
+}
+
+fn draw_world(seed: u64, defect: Defect) -> World {
     let mut rng = Rng::new(seed);
     let has_quorums = defect.is_of_quorums() || rng.one_in(2);
     let fsync = match has_quorums {
@@ -151,6 +167,7 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
         regions,
         links,
         ledger,
+        editors: Editors::new(seed),
         quorums,
         met,
         now_ms,
@@ -161,8 +178,7 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
         has_writer,
     };
     world.is_quick |= world.only_moves() || has_writer;
-    world.go()?;
-    Ok(world.met)
+    world
 }
 
 /// What lies where, among so many regions.
@@ -193,6 +209,8 @@ impl World {
         self.heal()?;
         self.met.renewals = self.ledger.renewals();
         self.ledger.check(&self.regions).or_else(|what| self.fail(what))?;
+        self.met.late_edits = self.editors.late_edits();
+        self.editors.check(&mut self.regions).or_else(|what| self.fail(what))?;
         // What was logged says the same.
         for at in self.members() {
             let before = self.regions[at].contents();
@@ -241,6 +259,7 @@ impl World {
             self.crash(lost, true);
             self.regions[lost].disk = FaultDisk::new();
             self.ledger.on_loss(lost);
+            self.editors.on_loss(lost);
             if self.defect == Defect::IdentityReused {
                 self.regions[lost].place.joins = is_divided;
                 return Ok(());
@@ -309,6 +328,7 @@ impl World {
     fn on_end(&mut self, at: usize, kept: Option<Lsn>) {
         let Some(kept) = kept else { return };
         self.ledger.on_crash(at, kept);
+        self.editors.on_crash(at, kept);
         self.quorums.iter_mut().for_each(|quorums| quorums.on_crash(at));
         self.links.iter_mut().filter(|link| link.is_of(at)).for_each(Link::cut);
     }
@@ -418,11 +438,14 @@ impl World {
     /// Clients write to a region: something that is accounted for, or anything.
     fn write(&mut self, at: usize) {
         let region = &mut self.regions[at];
-        let now_ms = region.now_ms();
-        let life = region.life();
-        if life.refuses() {
+        if region.life().refuses() {
             return;
         }
+        if self.defect.has_editors() {
+            self.editors.act(region);
+        }
+        let now_ms = region.now_ms();
+        let life = region.life();
         if self.rng.one_in(3) {
             self.ledger.write(at, region, now_ms, &mut self.rng);
         } else if self.rng.one_in(4) {

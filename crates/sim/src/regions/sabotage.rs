@@ -1,6 +1,6 @@
 //! Defects that are built in, to see that the checkers find them. They stand where regions talk to each other.
 
-use trefoil_clock::{Dot, Hlc, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Shards, VersionVector, defect};
 use trefoil_store::crdt::{clock_of_bytes, clock_to_bytes};
 use trefoil_store::record::{Effect, Note, Scope};
 
@@ -49,11 +49,13 @@ pub enum Defect {
     MergedUnowed,
     /// An expiry is replicated as a plain delete, which no renewal reverses.
     ExpiryIsFinal,
+    /// Edits that were concurrent with the delete of their document stay visible.
+    OrphansKept,
 }
 
 impl Defect {
     /// All that are defects.
-    pub const ALL: [Defect; 18] = [
+    pub const ALL: [Defect; 19] = [
         Defect::SeesNothing,
         Defect::SeesAll,
         Defect::Overtakes,
@@ -72,7 +74,18 @@ impl Defect {
         Defect::LeasesUnpromised,
         Defect::MergedUnowed,
         Defect::ExpiryIsFinal,
+        Defect::OrphansKept,
     ];
+
+    /// Whether clients edit documents. They would only slow down the search for the other defects.
+    pub(super) fn has_editors(self) -> bool {
+        matches!(self, Defect::None | Defect::OrphansKept)
+    }
+
+    /// Sets this thread's defect in the production code.
+    pub(super) fn plant(self) {
+        defect::plant((self == Defect::OrphansKept).then_some(defect::Defect::OrphansKept));
+    }
 
     /// Whether only clients notice that need several replicas.
     pub(super) fn is_of_quorums(self) -> bool {
@@ -95,7 +108,7 @@ pub(super) fn spoil(
     told: &mut Told,
     (from, to): (&Region, &Region),
 ) -> Vec<u8> {
-    if defect == Defect::None || defect.is_of_quorums() {
+    if defect.has_editors() || defect.is_of_quorums() {
         return effects;
     }
     let (mut rest, mut out) = (&effects[..], Vec::new());

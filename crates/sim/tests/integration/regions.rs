@@ -23,25 +23,28 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
         shares.into_iter().for_each(|share| met.add(&share.join().expect("all seeds pass")));
     });
     let Met { records, states, crashes, cuts, stuck, snapshots, .. } = met;
-    let Met { reads, leased, came, lost, parted, renewals, .. } = met;
+    let Met { reads, leased, came, lost, parted, renewals, late_edits, .. } = met;
     let often = [records / 100, reads / 10, leased, states, crashes, cuts, 10 * stuck, snapshots];
-    let rarest = often.into_iter().chain([came, lost, parted, renewals / 10]).min();
+    let rarest =
+        often.into_iter().chain([came, lost, parted, renewals / 10, late_edits / 10]).min();
     assert!(rarest > Some(5), "the runs hardly meet what they are for: {met:?}");
 }
 
 /// A seed that exposes a rare defect. The test's output names a new one if it no longer does.
 fn known_seed(defect: Defect) -> u64 {
     match defect {
-        Defect::AnswersUnasked => 126,
+        Defect::AnswersUnasked
+        | Defect::HoldsInMemory
+        | Defect::IdentityReused
+        | Defect::ReadsBlindly => 4,
         Defect::CountsOneSet => 82,
-        Defect::ExpiryIsFinal | Defect::Overtakes | Defect::SeesNothing => 3,
+        Defect::Overtakes | Defect::SeesNothing => 3,
         Defect::HintsCount => 7,
-        Defect::HoldsInMemory => 8,
-        Defect::HoldsUnheard => 48,
+        Defect::HoldsUnheard => 54,
         Defect::LeasesUnpromised => 25,
         Defect::MergedUnowed => 21,
         Defect::OriginReused => 15,
-        Defect::ReadsBlindly => 2,
+        Defect::OrphansKept => 2,
         Defect::WritesBlindly => 10,
         _ => 0,
     }
@@ -51,8 +54,8 @@ fn known_seed(defect: Defect) -> u64 {
 fn every_defect_is_found() {
     let find = |defect| {
         let found =
-            sweep::search(known_seed(defect), 0..1_000).find(|&seed| run(seed, defect).is_err());
-        found.inspect(|seed| println!("{defect:?} is found by seed {seed}"))
+            sweep::search(known_seed(defect), 0..1_000).find_map(|seed| run(seed, defect).err());
+        found.inspect(|failure| println!("{defect:?} is found by {failure}"))
     };
     thread::scope(|scope| {
         // Some take many runs.

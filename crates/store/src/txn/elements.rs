@@ -2,6 +2,8 @@
 
 use std::marker::PhantomData;
 
+use trefoil_clock::defect::{Defect, is_planted};
+
 use crate::arrivals::Arrival;
 use crate::collection::LargeCollection;
 use crate::entry::{Entry, Payload};
@@ -117,6 +119,9 @@ impl Editor<'_, '_> {
 
     /// Ends a merge. Every replica finds the same orphans, so their removal is not replicated.
     pub(super) fn remove_orphans(&mut self) {
+        if is_planted(Defect::OrphansKept) {
+            return;
+        }
         for name in self.value().as_other().map(Elements::orphans).unwrap_or_default() {
             self.remove(&name);
         }
