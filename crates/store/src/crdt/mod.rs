@@ -351,12 +351,19 @@ impl DotMap {
         (first, self.cells.keys().next_back().and_then(Place::class))
     }
 
-    /// The type of the latest write. An orphan is never visible, so it cannot win a type conflict.
+    /// The type of the latest write.
     fn newest_kind(&self) -> Option<Class> {
+        self.newest_cell().map(|(class, ..)| class)
+    }
+
+    /// The cell with the latest write. An orphan is never visible, so it cannot win a type conflict.
+    fn newest_cell(&self) -> Option<(Class, &Place, &Cell)> {
         let orphans = self.hidden_orphans();
         let cells = self.cells.iter().filter(|(place, _)| !orphans.contains(place));
-        let newest = cells.filter_map(|(place, cell)| Some((cell.newest()?, place.class()?)));
-        newest.max().map(|(_, kind)| kind)
+        let live =
+            cells.filter_map(|(place, cell)| Some(((cell.newest()?, place.class()?), place, cell)));
+        let ((_, class), place, cell) = live.max_by_key(|(newest, ..)| *newest)?;
+        Some((class, place, cell))
     }
 
     /// The [orphans](crate::types::Elements::orphans) in a type conflict, during which every place

@@ -47,14 +47,7 @@ impl DotMap {
 
     /// The visible type and its latest write, if the key has several types.
     fn type_winner(&self) -> Option<(Class, &Place, &Cell)> {
-        if !self.is_contested() {
-            return None;
-        }
-        let cells = self.cells.iter();
-        let live =
-            cells.filter_map(|(place, cell)| Some(((cell.newest()?, place.class()?), place, cell)));
-        let ((_, class), place, cell) = live.max_by_key(|(newest, ..)| *newest)?;
-        Some((class, place, cell))
+        if self.is_contested() { self.newest_cell() } else { None }
     }
 
     /// All cells, or those of the places that `delta` lists.
