@@ -20,6 +20,7 @@ OURS = (
     "hints",
     "conflict",
     "consistency",
+    "doc.",
     "keyspace",
     "mc.",
     "member",

@@ -285,6 +285,20 @@ def test_words_typed_concurrently_do_not_interleave(world):
 
 
 @MERGING
+def test_a_renewal_saves_a_document_from_a_concurrent_expiry(world):
+    us = world.nodes[0].one()
+    doc(us, "SET", "d", "text")
+    barrier(world)
+    world.sever(0)
+    world.nodes[1].one().pexpire("d", 50)
+    until(lambda: any(one.info("stats")["expired_keys"] for one in world.nodes[1:]), "the expiry")
+    us.expire("d", 1_000)
+    doc(us, "APPEND", "d", " more")
+    world.mend()
+    until(lambda: all(text(one.local()) == "text more" for one in world.nodes), "the restored document")
+
+
+@MERGING
 def test_a_delete_wins_over_concurrent_edits_and_compactions(world):
     us, eu, ap = [one.one() for one in world.nodes]
     keys = ["deleted", "recreated", "replaced", "expiring"]
@@ -302,6 +316,8 @@ def test_a_delete_wins_over_concurrent_edits_and_compactions(world):
     eu.expire("expiring", 1_000)
     world.mend()
     barrier(world)
+    conflicts = [pairs(row) for row in us.execute_command("CONFLICT", "LOG")]
+    assert {(row["key"], row["kept-type"]) for row in conflicts} == {("replaced", "string")}
     for _ in range(2):
         for client in (one.local() for one in world.nodes):
             assert client.exists("deleted", "expiring") == 0
