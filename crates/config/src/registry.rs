@@ -15,6 +15,7 @@ mod replication;
 mod scripting;
 mod sharding;
 mod timing;
+mod websocket;
 
 use std::sync::atomic::AtomicU64;
 
@@ -82,7 +83,7 @@ pub fn find(name: &[u8]) -> Option<&'static Parameter> {
 /// Whether the value of the parameter with this name is a secret.
 #[must_use]
 pub fn is_secret(name: &[u8]) -> bool {
-    const SECRETS: [&str; 8] = [
+    const SECRETS: [&str; 9] = [
         "requirepass",
         "masterauth",
         "source-auth",
@@ -91,6 +92,7 @@ pub fn is_secret(name: &[u8]) -> bool {
         "primary_conninfo",
         "tls-key-file-pass",
         "backup-to",
+        "websocket-secret",
     ];
     find(name).is_some_and(|parameter| SECRETS.contains(&parameter.name))
 }
@@ -117,6 +119,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Backups", backup::BACKUP),
     ("Migration from Redis", migration::MIGRATION),
     ("Memcached and cache mode", MEMCACHE),
+    ("WebSocket listener", websocket::WEBSOCKET),
     ("SQL endpoint and PostgreSQL settings", postgres::POSTGRES),
     ("Discovery and secrets", DISCOVERY),
     ("Server log", LOGGING),

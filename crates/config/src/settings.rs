@@ -17,6 +17,7 @@ mod replication;
 pub mod secrets;
 mod sharding;
 mod timing;
+mod websocket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -45,6 +46,7 @@ pub use replication::{
 };
 pub use sharding::ShardingSettings;
 pub use timing::TimingSettings;
+pub use websocket::WebSocketSettings;
 
 /// Values in force.
 pub struct Settings {
@@ -150,6 +152,8 @@ pub struct Settings {
     pub proxy: ProxySettings,
     /// The memcached listener and cache mode.
     pub memcache: MemcacheSettings,
+    /// The listener for Yjs editors.
+    pub websocket: WebSocketSettings,
     /// The SQL endpoint and PostgreSQL's settings.
     pub postgres: PostgresSettings,
     /// Migration from Redis or Valkey.
@@ -342,6 +346,7 @@ impl Default for Settings {
             sharding: ShardingSettings::default(),
             proxy: ProxySettings::default(),
             memcache: MemcacheSettings::default(),
+            websocket: WebSocketSettings::default(),
             postgres: PostgresSettings::default(),
             migration: MigrationSettings::default(),
             backup: BackupSettings::default(),

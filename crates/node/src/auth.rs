@@ -128,7 +128,7 @@ pub fn log_out(node: &Node, session: &mut Session) {
     }
 }
 
-fn log_in(session: &mut Session, account: &Arc<Account>) {
+pub(crate) fn log_in(session: &mut Session, account: &Arc<Account>) {
     if *session.login.name() != *account.name {
         // The connection to the leader belongs to the previous user.
         session.abandon_leader();

@@ -11,6 +11,7 @@ mod conflict;
 mod connection;
 mod consistency;
 mod debug;
+mod document_token;
 mod failover;
 mod fields;
 mod handshake;
@@ -57,6 +58,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         connection::COMMANDS,
         consistency::COMMANDS,
         debug::COMMANDS,
+        document_token::COMMANDS,
         failover::COMMANDS,
         handshake::COMMANDS,
         persistence::COMMANDS,

@@ -103,6 +103,13 @@ pub(super) fn greeting(layout: &Layout, nodes: &[Running]) -> String {
     {
         text.push_str(&format!("\nmemcached clients can use ports {first} to {last}."));
     }
+    if let (Some(first), Some(last)) =
+        (layout.websocket_port(0), layout.websocket_port(layout.nodes().end - 1))
+    {
+        text.push_str(&format!(
+            "\nYjs editors can connect to ws://127.0.0.1:{first}/KEY, or to any port up to {last}."
+        ));
+    }
     let writer = nodes.iter().find(|it| it.state == Readiness::Writes);
     let (reader, promise) = if layout.is_leaderless() {
         (nodes.last(), "Reads and writes use a majority quorum".to_owned())

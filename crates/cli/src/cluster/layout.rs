@@ -24,6 +24,7 @@ pub(super) struct Layout {
     nodes: u16,
     base_port: u16,
     memcache: Option<u16>,
+    websocket: Option<u16>,
     data_dir: PathBuf,
     /// The value of `--acks`, if it was given.
     acks: Option<String>,
@@ -68,6 +69,7 @@ impl Layout {
             nodes,
             base_port: options.base_port,
             memcache: options.memcache,
+            websocket: options.websocket,
             data_dir: options.data_dir.clone(),
             acks: options.acks.clone(),
             membership: Membership::of(&options.data_dir, nodes, &regions)?,
@@ -168,6 +170,10 @@ impl Layout {
         self.memcache.map(|first| first + node)
     }
 
+    pub(super) fn websocket_port(&self, node: u16) -> Option<u16> {
+        self.websocket.map(|first| first + node)
+    }
+
     fn http_port(&self, node: u16) -> u16 {
         self.base_port + HTTP_OFFSET + node
     }
@@ -202,9 +208,10 @@ impl Layout {
                 ("peers", self.peer_port(node)),
             ];
             let memcache = self.memcache_port(node).map(|port| ("--memcache", port));
+            let websocket = self.websocket_port(node).map(|port| ("--websocket", port));
             let cabled =
                 (!self.delay.is_zero()).then(|| ("--round-trip", self.listening_peer_port(node)));
-            for (whom, port) in ports.into_iter().chain(memcache).chain(cabled) {
+            for (whom, port) in ports.into_iter().chain(memcache).chain(websocket).chain(cabled) {
                 if let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                     taken.push(format!("  {port} (node {node}, {whom}): {error}"));
                 }
@@ -237,6 +244,9 @@ impl Layout {
         command.args(["--http", &address(self.http_port(node))]);
         if let Some(port) = self.memcache_port(node) {
             command.args(["--memcache", &address(port)]);
+        }
+        if let Some(port) = self.websocket_port(node) {
+            command.args(["--websocket", &address(port)]);
         }
         // Our defaults must not contradict a stored policy.
         let needs_defaults = stored::manifest(&self.node_dir(node)).is_none();
@@ -325,6 +335,7 @@ mod tests {
             leaderless,
             round_trip: 0,
             memcache: None,
+            websocket: None,
             base_port,
             data_dir,
             acks,

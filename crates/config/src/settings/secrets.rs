@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{PoisonError, RwLock};
 
-use crate::settings::Settings;
+use crate::settings::{Settings, WebSocketSettings};
 
 const SECRET_BYTES_MAX: usize = 4_096;
 const SECRET: &str = "peer-secret";
@@ -31,6 +31,9 @@ pub enum SecretError {
     /// The alternate secret would have no effect.
     #[error("peer-secret-alternate needs peer-secret")]
     AlternateAlone,
+    /// The secret from the file or the variable is too short.
+    #[error("invalid websocket-secret: {0}")]
+    Weak(&'static str),
 }
 
 impl Settings {
@@ -63,11 +66,17 @@ pub fn load(
     settings: &Settings,
     environment: impl Fn(&'static str) -> Option<OsString>,
 ) -> Result<(), SecretError> {
-    let Settings { network, replication, .. } = settings;
+    let Settings { network, replication, websocket, .. } = settings;
     let secrets = [
         (SECRET, &replication.peer_secret, &network.peer_secret_file, "TREFOIL_PEER_SECRET"),
         ("requirepass", &settings.requirepass, &network.requirepass_file, "TREFOIL_REQUIREPASS"),
         ("masterauth", &replication.masterauth, &network.masterauth_file, "TREFOIL_MASTERAUTH"),
+        (
+            "websocket-secret",
+            &websocket.secrets,
+            &websocket.secret_file,
+            "TREFOIL_WEBSOCKET_SECRET",
+        ),
     ];
     let (mut loaded, mut warnings) = (Vec::new(), Vec::new());
     for (name, value, file, variable) in secrets {
@@ -99,6 +108,7 @@ pub fn load(
     {
         return Err(SecretError::AlternateAlone);
     }
+    WebSocketSettings::check_secrets(&value_of(&websocket.secrets)).map_err(SecretError::Weak)?;
     network.external_secrets.get_or_init(|| loaded);
     network.secret_warnings.get_or_init(|| warnings);
     Ok(())

@@ -28,6 +28,8 @@ pub(super) struct Connection {
     pub(super) socket: Box<dyn Socket>,
     /// The socket is a stream of a forwarding link, which the environment does not know.
     pub(super) is_forwarded: bool,
+    /// The socket leads to a gateway on the same thread, which has its own timeouts.
+    pub(super) is_attached: bool,
     pub(super) session: Session,
     pub(super) parser: Parser,
     /// Bytes of a frame that is not complete, or that has to be run again.
@@ -148,6 +150,7 @@ impl Connection {
             reads_until_blocked: socket.reads_in_pieces(),
             socket,
             is_forwarded: false,
+            is_attached: false,
             session,
             parser: Parser::new(),
             input: Vec::new(),

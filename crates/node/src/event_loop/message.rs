@@ -36,6 +36,8 @@ pub enum ListenerKind {
     Memcache,
     /// The PostgreSQL protocol, which is not served by an event loop.
     Sql,
+    /// Yjs editors. The loop passes their sockets on to its caller.
+    WebSocket,
 }
 
 /// The two ends of a client connection.

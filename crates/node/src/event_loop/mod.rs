@@ -23,6 +23,7 @@
 //!   reported only once.
 //! * A freed slot is in no list when it is reused.
 
+mod accept;
 mod backlog;
 mod blocked;
 mod connection;
@@ -51,8 +52,6 @@ use trefoil_telemetry::timing::Event as Slow;
 
 use crate::clients::Mark;
 use crate::mail::Mail;
-use crate::session::{Restrictions, Session};
-use crate::table::Names;
 use crate::worker::{Wake, Worker};
 use blocked::BlockedClients;
 use connection::Connection;
@@ -110,6 +109,8 @@ pub struct EventLoop {
     freed: bool,
     /// The mailbox is marked as asleep.
     is_asleep: bool,
+    /// New WebSocket clients, until the caller takes them.
+    websockets: Vec<(Box<dyn Socket>, Box<Endpoints>)>,
     phase: Phase,
 }
 
@@ -147,6 +148,7 @@ impl EventLoop {
             slots_version: 0,
             freed: false,
             is_asleep: false,
+            websockets: Vec::new(),
             phase: Phase::Serving,
         }
     }
@@ -392,7 +394,7 @@ impl EventLoop {
         if !is_replica {
             node.clients.remove(id);
         }
-        if !connection.is_forwarded {
+        if !connection.is_forwarded && !connection.is_attached {
             node.client_counts.on_close(self.worker.index);
             self.environment.on_close(connection.socket, is_replica.then_some(session));
         }
@@ -416,7 +418,7 @@ impl EventLoop {
         for message in self.mailboxes.of(self.worker.index).take() {
             self.needs_turn |= !matches!(message, Message::Mail(Mail::Deliver(_)));
             match message {
-                Message::Accepted(socket, endpoints) => self.accept(socket, &endpoints),
+                Message::Accepted(socket, endpoints) => self.accept(socket, endpoints),
                 Message::Stop if self.is_stopping() => {}
                 Message::Stop => self.phase = Phase::StopRequested,
                 Message::Mail(mail) => self.on_mail(mail),
@@ -464,33 +466,5 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.abort();
         connection.enlist(key, &mut self.flush);
-    }
-
-    fn accept(&mut self, mut socket: Box<dyn Socket>, ends: &Endpoints) {
-        let node = &self.worker.node;
-        let entry = self.connections.vacant_entry();
-        let token = Token(entry.key());
-        if self.environment.register(token, &mut *socket).is_err() {
-            node.client_counts.on_close(self.worker.index);
-            return;
-        }
-        let place = (self.worker.index as u32, token.0 as u32);
-        let record = node.clients.register(place, ends.peer, ends.local, self.worker.writer.now_ms);
-        let mut session = Session::new(record, node.first_restrictions());
-        session.record.mark(Mark::ACCEPTED);
-        if session.restrictions.has(Restrictions::UNAUTHENTICATED) {
-            session.record.mark(Mark::UNAUTHENTICATED);
-        }
-        match ends.kind {
-            ListenerKind::Unix => session.record.mark(Mark::UNIX),
-            ListenerKind::Sentinel => session.restrictions.set(Restrictions::SENTINEL),
-            ListenerKind::Memcache => {
-                session.names = Names::Gateway;
-                // memcached has no redirects.
-                session.routes().forwards = Some(true);
-            }
-            ListenerKind::Resp | ListenerKind::Sql => {}
-        }
-        entry.insert(Connection::new(socket, session, self.timers.now_s));
     }
 }

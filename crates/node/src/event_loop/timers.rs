@@ -162,6 +162,7 @@ fn has_timed_out(connection: &Connection, idle_s: u32, timeout_s: u64) -> bool {
     timeout_s != 0
         && u64::from(idle_s) > timeout_s
         && !connection.parked
+        && !connection.is_attached
         && !connection.is_forwarding()
         && !connection.session.is_listener()
 }

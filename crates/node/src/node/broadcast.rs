@@ -7,6 +7,7 @@ use trefoil_clock::NodeId;
 use trefoil_replica::outbox::{Kind, Posted};
 use trefoil_replica::regions::Home;
 
+use crate::editors::is_presence;
 use crate::mail::Mail;
 use crate::node::Node;
 
@@ -45,7 +46,9 @@ impl Node {
         let travels_on = match self.replication.is_leading() {
             true => {
                 let crosses_shards = kind == Kind::Plain && self.sharding.is_enabled();
-                relay != Some(Relay::Peer) && (crosses_shards || self.publishes_to_peers())
+                let crosses_regions = self.regions.is_some() && is_presence(channel);
+                relay != Some(Relay::Peer)
+                    && (crosses_shards || crosses_regions || self.publishes_to_peers())
             }
             false => relay.is_none(),
         };
@@ -64,6 +67,13 @@ impl Node {
         let regions = self.regions.iter().filter(|_| self.publishes_to_peers());
         let peers = regions.flat_map(|regions| regions.reachable_peers());
         peers.chain(self.other_shard_leaders()).map(|home| home.node).collect()
+    }
+
+    /// The leaders of the regions that receive only editors' presence from this leader.
+    pub(crate) fn presence_peers(&self) -> Vec<NodeId> {
+        let is_needed = self.replication.is_leading() && !self.publishes_to_peers();
+        let regions = self.regions.iter().filter(|_| is_needed);
+        regions.flat_map(|regions| regions.reachable_peers()).map(|home| home.node).collect()
     }
 
     /// The leaders of the other shards.

@@ -70,6 +70,8 @@ pub struct Node {
     pub sentinel_hub: Arc<Hub>,
     /// The keys that clients may have cached.
     pub tracking: Arc<Tracking>,
+    /// The counters of the WebSocket listener.
+    pub editors: crate::editors::EditorCounts,
     /// The background runner of long commands.
     pub long_calls: LongCalls,
     /// The script cache and the running scripts.
@@ -146,6 +148,7 @@ impl Node {
             taps,
             proxy: std::sync::OnceLock::new(),
             tracking: Arc::default(),
+            editors: crate::editors::EditorCounts::default(),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
             waiters: Waiters::default(),

@@ -31,6 +31,8 @@ pub struct Login {
     pub(crate) is_delegated: bool,
     /// An ACL change of this session may be on its way to the leader.
     pub(crate) changes_users: bool,
+    /// The node itself sends the commands, so no user's rules apply.
+    is_internal: bool,
 }
 
 impl Default for Login {
@@ -42,6 +44,7 @@ impl Default for Login {
             password: None,
             is_delegated: false,
             changes_users: false,
+            is_internal: false,
         }
     }
 }
@@ -68,6 +71,10 @@ impl Identity {
 impl Login {
     pub(crate) fn of(account: &Arc<Account>) -> Login {
         Login { account: Some(Arc::clone(account)), ..Login::default() }
+    }
+
+    pub(crate) fn internal() -> Login {
+        Login { is_internal: true, ..Login::default() }
     }
 
     /// The name of the current user.
@@ -106,7 +113,8 @@ impl Login {
         if is_recreated && self.name() != DEFAULT_USER {
             return false;
         }
-        let is_unrestricted = account.user.selectors.iter().any(Selector::is_unrestricted);
+        let is_unrestricted =
+            self.is_internal || account.user.selectors.iter().any(Selector::is_unrestricted);
         self.account = Some(Arc::clone(account));
         self.version = users.version;
         self.unrestricted_at = if is_unrestricted { users.version } else { NEVER };

@@ -26,7 +26,7 @@ pub enum Names {
     /// A client, which uses this node's names.
     #[default]
     Client,
-    /// The memcached gateway. Its clients cannot supply a new name, so a renamed command is closed to them.
+    /// The memcached or WebSocket gateway. Its clients cannot supply a new name, so a renamed command is closed to them.
     Gateway,
     /// A forwarding stream that uses the original names.
     Original,

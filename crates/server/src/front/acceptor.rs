@@ -25,6 +25,7 @@ use trefoil_transport::certificates::Reloadable;
 use trefoil_transport::descriptors::is_reserved;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::tcp::is_scarcity;
+use trefoil_websocket::handshake::refusal;
 
 use super::{Listener, ListenerKind};
 use crate::clock::wall_ms;
@@ -44,6 +45,8 @@ const DENIED: &[u8] =
      connect. To accept remote clients, set a password (CONFIG SET requirepass, or the \
      configuration file). On a trusted network you can instead run CONFIG SET protected-mode \
      no.\r\n";
+const DENIED_EDITOR: &str = "Trefoil is in protected mode, so only local editors may connect. To \
+     accept remote ones, set websocket-secret and give them tokens.";
 
 /// See the module.
 pub(crate) struct Acceptor {
@@ -167,16 +170,26 @@ fn admit(
     ends: Endpoints,
 ) {
     let (settings, peer) = (&node.settings, ends.peer);
-    if is_denied(settings, peer, || node.requires_auth()) {
+    let is_editor = ends.kind == ListenerKind::WebSocket;
+    let needs_token = || is_editor && !settings.websocket.secrets().is_empty();
+    if is_denied(settings, peer, || node.requires_auth() || needs_token()) {
         tracing::debug!(client = %peer, "rejected a connection: protected mode");
-        let prefix: &[u8] = if layers.memcache.is_some() { b"SERVER_ERROR " } else { b"-" };
-        return refuse(&mut stream, &[prefix, DENIED].concat(), layers);
+        let line = match ends.kind {
+            ListenerKind::WebSocket => refusal("403 Forbidden", DENIED_EDITOR),
+            ListenerKind::Memcache => [b"SERVER_ERROR ", DENIED].concat(),
+            _ => [b"-", DENIED].concat(),
+        };
+        return refuse(&mut stream, &line, layers);
     }
     let Some(worker) = find_room(node, evictor, &stream) else {
         node.vitals.on_client_refused();
         tracing::debug!(client = %peer, "rejected a connection: maxclients reached");
-        let line = if layers.memcache.is_some() { TOO_MANY_MEMCACHE } else { TOO_MANY };
-        return refuse(&mut stream, line, layers);
+        let line = match ends.kind {
+            ListenerKind::WebSocket => refusal("503 Service Unavailable", "Too many clients."),
+            ListenerKind::Memcache => TOO_MANY_MEMCACHE.to_vec(),
+            _ => TOO_MANY.to_vec(),
+        };
+        return refuse(&mut stream, &line, layers);
     };
     let transport = match &layers.tls {
         None => Ok(Transport::Plain(stream)),

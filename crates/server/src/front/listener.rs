@@ -96,6 +96,8 @@ impl std::fmt::Display for Listener {
             (ListenerKind::Sentinel, _) => "sentinel://",
             (ListenerKind::Memcache, false) => "memcache://",
             (ListenerKind::Memcache, true) => "memcaches://",
+            (ListenerKind::WebSocket, false) => "ws://",
+            (ListenerKind::WebSocket, true) => "wss://",
             (ListenerKind::Sql, _) => "postgresql://",
         };
         match &self.file {

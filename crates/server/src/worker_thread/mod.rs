@@ -2,12 +2,12 @@
 //!
 //! All decisions about clients and forwarding are in `trefoil_node::event_loop`.
 
+mod editors;
 mod feeds;
 mod heap;
 mod links;
 mod poller;
 
-use std::any::Any;
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use mio::Interest;
 use trefoil_clock::NodeId;
 use trefoil_node::auth::Trust;
 use trefoil_node::event_loop::{
@@ -25,10 +24,10 @@ use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_node::worker::Worker;
 use trefoil_transport::Connector;
-use trefoil_transport::socket::Transport;
 
 use crate::combiner::Combiner;
 use crate::redis_links;
+use editors::Editors;
 use feeds::Feeds;
 use heap::Heap;
 
@@ -37,7 +36,6 @@ pub(crate) use poller::Poller;
 
 /// How long a forced exit waits for earlier records to become durable.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-const ONLY_TRANSPORTS: &str = "every socket that the server gives a loop is a Transport";
 
 /// The shared resources of a worker thread.
 pub(crate) struct WorkerThread {
@@ -55,6 +53,7 @@ impl WorkerThread {
         let worker = Worker::new(Arc::clone(&self.node), self.index, rand::random());
         let mailboxes = Arc::clone(&self.mailboxes);
         let poller = Rc::new(RefCell::new(poller));
+        let mut editors = Editors::new(Arc::clone(&self.node), self.index, Rc::clone(&poller));
         let environment = SystemEnvironment {
             thread: self,
             poller: Rc::clone(&poller),
@@ -65,11 +64,14 @@ impl WorkerThread {
         let mut event_loop = EventLoop::new(worker, mailboxes, Box::new(environment));
         let mut events = Vec::new();
         while !event_loop.is_stopped() {
-            let timeout = event_loop.prepare_to_sleep();
+            let timeout = event_loop.prepare_to_sleep().into_iter().chain(editors.timeout()).min();
             poller.borrow_mut().wait(timeout, &mut events)?;
             events.drain(..).for_each(|event| event_loop.on_event(event));
+            editors.run(&mut event_loop);
             event_loop.step();
+            editors.run(&mut event_loop);
         }
+        editors.stop();
         Ok(())
     }
 }
@@ -94,14 +96,7 @@ impl Environment for SystemEnvironment {
     }
 
     fn register(&mut self, token: Token, socket: &mut dyn Socket) -> io::Result<()> {
-        let transport: &mut Transport =
-            (socket as &mut dyn Any).downcast_mut().expect(ONLY_TRANSPORTS);
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        self.poller.borrow().registry().register(
-            transport.stream_mut(),
-            mio::Token(token.0),
-            interest,
-        )
+        self.poller.borrow().register(token.0, socket)
     }
 
     fn dial(&mut self, to: NodeId, link: LinkId) {
@@ -130,8 +125,7 @@ impl Environment for SystemEnvironment {
     }
 
     fn on_close(&mut self, socket: Box<dyn Socket>, replica: Option<Session>) {
-        let mut transport: Transport = *(socket as Box<dyn Any>).downcast().expect(ONLY_TRANSPORTS);
-        let _ = self.poller.borrow().registry().deregister(transport.stream_mut());
+        let mut transport = self.poller.borrow().deregister(socket);
         let Some(session) = replica else { return transport.say_goodbye() };
         if let Err(error) = redis_links::serve(&self.thread.node, session, transport) {
             tracing::warn!("cannot serve a Redis replica: {error}");

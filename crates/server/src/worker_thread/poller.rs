@@ -1,20 +1,25 @@
 //! A worker thread's epoll instance and periodic timer.
 
+use std::any::Any;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Duration;
 
 use mio::unix::SourceFd;
-use mio::{Events, Interest, Poll, Registry};
+use mio::{Events, Interest, Poll};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
-use trefoil_node::event_loop::{Event, Readiness, TICK, Token, Waker};
+use trefoil_node::event_loop::{Event, Readiness, Socket, TICK, Token, Waker};
+use trefoil_transport::socket::Transport;
 
 const MAILBOX: mio::Token = mio::Token(usize::MAX);
 const TICKER: mio::Token = mio::Token(usize::MAX - 1);
+/// Marks the tokens of WebSocket clients. An event loop's own tokens never have this bit.
+pub(super) const EDITOR: usize = 1 << (usize::BITS - 1);
 const EVENTS_MAX: usize = 1_024;
+const ONLY_TRANSPORTS: &str = "every socket that the server gives a loop is a Transport";
 
 /// The source of one event loop's events.
 pub(crate) struct Poller {
@@ -23,6 +28,8 @@ pub(crate) struct Poller {
     /// Expires once per tick. With a timeout on each poll instead, the kernel would start and cancel
     /// a timer for every request that finds the worker asleep.
     ticker: OwnedFd,
+    /// The events of WebSocket clients, until their hub takes them.
+    pub(super) editor_events: Vec<(usize, Readiness)>,
 }
 
 impl Poller {
@@ -38,11 +45,23 @@ impl Poller {
         let waker = mio::Waker::new(poll.registry(), MAILBOX)?;
         // A loop that can't be woken would hang its clients, so the process is better restarted.
         let wake = move || waker.wake().expect("a worker's loop can be woken");
-        Ok((Poller { poll, events: Events::with_capacity(EVENTS_MAX), ticker }, Box::new(wake)))
+        let (events, editor_events) = (Events::with_capacity(EVENTS_MAX), Vec::new());
+        Ok((Poller { poll, events, ticker, editor_events }, Box::new(wake)))
     }
 
-    pub(super) fn registry(&self) -> &Registry {
-        self.poll.registry()
+    /// Starts reporting the events of a socket.
+    pub(super) fn register(&self, token: usize, socket: &mut dyn Socket) -> io::Result<()> {
+        let transport: &mut Transport =
+            (socket as &mut dyn Any).downcast_mut().expect(ONLY_TRANSPORTS);
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.poll.registry().register(transport.stream_mut(), mio::Token(token), interest)
+    }
+
+    /// Stops reporting them.
+    pub(super) fn deregister(&self, socket: Box<dyn Socket>) -> Transport {
+        let mut transport: Transport = *(socket as Box<dyn Any>).downcast().expect(ONLY_TRANSPORTS);
+        let _ = self.poll.registry().deregister(transport.stream_mut());
+        transport
     }
 
     /// Waits for events and appends them to `out`. A signal ends the wait early.
@@ -65,6 +84,10 @@ impl Poller {
                     writable: event.is_writable(),
                     closed: event.is_read_closed() || event.is_error(),
                 };
+                if token & EDITOR != 0 {
+                    self.editor_events.push((token ^ EDITOR, readiness));
+                    return None;
+                }
                 Some(Event::Ready(Token(token), readiness))
             }
         }));

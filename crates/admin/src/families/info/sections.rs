@@ -127,6 +127,11 @@ fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("total_watched_keys", records.iter().map(watched).sum::<u64>());
     lines.field("monitor_clients", marked(Mark::MONITOR));
     lines.field("total_blocking_keys", seen.node.waiters.keys());
+    let editors = &seen.node.editors;
+    lines.field("websocket_clients", editors.connections.load(Relaxed));
+    lines.field("websocket_documents", editors.documents.load(Relaxed));
+    lines.field("websocket_refusals", editors.refused.load(Relaxed));
+    lines.field("websocket_slow_disconnections", editors.slow.load(Relaxed));
     let (reason, actions, left_ms) = match seen.node.pause_left(seen.now_ms) {
         None => ("none", "none", 0),
         Some((Held::Writes, left_ms)) => ("client_pause", "write", left_ms),

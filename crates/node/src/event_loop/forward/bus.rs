@@ -15,6 +15,7 @@ use trefoil_wire::resp::client::encode_command;
 use super::header::Purpose;
 use super::links::{Links, StreamRequest};
 use super::stream::Stream;
+use crate::editors::is_presence;
 use crate::event_loop::{Environment, Socket as _};
 use crate::node::Node;
 use crate::session::Login;
@@ -57,10 +58,14 @@ impl Bus {
         }
         let is_gated = node.is_gated() && node.replication.is_leading();
         let committed = if is_gated { node.released() } else { Lsn(u64::MAX) };
-        let mut commands = Vec::new();
+        let (mut commands, mut presence) = (Vec::new(), Vec::new());
         while let Some(posted) = node.broadcasts.take(committed) {
             let name = if posted.kind == Kind::Shard { "SPUBLISH" } else { "PUBLISH" };
+            let start = commands.len();
             encode_command(&mut commands, &[name.as_bytes(), &posted.channel, &posted.payload]);
+            if is_presence(&posted.channel) {
+                presence.extend_from_slice(&commands[start..]);
+            }
         }
         self.is_waiting = !node.broadcasts.is_empty();
         if commands.is_empty() {
@@ -68,14 +73,16 @@ impl Bus {
         }
         let (purpose, targets) = targets(node);
         let (names, login) = (Names::Messages, &Login::default());
-        for to in targets {
+        let others = if presence.is_empty() { Vec::new() } else { node.presence_peers() };
+        let others = others.into_iter().map(|to| (to, &presence));
+        for (to, commands) in targets.into_iter().map(|to| (to, &commands)).chain(others) {
             let request = StreamRequest { to, purpose, names, login, token: NO_CONNECTION };
             let outlet = self.outlets.entry(to).or_insert_with(|| Outlet {
                 stream: links.open(node, &request, environment),
                 backlog: VecDeque::new(),
                 unanswered_since_ms: None,
             });
-            outlet.backlog.extend(&commands);
+            outlet.backlog.extend(commands);
             outlet.unanswered_since_ms.get_or_insert_with(|| environment.monotonic_ms());
         }
         self.flush(environment);

@@ -1,4 +1,4 @@
-//! Binds the listeners for protocols other than RESP: the parameters `memcache` and `sql`.
+//! Binds the listeners for protocols other than RESP: `memcache`, `sql` and `websocket`.
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,10 +11,11 @@ use super::{Listener, ListenerKind};
 
 /// Returns no listeners for a parameter that is `off`.
 pub(crate) fn bind_gateways(settings: &Settings) -> Result<Vec<Listener>> {
-    let Settings { memcache, postgres, .. } = settings;
+    let Settings { memcache, postgres, websocket, .. } = settings;
     let gateways = [
         (ListenerKind::Memcache, "memcached", &memcache.addresses, &memcache.follows_tls),
         (ListenerKind::Sql, "SQL", &postgres.address, &postgres.follows_tls),
+        (ListenerKind::WebSocket, "WebSocket", &websocket.addresses, &websocket.follows_tls),
     ];
     let mut listeners = Vec::new();
     for (kind, protocol, addresses, follows_tls) in gateways {

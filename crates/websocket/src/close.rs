@@ -1,0 +1,50 @@
+//! Why a connection or a document is closed.
+
+use std::borrow::Cow;
+
+/// A close code and its explanation. y-websocket does not reconnect after a code from 4400 to 4499.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Close {
+    /// The WebSocket status code.
+    pub code: u16,
+    /// The text for the application's developer.
+    pub reason: Cow<'static, str>,
+}
+
+impl Close {
+    pub(crate) const NORMAL: u16 = 1000;
+    pub(crate) const GOING_AWAY: u16 = 1001;
+    pub(crate) const PROTOCOL: u16 = 1002;
+    pub(crate) const TRY_AGAIN: u16 = 1013;
+    pub(crate) const INVALID: u16 = 4400;
+    pub(crate) const UNAUTHORIZED: u16 = 4401;
+    pub(crate) const FORBIDDEN: u16 = 4403;
+    pub(crate) const NOT_FOUND: u16 = 4404;
+    pub(crate) const WRONG_TYPE: u16 = 4409;
+    pub(crate) const DELETED: u16 = 4410;
+    pub(crate) const TOO_LARGE: u16 = 4413;
+
+    pub(crate) fn new(code: u16, reason: impl Into<Cow<'static, str>>) -> Close {
+        Close { code, reason: reason.into() }
+    }
+
+    /// Classifies the error reply of a DOC command.
+    pub(crate) fn of_reply(error: &[u8]) -> Close {
+        let text = String::from_utf8_lossy(error);
+        let (name, reason) = text.split_once(' ').unwrap_or((&text, ""));
+        let code = match name {
+            "ERR" if !reason.contains("needs feature level") => Close::INVALID,
+            "NOPERM" => Close::FORBIDDEN,
+            "WRONGTYPE" => Close::WRONG_TYPE,
+            "DELETED" => return Close::new(Close::DELETED, "the document was deleted or replaced"),
+            // The full text may name internal addresses.
+            _ => return Close::new(Close::TRY_AGAIN, format!("the store is unavailable ({name})")),
+        };
+        Close::new(code, reason.to_owned())
+    }
+
+    /// Whether connecting again would fail in the same way.
+    pub(crate) fn is_final(&self) -> bool {
+        (4400..4500).contains(&self.code)
+    }
+}

@@ -1,0 +1,153 @@
+//! Follows each open document with one blocked DOC.READ, and passes its updates to the editors.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_node::event_loop::EventLoop;
+use trefoil_wire::resp::client::Value;
+
+use super::{FAILING_MS_MAX, Hub};
+use crate::close::Close;
+use crate::message::{Dialect, Outgoing};
+use crate::pipe::{Owner, Pipe};
+use crate::presence::Presence;
+
+const RETRY_MS: u64 = 200;
+/// The cursor of a key that does not exist.
+const NO_DOCUMENT: &[u8] = b"0";
+
+/// The editors of one document on this hub.
+pub(super) struct Room {
+    pub(super) key: Arc<[u8]>,
+    pub(super) editors: Vec<usize>,
+    /// The updates up to here have been passed on. `None` until the feed's first reply.
+    pub(super) cursor: Option<Vec<u8>>,
+    pub(super) presence: Presence,
+    /// It runs as the user of one of the editors, all of whom may read the document.
+    feed: Option<Pipe>,
+    retry_ms: u64,
+    failing_since_ms: Option<u64>,
+}
+
+impl Room {
+    pub(super) fn position(&self) -> &[u8] {
+        self.cursor.as_deref().unwrap_or(NO_DOCUMENT)
+    }
+
+    /// Whether the key is known not to exist.
+    pub(super) fn is_missing(&self) -> bool {
+        self.cursor.as_deref() == Some(NO_DOCUMENT)
+    }
+
+    fn read_next(&self, timeout_ms: &[u8]) {
+        let Some(feed) = &self.feed else { return };
+        match &self.cursor {
+            None => feed.send(&[b"DOC.READ", &self.key, b"$"]),
+            Some(cursor) => feed.send(&[b"DOC.READ", &self.key, cursor, b"BLOCK", timeout_ms]),
+        }
+    }
+}
+
+impl Hub {
+    /// Adds an editor to the room of `key`, and returns that room.
+    pub(super) fn join_room(&mut self, key: &[u8], editor: usize) -> usize {
+        if let Some(&id) = self.rooms_by_key.get(key) {
+            self.rooms[id].editors.push(editor);
+            return id;
+        }
+        let id = self.rooms.insert(Room {
+            key: key.into(),
+            editors: vec![editor],
+            cursor: None,
+            presence: Presence::default(),
+            feed: None,
+            retry_ms: 0,
+            failing_since_ms: None,
+        });
+        self.rooms_by_key.insert(Arc::clone(&self.rooms[id].key), id);
+        self.node.editors.documents.fetch_add(1, Relaxed);
+        self.awareness.follow(key, true);
+        id
+    }
+
+    pub(super) fn leave_room(&mut self, id: usize, editor: usize) {
+        let room = &mut self.rooms[id];
+        room.editors.retain(|it| *it != editor);
+        room.presence.remove_editor(editor, self.now.ms);
+        if !room.editors.is_empty() {
+            return self.awareness.mark_changed(id);
+        }
+        self.publish_presence(id);
+        let Room { key, .. } = self.rooms.remove(id);
+        self.rooms_by_key.remove(&key);
+        self.node.editors.documents.fetch_sub(1, Relaxed);
+        self.awareness.follow(&key, false);
+    }
+
+    /// Starts a room's feed, unless it is running or has just failed.
+    pub(super) fn start_feed(&mut self, id: usize, event_loop: &mut EventLoop) {
+        let room = &mut self.rooms[id];
+        if room.feed.is_none() && self.now.ms >= room.retry_ms {
+            let editor = &self.editors[room.editors[0]];
+            let (ends, login) = (self.browsers[editor.browser].ends, &editor.grant.login);
+            room.feed = Some(self.pipes.open(event_loop, Owner::Feed(id), ends, Some(login)));
+            // The first read hardly waits, so that its reply shows when the store works again.
+            room.read_next(b"1");
+        }
+    }
+
+    pub(super) fn on_feed_replies(&mut self, id: usize) {
+        let Some(feed) = self.rooms.get(id).and_then(|room| room.feed.as_ref()) else { return };
+        let (replies, is_open) = feed.receive();
+        for reply in &replies {
+            match reply {
+                Value::Error(error) => return self.on_feed_failed(id, &Close::of_reply(error)),
+                _ => self.on_updates(id, reply.as_elements().unwrap_or_default()),
+            }
+        }
+        if !is_open {
+            self.on_feed_failed(id, &Close::new(Close::TRY_AGAIN, "the node closed the session"));
+        }
+    }
+
+    fn on_updates(&mut self, id: usize, reply: &[Value]) {
+        let room = &mut self.rooms[id];
+        let was_waited_for = room.position() == NO_DOCUMENT;
+        // Edits may have been lost: a failover has rewound the document, or may have.
+        let mut needs_resync = room.failing_since_ms.take().is_some();
+        let mut updates: &[Value] = &[];
+        if let [Value::Bulk(cursor), Value::Integer(is_rewound), Value::Array(new)] = reply {
+            room.cursor = Some(cursor.clone());
+            (needs_resync, updates) = (needs_resync || *is_rewound == 1, new);
+        }
+        room.read_next(b"0");
+        let editors = room.editors.clone();
+        for update in updates.iter().filter_map(Value::as_bytes) {
+            let message = Outgoing::Update(update).encode(Dialect::YWebsocket);
+            editors.iter().for_each(|editor| self.deliver(*editor, &message));
+        }
+        for editor in editors {
+            if needs_resync {
+                self.editors[editor].exchange.resync_by(self.now.ms);
+            }
+            if was_waited_for {
+                self.want_read(self.editors[editor].browser);
+            }
+        }
+    }
+
+    fn on_feed_failed(&mut self, id: usize, close: &Close) {
+        let (room, now_ms) = (&mut self.rooms[id], self.now.ms);
+        (room.feed, room.retry_ms) = (None, now_ms + RETRY_MS);
+        let is_overdue = now_ms >= *room.failing_since_ms.get_or_insert(now_ms) + FAILING_MS_MAX;
+        // A lost permission concerns only the feed's user. The next feed runs as another.
+        if is_overdue || (close.is_final() && close.code != Close::FORBIDDEN) {
+            room.editors.clone().into_iter().for_each(|editor| self.close_editor(editor, close));
+        }
+    }
+
+    pub(super) fn sweep_room(&mut self, id: usize, event_loop: &mut EventLoop) {
+        self.rooms[id].presence.expire(self.now.ms);
+        self.start_feed(id, event_loop);
+    }
+}

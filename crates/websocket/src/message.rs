@@ -1,0 +1,149 @@
+//! The messages of y-websocket and of Hocuspocus, which puts a document's name before each one.
+
+const SYNC: u8 = 0;
+const AWARENESS: u8 = 1;
+const AUTH: u8 = 2;
+const QUERY_AWARENESS: u8 = 3;
+const SYNC_REPLY: u8 = 4;
+const CLOSE: u8 = 7;
+const SYNC_STATUS: u8 = 8;
+
+/// The protocol of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Dialect {
+    /// One document, named in the URL.
+    YWebsocket,
+    /// Any number of documents, each opened with a token.
+    Hocuspocus,
+}
+
+/// A message from an editor.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Incoming<'m> {
+    /// The editor's state vector. It asks for what the editor lacks.
+    Step1(&'m [u8]),
+    /// The answer to the server's step 1.
+    Step2(&'m [u8]),
+    /// An edit.
+    Update(&'m [u8]),
+    /// An update of presence.
+    Awareness(&'m [u8]),
+    /// A request for everyone's presence.
+    QueryAwareness,
+    /// Opens a document, or renews its token.
+    Token(&'m [u8]),
+    /// Closes a document.
+    Leave,
+    /// A message of an extension, which is ignored.
+    Other,
+}
+
+/// Returns the document's name, which is empty for y-websocket, and the message.
+#[must_use]
+pub fn parse(dialect: Dialect, bytes: &[u8]) -> Option<(&[u8], Incoming<'_>)> {
+    let (mut input, is_hocuspocus) = (Input(bytes), dialect == Dialect::Hocuspocus);
+    if is_hocuspocus && bytes.len() == 1 {
+        // A ping or a pong.
+        return Some((&[], Incoming::Other));
+    }
+    let name = if is_hocuspocus { input.bytes()? } else { &[] };
+    let message = match (u8::try_from(input.number()?), is_hocuspocus) {
+        (Ok(SYNC), _) | (Ok(SYNC_REPLY), true) => match (input.number()?, input.bytes()?) {
+            (0, vector) => Incoming::Step1(vector),
+            (1, update) => Incoming::Step2(update),
+            (2, update) => Incoming::Update(update),
+            _ => return None,
+        },
+        (Ok(AWARENESS), _) => Incoming::Awareness(input.bytes()?),
+        (Ok(QUERY_AWARENESS), _) => Incoming::QueryAwareness,
+        (Ok(AUTH), true) if input.number()? == 0 => Incoming::Token(input.bytes()?),
+        (Ok(CLOSE), true) => Incoming::Leave,
+        _ => Incoming::Other,
+    };
+    Some((name, message))
+}
+
+/// A message to an editor.
+#[derive(Clone, Copy)]
+pub(crate) enum Outgoing<'m> {
+    Step1(&'m [u8]),
+    Step2(&'m [u8]),
+    Update(&'m [u8]),
+    Awareness(&'m [u8]),
+    Denied(&'m str),
+    /// The rest exist only in Hocuspocus.
+    AskForToken,
+    Authenticated {
+        is_writer: bool,
+    },
+    Stored(bool),
+    Closed(&'m str),
+}
+
+impl Outgoing<'_> {
+    /// The message without a document's name.
+    pub(crate) fn encode(self, dialect: Dialect) -> Vec<u8> {
+        let (head, body): (&[u8], &[u8]) = match self {
+            Outgoing::Step1(vector) => (&[SYNC, 0], vector),
+            Outgoing::Step2(update) => (&[SYNC, 1], update),
+            Outgoing::Update(update) => (&[SYNC, 2], update),
+            Outgoing::Awareness(update) => (&[AWARENESS], update),
+            Outgoing::Denied(why) if dialect == Dialect::YWebsocket => (&[AUTH, 0], why.as_bytes()),
+            Outgoing::Denied(why) => (&[AUTH, 1], why.as_bytes()),
+            Outgoing::Authenticated { is_writer: true } => (&[AUTH, 2], b"read-write"),
+            Outgoing::Authenticated { is_writer: false } => (&[AUTH, 2], b"readonly"),
+            Outgoing::Closed(why) => (&[CLOSE], why.as_bytes()),
+            Outgoing::AskForToken => return vec![AUTH, 0],
+            Outgoing::Stored(is_stored) => return vec![SYNC_STATUS, is_stored.into()],
+        };
+        let mut out = Vec::with_capacity(body.len() + 8);
+        out.extend_from_slice(head);
+        put_bytes(&mut out, body);
+        out
+    }
+}
+
+/// The bytes before each message about the document with this name.
+pub(crate) fn prefix(dialect: Dialect, name: &[u8]) -> Box<[u8]> {
+    let mut out = Vec::new();
+    if dialect == Dialect::Hocuspocus {
+        put_bytes(&mut out, name);
+    }
+    out.into()
+}
+
+/// Reads the variable-length encodings of lib0, the library under Yjs.
+pub(crate) struct Input<'m>(pub(crate) &'m [u8]);
+
+impl<'m> Input<'m> {
+    /// A number that JavaScript can represent exactly.
+    pub(crate) fn number(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..56).step_by(7) {
+            let byte = *self.0.split_off_first()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return (number < 1 << 53).then_some(number);
+            }
+        }
+        None
+    }
+
+    pub(crate) fn bytes(&mut self) -> Option<&'m [u8]> {
+        let len = usize::try_from(self.number()?).ok()?;
+        self.0.split_off(..len)
+    }
+}
+
+pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
