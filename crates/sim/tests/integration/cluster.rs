@@ -212,7 +212,7 @@ detects! {
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_an_import_that_is_not_replicated: Sharded, ImportUnreplicated, 52, ["deleted data", "P3/P4"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 18, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 58, ["holdings"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 78, ["holdings"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
     detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 22, ["P17"];
 }
