@@ -1,8 +1,8 @@
 //! `cargo xtask peers`: installs third-party servers, clients and linters for tests and benchmarks.
 //!
-//! Everything but the Debian packages goes into target/peers. Versions are pinned in
-//! tests/requirements*.txt, tests/package.json and tests/conda.txt. A second run with the same pins
-//! does nothing.
+//! Everything but the Debian packages and the example editor's dependencies goes into target/peers.
+//! Versions are pinned in tests/requirements*.txt, tests/package.json, tests/conda.txt and the
+//! editor's lock file. A second run with the same pins does nothing.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,9 @@ const DEBIAN_PACKAGES: &[(&str, &str)] = &[
     ("faketime", "faketime"),
 ];
 
+/// The example editor, an npm package with its own lock file.
+pub const EXAMPLE_EDITOR: &str = "examples/editor";
+
 /// The newest kevy that our toolchain builds.
 const KEVY_VERSION: &str = "3.17.3";
 
@@ -46,6 +49,7 @@ pub fn run(options: &Options) -> Result<()> {
     install_debian_packages()?;
     install_python_packages()?;
     install_node_packages()?;
+    install_editor_packages()?;
     install_conda_packages()?;
     install_promtool()?;
     if options.bench {
@@ -230,6 +234,16 @@ fn install_node_packages() -> Result<()> {
         std::fs::copy(pins, prefix.join("package.json"))?;
         let install = ["install", "--loglevel=error", "--no-audit", "--no-fund", "--prefix"];
         workspace::run(Command::new("npm").args(install).arg(&prefix))
+    })
+}
+
+/// Installs into the example's own folder, where Node, esbuild and tsc look for its imports.
+fn install_editor_packages() -> Result<()> {
+    let editor = workspace::root().join(EXAMPLE_EDITOR);
+    let lock_file = format!("../{EXAMPLE_EDITOR}/package-lock.json");
+    install_pinned(&lock_file, &editor.join("node_modules"), |_| {
+        let install = ["ci", "--ignore-scripts", "--loglevel=error", "--no-audit", "--no-fund"];
+        workspace::run(Command::new("npm").args(install).current_dir(&editor))
     })
 }
 

@@ -31,8 +31,8 @@ const REALTIME_PACKAGES: [&str; 7] = [
 /// Packages with interleaving tests.
 const SHUTTLE_PACKAGES: [&str; 2] = ["trefoil-replica", "trefoil-node"];
 
-/// The web console's source files.
-const CONSOLE: &str = "crates/server/console";
+/// The folders of JavaScript source that tsc checks: the web console and the example editor.
+const TYPED_JAVASCRIPT: [&str; 2] = ["crates/server/console", peers::EXAMPLE_EDITOR];
 
 /// Name filters for the slow property tests that `--quick` leaves out.
 const SLOW_UNIT_TESTS: &[&str] = &["tests::histories"];
@@ -70,7 +70,7 @@ pub(super) enum Step {
     Tidy,
     /// cargo fmt --check
     Fmt,
-    /// ruff, eslint, and tsc on the web console
+    /// ruff, eslint, and tsc on the web console and the example editor
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
@@ -166,11 +166,14 @@ fn lint() -> Result<()> {
     workspace::run(Command::new(peers::python()?).args(ruff).current_dir(&tests))?;
     let modules = peers::node_modules()?;
     let mut eslint = Command::new(modules.join(".bin/eslint"));
-    eslint.args(["--max-warnings=0", "--config", "tests/eslint.config.js", "tests", CONSOLE]);
+    eslint.args(["--max-warnings=0", "--config", "tests/eslint.config.js", "tests"]);
+    eslint.args(TYPED_JAVASCRIPT);
     workspace::run(eslint.env("NODE_PATH", &modules).current_dir(workspace::root()))?;
-    let mut tsc = Command::new(modules.join(".bin/tsc"));
-    tsc.args(["--checkJs", "--noEmit", "--project", "jsconfig.json"]);
-    workspace::run(tsc.current_dir(workspace::root().join(CONSOLE)))
+    TYPED_JAVASCRIPT.into_iter().try_for_each(|folder| {
+        let mut tsc = Command::new(modules.join(".bin/tsc"));
+        tsc.args(["--checkJs", "--noEmit", "--project", "jsconfig.json"]);
+        workspace::run(tsc.current_dir(workspace::root().join(folder)))
+    })
 }
 
 fn build(options: &Options) -> Result<()> {
