@@ -136,16 +136,16 @@ impl Editors {
             may_be_gone.extend(&operation.words);
         }
         if text == Some("") {
-            return Err("a deleted document is back without its text".to_owned());
+            return Err("P20: a deleted document is back without its text".to_owned());
         }
         for operation in operations() {
             let Action::Append(word) = &operation.action else { continue };
             let count = words_of(text.unwrap_or_default()).filter(|it| it == word).count();
             if count > 0 && operation.words.iter().any(|seen| deleted.contains(seen)) {
-                return Err(format!("a deleted document is back with {word}"));
+                return Err(format!("P20: a deleted document is back with {word}"));
             }
             if count > 1 || (count == 0 && operation.is_durable && !may_be_gone.contains(word)) {
-                return Err(format!("P11: {word} was appended once and is there {count} times"));
+                return Err(format!("P20: {word} was appended once and is there {count} times"));
             }
         }
         Ok(())
