@@ -208,6 +208,33 @@ def test_a_slow_reader_is_dropped_and_the_others_are_not(server):
     assert len(editor(server, "notes").state) > 200_000
 
 
+def test_one_connection_loads_more_documents_than_fit_its_output_limit(server):
+    server.ask("CONFIG", "SET", "websocket-output-limit", "128kb")
+    server.ask("DOC.SET", "notes", "x" * 100_000)
+    client, names = Socket(server), [sized(b"notes\0%d" % session) for session in range(10)]
+    client.send(*[name + message for name in names for message in (AUTH + b"\0\0", STEP1 + sized(b"\0"))])
+    assert all(len(client.expect(name + STEP2)) > 100_000 for name in names)
+
+
+def test_connections_without_a_document_leave_room_for_other_clients(node):  # noqa: F811
+    server = node(maxclients=40, threads=1, **ON)
+    client, idle = editor(server, "notes"), [Socket(server) for _ in range(60)]
+    assert clients(server, "clients") <= 11 and idle[0].end() == 0
+    client.edit(typed(1, 0, b"served"))
+    await_text(server, "notes", b"served")
+
+
+def test_editors_outlast_a_paused_replica_of_their_document(tmp_path):
+    with deploy("sharded", tmp_path, n=3, **ON) as deployment:
+        entry, keys = deployment.entry, [deployment.remote(f"notes-{at}") for at in range(3)]
+        until(lambda: all(entry.ask("DOC.SET", key, "") for key in keys), "documents")
+        observers = [editor(entry, key) for key in keys]
+        with deployment.origin.frozen():
+            until(lambda: all(entry.ask("DOC.SET", key, "moved") for key in keys), "writes")
+            for observer in observers:
+                observer.expect(UPDATE, b"moved")
+
+
 def test_origins_are_checked(server):
     def status(origin):
         return Socket(server, "notes", origin=origin).status
@@ -258,16 +285,20 @@ def test_a_token_opens_one_document(guarded):
 
 
 def test_tokens_expire_unless_hocuspocus_renews_them(guarded):
-    token = guarded.ask("DOC.TOKEN", "notes", "WRITE", "EX", 4).decode()
+    token = guarded.ask("DOC.TOKEN", "notes", "WRITE", "EX", 6).decode()
     missing = Socket(guarded, "gone", guarded.ask("DOC.TOKEN", "gone", "WRITE", "NOCREATE").decode())
-    plain, renewing = Socket(guarded, "notes", token), Socket(guarded, name="notes", token=token)
+    plain, renewing = Socket(guarded, "notes", token), editor(guarded, "", name="notes", token=token)
+    late = editor(guarded, "", name="notes", token=token)
     missing.edit(typed(1, 0, b"back"))
     renewing.expect(AUTH + b"\0")
     renewing.offer(jwt(key="notes"))
     assert plain.end() == 4401
+    late.expect(CLOSE, b"expired")
+    late.offer(jwt(key="notes"))
     renewing.edit(typed(1, 0, b"renewed"))
     await_text(guarded, "notes", b"renewed")
     assert missing.end() == 4404 and not guarded.ask("EXISTS", "gone")
+    assert late.end() == 1013
 
 
 def test_acl_changes_and_a_new_secret_revoke_open_documents(guarded):

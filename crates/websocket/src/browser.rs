@@ -44,7 +44,7 @@ pub(crate) struct Browser {
     pub(crate) reader: Reader,
     /// A message that cannot be handled yet. Nothing is read until it has been.
     pub(crate) stalled: Option<Vec<u8>>,
-    /// It has opened a document at some time.
+    /// It has a document open, or is kept so that it does not send a refused edit again.
     pub(crate) is_admitted: bool,
     pub(crate) is_readable: bool,
     /// The socket has reported its end, so it is read until that is reached.
@@ -122,6 +122,11 @@ impl Browser {
             }
             Err(_) => Received::End,
         }
+    }
+
+    /// Whether all that the client has sent has been handled.
+    pub(crate) fn is_drained(&self) -> bool {
+        !self.is_readable && self.stalled.is_none() && self.reader.unread().is_empty()
     }
 
     /// Counts work toward a limit of `rate` messages per second, where 0 is no limit.

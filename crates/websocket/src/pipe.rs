@@ -114,7 +114,9 @@ impl Pipe {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        if !std::mem::replace(&mut lock(&self.buffers).is_closed, true) {
+        // Commands that have not been read are dropped.
+        let closed = Buffers { is_closed: true, ..Buffers::default() };
+        if !std::mem::replace(&mut *lock(&self.buffers), closed).is_closed {
             self.signal(Readiness { readable: true, writable: false, closed: true });
         }
     }

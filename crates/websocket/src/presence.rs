@@ -14,11 +14,24 @@ const EXPIRY_MS: u64 = 30_000;
 const STATE_BYTES_MAX: usize = 16 << 10;
 const IDS_PER_EDITOR_MAX: usize = 8;
 const IDS_MAX: usize = 4_096;
+const BYTES_MAX: usize = 1 << 20;
+const ANSWER_INTERVAL_MS: u64 = 1_000;
 const REMOVED: &[u8] = b"null";
 
 /// The states of one document's clients.
 #[derive(Default)]
-pub struct Presence(BTreeMap<u64, Entry>);
+pub struct Presence {
+    entries: BTreeMap<u64, Entry>,
+    /// Another hub has opened the document, and needs the states of this hub's editors.
+    pub(crate) is_asked: bool,
+    next_answer_ms: u64,
+}
+
+/// How much of the limits is in use.
+struct Usage {
+    ids_of_sender: usize,
+    bytes: usize,
+}
 
 struct Entry {
     clock: u64,
@@ -36,61 +49,81 @@ impl Presence {
     /// Applies an update from an editor, or from another hub if `from` is `None`. States beyond the
     /// limits are skipped. Returns whether anything must be sent, or `None` if the update is malformed.
     pub fn apply(&mut self, update: &[u8], from: Option<usize>, now_ms: u64) -> Option<bool> {
-        let (mut input, mut is_changed) = (Input(update), false);
+        let (mut input, mut is_changed, mut usage) = (Input(update), false, None);
         for _ in 0..input.number().filter(|count| *count <= IDS_MAX as u64)? {
             let (id, clock, state) = (input.number()?, input.number()?, input.bytes()?);
-            if self.is_news(id, clock, state, from) {
+            let is_news = match self.entries.get_mut(&id) {
+                None => state != REMOVED,
+                Some(known) if state == REMOVED => {
+                    known.owner == from && clock >= known.clock && *known.state != *REMOVED
+                }
+                Some(known) if (known.clock, &*known.state) == (clock, REMOVED) => {
+                    // The client has reconnected. It advances its clock when it sees its own removal.
+                    (known.is_unsent, is_changed) = (true, true);
+                    false
+                }
+                Some(known) => clock > known.clock,
+            };
+            if !is_news {
+                continue;
+            }
+            let usage = usage.get_or_insert_with(|| self.measure(from));
+            if self.reserve(usage, id, state, from) {
                 // Every client parses it, and one that fails drops the whole batch.
                 serde_json::from_str::<IgnoredAny>(str::from_utf8(state).ok()?).ok()?;
                 let (state, is_unpublished) = (state.into(), from.is_some());
                 let (owner, changed_ms, is_unsent) = (from, now_ms, true);
-                self.0.insert(
-                    id,
-                    Entry { clock, state, owner, changed_ms, is_unsent, is_unpublished },
-                );
+                let entry = Entry { clock, state, owner, changed_ms, is_unsent, is_unpublished };
+                self.entries.insert(id, entry);
                 is_changed = true;
-            } else if let Some(known) = self.0.get_mut(&id)
-                && (known.clock, &*known.state) == (clock, REMOVED)
-                && state != REMOVED
-            {
-                // The client has reconnected. It advances its clock when it sees its own removal.
-                (known.is_unsent, is_changed) = (true, true);
             }
         }
         Some(is_changed)
     }
 
-    fn is_news(&self, id: u64, clock: u64, state: &[u8], from: Option<usize>) -> bool {
-        let has_share = || {
-            from.is_none()
-                || self.0.values().filter(|it| it.owner == from).count() < IDS_PER_EDITOR_MAX
-        };
-        match self.0.get(&id) {
-            _ if state.len() > STATE_BYTES_MAX => false,
-            None => state != REMOVED && self.0.len() < IDS_MAX && has_share(),
-            Some(known) if state == REMOVED => {
-                known.owner == from && clock >= known.clock && *known.state != *REMOVED
-            }
-            Some(known) => clock > known.clock && (known.owner == from || has_share()),
+    /// Also makes room in a full table, by forgetting removals.
+    fn measure(&mut self, from: Option<usize>) -> Usage {
+        if self.entries.len() >= IDS_MAX {
+            self.entries.retain(|_, entry| *entry.state != *REMOVED);
         }
+        let ids_of_sender = self.entries.values().filter(|it| it.owner == from).count();
+        Usage { ids_of_sender, bytes: self.entries.values().map(|it| it.state.len()).sum() }
+    }
+
+    /// Counts a new state toward the limits, or returns false if it does not fit.
+    fn reserve(&self, usage: &mut Usage, id: u64, state: &[u8], from: Option<usize>) -> bool {
+        let known = self.entries.get(&id);
+        let ids_of_sender =
+            usage.ids_of_sender + usize::from(known.is_none_or(|it| it.owner != from));
+        let bytes = usage.bytes + state.len() - known.map_or(0, |it| it.state.len());
+        let fits = state.len() <= STATE_BYTES_MAX
+            && bytes <= BYTES_MAX.max(usage.bytes)
+            && (known.is_some() || self.entries.len() < IDS_MAX)
+            && (from.is_none() || ids_of_sender <= IDS_PER_EDITOR_MAX);
+        if fits {
+            *usage = Usage { ids_of_sender, bytes };
+        }
+        fits
     }
 
     /// Removes the states of an editor that has left.
     pub(crate) fn remove_editor(&mut self, editor: usize, now_ms: u64) {
-        for entry in self.0.values_mut().filter(|it| it.owner == Some(editor)) {
+        for entry in self.entries.values_mut().filter(|it| it.owner == Some(editor)) {
             (entry.state, entry.owner, entry.changed_ms) = (REMOVED.into(), None, now_ms);
             (entry.is_unsent, entry.is_unpublished) = (true, true);
         }
     }
 
-    /// Forgets the states that were not renewed. Clients do the same on their own.
-    pub(crate) fn expire(&mut self, now_ms: u64) {
-        self.0.retain(|_, entry| now_ms < entry.changed_ms + EXPIRY_MS);
-    }
-
-    /// Has the states of this hub's editors published again, for a hub that has just opened the document.
-    pub(crate) fn republish(&mut self) {
-        self.0.values_mut().for_each(|entry| entry.is_unpublished |= entry.owner.is_some());
+    /// Forgets the states that were not renewed, as clients do, and answers other hubs. Returns
+    /// whether there is something to publish.
+    pub(crate) fn on_tick(&mut self, now_ms: u64) -> bool {
+        self.entries.retain(|_, entry| now_ms < entry.changed_ms + EXPIRY_MS);
+        let answers = self.is_asked && now_ms >= self.next_answer_ms;
+        if answers {
+            (self.is_asked, self.next_answer_ms) = (false, now_ms + ANSWER_INTERVAL_MS);
+            self.entries.values_mut().for_each(|it| it.is_unpublished |= it.owner.is_some());
+        }
+        answers
     }
 
     /// An update with all current states, unless there are none.
@@ -110,7 +143,7 @@ impl Presence {
 
     fn encode(&mut self, mut is_wanted: impl FnMut(&mut Entry) -> bool) -> Option<Vec<u8>> {
         let (mut count, mut entries, mut update) = (0, Vec::new(), Vec::new());
-        for (id, entry) in &mut self.0 {
+        for (id, entry) in &mut self.entries {
             if is_wanted(entry) {
                 count += 1;
                 put_number(&mut entries, *id);
@@ -155,7 +188,7 @@ mod tests {
         assert_eq!(presence.apply(&update(1, 1, "{"), Some(0), 0), None);
         let accepted = (0..20).filter_map(|id| presence.apply(&update(id, 1, "{}"), Some(0), 0));
         assert_eq!(accepted.filter(|is_changed| *is_changed).count(), IDS_PER_EDITOR_MAX);
-        presence.expire(EXPIRY_MS);
+        presence.on_tick(EXPIRY_MS);
         assert_eq!(presence.all(), None);
     }
 }

@@ -112,7 +112,7 @@ impl Hub {
                 None if kind == b"subscribe" => self.publish(id, &[]),
                 Some((sender, update)) if *sender != self.awareness.id => {
                     match update {
-                        [] => presence.republish(),
+                        [] => presence.is_asked = true,
                         _ => drop(presence.apply(update, None, self.now.ms)),
                     }
                     self.awareness.mark_changed(id);

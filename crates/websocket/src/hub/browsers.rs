@@ -24,6 +24,21 @@ const LINGER_MS: u64 = 2_000;
 const NO_PRESENCE: &[u8] = &[0];
 
 impl Hub {
+    /// Keeps connections without a document to a quarter of `maxclients`, by dropping the oldest.
+    pub(super) fn limit_unadmitted(&mut self, new: usize) {
+        let maxclients = self.node.settings.maxclients.load(Relaxed) as usize;
+        let count_max = (maxclients / 4 / self.node.workers).max(1);
+        self.unadmitted
+            .retain(|id| *id != new && self.browsers.get(*id).is_some_and(|it| !it.is_admitted));
+        while self.unadmitted.len() >= count_max
+            && let Some(oldest) = self.unadmitted.pop_front()
+        {
+            self.node.editors.refused.fetch_add(1, Relaxed);
+            self.drop_browser(oldest);
+        }
+        self.unadmitted.push_back(new);
+    }
+
     /// Handles a browser's messages, reading its socket at most once.
     pub(super) fn read_browser(&mut self, id: usize, event_loop: &mut EventLoop) {
         let Some(browser) = self.browsers.get_mut(id) else { return };
@@ -229,8 +244,7 @@ impl Hub {
             self.want_flush(id);
         }
         // A throttled or stalled browser gets no new event.
-        let browser = &self.browsers[id];
-        if browser.is_readable || browser.stalled.is_some() || !browser.reader.unread().is_empty() {
+        if !self.browsers[id].is_drained() {
             self.want_read(id);
         }
     }

@@ -19,6 +19,8 @@ const NAME_BYTES_MAX: usize = 2 * crate::KEY_BYTES_MAX;
 const RENEWAL_MS: u64 = 30_000;
 /// How long an editor that may not create its document waits for it to be replicated here.
 const CREATION_WAIT_MS: u64 = 5_000;
+/// How long a Hocuspocus client may take from its token to its step 1.
+const SYNC_WAIT_MS: u64 = 5_000;
 /// Checking a token counts as this many messages toward the rate limit.
 const TOKEN_COST: usize = 10;
 
@@ -34,7 +36,7 @@ pub(super) struct Editor {
     token: Box<[u8]>,
     /// A new token is asked for once, when the current one has this long left.
     renewal_ms: Option<u64>,
-    opened_ms: u64,
+    pub(super) opened_ms: u64,
 }
 
 impl Editor {
@@ -127,17 +129,23 @@ impl Hub {
         if self.dialect_of(id) == Dialect::YWebsocket || !close.is_final() {
             return self.close_browser(browser, close);
         }
-        if matches!(close.code, Close::UNAUTHORIZED | Close::FORBIDDEN) {
+        let is_denied = matches!(close.code, Close::UNAUTHORIZED | Close::FORBIDDEN);
+        if is_denied {
             self.send(id, Outgoing::Denied(&close.reason));
         }
         self.send(id, Outgoing::Closed(&close.reason));
         self.node.editors.refused.fetch_add(1, Relaxed);
         self.remove_editor(id);
+        self.browsers[browser].is_admitted |= !is_denied;
     }
 
     pub(super) fn remove_editor(&mut self, id: usize) {
         let Editor { browser, room, .. } = self.editors.remove(id);
-        self.browsers[browser].editors.retain(|it| *it != id);
+        let connection = &mut self.browsers[browser];
+        connection.editors.retain(|it| *it != id);
+        if connection.editors.is_empty() {
+            (connection.is_admitted, connection.opened_ms) = (false, self.now.ms);
+        }
         self.leave_room(room, id);
         // Its stalled message, or its end, may have been waiting for this editor.
         self.want_read(browser);
@@ -183,6 +191,15 @@ impl Hub {
         } else if is_missing && self.now.ms >= editor.opened_ms + CREATION_WAIT_MS {
             let close = Close::new(Close::NOT_FOUND, "the document does not exist");
             return self.close_editor(id, &close);
+        }
+        // A token that arrives after its predecessor has expired opens the document without a sync.
+        let browser = &self.browsers[editor.browser];
+        if browser.dialect == Dialect::Hocuspocus
+            && !editor.exchange.has_started()
+            && browser.is_drained()
+            && self.now.ms >= editor.opened_ms + SYNC_WAIT_MS
+        {
+            return self.close_editor(id, &Close::new(Close::TRY_AGAIN, "reconnect to sync"));
         }
         if editor.renewal_ms.take_if(|it| left_ms <= *it).is_some()
             && self.dialect_of(id) == Dialect::Hocuspocus

@@ -12,7 +12,7 @@ mod editors;
 mod rooms;
 mod sync;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -77,6 +77,8 @@ pub struct Hub {
     /// Browsers to read from, and to write to.
     ready: Vec<usize>,
     flush: Vec<usize>,
+    /// New browsers that may not have opened a document yet, oldest first.
+    unadmitted: VecDeque<usize>,
     scratch: Vec<u8>,
     policy: Policy,
     users_version: u64,
@@ -101,6 +103,7 @@ impl Hub {
             awareness: Awareness::new(id),
             ready: Vec::new(),
             flush: Vec::new(),
+            unadmitted: VecDeque::new(),
             scratch: vec![0; READ_BYTES],
             policy: Policy::default(),
             users_version: 0,
@@ -115,8 +118,9 @@ impl Hub {
         let id = self.browsers.insert(Browser::new(socket, (ends.peer, ends.local), now.ms));
         self.node.editors.connections.fetch_add(1, Relaxed);
         if self.network.register(id, &mut *self.browsers[id].socket).is_err() {
-            self.drop_browser(id);
+            return self.drop_browser(id);
         }
+        self.limit_unadmitted(id);
     }
 
     /// Records an event of a registered socket.

@@ -13,6 +13,11 @@ use crate::pipe::{Owner, Pipe};
 use crate::presence::Presence;
 
 const RETRY_MS: u64 = 200;
+/// A read is repeated this often, and so routed again. One that takes twice as long has hung.
+const BLOCK_MS: &[u8] = b"5000";
+const SILENT_MS_MAX: u64 = 10_000;
+/// A replica that lags, or is giving up a shard, also reports a deletion, but not for this long.
+const DELETED_MS_MIN: u64 = 2_000;
 /// The cursor of a key that does not exist.
 const NO_DOCUMENT: &[u8] = b"0";
 
@@ -26,7 +31,9 @@ pub(super) struct Room {
     /// It runs as the user of one of the editors, all of whom may read the document.
     feed: Option<Pipe>,
     retry_ms: u64,
+    asked_ms: u64,
     failing_since_ms: Option<u64>,
+    deleted_since_ms: Option<u64>,
 }
 
 impl Room {
@@ -39,7 +46,8 @@ impl Room {
         self.cursor.as_deref() == Some(NO_DOCUMENT)
     }
 
-    fn read_next(&self, timeout_ms: &[u8]) {
+    fn read_next(&mut self, timeout_ms: &[u8], now_ms: u64) {
+        self.asked_ms = now_ms;
         let Some(feed) = &self.feed else { return };
         match &self.cursor {
             None => feed.send(&[b"DOC.READ", &self.key, b"$"]),
@@ -62,7 +70,9 @@ impl Hub {
             presence: Presence::default(),
             feed: None,
             retry_ms: 0,
+            asked_ms: 0,
             failing_since_ms: None,
+            deleted_since_ms: None,
         });
         self.rooms_by_key.insert(Arc::clone(&self.rooms[id].key), id);
         self.node.editors.documents.fetch_add(1, Relaxed);
@@ -92,7 +102,7 @@ impl Hub {
             let (ends, login) = (self.browsers[editor.browser].ends, &editor.grant.login);
             room.feed = Some(self.pipes.open(event_loop, Owner::Feed(id), ends, Some(login)));
             // The first read hardly waits, so that its reply shows when the store works again.
-            room.read_next(b"1");
+            room.read_next(b"1", self.now.ms);
         }
     }
 
@@ -120,7 +130,8 @@ impl Hub {
             room.cursor = Some(cursor.clone());
             (needs_resync, updates) = (needs_resync || *is_rewound == 1, new);
         }
-        room.read_next(b"0");
+        room.deleted_since_ms = None;
+        room.read_next(BLOCK_MS, self.now.ms);
         let editors = room.editors.clone();
         for update in updates.iter().filter_map(Value::as_bytes) {
             let message = Outgoing::Update(update).encode(Dialect::YWebsocket);
@@ -140,14 +151,37 @@ impl Hub {
         let (room, now_ms) = (&mut self.rooms[id], self.now.ms);
         (room.feed, room.retry_ms) = (None, now_ms + RETRY_MS);
         let is_overdue = now_ms >= *room.failing_since_ms.get_or_insert(now_ms) + FAILING_MS_MAX;
+        if close.code == Close::DELETED {
+            return self.on_deleted(id, close);
+        }
         // A lost permission concerns only the feed's user. The next feed runs as another.
         if is_overdue || (close.is_final() && close.code != Close::FORBIDDEN) {
             room.editors.clone().into_iter().for_each(|editor| self.close_editor(editor, close));
         }
     }
 
+    fn on_deleted(&mut self, id: usize, close: &Close) {
+        let since_ms = *self.rooms[id].deleted_since_ms.get_or_insert(self.now.ms);
+        if self.now.ms < since_ms + DELETED_MS_MIN {
+            return;
+        }
+        let again = Close::new(Close::TRY_AGAIN, "the document was being replaced");
+        for editor in self.rooms[id].editors.clone() {
+            // An editor that came after the deletion wants the key's next document.
+            let is_late = self.editors.get(editor).is_some_and(|it| it.opened_ms >= since_ms);
+            self.close_editor(editor, if is_late { &again } else { close });
+        }
+    }
+
     pub(super) fn sweep_room(&mut self, id: usize, event_loop: &mut EventLoop) {
-        self.rooms[id].presence.expire(self.now.ms);
-        self.start_feed(id, event_loop);
+        let Some(room) = self.rooms.get_mut(id) else { return };
+        if room.presence.on_tick(self.now.ms) {
+            self.awareness.mark_changed(id);
+        }
+        if room.feed.is_some() && self.now.ms >= room.asked_ms + SILENT_MS_MAX {
+            self.on_feed_failed(id, &Close::new(Close::TRY_AGAIN, "the store does not respond"));
+        } else {
+            self.start_feed(id, event_loop);
+        }
     }
 }

@@ -15,6 +15,8 @@ use crate::message::{Dialect, Outgoing};
 /// A browser is not read while an editor has this many commands, or bytes of edits, in flight.
 const IN_FLIGHT_MAX: usize = 128;
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
+/// A step 1 waits while its browser has more output than this.
+const UNSENT_BYTES_MAX: usize = 64 << 10;
 /// The first and the longest delay before a retry.
 const RETRY_MS: u64 = 100;
 const RETRY_MS_MAX: u64 = 3_200;
@@ -72,6 +74,11 @@ impl Exchange {
         self.in_flight.is_empty()
     }
 
+    /// Whether the client has asked for the document.
+    pub(super) fn has_started(&self) -> bool {
+        !matches!(self.delivery, Delivery::Off)
+    }
+
     /// Asks the client for what the store lacks, at `at_ms` or earlier.
     pub(super) fn resync_by(&mut self, at_ms: u64) {
         self.resync_ms = Some(self.resync_ms.map_or(at_ms, |it| it.min(at_ms)));
@@ -94,13 +101,20 @@ impl Hub {
 
     /// Answers a client's state vector. Returns false if that has to wait.
     pub(super) fn on_step1(&mut self, id: usize, vector: &[u8]) -> bool {
-        let can_send = self.can_send(id);
-        let editor = &mut self.editors[id];
-        let browser = &mut self.browsers[editor.browser];
-        let is_loading = matches!(editor.exchange.delivery, Delivery::Loading { .. });
-        if !can_send || is_loading || browser.is_write_blocked {
+        let browser = &self.browsers[self.editors[id].browser];
+        // A browser gets one document at a time, which bounds the memory that it can take.
+        let is_loading = |editor: &usize| match self.editors[*editor].exchange.delivery {
+            Delivery::Loading { retry_ms, .. } => retry_ms.is_none() || *editor == id,
+            Delivery::Off | Delivery::Live => false,
+        };
+        if browser.editors.iter().any(is_loading)
+            || browser.out.len() > UNSENT_BYTES_MAX
+            || !self.can_send(id)
+        {
             return false;
         }
+        let editor = &mut self.editors[id];
+        let browser = &mut self.browsers[editor.browser];
         browser.charge(STEP1_COST, 0, self.limits.rate, self.now.ms);
         // A Hocuspocus client now counts one unacknowledged change.
         editor.exchange.owed = 1;
