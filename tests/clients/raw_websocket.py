@@ -78,7 +78,8 @@ class Socket:
             self.socket = tls.wrap_socket(self.socket, server_hostname="localhost")
         self.input = self.socket.makefile("rb")
         self.prefix = b"" if name is None else sized(name.encode())
-        lines = [f"GET /{quote(key)}?token={token} HTTP/1.1", "Host: localhost", "Upgrade: websocket", "Connection: Upgrade"]
+        lines = [f"GET /{quote(key)}?token={token} HTTP/1.1", "Host: localhost"]
+        lines += ["Upgrade: websocket", "Connection: Upgrade"]
         lines += ["Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="]
         lines += [f"Origin: {origin}"] if origin else []
         self.socket.sendall(("\r\n".join(lines) + "\r\n\r\n").encode())

@@ -1,11 +1,6 @@
-//! The node's part in serving document editors, which connect through the WebSocket listener.
+//! The counters and the presence channels of document editors, which use the WebSocket listener.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-
-use crate::acl::Account;
-use crate::node::Node;
-use crate::table::{Names, OwnedArgs, TABLE};
 
 /// The start of the channels that carry editors' presence. Their messages reach every region.
 pub const PRESENCE_PREFIX: &[u8] = b"__presence__:";
@@ -25,40 +20,4 @@ pub struct EditorCounts {
     pub refused: AtomicU64,
     /// Connections that were dropped at the output limit.
     pub slow: AtomicU64,
-}
-
-/// The ACL user that an editor's commands run as.
-pub struct EditorLogin(pub(crate) Arc<Account>);
-
-impl EditorLogin {
-    /// Returns the user, if it exists and is on. The caller has authenticated the editor.
-    #[must_use]
-    pub fn find(node: &Node, name: &[u8]) -> Option<EditorLogin> {
-        node.users().get(name).filter(|account| account.user.is_on).cloned().map(EditorLogin)
-    }
-
-    /// The user's name.
-    #[must_use]
-    pub fn name(&self) -> &[u8] {
-        &self.0.name
-    }
-
-    /// Whether the user may open this document.
-    #[must_use]
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        self.may_run(&[b"DOC.STATE", key]) && self.may_run(&[b"DOC.READ", key, b"$"])
-    }
-
-    /// Whether it may also edit the document.
-    #[must_use]
-    pub fn may_write(&self, key: &[u8]) -> bool {
-        self.may_run(&[b"DOC.VECTOR", key]) && self.may_run(&[b"DOC.APPLY", key, b""])
-    }
-
-    fn may_run(&self, words: &[&[u8]]) -> bool {
-        let mut call = OwnedArgs::default();
-        words.iter().for_each(|word| call.push(&[word]));
-        let entry = TABLE.find_for(Names::Gateway, call.args());
-        entry.is_some_and(|entry| self.0.user.check(entry, call.args()).is_ok())
-    }
 }

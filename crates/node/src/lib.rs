@@ -7,6 +7,7 @@ pub mod auth;
 pub mod cache_mode;
 pub mod clients;
 pub mod control;
+pub mod editor_login;
 pub mod editors;
 pub mod event_loop;
 pub mod fan_out;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_node::clients::DEFAULT_USER;
-use trefoil_node::editors::EditorLogin;
+use trefoil_node::editor_login::EditorLogin;
 use trefoil_node::node::Node;
 
 use crate::KEY_BYTES_MAX;

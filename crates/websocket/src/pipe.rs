@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use trefoil_node::editors::EditorLogin;
+use trefoil_node::editor_login::EditorLogin;
 use trefoil_node::event_loop::{Event, EventLoop, Readiness, Socket, Token};
 use trefoil_wire::resp::client::{Value, decode, encode_command, reply_len};
 

@@ -2,7 +2,7 @@
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
 use trefoil_node::clients::DEFAULT_USER;
-use trefoil_node::editors::EditorLogin;
+use trefoil_node::editor_login::EditorLogin;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_websocket::KEY_BYTES_MAX;
 use trefoil_websocket::token::{Access, Claims};

@@ -47,6 +47,7 @@ This run does not cover failover time or the multi-leader mode. These tools prin
 | `cargo xtask failover` | How long writes pause when the leader fails |
 | `cargo xtask quorums` | Leaderless reads and writes, against etcd and against Valkey with WAIT |
 | `tests/clients/measure_leaderless.py` | Latency while a node joins, repair traffic, and memory after deletes |
+| `tests/clients/measure_documents.js` | [Collaborative documents](documents.md#performance), against Hocuspocus |
 ";
 
 /// Returns the whole page.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::connection::Connection;
 use super::{Endpoints, EventLoop, ListenerKind, Socket, Token};
 use crate::clients::Mark;
-use crate::editors::EditorLogin;
+use crate::editor_login::EditorLogin;
 use crate::session::{Login, Restrictions, Session};
 use crate::table::Names;
 

@@ -1,0 +1,43 @@
+//! The permissions of a document editor, which connects through the WebSocket listener.
+
+use std::sync::Arc;
+
+use crate::acl::Account;
+use crate::node::Node;
+use crate::table::{Names, OwnedArgs, TABLE};
+
+/// The ACL user that an editor's commands run as.
+pub struct EditorLogin(pub(crate) Arc<Account>);
+
+impl EditorLogin {
+    /// Returns the user, if it exists and is on. The caller has authenticated the editor.
+    #[must_use]
+    pub fn find(node: &Node, name: &[u8]) -> Option<EditorLogin> {
+        node.users().get(name).filter(|account| account.user.is_on).cloned().map(EditorLogin)
+    }
+
+    /// The user's name.
+    #[must_use]
+    pub fn name(&self) -> &[u8] {
+        &self.0.name
+    }
+
+    /// Whether the user may open this document.
+    #[must_use]
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.may_run(&[b"DOC.STATE", key]) && self.may_run(&[b"DOC.READ", key, b"$"])
+    }
+
+    /// Whether it may also edit the document.
+    #[must_use]
+    pub fn may_write(&self, key: &[u8]) -> bool {
+        self.may_run(&[b"DOC.VECTOR", key]) && self.may_run(&[b"DOC.APPLY", key, b""])
+    }
+
+    fn may_run(&self, words: &[&[u8]]) -> bool {
+        let mut call = OwnedArgs::default();
+        words.iter().for_each(|word| call.push(&[word]));
+        let entry = TABLE.find_for(Names::Gateway, call.args());
+        entry.is_some_and(|entry| self.0.user.check(entry, call.args()).is_ok())
+    }
+}
