@@ -173,7 +173,8 @@ impl Checker {
                 if write.record.is_none() || (has_just_run && !is_superseded) {
                     (write.record, write.lsn_max) = (Some((epoch, before.next())), last);
                 }
-                write.record == Some((epoch, before.next()))
+                // New writes can precede a superseded one.
+                has_just_run || write.record == Some((epoch, before.next()))
             });
         }
         let written = std::mem::replace(&mut self.epochs.entry(epoch).or_default().written, last);
