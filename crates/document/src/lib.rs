@@ -12,6 +12,7 @@
 mod admission;
 mod diff;
 mod error;
+pub mod lib0;
 mod live;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,7 @@
 //! The messages of y-websocket and of Hocuspocus, which puts a document's name before each one.
 
+use trefoil_document::lib0::{put_bytes, take_bytes, take_number};
+
 const SYNC: u8 = 0;
 const AWARENESS: u8 = 1;
 const AUTH: u8 = 2;
@@ -41,22 +43,26 @@ pub enum Incoming<'m> {
 /// Returns the document's name, which is empty for y-websocket, and the message.
 #[must_use]
 pub fn parse(dialect: Dialect, bytes: &[u8]) -> Option<(&[u8], Incoming<'_>)> {
-    let (mut input, is_hocuspocus) = (Input(bytes), dialect == Dialect::Hocuspocus);
+    let (mut input, is_hocuspocus) = (bytes, dialect == Dialect::Hocuspocus);
     if is_hocuspocus && bytes.len() == 1 {
         // A ping or a pong.
         return Some((&[], Incoming::Other));
     }
-    let name = if is_hocuspocus { input.bytes()? } else { &[] };
-    let message = match (u8::try_from(input.number()?), is_hocuspocus) {
-        (Ok(SYNC), _) | (Ok(SYNC_REPLY), true) => match (input.number()?, input.bytes()?) {
-            (0, vector) => Incoming::Step1(vector),
-            (1, update) => Incoming::Step2(update),
-            (2, update) => Incoming::Update(update),
-            _ => return None,
-        },
-        (Ok(AWARENESS), _) => Incoming::Awareness(input.bytes()?),
+    let name = if is_hocuspocus { take_bytes(&mut input).ok()? } else { &[] };
+    let message = match (u8::try_from(take_number(&mut input).ok()?), is_hocuspocus) {
+        (Ok(SYNC), _) | (Ok(SYNC_REPLY), true) => {
+            match (take_number(&mut input).ok()?, take_bytes(&mut input).ok()?) {
+                (0, vector) => Incoming::Step1(vector),
+                (1, update) => Incoming::Step2(update),
+                (2, update) => Incoming::Update(update),
+                _ => return None,
+            }
+        }
+        (Ok(AWARENESS), _) => Incoming::Awareness(take_bytes(&mut input).ok()?),
         (Ok(QUERY_AWARENESS), _) => Incoming::QueryAwareness,
-        (Ok(AUTH), true) if input.number()? == 0 => Incoming::Token(input.bytes()?),
+        (Ok(AUTH), true) if take_number(&mut input).ok()? == 0 => {
+            Incoming::Token(take_bytes(&mut input).ok()?)
+        }
         (Ok(CLOSE), true) => Incoming::Leave,
         _ => Incoming::Other,
     };
@@ -110,40 +116,4 @@ pub(crate) fn prefix(dialect: Dialect, name: &[u8]) -> Box<[u8]> {
         put_bytes(&mut out, name);
     }
     out.into()
-}
-
-/// Reads the variable-length encodings of lib0, the library under Yjs.
-pub(crate) struct Input<'m>(pub(crate) &'m [u8]);
-
-impl<'m> Input<'m> {
-    /// A number that JavaScript can represent exactly.
-    pub(crate) fn number(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..56).step_by(7) {
-            let byte = *self.0.split_off_first()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return (number < 1 << 53).then_some(number);
-            }
-        }
-        None
-    }
-
-    pub(crate) fn bytes(&mut self) -> Option<&'m [u8]> {
-        let len = usize::try_from(self.number()?).ok()?;
-        self.0.split_off(..len)
-    }
-}
-
-pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::de::IgnoredAny;
-
-use crate::message::{Input, put_bytes, put_number};
+use trefoil_document::lib0::{put_bytes, put_number, take_bytes, take_number};
 
 /// Clients renew their state every 15 s.
 const EXPIRY_MS: u64 = 30_000;
@@ -49,9 +48,10 @@ impl Presence {
     /// Applies an update from an editor, or from another hub if `from` is `None`. States beyond the
     /// limits are skipped. Returns whether anything must be sent, or `None` if the update is malformed.
     pub fn apply(&mut self, update: &[u8], from: Option<usize>, now_ms: u64) -> Option<bool> {
-        let (mut input, mut is_changed, mut usage) = (Input(update), false, None);
-        for _ in 0..input.number().filter(|count| *count <= IDS_MAX as u64)? {
-            let (id, clock, state) = (input.number()?, input.number()?, input.bytes()?);
+        let (mut input, mut is_changed, mut usage) = (update, false, None);
+        for _ in 0..take_number(&mut input).ok().filter(|count| *count <= IDS_MAX as u64)? {
+            let (id, clock) = (take_number(&mut input).ok()?, take_number(&mut input).ok()?);
+            let state = take_bytes(&mut input).ok()?;
             let is_news = match self.entries.get_mut(&id) {
                 None => state != REMOVED,
                 Some(known) if state == REMOVED => {

@@ -40,7 +40,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "crates/admin",
         "clock cluster commands config gossip log membership memcache node replica replication script status store telemetry websocket wire",
     ),
-    ("crates/websocket", "config node replica wire"),
+    ("crates/websocket", "config document node replica wire"),
     ("crates/status", "clock replica replication wire"),
     ("crates/backup", "clock cluster commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),

@@ -43,13 +43,12 @@ impl WebSocketSettings {
     #[must_use]
     pub fn secrets(&self) -> Vec<Vec<u8>> {
         let text = self.secrets.read().unwrap_or_else(PoisonError::into_inner);
-        text.split(u8::is_ascii_whitespace).filter(|it| !it.is_empty()).map(Vec::from).collect()
+        words(&text).map(Vec::from).collect()
     }
 
     /// Checks a value of `websocket-secret`. Only the empty one turns tokens off.
     pub(crate) fn check_secrets(text: &[u8]) -> Result<Vec<u8>, &'static str> {
-        let secrets = text.split(u8::is_ascii_whitespace).filter(|it| !it.is_empty());
-        match secrets.map(<[u8]>::len).min() {
+        match words(text).map(<[u8]>::len).min() {
             Some(SECRET_BYTES_MIN..) => Ok(text.to_vec()),
             None if text.is_empty() => Ok(Vec::new()),
             _ => Err("each secret must have at least 16 bytes, and no spaces"),
@@ -61,4 +60,8 @@ impl WebSocketSettings {
     pub fn origins(&self) -> String {
         String::from_utf8_lossy(&self.origins.read().unwrap_or_else(PoisonError::into_inner)).into()
     }
+}
+
+fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty())
 }

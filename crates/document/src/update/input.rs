@@ -3,10 +3,8 @@
 use serde::de::IgnoredAny;
 
 use super::Id;
+use crate::lib0::{TOO_LARGE, TRUNCATED, take_bytes, take_number};
 use crate::{DEPTH_MAX, Error};
-
-const TRUNCATED: Error = Error::Malformed("it ends too early");
-const TOO_LARGE: Error = Error::Malformed("a number is too large");
 
 /// yrs computes with clocks as `i32`.
 const CLOCK_MAX: u32 = i32::MAX as u32;
@@ -39,15 +37,7 @@ impl<'a> Input<'a> {
 
     /// An integer that JavaScript represents exactly.
     pub(super) fn number(&mut self) -> Result<u64, Error> {
-        let mut number = 0;
-        for shift in (0..56).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return if number < 1 << 53 { Ok(number) } else { Err(TOO_LARGE) };
-            }
-        }
-        Err(TOO_LARGE)
+        take_number(&mut self.rest)
     }
 
     pub(super) fn clock(&mut self) -> Result<u32, Error> {
@@ -63,8 +53,7 @@ impl<'a> Input<'a> {
     }
 
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], Error> {
-        let len = self.number()?;
-        self.take(len)
+        take_bytes(&mut self.rest)
     }
 
     pub(super) fn string(&mut self) -> Result<&'a str, Error> {

@@ -12,6 +12,7 @@ use super::{
     HAS_RIGHT_ORIGIN, Id, Parent, STRING, SUBDOCUMENT, TYPE, XML_ELEMENT,
 };
 use crate::Error;
+use crate::lib0::{put_bytes, put_number};
 
 /// What happens to the values of an update.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -175,20 +176,7 @@ fn put_unwrapped(out: &mut Vec<u8>, content: &Content<'_>, len: u32) -> Result<u
     })
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 fn put_id(out: &mut Vec<u8>, id: Id) {
     put_number(out, id.client);
     put_number(out, id.clock.into());
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }

@@ -162,7 +162,9 @@ impl Hub {
             (Some(editor), Incoming::Update(it)) => return Ok(self.on_edit(editor, it, false)),
             (Some(editor), Incoming::Awareness(update)) => self.on_awareness(editor, update)?,
             (Some(editor), Incoming::QueryAwareness) => self.send_all_presence(editor),
-            (Some(editor), Incoming::Leave) if self.editors[editor].is_busy() => return Ok(false),
+            (Some(editor), Incoming::Leave) if self.editors[editor].exchange.is_busy() => {
+                return Ok(false);
+            }
             (Some(editor), Incoming::Leave) => self.remove_editor(editor),
         }
         Ok(true)
@@ -172,7 +174,7 @@ impl Hub {
     fn on_left(&mut self, id: usize) {
         let browser = &mut self.browsers[id];
         (browser.phase, browser.has_left) = (Phase::Ending, true);
-        if !browser.editors.iter().any(|editor| self.editors[*editor].is_busy()) {
+        if !browser.editors.iter().any(|editor| self.editors[*editor].exchange.is_busy()) {
             self.close_browser(id, &Close::new(Close::NORMAL, ""));
         }
     }

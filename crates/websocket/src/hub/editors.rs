@@ -39,13 +39,6 @@ pub(super) struct Editor {
     pub(super) opened_ms: u64,
 }
 
-impl Editor {
-    /// Whether commands of this editor are running.
-    pub(super) fn is_busy(&self) -> bool {
-        !self.exchange.is_idle()
-    }
-}
-
 impl Hub {
     /// Opens the document with this name for a browser.
     pub(super) fn open_editor(

@@ -70,8 +70,9 @@ enum Delivery {
 }
 
 impl Exchange {
-    pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+    /// Whether commands of this editor are running.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
     /// Whether the client has asked for the document.
