@@ -15,16 +15,17 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/check", ""),
     ("crates/clock", ""),
     ("crates/wire", "clock"),
-    ("crates/store", "clock"),
+    ("crates/store", "clock json"),
     ("crates/log", "clock"),
     ("crates/replication", "clock store wire"),
     ("crates/consensus", "clock"),
     ("crates/cluster", "clock consensus replication"),
     ("crates/gossip", "clock"),
     ("crates/document", ""),
+    ("crates/json", ""),
     ("crates/memcache", ""),
     ("crates/membership", "clock cluster consensus gossip"),
-    ("crates/commands", "clock document memcache store wire"),
+    ("crates/commands", "clock document json memcache store wire"),
     ("crates/script", "wire"),
     ("crates/config", "clock commands log replication store"),
     ("crates/telemetry", "commands store wire"),
@@ -56,7 +57,8 @@ const ALLOWED: &[(&str, &str)] = &[
 ];
 
 /// Crates that are functions of their inputs.
-const PURE: [&str; 13] = [
+const PURE: [&str; 14] = [
+    "crates/json",
     "crates/document",
     "crates/membership",
     "crates/memcache",
