@@ -59,6 +59,10 @@ def pause_between_polls(waited):
     time.sleep(min(0.01 + waited / 8, 0.1))
 
 
+def tail_of(log):
+    return "\n".join(log.read_text(errors="replace").splitlines()[-40:])
+
+
 class Server:
     """A running server; `restart` and `kill` are for tests of what survives."""
 
@@ -99,7 +103,7 @@ class Server:
         return False
 
     def log_tail(self):
-        return "\n".join(self.log.read_text(errors="replace").splitlines()[-40:])
+        return tail_of(self.log)
 
     def client(self, protocol=2, **arguments):
         arguments.setdefault("decode_responses", False)
@@ -181,6 +185,16 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "trefoil: of Trefoil's own, Valkey has no equal")
     # Makes xdist hand out files in the order of collection, not by their number of tests.
     config.option.loadscopereorder = False
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Adds the logs of a test's own servers, as they are when it fails, to its report."""
+    report = yield
+    if report.failed and report.when == "call" and (folder := item.funcargs.get("tmp_path")):
+        for log in sorted(folder.rglob("server.log")):
+            report.sections.append((f"End of {log.relative_to(folder)}", tail_of(log)))
+    return report
 
 
 @pytest.hookimpl(trylast=True)
