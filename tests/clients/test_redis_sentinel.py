@@ -17,6 +17,8 @@ class Sentinel(Node):
             "bind 127.0.0.1",
             f"sentinel monitor old 127.0.0.1 {self.options['primary'].port} 1",
             "sentinel down-after-milliseconds old 2000",
+            # Sentinel repeats a refused REPLICAOF after this time, and an aborted failover after twice as long.
+            "sentinel failover-timeout old 5000",
             "sentinel parallel-syncs old 5",
         ]
         (self.folder / "sentinel.conf").write_text("\n".join(lines) + "\n")
@@ -37,7 +39,10 @@ def monitor(tmp_path):
     def start(primary):
         (tmp_path / "sentinel").mkdir()
         started.append(Sentinel(tmp_path / "sentinel", {"primary": primary}))
-        started[0].ask("SENTINEL", "DEBUG", "info-period", 200, "ping-period", 200, "publish-period", 200)
+        # Keep the default ping-period. Sentinel promotes a replica only if its INFO is at most five ping
+        # periods old, and asks for it just once a second while the primary is down.
+        # A stall of two seconds suspends failovers for tilt-period, which is 30 seconds by default.
+        started[0].ask("SENTINEL", "DEBUG", "info-period", 200, "publish-period", 200, "tilt-period", 1000)
         return started[0]
 
     yield start
@@ -53,6 +58,9 @@ def counting(seed):
 def test_trefoil_follows_a_failover_and_stays_promoted(size, start_redis, sharded, monitor):
     primary, replica, target = start_redis(), start_redis(), sharded(1, size)
     leader = target.leader(0) if size > 1 else target.nodes[0]
+    if size > 1:
+        # A stall must not move the leadership: Sentinel knows only the node that has run the link.
+        leader.alter(failover_timeout=60_000)
     replica.follow(primary)
     leader.follow(primary)
     until(lambda: replica.info()["master_link_status"] == "up")
@@ -66,7 +74,7 @@ def test_trefoil_follows_a_failover_and_stays_promoted(size, start_redis, sharde
     application.connect()
 
     primary.kill()
-    until(lambda: leader.info()["source"] == f"127.0.0.1:{replica.port}", f"a new source\n{sentinel.log_tail()}\n")
+    until(lambda: leader.info()["source"] == f"127.0.0.1:{replica.port}", "a new source")
     until(lambda: sentinel.says("+switch-master"), "the end of the failover")
     with writing(replica, counting) as wait:
         wait()
