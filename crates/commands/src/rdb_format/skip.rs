@@ -1,7 +1,7 @@
 //! Finds the end of a value without interpreting it, so that a file can be read past an invalid one.
 
-use super::form;
 use super::input::Input;
+use super::{form, module};
 
 const ID_LEN: usize = 16;
 const NUMBER_LEN: usize = 8;
@@ -46,6 +46,7 @@ pub(crate) fn value(form: u8, input: &mut Input<'_>) -> Option<()> {
         | form::STREAM_ACTIVE
         | form::STREAM_PRODUCERS
         | form::STREAM_RELEASED => stream(form, input),
+        form::MODULE => input.count().and_then(|_| module::skip_fields(input)),
         _ => None,
     }
 }

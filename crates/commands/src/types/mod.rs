@@ -3,6 +3,7 @@
 //! A type implements [`TypeSpec`] in its own folder, and has one line in [`spec_of`].
 
 mod document;
+mod json;
 mod stream;
 mod type_spec;
 
@@ -19,6 +20,7 @@ pub fn spec_of(data_type: Registered) -> &'static dyn TypeSpec {
     match data_type {
         Registered::Stream => &stream::StreamSpec,
         Registered::Document => &document::DocumentSpec,
+        Registered::Json => &json::JsonSpec,
     }
 }
 

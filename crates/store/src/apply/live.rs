@@ -166,6 +166,7 @@ fn apply_any(
     if stripes.len() > STRIPES_MAX {
         return Err(Stop::NeedsAlone);
     }
+    Txn::recall_conflicts(keyspace, decoded.iter().map(|(effect, _)| effect));
     if effects_len > HELD_LEN_MAX {
         let keys = decoded.iter().filter_map(|(effect, _)| effect.key());
         return apply_apart(keyspace, writer, record, (stripes, keys)).map_err(Stop::Malformed);

@@ -35,10 +35,13 @@ impl Write {
         (!self.is_restored, self.dot)
     }
 
-    /// Returns whether the two values differ in more than their memcached attributes.
+    /// Returns whether the two values differ in more than memcached attributes or bookkeeping.
     pub(crate) fn conflicts_with(&self, other: &Write, place: &Place) -> bool {
-        match place.kind() {
-            Some(Kind::String) => item::unwrap(&self.value).0 != item::unwrap(&other.value).0,
+        match place {
+            Place::In(Kind::String, _) => {
+                item::unwrap(&self.value).0 != item::unwrap(&other.value).0
+            }
+            Place::In(Kind::Other(of), name) => of.conflicts(name, &self.value, &other.value),
             _ => self.value != other.value,
         }
     }

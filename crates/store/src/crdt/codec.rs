@@ -171,22 +171,23 @@ pub(super) fn preview_compaction(
     while !bytes.is_empty() {
         let place = take_bytes(&mut bytes)?;
         let is_deadline = place == [DEADLINE];
-        let may_conflict = match place {
+        let conflict = |a: &[u8], b: &[u8]| match place {
             [DEADLINE | REGISTER, ..] => false,
-            [kind, name @ ..] => Registered::of_number(*kind)
-                .is_none_or(|other| other.merge_rule(name) == MergeRule::Siblings),
-            [] => true,
+            [kind, name @ ..] => Registered::of_number(*kind).map_or(a != b, |other| {
+                other.merge_rule(name) != MergeRule::Maximum && other.conflicts(name, a, b)
+            }),
+            [] => a != b,
         };
         let mut writes = take_bytes(&mut bytes)?;
         let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;
         if sums.iter().any(|sum| stable.covers(Dot { stamp: sum.last, ..sum.first })) {
             return Ok(Compaction::Unknown);
         }
-        let (mut stays, mut first_value) = (!sums.is_empty(), None);
+        let (mut stays, mut previous) = (!sums.is_empty(), None);
         while !writes.is_empty() {
             let (dot, is_restored, value) = take_write(&mut writes)?;
             let is_sibling =
-                may_conflict && !is_restored && *first_value.get_or_insert(value) != value;
+                !is_restored && previous.replace(value).is_some_and(|it| conflict(it, value));
             stays |= is_sibling || !stable.covers(dot);
         }
         keeps_all &= stays;

@@ -23,7 +23,7 @@ pub struct Conflict {
     pub table: Table,
     /// The key.
     pub key: Box<[u8]>,
-    /// The field, member or entry id of the hidden value; empty for a string and a list element.
+    /// The field, member, entry id or JSON path of the hidden value; empty for a string and a list element.
     pub name: Box<[u8]>,
     /// The write that hides it.
     pub kept: Write,
@@ -87,19 +87,22 @@ impl Conflicts {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for Conflict { table, key, name, kept, lost, types } in &self.last {
-            // A type's name precedes its write, where release 0.2.0 ignores it.
-            let [kept, lost] = [(0, kept), (1, lost)].map(|(side, write)| {
-                let name = types.iter().map(|it| Write::new(write.dot, it[side].clone()));
-                writes_to_bytes(&name.chain([write.clone()]).collect::<Vec<_>>())
-            });
-            let (table, kept, lost) = (*table, &kept[..], &lost[..]);
-            Note::Conflict { table, key, name, kept, lost }.encode(out);
-        }
+        self.last.iter().for_each(|conflict| conflict.encode(out));
     }
 }
 
 impl Conflict {
+    /// Appends it as a [`Note::Conflict`].
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let Conflict { table, key, name, kept, lost, types } = self;
+        // A type's name precedes its write, where release 0.2.0 ignores it.
+        let [kept, lost] = [(0, kept), (1, lost)].map(|(side, write)| {
+            let name = types.iter().map(|it| Write::new(write.dot, it[side].clone()));
+            writes_to_bytes(&name.chain([write.clone()]).collect::<Vec<_>>())
+        });
+        Note::Conflict { table: *table, key, name, kept: &kept, lost: &lost }.encode(out);
+    }
+
     /// Decodes a [`Note::Conflict`].
     pub(crate) fn decode(note: &Note<'_>) -> Result<Conflict, DecodeError> {
         let &Note::Conflict { table, key, name, kept, lost } = note else {

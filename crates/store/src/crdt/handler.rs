@@ -24,7 +24,7 @@ pub trait Resolver: Send + Sync {
 pub struct Siblings<'s> {
     /// The key.
     pub key: &'s [u8],
-    /// The field; empty for a string, and for a value in a list.
+    /// The field or JSON path; empty for a string, and for a value in a list.
     pub name: &'s [u8],
     /// The values in client-visible form, oldest first.
     pub writes: &'s [Write],
@@ -61,15 +61,19 @@ impl Handler {
 
     /// The resolved value of a place, or `None` if the handler does not apply or declines.
     pub(crate) fn held(&self, key: &[u8], place: &Place, dots: &DotMap) -> Option<Box<[u8]>> {
-        let kind =
-            place.kind().filter(|kind| matches!(kind, Kind::String | Kind::Hash | Kind::List))?;
-        let writes = dots.competing(place)?;
+        let (Place::In(kind, name), Some(decide)) = (place, &self.decide) else { return None };
+        let applies = match kind {
+            Kind::Other(other) => other.has_handlers(name),
+            _ => matches!(kind, Kind::String | Kind::Hash | Kind::List),
+        };
+        let writes = dots.competing(place).filter(|_| applies)?;
         let shown: Vec<Write> = writes.iter().map(|write| shown(place, write)).collect();
         let siblings = Siblings { key, name: &place.name(), writes: &shown };
-        let value = self.decide.as_ref()?.decide(&siblings)?;
+        let value = decide.decide(&siblings)?;
         let latest = &writes[writes.len() - 1].value;
-        Some(match kind {
-            Kind::Hash => field_to_bytes(kind, &value, field_of_bytes(latest).1),
+        Some(match *kind {
+            Kind::Other(other) => other.resolved(name, latest, &value)?,
+            Kind::Hash => field_to_bytes(Kind::Hash, &value, field_of_bytes(latest).1),
             Kind::String => {
                 // The flags describe the value, so they come from the write that was chosen.
                 let mut strings = writes.iter().map(|write| item::unwrap(&write.value));

@@ -244,6 +244,16 @@ impl DotMap {
         self.cells.get(place)?.reading_at(place)
     }
 
+    /// The latest write or increment of a place that has a cell.
+    pub(crate) fn newest(&self, place: &Place) -> Option<Dot> {
+        self.cells.get(place)?.newest()
+    }
+
+    /// The places that have a cell.
+    pub(crate) fn places(&self) -> impl Iterator<Item = &Place> {
+        self.cells.keys()
+    }
+
     /// The siblings of a place, oldest first, if it has any.
     pub(crate) fn competing(&self, place: &Place) -> Option<&[Write]> {
         let cell = self.cells.get(place).filter(|cell| cell.has_siblings(place))?;
@@ -353,6 +363,15 @@ impl DotMap {
 
     /// The type of the latest write.
     fn newest_kind(&self) -> Option<Class> {
+        // While a deleted value's edits keep arriving, this saves looking at all of them each time.
+        if let (Some(Class::Plain(kind @ Kind::Other(other))), false) =
+            (self.kinds().0, self.is_contested())
+            && other
+                .root()
+                .is_some_and(|root| self.reading(&Place::In(kind, root.into())).is_none())
+        {
+            return None;
+        }
         self.newest_cell().map(|(class, ..)| class)
     }
 
@@ -375,7 +394,8 @@ impl DotMap {
         let mut values = BTreeMap::new();
         for (place, cell) in self.cells.iter() {
             if let Place::In(Kind::Other(other), name) = place
-                && let Some(value) = cell.reading_at(place).and_then(|reading| reading.value)
+                // Any value will do for a counter that has only increments.
+                && let Some(value) = cell.reading_at(place).map(|it| it.value.unwrap_or(b"0"))
                 && other.accepts(ElementEdit::Put(name, value))
             {
                 values.entry(*other).or_insert_with(|| other.create()).put_element(name, value);

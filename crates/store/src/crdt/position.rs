@@ -36,6 +36,10 @@ pub struct Inserted {
 /// If the neighbours are not in order, or one was made by a later record.
 #[must_use]
 pub fn between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<u8> {
+    try_between(left, right, new).expect("a later step fits between two neighbours")
+}
+
+fn try_between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Option<Vec<u8>> {
     let (left, right) = (left.unwrap_or_default(), right.unwrap_or_default());
     let fits = |position: &[u8]| left < position && (right.is_empty() || position < right);
     let starts = depths(left).map(|len| &left[..len]).chain(depths(right).map(|len| &right[..len]));
@@ -46,7 +50,22 @@ pub fn between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<
     let steps = [behind, before];
     let mut positions =
         starts.iter().flat_map(|start| steps.each_ref().map(|step| [*start, step].concat()));
-    positions.find(|position| fits(position)).expect("a later step fits between two neighbours")
+    positions.find(|position| fits(position))
+}
+
+/// Like [`between`], for neighbours that may come from a clock that was ahead.
+#[must_use]
+pub fn between_any(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<u8> {
+    try_between(left, right, new).unwrap_or_else(|| {
+        let latest = left.into_iter().chain(right).flat_map(stamps).max().unwrap_or_default();
+        between(left, right, Inserted { dot: Dot { stamp: Hlc(latest.0 + 1), ..new.dot }, ..new })
+    })
+}
+
+/// The timestamps of the steps.
+fn stamps(position: &[u8]) -> impl Iterator<Item = Hlc> {
+    let stamps = depths(position).filter_map(|at| position[at..].first_chunk().copied());
+    stamps.map(u64::from_be_bytes).map(|it| Hlc(if it < BEHIND { !it } else { it } & !BEHIND))
 }
 
 /// The lengths of the prefixes that consist of whole steps, starting with 0.
@@ -64,14 +83,10 @@ fn depths(position: &[u8]) -> impl Iterator<Item = usize> {
 }
 
 /// Whether `position` consists of whole steps no later than `latest`, as [`between`] requires.
-pub(super) fn is_valid(position: &[u8], latest: Hlc) -> bool {
-    let is_early = |at: usize| {
-        let stamp = position[at..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
-        stamp.is_none_or(|stamp| if stamp < BEHIND { !stamp } else { stamp } <= latest.0 | BEHIND)
-    };
+pub(crate) fn is_valid(position: &[u8], latest: Hlc) -> bool {
     !position.is_empty()
         && depths(position).last() == Some(position.len())
-        && depths(position).all(is_early)
+        && stamps(position).all(|stamp| stamp <= latest)
 }
 
 /// Encodes a step that sorts after all earlier ones.

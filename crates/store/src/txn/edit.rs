@@ -34,7 +34,7 @@ pub(super) struct Editor<'t, 'a> {
     memory: usize,
     /// The edits so far, encoded.
     edits: Vec<u8>,
-    is_changed: bool,
+    pub(super) is_changed: bool,
     /// Fields went because their time had come.
     has_expired: bool,
     /// Bytes of the longest element that came in.

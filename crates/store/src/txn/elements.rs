@@ -112,7 +112,7 @@ impl Editor<'_, '_> {
             return;
         };
         if data_type.is_announced(name) && elements.value_of(name).is_none() {
-            self.change(|_, _| (true, ()), |edits| Edit::Add(name).encode(edits));
+            self.announce_encoded(name);
         }
         self.put_encoded(name, value);
     }
@@ -135,7 +135,11 @@ impl Editor<'_, '_> {
         }
     }
 
-    fn put_encoded(&mut self, name: &[u8], value: &[u8]) {
+    pub(super) fn announce_encoded(&mut self, name: &[u8]) {
+        self.change(|_, _| (true, ()), |edits| Edit::Add(name).encode(edits));
+    }
+
+    pub(super) fn put_encoded(&mut self, name: &[u8], value: &[u8]) {
         let put = |it: &mut LargeCollection, _: &_| (true, it.other_mut().put_element(name, value));
         self.change(put, |edits| Edit::Set(name, value).encode(edits));
     }

@@ -20,6 +20,7 @@ mod elements;
 mod flush;
 mod import;
 mod item;
+mod json;
 mod merged;
 mod mutate;
 mod read;

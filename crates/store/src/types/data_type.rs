@@ -16,7 +16,7 @@ pub enum ElementEdit<'a> {
     Put(&'a [u8], &'a [u8]),
     /// Removes the element with this name.
     Remove(&'a [u8]),
-    /// Changes nothing. It tells readers of the log that the element with this name is new.
+    /// Changes nothing. It tells readers of the log what the following edits mean.
     Announce(&'a [u8]),
     /// Calls [`Elements::remove_oldest`]. It cannot be merged, so only a single leader logs it.
     RemoveOldest(u64),
@@ -29,10 +29,15 @@ pub enum MergeRule {
     Siblings,
     /// The bytewise largest value wins, without a conflict.
     Maximum,
+    /// Like `Siblings`, for a decimal number whose concurrent increments add up.
+    Counter,
 }
 
 /// Receives the name and the value of an element.
 pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+
+/// Receives the name of a hidden element, and that of the element which hides it or is missing.
+pub type VisitHidden<'v> = &'v mut dyn FnMut(&[u8], &[u8]);
 
 /// A part of a deleted value that is quick to free.
 pub type Garbage = Box<dyn Send>;
@@ -62,6 +67,28 @@ pub trait DataType: Sync {
 
     /// The rule for the element with this name.
     fn merge_rule(&self, name: &[u8]) -> MergeRule;
+
+    /// Whether two concurrent values of an element are siblings.
+    fn conflicts(&self, _name: &[u8], a: &[u8], b: &[u8]) -> bool {
+        a != b
+    }
+
+    /// Whether a conflict handler resolves the siblings of this element.
+    fn has_handlers(&self, _name: &[u8]) -> bool {
+        false
+    }
+
+    /// The element's value for a handler's result, which is in the form of [`DataType::display`].
+    /// `latest` is the last writer's value, and it stays if the result is not valid.
+    fn resolved(&self, _name: &[u8], _latest: &[u8], _chosen: &[u8]) -> Option<Box<[u8]>> {
+        None
+    }
+
+    /// The element without which all others are orphans. A type that has one also implements
+    /// [`Elements::hidden`], and its hidden elements and orphans go to the conflict log.
+    fn root(&self) -> Option<&'static [u8]> {
+        None
+    }
 
     /// Whether a merge that creates this element logs an [`ElementEdit::Announce`].
     fn is_announced(&self, _name: &[u8]) -> bool {
@@ -116,7 +143,7 @@ pub trait Elements: Any + Debug + Send + Sync {
     /// Removes an element, and returns whether it existed.
     fn remove_element(&mut self, name: &[u8]) -> bool;
 
-    /// Trims the value, for a type that accepts [`ElementEdit::RemoveOldest`].
+    /// Trims or compacts the value, for a type that accepts [`ElementEdit::RemoveOldest`].
     fn remove_oldest(&mut self, _count: u64) {}
 
     /// The names of elements whose parent a concurrent write has removed. Each merge ends by
@@ -124,6 +151,9 @@ pub trait Elements: Any + Debug + Send + Sync {
     fn orphans(&self) -> Vec<Box<[u8]>> {
         Vec::new()
     }
+
+    /// Visits the stored elements that reads ignore, among `name` and the elements below it.
+    fn hidden(&self, _name: &[u8], _visit: VisitHidden<'_>) {}
 
     /// A copy, which is about to be changed while a snapshot or a reply still reads the original.
     fn duplicate(&self) -> Box<dyn Elements>;

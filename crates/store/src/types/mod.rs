@@ -7,12 +7,15 @@
 mod cache;
 mod data_type;
 pub mod document;
+pub mod json;
 pub mod stream;
 
 use std::ops::Deref;
 
 pub use cache::{CacheSlot, Caches};
-pub use data_type::{DataType, ElementEdit, Elements, Garbage, MergeRule, Typed, Visit};
+pub use data_type::{
+    DataType, ElementEdit, Elements, Garbage, MergeRule, Typed, Visit, VisitHidden,
+};
 
 macro_rules! registry {
     ($($(#[$doc:meta])* $name:ident = $number:literal => $data_type:path,)*) => {
@@ -55,4 +58,6 @@ registry! {
     Stream = 5 => stream::StreamType,
     /// A collaborative document, as Yjs updates.
     Document = 6 => document::DocumentType,
+    /// A JSON document, as written values and their edits.
+    Json = 7 => json::JsonType,
 }

@@ -76,7 +76,8 @@ impl Hidden {
     ) {
         let type_winner = dots.type_winner();
         let winner = type_winner.map(|(class, ..)| class);
-        let kept = type_winner.and_then(|(_, place, cell)| visible(place, cell)).map(shortened);
+        let kept =
+            type_winner.and_then(|(_, place, cell)| visible(place, cell)).map(Write::shortened);
         let mut lose = |class: Class, name: &[u8], lost: Write, sibling: Option<Write>| {
             let winner = winner.filter(|winner| *winner != class);
             let types = winner.map(|winner| [winner, class].map(|it| type_name(it).into()));
@@ -203,8 +204,11 @@ fn client_form(place: &Place, write: &Write) -> Write {
     }
 }
 
-fn shortened(Write { dot, value, .. }: Write) -> Write {
-    Write::new(dot, value[..value.len().min(WINNER_BYTES_MAX)].into())
+impl Write {
+    /// The form in which the conflict log repeats a value that hides many others.
+    pub(crate) fn shortened(self) -> Write {
+        Write::new(self.dot, self.value[..self.value.len().min(WINNER_BYTES_MAX)].into())
+    }
 }
 
 /// The name that TYPE returns, except that a HyperLogLog is told apart from other strings.

@@ -5,11 +5,11 @@ use trefoil_clock::{Dot, ShardId};
 
 use crate::crdt::handler::shown;
 use crate::crdt::{
-    Changes, Compile, Conflicts, CrdtState, Delta, DotMap, Handler, StoredValue, Write,
+    Changes, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, StoredValue, Write,
 };
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
-use crate::record::Note;
+use crate::record::{Effect, Note};
 use crate::sync::MutexGuard;
 use crate::txn::{Mode, Outcome, Txn, Writer};
 
@@ -86,6 +86,21 @@ impl Txn<'_> {
         merged
     }
 
+    /// Adds the conflicts that a replayed record lists to the conflict log.
+    pub(crate) fn recall_conflicts<'e>(
+        keyspace: &Keyspace,
+        effects: impl Iterator<Item = &'e Effect<'e>>,
+    ) {
+        let (Some(crdt), mut added) = (keyspace.crdt(), 0) else { return };
+        for effect in effects {
+            if let Effect::Note(note) = effect
+                && let Ok(conflict) = Conflict::decode(note)
+            {
+                added += usize::from(crdt.conflicts().add_new(conflict, added));
+            }
+        }
+    }
+
     /// Recomputes the visible value of every key that has siblings. The transaction must be exclusive.
     pub(super) fn show_contested(&mut self, crdt: &CrdtState) {
         let before = self.table;
@@ -103,7 +118,9 @@ impl Txn<'_> {
                     let class = Stored::new(self.look_up(&key), self.keyspace.hasher()).class();
                     let places = dots.siblings().map(|(place, _)| place.clone());
                     let places = places.filter(|place| place.class() == class).collect();
-                    self.show(&key, &Changes { clears: false, places }, &dots);
+                    let changes = Changes { clears: false, places };
+                    let places = changes.places.iter();
+                    self.show_noting_orphans(&key, (&changes, &dots), places, |_| false);
                 }
                 self.let_go();
             }

@@ -3,6 +3,8 @@
 
 use std::ops::ControlFlow;
 
+use trefoil_clock::Dot;
+
 use crate::collection::element::{put_placed, split_placed};
 use crate::collection::{Direction, ListView};
 use crate::crdt::position::{Inserted, between};
@@ -21,7 +23,7 @@ impl Editor<'_, '_> {
         if !self.is_merged() {
             return self.insert(index, value);
         }
-        let new = self.next_inserted();
+        let new = self.take_inserted(1);
         let list = self.list();
         let index = index.min(list.len());
         let left = index.checked_sub(1).and_then(|left| list.position(left));
@@ -38,12 +40,15 @@ impl Editor<'_, '_> {
         self.replace(index, &placed(&position, value));
     }
 
-    /// The unique id of the next element that this record inserts.
-    fn next_inserted(&mut self) -> Inserted {
-        let crdt = self.txn.keyspace.crdt().expect("a keyspace of several regions");
-        let dot = crdt.name(self.txn.begin(0).hlc, crdt.shard_of(self.key.stripe()));
+    /// Reserves unique ids for `count` elements that this record inserts, and returns the first.
+    pub(in crate::txn) fn take_inserted(&mut self, count: u32) -> Inserted {
+        let stamp = self.txn.begin(0).hlc;
+        let dot = match self.txn.keyspace.crdt() {
+            Some(crdt) => crdt.name(stamp, crdt.shard_of(self.key.stripe())),
+            None => Dot { stamp, ..Dot::STABLE },
+        };
         let index = self.txn.inserted;
-        self.txn.inserted += 1;
+        self.txn.inserted += count;
         Inserted { dot, index }
     }
 

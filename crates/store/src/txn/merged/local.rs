@@ -252,6 +252,14 @@ impl Editor<'_, '_> {
         Some(text)
     }
 
+    /// Adds to an element whose rule is [`crate::types::MergeRule::Counter`].
+    pub(in crate::txn) fn increase_element(&mut self, name: &[u8], by: Amount) {
+        let held = self.value().as_other().and_then(|value| value.value_of(name));
+        let sum = held.as_deref().and_then(Amount::of_text).unwrap_or_default().plus(by);
+        self.put_encoded(name, sum.to_text().as_bytes());
+        self.added.push(Addition { place: Place::In(self.kind, name.into()), by, held });
+    }
+
     /// The exact sum from which the score at `place` was rounded, if the metadata still has it.
     fn exact(&self, place: &Place) -> Option<Amount> {
         let (crdt, key) = (self.txn.keyspace.crdt()?, self.key.bytes());

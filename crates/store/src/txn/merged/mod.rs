@@ -16,6 +16,7 @@ mod digest;
 mod lists;
 mod local;
 mod memory;
+mod orphans;
 mod plain;
 mod repair;
 mod replayed;
@@ -372,7 +373,8 @@ impl Txn<'_> {
         if matches!(self.mode, Mode::Merging) {
             let version = |found: Option<(_, Entry)>| found.map(|(_, entry)| entry.version());
             let before = version(found);
-            self.show(&key, &changes, &dots);
+            let is_new = |dot| dot != Dot::STABLE && !clocks.own.covers(dot);
+            self.show_noting_orphans(&key, (&changes, &dots), delta.places.keys(), is_new);
             if version(self.look_up(&key)) == before {
                 self.note_invisible_merge(crdt, key.stripe());
             }

@@ -79,7 +79,8 @@ impl Editor<'_, '_> {
     fn show(&mut self, place: &Place, reading: Option<CellValue<'_>>) {
         let Place::In(kind, name) = place else { return };
         if kind.registered().is_some() {
-            return self.show_element(name, reading.and_then(|reading| reading.value));
+            let sum = reading.filter(|reading| reading.added.is_some()).and_then(shown);
+            return self.show_element(name, sum.as_deref().or(reading.and_then(|it| it.value)));
         }
         if *kind == Kind::List {
             return self.put_at(name, reading.and_then(|reading| reading.value));
@@ -136,6 +137,7 @@ pub(super) fn folded(place: &Place, reading: CellValue<'_>, chosen: Option<&[u8]
             let (value, deadline) = shown_field(reading);
             Some(field_to_bytes(Kind::Hash, &value, deadline))
         }
+        Some(Kind::Other(_)) => shown(reading).map(Box::from),
         _ => reading.value.map(Box::from),
     }
 }

@@ -1,0 +1,70 @@
+//! Changes JSON documents.
+
+use crate::key::Key;
+use crate::kind::Kind;
+use crate::types::json::edit::Operation;
+use crate::types::json::{Change, Json, JsonEdit, JsonError, Plan};
+use crate::types::{Elements, Registered};
+
+use super::Txn;
+use super::edit::Editor;
+
+impl Txn<'_> {
+    /// Checks edits of a document, without changing anything.
+    ///
+    /// # Errors
+    /// The key has another type, or the edits exceed a limit.
+    pub fn plan_json(&mut self, key: &Key<'_>, edits: &[JsonEdit<'_>]) -> Result<Plan, JsonError> {
+        let (is_merged, empty) = (self.keyspace.is_merged(), Json::default());
+        let json = self.peek_elements::<Json>(key)?.unwrap_or(&empty);
+        let plan = json.plan(edits, key.bytes().len(), is_merged)?;
+        self.check_room([plan.logged]).map_err(|_| JsonError::TooLarge)?;
+        Ok(plan)
+    }
+
+    /// Makes planned edits in order. One whose path no longer exists does nothing.
+    pub fn edit_json(&mut self, key: &Key<'_>, mut edits: &[JsonEdit<'_>], plan: Plan) {
+        while !edits.is_empty() {
+            let Ok(mut editor) = Editor::open(self, *key, Kind::Other(Registered::Json)) else {
+                return;
+            };
+            // An effect can increment a place only once.
+            while let ([edit, rest @ ..], []) = (edits, &editor.added[..]) {
+                editor.edit_json(edit);
+                edits = rest;
+            }
+            let json = editor.typed::<Json>();
+            if plan.folds && json.element_count() > 1 && editor.is_changed {
+                editor.remove_oldest(1);
+            }
+        }
+    }
+}
+
+impl Editor<'_, '_> {
+    fn edit_json(&mut self, edit: &JsonEdit<'_>) {
+        let inserts = match edit.change {
+            Change::Insert(_, items) => items.len() as u32,
+            Change::Append(_) => 1,
+            _ => 0,
+        };
+        let first = (inserts > 0).then(|| self.take_inserted(inserts));
+        let operations = self.typed::<Json>().operations(edit, self.is_merged(), first);
+        let sweeps = self.is_merged() && !operations.is_empty();
+        self.apply_json(operations);
+        if sweeps {
+            self.apply_json(self.typed::<Json>().sweep());
+        }
+    }
+
+    fn apply_json(&mut self, operations: Vec<Operation>) {
+        for operation in operations {
+            match operation {
+                Operation::Put(name, value) => self.put_encoded(&name, &value),
+                Operation::Remove(name) => _ = self.remove(&name),
+                Operation::Add(name, by) => self.increase_element(&name, by),
+                Operation::Announce(patch) => self.announce_encoded(&patch),
+            }
+        }
+    }
+}

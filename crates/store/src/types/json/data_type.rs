@@ -1,0 +1,247 @@
+//! JSON documents as a registered data type.
+
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::FeatureLevel;
+use trefoil_json::{DEPTH_MAX, Text, Value};
+
+use super::name::{self, Content, ROOT, Role, Segment, TOMBSTONE, VALUE};
+use super::node::{Child, Node};
+use super::patch::Patch;
+use super::slot::{ROW_BYTES, Slot, Totals};
+use crate::types::{
+    DataType, ElementEdit, Elements, Garbage, MergeRule, Registered, Typed, Visit, VisitHidden,
+};
+
+/// A JSON document.
+#[derive(Debug, Default)]
+pub struct Json {
+    pub(super) root: Slot,
+    pub(super) totals: Totals,
+    /// No hidden element has been seen since the last sweep. Only an optimization.
+    pub(super) is_swept: AtomicBool,
+}
+
+impl Json {
+    /// A document with this value.
+    #[must_use]
+    pub fn new(text: &Text) -> Json {
+        Json::of_text(text.as_str())
+    }
+
+    fn of_text(text: &str) -> Json {
+        let mut json = Json::default();
+        json.totals = json.root.set(&[], ROOT, Some(Content { rank: 0, hides: 0, text }));
+        json
+    }
+
+    /// The top-level value. A stored document always has one.
+    #[must_use]
+    pub fn root(&self) -> Option<Node<'_>> {
+        self.top().node()
+    }
+
+    pub(super) fn top(&self) -> Child<'_> {
+        Child { slot: Some(&self.root), inherited: None }
+    }
+
+    /// Visits the hidden elements in and below `child`, whose segments are `path`.
+    fn hidden_in(&self, child: Child<'_>, path: &mut Vec<u8>, visit: VisitHidden<'_>) {
+        let (node, len) = (child.node(), path.len());
+        for layer in child.slot.iter().flat_map(|slot| &slot.layers) {
+            let Some(node) = node.filter(|node| node.layer_id() == Some(layer.id)) else {
+                let _ = layer.walk(path, &mut |name, _, _| self.report(name, len, visit));
+                continue;
+            };
+            for (key, _) in layer.rows.iter().filter(|(_, slot)| !slot.layers.is_empty()) {
+                Segment { layer: layer.id, key }.encode(path);
+                self.hidden_in(node.child(key), path, visit);
+                path.truncate(len);
+            }
+        }
+    }
+
+    /// Reports an element that is hidden by the slot whose segments are its first `len` bytes.
+    fn report(&self, name: &[u8], len: usize, visit: VisitHidden<'_>) -> ControlFlow<()> {
+        self.is_swept.store(false, Relaxed);
+        let mut cause = [&name[..len], &[VALUE]].concat();
+        if self.root.find(&cause).is_some_and(|it| it.written.is_none() && it.tombstone.is_some()) {
+            cause[len] = TOMBSTONE;
+        }
+        visit(name, &cause);
+        ControlFlow::Continue(())
+    }
+}
+
+/// The rules of JSON documents.
+pub(in crate::types) struct JsonType;
+
+impl DataType for JsonType {
+    fn name(&self) -> &'static str {
+        "ReJSON-RL"
+    }
+
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::V0_3
+    }
+
+    fn create(&self) -> Box<dyn Elements> {
+        Box::<Json>::default()
+    }
+
+    fn is_element(&self, name: &[u8], value: &[u8]) -> bool {
+        name::is_element(name, value)
+    }
+
+    fn accepts(&self, edit: ElementEdit<'_>) -> bool {
+        match edit {
+            ElementEdit::Put(name, value) => name::is_element(name, value),
+            ElementEdit::Announce(patch) => Patch::decode(patch).is_some(),
+            ElementEdit::Remove(_) => true,
+            ElementEdit::RemoveOldest(count) => count == 1,
+        }
+    }
+
+    fn merge_rule(&self, name: &[u8]) -> MergeRule {
+        match Role::of(name) {
+            Some(Role::Sum) => MergeRule::Counter,
+            Some(Role::Tombstone) => MergeRule::Maximum,
+            _ => MergeRule::Siblings,
+        }
+    }
+
+    /// Two replicas may give the same new member different ranks.
+    fn conflicts(&self, name: &[u8], a: &[u8], b: &[u8]) -> bool {
+        self.display(name, a) != self.display(name, b)
+    }
+
+    fn has_handlers(&self, name: &[u8]) -> bool {
+        matches!(Role::of(name), Some(Role::Value(_)))
+    }
+
+    fn resolved(&self, name: &[u8], latest: &[u8], chosen: &[u8]) -> Option<Box<[u8]>> {
+        let role @ Role::Value(depth) = Role::of(name)? else { return None };
+        let text = Text::parse_within(chosen, DEPTH_MAX - depth).ok()?;
+        Some(Content { text: text.as_str(), ..Content::decode(role, latest)? }.encode(role).into())
+    }
+
+    fn root(&self) -> Option<&'static [u8]> {
+        Some(ROOT)
+    }
+
+    fn events(&self, edit: ElementEdit<'_>) -> &'static [&'static str] {
+        match edit {
+            ElementEdit::Put(name, _) => match Role::of(name) {
+                Some(Role::Sum) => &["json.numincrby"],
+                Some(Role::Suffix) => &["json.strappend"],
+                Some(Role::Tombstone) => &["json.del"],
+                _ => &["json.set"],
+            },
+            ElementEdit::Remove(_) => &["json.del"],
+            ElementEdit::Announce(_) | ElementEdit::RemoveOldest(_) => &[],
+        }
+    }
+
+    fn label<'n>(&self, name: &'n [u8]) -> Cow<'n, [u8]> {
+        name::label(name).into_bytes().into()
+    }
+
+    fn display<'v>(&self, name: &[u8], value: &'v [u8]) -> Option<Cow<'v, [u8]>> {
+        let role = Role::of(name).filter(|role| *role != Role::Tombstone)?;
+        Some(Content::decode(role, value)?.text.as_bytes().into())
+    }
+}
+
+impl Typed for Json {
+    const TYPE: Registered = Registered::Json;
+}
+
+impl Elements for Json {
+    fn data_type(&self) -> Registered {
+        Self::TYPE
+    }
+
+    fn element_count(&self) -> u64 {
+        self.totals.elements as u64
+    }
+
+    fn memory(&self) -> usize {
+        // The root has no row.
+        size_of::<Json>()
+            + ((self.totals.text + self.totals.tree) as usize).saturating_sub(ROW_BYTES)
+    }
+
+    fn value_of(&self, name: &[u8]) -> Option<Box<[u8]>> {
+        let role = Role::of(name)?;
+        Some(self.root.find(name)?.content(role == Role::Tombstone)?.encode(role).into())
+    }
+
+    fn walk(&self, mut skip: u64, visit: Visit<'_>) {
+        let _ = self.root.walk(&mut Vec::new(), &mut |name, role, content| {
+            if skip == 0 {
+                return visit(name, &content.encode(role));
+            }
+            skip -= 1;
+            ControlFlow::Continue(())
+        });
+    }
+
+    fn put_element(&mut self, name: &[u8], value: &[u8]) {
+        if let Some(content) = Role::of(name).and_then(|role| Content::decode(role, value)) {
+            self.totals += self.root.set(&[], name, Some(content));
+        }
+    }
+
+    fn remove_element(&mut self, name: &[u8]) -> bool {
+        if Role::of(name).is_none() {
+            return false;
+        }
+        let change = self.root.set(&[], name, None);
+        self.totals += change;
+        change.elements < 0
+    }
+
+    /// Folds all edits into the root value.
+    fn remove_oldest(&mut self, _: u64) {
+        if let Some(root) = self.root() {
+            *self = Json::of_text(&root.text());
+        }
+    }
+
+    fn orphans(&self) -> Vec<Box<[u8]>> {
+        let mut names = Vec::new();
+        if self.root.written.is_none() {
+            self.hidden(ROOT, &mut |name, _| names.push(name.into()));
+        }
+        names
+    }
+
+    fn hidden(&self, name: &[u8], visit: VisitHidden<'_>) {
+        let (mut child, mut path) = (self.top(), Vec::new());
+        for segment in name::segments(name) {
+            let Some(node) = child.node().filter(|it| it.layer_id() == Some(segment.layer)) else {
+                let (len, mut path) = (path.len(), name[..name.len() - 1].to_vec());
+                let report = &mut |name: &[u8], _, _: Content<'_>| self.report(name, len, visit);
+                let _ = self.root.find(name).map(|slot| slot.walk(&mut path, report));
+                return;
+            };
+            segment.encode(&mut path);
+            child = node.child(segment.key);
+        }
+        self.hidden_in(child, &mut path, visit);
+    }
+
+    fn duplicate(&self) -> Box<dyn Elements> {
+        let is_swept = self.is_swept.load(Relaxed).into();
+        Box::new(Json { root: self.root.clone(), totals: self.totals, is_swept })
+    }
+
+    fn into_garbage(mut self: Box<Self>) -> Vec<Garbage> {
+        let mut garbage = Vec::new();
+        self.root.take_garbage(&mut garbage);
+        garbage
+    }
+}

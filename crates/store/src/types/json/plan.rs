@@ -1,0 +1,132 @@
+//! Checks edits against the limits, and estimates their cost, before any of them is made.
+
+use trefoil_json::{DEPTH_MAX, Text, Value};
+
+use super::data_type::Json;
+use super::edit::{Change, JsonEdit};
+use super::slot::{LAYER_BYTES, ROW_BYTES};
+use crate::txn::WrongType;
+
+/// A command cannot grow a document beyond about this many bytes of text.
+pub const BYTES_MAX: usize = 64 << 20;
+/// The most bytes of elements that one command may add. Each element repeats its path.
+const LOGGED_MAX: usize = 4 * BYTES_MAX;
+/// Changing an element takes as long as scanning this many bytes.
+const ELEMENT_WORK: usize = 256;
+
+/// Why edits were refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum JsonError {
+    /// The key holds another type.
+    #[error("the key does not hold JSON")]
+    WrongType,
+    /// See [`DEPTH_MAX`].
+    #[error("recursion limit exceeded: a JSON document may nest at most 128 levels")]
+    TooDeep,
+    /// See [`BYTES_MAX`].
+    #[error("a JSON document may have at most 64 MiB, and one command may change at most 256 MiB")]
+    TooLarge,
+}
+
+impl From<WrongType> for JsonError {
+    fn from(_: WrongType) -> JsonError {
+        JsonError::WrongType
+    }
+}
+
+/// Permission to make a list of edits.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    work: usize,
+    /// The approximate bytes that the edits log.
+    pub(crate) logged: usize,
+    /// Whether all edits are then folded into the root value.
+    pub(crate) folds: bool,
+}
+
+impl Plan {
+    /// The approximate bytes to scan or write.
+    #[must_use]
+    pub fn work(self) -> usize {
+        self.work
+    }
+}
+
+/// The estimated effect of edits, in bytes.
+#[derive(Default)]
+struct Estimate {
+    added: usize,
+    removed: usize,
+    logged: usize,
+    /// The memory of the tree that they need.
+    tree: usize,
+    work: usize,
+}
+
+impl Estimate {
+    fn add(&mut self, json: &Json, edit: &JsonEdit<'_>, is_merged: bool) -> Result<(), JsonError> {
+        let fits = |texts: &[Text], depth: usize| {
+            let room = DEPTH_MAX.checked_sub(depth).ok_or(JsonError::TooDeep)?;
+            let fits = |text: &Text| depth == 0 || text.fits_depth(room);
+            let bytes = || texts.iter().map(|text| text.as_str().len()).sum::<usize>();
+            texts.iter().all(fits).then(bytes).ok_or(JsonError::TooDeep)
+        };
+        let added = match edit.change {
+            Change::Set(text) | Change::Append(text) => {
+                fits(std::slice::from_ref(text), edit.path.len())?
+            }
+            Change::Insert(_, items) => fits(items, edit.path.len() + 1)?,
+            _ => 0,
+        };
+        let at = json.locate(edit.path);
+        let node = at.as_ref().and_then(|at| at.child.node());
+        let (size, children) = (node.map_or(0, Value::size), || node.map_or(0, Value::child_count));
+        let (mut elements, removed) = match &edit.change {
+            Change::Set(_) | Change::Delete => (1, size),
+            Change::Insert(_, items) => (items.len(), 0),
+            Change::RemoveItems(range) => (range.len().min(children()), 0),
+            Change::Clear => (children(), size),
+            Change::Append(_) | Change::Increment { .. } => (1, 0),
+        };
+        if let (Change::RemoveItems(_) | Change::Clear, Some(at), Some(node)) =
+            (&edit.change, &at, node)
+            && at.rewrites(node, elements, is_merged)
+        {
+            (elements, self.logged) = (1, self.logged + size);
+        }
+        // The edits below a removed value are removed one by one.
+        let below = node.and_then(|node| node.edits).filter(|_| removed > 0);
+        self.work += below.map_or(0, |it| it.elements as usize * ELEMENT_WORK);
+        self.work += elements * ELEMENT_WORK;
+        // A single leader logs the path twice.
+        self.logged += added + elements * (2 * at.map_or(0, |at| at.segments.len()) + 32);
+        self.tree += elements * ROW_BYTES + edit.path.len() * LAYER_BYTES;
+        (self.added, self.removed) = (self.added + added, self.removed + removed);
+        if self.logged > LOGGED_MAX { Err(JsonError::TooLarge) } else { Ok(()) }
+    }
+}
+
+impl Json {
+    /// Plans edits of this document. Each logs `key_len` more bytes at most.
+    pub(crate) fn plan(
+        &self,
+        edits: &[JsonEdit<'_>],
+        key_len: usize,
+        is_merged: bool,
+    ) -> Result<Plan, JsonError> {
+        let mut sum = Estimate { logged: edits.len() * key_len, ..Estimate::default() };
+        edits.iter().try_for_each(|edit| sum.add(self, edit, is_merged))?;
+        let before = self.root().map_or(0, Value::size);
+        let size = before.saturating_sub(sum.removed) + sum.added;
+        if size > BYTES_MAX.max(before) {
+            return Err(JsonError::TooLarge);
+        }
+        // Folding is a new write of the root, so it would hide concurrent edits. A fold takes
+        // linear time, and happens only after edits have wasted half as many bytes.
+        let waste = (self.totals.tree + self.totals.obsolete) as usize + sum.tree + sum.removed;
+        let replaces = matches!(edits, [JsonEdit { path: [], change: Change::Set(_) }]);
+        let folds = !is_merged && !replaces && waste > size / 2;
+        let folded = if folds { size + self.totals.elements as usize * ELEMENT_WORK } else { 0 };
+        Ok(Plan { work: sum.work + sum.logged + folded, logged: sum.logged, folds })
+    }
+}

@@ -1,0 +1,209 @@
+//! The elements of a document, as a tree that follows the segments of their names.
+//!
+//! The tree depends only on the set of elements. It never looks into a text.
+
+use std::ops::{AddAssign, ControlFlow, Sub};
+
+use trefoil_json::{Packed, Value};
+
+use super::name::{Content, ItemKey, LayerId, Role, Segment, TOMBSTONE, VALUE, segments};
+use super::rows::{Row, Rows};
+use crate::types::Garbage;
+
+/// The approximate memory of a row and of a layer, with their allocations.
+pub(super) const ROW_BYTES: usize = size_of::<(Box<[u8]>, Slot)>() + 24;
+pub(super) const LAYER_BYTES: usize = size_of::<Layer>() + 32;
+
+/// A layer with fewer elements is freed at once.
+const GARBAGE_ELEMENTS_MIN: i64 = 64;
+
+/// A place in a document: the root, a member or an item.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Slot {
+    pub(super) written: Option<Written>,
+    /// The bytes that it hides.
+    pub(super) tombstone: Option<u32>,
+    /// Ascending by id. More than one exists only after concurrent writes.
+    pub(super) layers: Vec<Layer>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Written {
+    pub(super) text: Packed,
+    pub(super) digest: u64,
+    pub(super) rank: u64,
+    hides: u32,
+}
+
+/// The edits of one value.
+#[derive(Clone, Debug)]
+pub(super) struct Layer {
+    pub(super) id: LayerId,
+    /// For an array, the weight is the change of its length.
+    pub(super) rows: Rows<Slot>,
+    /// No member has a higher rank.
+    pub(super) rank_max: u64,
+    /// The approximate change of the length of the value's text.
+    pub(super) growth: isize,
+    /// The number of elements in and below its rows.
+    pub(super) elements: i64,
+}
+
+/// Sums over a part of the tree, or a change of them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Totals {
+    pub(super) elements: i64,
+    /// The memory of the texts.
+    pub(super) text: isize,
+    /// The memory of the tree.
+    pub(super) tree: isize,
+    /// The bytes of text that edits have made obsolete.
+    pub(super) obsolete: isize,
+    growth: isize,
+}
+
+impl AddAssign for Totals {
+    fn add_assign(&mut self, other: Totals) {
+        *self = *self - (Totals::default() - other);
+    }
+}
+
+impl Sub for Totals {
+    type Output = Totals;
+
+    fn sub(self, other: Totals) -> Totals {
+        Totals {
+            elements: self.elements - other.elements,
+            text: self.text - other.text,
+            tree: self.tree - other.tree,
+            obsolete: self.obsolete - other.obsolete,
+            growth: self.growth - other.growth,
+        }
+    }
+}
+
+/// Receives the name, role and content of an element.
+pub(super) type VisitElement<'v> = &'v mut dyn FnMut(&[u8], Role, Content<'_>) -> ControlFlow<()>;
+
+impl Row for Slot {
+    fn is_empty(&self) -> bool {
+        self.written.is_none() && self.tombstone.is_none() && self.layers.is_empty()
+    }
+}
+
+/// How the slot of an item changes the length of its array.
+pub(super) fn item_weight(key: &[u8], slot: &Slot) -> isize {
+    match ItemKey::decode(key).position {
+        Some(_) => slot.written.is_some().into(),
+        None => -isize::from(slot.written.is_none() && slot.tombstone.is_some()),
+    }
+}
+
+impl Slot {
+    pub(super) fn layer(&self, id: LayerId) -> Option<&Layer> {
+        self.layers.iter().find(|layer| layer.id == id)
+    }
+
+    /// The slot of the element `name`.
+    pub(super) fn find(&self, name: &[u8]) -> Option<&Slot> {
+        let mut segments = segments(name);
+        segments.try_fold(self, |slot, segment| slot.layer(segment.layer)?.rows.get(segment.key))
+    }
+
+    pub(super) fn content(&self, is_tombstone: bool) -> Option<Content<'_>> {
+        if is_tombstone {
+            return self.tombstone.map(|hides| Content { rank: 0, hides, text: "" });
+        }
+        let Written { text, rank, hides, .. } = self.written.as_ref()?;
+        Some(Content { rank: *rank, hides: *hides, text: text.value().as_str() })
+    }
+
+    /// Puts or removes an element. `name` is the rest of its name, and `key` that of this slot.
+    pub(super) fn set(&mut self, key: &[u8], mut name: &[u8], new: Option<Content<'_>>) -> Totals {
+        let before = self.own_totals(key);
+        let mut below = Totals::default();
+        match Segment::take(&mut name) {
+            Some(segment) => below = self.set_below(segment, name, new),
+            None if name == [TOMBSTONE] => self.tombstone = new.map(|content| content.hides),
+            None => {
+                self.written = new.map(|Content { rank, hides, text }| {
+                    let text = Packed::new(text);
+                    Written { digest: text.digest(), text, rank, hides }
+                });
+            }
+        }
+        below += self.own_totals(key) - before;
+        below
+    }
+
+    fn set_below(&mut self, to: Segment<'_>, name: &[u8], new: Option<Content<'_>>) -> Totals {
+        let at = self.layers.binary_search_by_key(&to.layer, |it| it.id).unwrap_or_else(|at| {
+            let rows = Rows::default();
+            let layer = Layer { id: to.layer, rows, rank_max: 0, growth: 0, elements: 0 };
+            self.layers.reserve_exact(1);
+            self.layers.insert(at, layer);
+            at
+        });
+        let layer = &mut self.layers[at];
+        let weigh = if let LayerId::Items(_) = to.layer { item_weight } else { |_: &_, _: &_| 0 };
+        let change = layer.rows.update(to.key, weigh, |slot| slot.set(to.key, name, new));
+        layer.growth += change.growth;
+        layer.elements += change.elements;
+        if let ([VALUE], Some(content)) = (name, new) {
+            layer.rank_max = layer.rank_max.max(content.rank);
+        }
+        if layer.rows.is_empty() {
+            self.layers.remove(at);
+            self.layers.shrink_to_fit();
+        }
+        change
+    }
+
+    /// The totals without the slots below.
+    fn own_totals(&self, key: &[u8]) -> Totals {
+        let written = self.written.as_ref();
+        let obsolete = written.map(|it| it.hides).max(self.tombstone).unwrap_or(0) as isize;
+        let row = if self.is_empty() { 0 } else { ROW_BYTES + key.len() };
+        Totals {
+            elements: i64::from(written.is_some()) + i64::from(self.tombstone.is_some()),
+            text: written.map_or(0, |it| it.text.memory()) as isize,
+            tree: (row + self.layers.len() * LAYER_BYTES) as isize,
+            obsolete,
+            growth: written.map_or(0, |it| it.text.value().size() + key.len()) as isize - obsolete,
+        }
+    }
+
+    /// Visits the elements in and below this slot, whose segments are `path`.
+    pub(super) fn walk(&self, path: &mut Vec<u8>, visit: VisitElement<'_>) -> ControlFlow<()> {
+        for last in [VALUE, TOMBSTONE] {
+            let Some(content) = self.content(last == TOMBSTONE) else { continue };
+            path.push(last);
+            visit(path, Role::of(path).expect("a stored name is valid"), content)?;
+            path.pop();
+        }
+        self.layers.iter().try_for_each(|layer| layer.walk(path, visit))
+    }
+
+    /// Moves the large layers below this slot out, in parts that are quick to free.
+    pub(super) fn take_garbage(&mut self, garbage: &mut Vec<Garbage>) {
+        for layer in self.layers.extract_if(.., |layer| layer.elements > GARBAGE_ELEMENTS_MIN) {
+            for mut rows in layer.rows.into_chunks() {
+                rows.iter_mut().for_each(|(_, slot)| slot.take_garbage(garbage));
+                garbage.push(Box::new(rows));
+            }
+        }
+    }
+}
+
+impl Layer {
+    /// Like [`Slot::walk`]. `path` leads to the slot that has this layer.
+    pub(super) fn walk(&self, path: &mut Vec<u8>, visit: VisitElement<'_>) -> ControlFlow<()> {
+        let len = path.len();
+        for (key, slot) in self.rows.iter() {
+            Segment { layer: self.id, key }.encode(path);
+            slot.walk(path, visit)?;
+            path.truncate(len);
+        }
+        ControlFlow::Continue(())
+    }
+}
