@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{Kind, Name, Value, scan};
 
 /// A container of more bytes than this is indexed.
-const SCAN_MAX: usize = 2048;
+pub(crate) const SCAN_MAX: usize = 2048;
 
 /// An immutable value. A large one is shared between its clones.
 #[derive(Clone, Debug)]

@@ -39,6 +39,17 @@ pub enum Step<'a> {
     Index(usize),
 }
 
+impl Step<'_> {
+    /// The same step, independent of its source.
+    #[must_use]
+    pub fn into_owned(self) -> Step<'static> {
+        match self {
+            Step::Member(name) => Step::Member(name.into_owned()),
+            Step::Index(index) => Step::Index(index),
+        }
+    }
+}
+
 /// A cheap handle to a JSON value. Methods for another type of value find nothing.
 pub trait Value<'a>: Copy {
     /// Its type.

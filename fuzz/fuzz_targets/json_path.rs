@@ -1,0 +1,44 @@
+//! Any bytes as a path of either dialect: parsing and evaluating never panic, and each match is the
+//! value at its location.
+//!
+//! The input is a path, optionally followed by [`SEPARATOR`] and a document.
+
+#![cfg_attr(fuzzing, no_main)]
+
+use trefoil_fuzz::fuzz_target;
+use trefoil_json::{Budget, Packed, Path, Text, Value};
+
+const SEPARATOR: u8 = 0xfe;
+const UNITS: usize = 100_000;
+
+/// The default document is large enough to have an index.
+fn document(json: Option<&[u8]>) -> Packed {
+    let given = json.and_then(|json| Text::parse(json).ok()).map(|text| Packed::new(text.as_str()));
+    given.unwrap_or_else(|| {
+        let long = "x".repeat(2100);
+        Packed::new(&format!(
+            r#"{{"a":[0,1.5,"^a",[null],{{"a":true}}],"b":["{long}",2],"\"":{{}}}}"#
+        ))
+    })
+}
+
+fn check(text: &[u8], document: &Packed) {
+    let Ok(path) = Path::parse(text, &mut Budget::new(UNITS)) else { return };
+    let root = document.value();
+    let Ok(located) = path.locate(root, &mut Budget::new(UNITS)) else { return };
+    assert!(located.len() <= 1 || !path.is_static());
+    for (location, value) in &located {
+        assert_eq!(root.at(location).map(|it| it.as_str()), Some(value.as_str()));
+    }
+    // The JSONPath form of a legacy path has the same matches.
+    let (translated, budget) = (path.to_string(), &mut Budget::new(4 * UNITS));
+    let path = Path::parse(translated.as_bytes(), budget).expect("a valid translation");
+    let values = path.values(root, usize::MAX, budget).expect("less work than locating");
+    assert!(values.iter().map(|it| it.as_str()).eq(located.iter().map(|(_, it)| it.as_str())));
+}
+
+fuzz_target!(|bytes: &[u8]| {
+    let mut parts = bytes.splitn(2, |byte| *byte == SEPARATOR);
+    let path = parts.next().unwrap_or_default();
+    check(path, &document(parts.next()));
+});
