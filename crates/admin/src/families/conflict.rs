@@ -225,7 +225,8 @@ fn tell_handler(call: &mut NodeCall<'_>, node: &Node, map: &RegionMap) {
 
 /// Adds the region and time of a write.
 fn who(fields: &mut Fields, map: &RegionMap, dot: Dot, [region, ms]: [&'static str; 2]) {
-    fields.text(region, map.name(dot.origin.region()));
+    // A delete that hides an edit of a JSON document may leave no dot.
+    fields.text(region, if dot == Dot::STABLE { "" } else { map.name(dot.origin.region()) });
     fields.number(ms, dot.stamp.millis());
 }
 

@@ -166,15 +166,18 @@ fn apply_any(
     if stripes.len() > STRIPES_MAX {
         return Err(Stop::NeedsAlone);
     }
-    Txn::recall_conflicts(keyspace, decoded.iter().map(|(effect, _)| effect));
+    let recall = || Txn::recall_conflicts(keyspace, decoded.iter().map(|(effect, _)| effect));
     if effects_len > HELD_LEN_MAX {
         let keys = decoded.iter().filter_map(|(effect, _)| effect.key());
-        return apply_apart(keyspace, writer, record, (stripes, keys)).map_err(Stop::Malformed);
+        apply_apart(keyspace, writer, record, (stripes, keys)).map_err(Stop::Malformed)?;
+        recall();
+        return Ok(());
     }
     decoded.chunks(AHEAD).for_each(|effects| prefetch(keyspace, effects, &crossbeam_epoch::pin()));
     writer.now_ms = stamp.hlc.millis();
     let mut txn = Txn::replaying_several(keyspace, writer, stamp, stripes);
     txn.remember(record.effects).map_err(Stop::Malformed)?;
+    recall();
     keyspace.sequencer().resume(stamp.lsn, stamp.hlc);
     let mut replay = Replay::of_several(txn, stamp);
     decoded.iter().for_each(|(effect, _)| replay.apply(effect));

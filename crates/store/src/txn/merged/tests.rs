@@ -4,6 +4,7 @@
 mod conflicts;
 mod expiry;
 mod histories;
+mod json;
 mod repair;
 mod streams;
 
@@ -59,6 +60,7 @@ enum Command {
     SetSketch(u16, Encoding),
     Flush,
     Stream(streams::StreamCommand),
+    Json(json::JsonCommand),
 }
 
 /// A region with a leader and one follower.
@@ -319,6 +321,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
         Command::SetSketch(index, encoding) => set_sketch(txn, key, index, encoding),
         Command::Flush => txn.flush(0),
         Command::Stream(command) => drop(streams::run(txn, key, command)?),
+        Command::Json(command) => json::run(txn, key, command)?,
     }
     Ok(())
 }

@@ -84,7 +84,13 @@ impl Estimate {
         let (mut elements, removed) = match &edit.change {
             Change::Set(_) | Change::Delete => (1, size),
             Change::Insert(_, items) => (items.len(), 0),
-            Change::RemoveItems(range) => (range.len().min(children()), 0),
+            Change::RemoveItems(range) if range.len() == 1 => {
+                (1, node.and_then(|node| node.item(range.start)).map_or(0, Value::size))
+            }
+            Change::RemoveItems(range) => {
+                let count = range.len().min(children());
+                (count, size / children().max(1) * count)
+            }
             Change::Clear => (children(), size),
             Change::Append(_) | Change::Increment { .. } => (1, 0),
         };
@@ -95,7 +101,7 @@ impl Estimate {
             (elements, self.logged) = (1, self.logged + size);
         }
         // The edits below a removed value are removed one by one.
-        let below = node.and_then(|node| node.edits).filter(|_| removed > 0);
+        let below = node.and_then(|node| node.edits).filter(|_| removed > size / 2);
         self.work += below.map_or(0, |it| it.elements as usize * ELEMENT_WORK);
         self.work += elements * ELEMENT_WORK;
         // A single leader logs the path twice.

@@ -333,5 +333,12 @@ fn the_elements_have_a_fixed_encoding() {
     store.edit(&steps("n"), Change::Increment { by, sum: by }).expect("it fits");
     let pairs = store.json().to_pairs();
     let lines = pairs.iter().map(|it| format!("{} {}", it.0.escape_ascii(), it.1.escape_ascii()));
-    assert_eq!(Vec::from_iter(lines), [""]);
+    let root = r"\x03\xe6Y)\t\xcdW\xb5\xae";
+    let expected = [
+        r#"\x00 \x00\x00{\"a\":[1,2],\"n\":1}"#.to_owned(),
+        format!(r"{root}\x01a\x04\x05\x00\x00\x00\x01\xff\x01 \x00\x01"),
+        format!(r"{root}\x01b\x00 \x01\x00true"),
+        format!(r"{root}\x01n\x06\x01f\x00 0.5"),
+    ];
+    assert_eq!(Vec::from_iter(lines), expected);
 }

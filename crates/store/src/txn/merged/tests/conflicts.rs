@@ -5,7 +5,7 @@ use super::*;
 
 /// The log of a region, oldest first, as `name=lost` with the types of a type conflict. Its
 /// follower must have the same log.
-fn log(region: &Region) -> Vec<String> {
+pub(super) fn log(region: &Region) -> Vec<String> {
     let [leader, follower] = [&region.keyspace, &region.follower].map(|keyspace| {
         keyspace.conflicts().expect("a region").newest().cloned().collect::<Vec<_>>()
     });
