@@ -75,16 +75,20 @@ class Words:
         return rng.choice(choices[name])
 
 
-def sequence(seed: int, length: int) -> list[list[bytes]]:
-    """Commands for an empty database. One stream command in twelve has a word replaced, inserted or removed."""
-    rng = random.Random(seed)
-    words, commands = Words(rng), [["SET", "text", "v"]]
-    for template in rng.choices(list(TEMPLATES), list(TEMPLATES.values()), k=length):
+def draw(words: Words, templates: dict[str, float], length: int, *, mutates: bool = False) -> list[list[bytes]]:
+    """Fills in random templates, for an empty database."""
+    rng, commands = words.rng, [["SET", "text", "v"]]
+    for template in rng.choices(list(templates), list(templates.values()), k=length):
         parts = template.replace(" [", "| ").replace("]", "|").split("|")
         kept = "".join(part for at, part in enumerate(parts) if at % 2 == 0 or rng.random() < 0.5)
         command = kept.format_map(words).split(" ")
-        if command[0].startswith("X") and rng.randrange(12) == 0:
+        if mutates and command[0].startswith("X") and rng.randrange(12) == 0:
             at = rng.randrange(2, len(command) + 1)
             command[at : at + rng.randrange(2)] = rng.sample(ODD_WORDS, rng.randrange(2))
         commands.append(command)
     return [[word.encode() for word in command] for command in commands]
+
+
+def sequence(seed: int, length: int) -> list[list[bytes]]:
+    """Commands for an empty database. One stream command in twelve has a word replaced, inserted or removed."""
+    return draw(Words(random.Random(seed)), TEMPLATES, length, mutates=True)

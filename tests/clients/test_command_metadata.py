@@ -40,6 +40,9 @@ OURS = (
     "cluster|voters",
 )
 
+# test_redis_8_commands.py compares these with Redis.
+REDIS_8 = {"delex", "digest", "xackdel", "xdelex", "xnack"}
+
 # (command, field): words only Valkey has, words only we have, as in Redis 7.2.
 DIFFERENT = {
     ("exec", "flags"): (["skip_commandlog"], ["skip_slowlog"]),
@@ -109,4 +112,4 @@ def test_every_command_is_described_as_in_valkey(connections):
                 other, mine = sorted(set(other) - set(mine)), sorted(set(mine) - set(other))
             apart[name, field] = (other, mine)
     assert apart == DIFFERENT
-    assert {name for name in unknown if not name.startswith(OURS)} == set()
+    assert {name for name in unknown if not name.startswith(OURS)} == REDIS_8

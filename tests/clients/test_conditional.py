@@ -65,6 +65,8 @@ def test_races_have_one_winner(replicas, shape):
         "script": (["DEL", "k"], lambda it: it.eval(CLAIM, 1, "k")),
         "multi": (["DEL", "k"], lambda it: it.pipeline().setnx("k", 1).execute()[0]),
         "getdel": (["SET", "k", 1], lambda it: it.getdel("k")),
+        "ifne": (["DEL", "k"], lambda it: it.execute_command("SET", "k", 1, "IFNE", 1)),
+        "delex": (["SET", "k", 1], lambda it: it.execute_command("DELEX", "k", "IFEQ", 1)),
         "lpop": (["RPUSH", "k", 1], lambda it: it.lpop("k")),
         "spop": (["SADD", "k", 1], lambda it: it.spop("k")),
         "group": (["XADD", "s", "*", "f", 1], lambda it: it.xreadgroup("g", "c", {"s": ">"})),
@@ -88,6 +90,19 @@ def test_races_have_one_winner(replicas, shape):
     if "n" in shape:
         with pytest.raises(redis.RedisError, match="keys of one shard"):
             clients[0].execute_command("WATCH", "a", "b")
+
+
+def test_the_last_of_several_racing_groups_deletes_an_entry(replicas):
+    clients = replicas().clients()
+    groups = {client: f"g{at}" for at, client in enumerate(clients)}
+    for group in groups.values():
+        clients[0].xgroup_create("s", group, mkstream=True)
+    for _ in range(10):
+        entry = clients[0].xadd("s", {"f": 1})
+        race(clients, lambda it: it.xreadgroup(groups[it], "c", {"s": ">"}))
+        replies = race(clients, lambda it, entry=entry: it.xackdel("s", groups[it], entry, ref_policy="ACKED"))
+        assert sorted(replies) == [[1], [2], [2]]
+    assert clients[0].xlen("s") == 0
 
 
 def test_commands_may_span_shards_while_every_node_stores_everything(replicas):

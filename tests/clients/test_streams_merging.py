@@ -61,6 +61,26 @@ def test_a_late_entry_with_a_smaller_id_reaches_the_group(world):
     assert read_new(us, key="restored") == ["2-0", "9-0"]
 
 
+def test_acked_keeps_a_late_entry_and_delref_overrules_a_claim(world):
+    us, eu, _ = world.clients
+    world.sever(0)
+    us.xadd("s", FIELDS, "1-0")
+    eu.xadd("s", FIELDS, "8-0")
+    eu.xadd("s", FIELDS, "9-0")
+    assert read_new(eu) == ["8-0", "9-0"]
+    eu.xack("s", "g", "8-0")
+    world.mend()
+    world.agree()
+    assert eu.execute_command("XTRIM", "s", "MAXLEN", 0, "ACKED") == 1
+    world.agree()
+    world.sever(0)
+    assert us.xclaim("s", "g", "bob", 0, ["9-0"], justid=True) == ["9-0"]
+    assert eu.execute_command("XDELEX", "s", "DELREF", "IDS", 1, "9-0") == [1]
+    world.mend()
+    world.agree()
+    assert (us.xlen("s"), us.xpending("s", "g")["pending"], read_new(us)) == (1, 0, ["1-0"])
+
+
 def test_an_acknowledgement_overrules_concurrent_claims_and_deliveries(world):
     us, eu, _ = world.clients
     claimed = us.xadd("s", FIELDS)

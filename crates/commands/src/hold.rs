@@ -14,6 +14,9 @@ const READS_MAX: u64 = 1_000;
 /// So many are read in the time in which one is written.
 const READS_PER_WRITE: u64 = 8;
 
+/// So many bytes of a string are hashed or combined in the time in which one element is read.
+const BYTES_PER_READ: usize = 512;
+
 /// What is allowed to a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hold {
@@ -34,6 +37,15 @@ impl Hold {
             return Err(CommandError::TakesLong(elements));
         }
         Ok(())
+    }
+
+    /// The command goes through so many bytes of strings.
+    ///
+    /// # Errors
+    /// As [`Hold::reads`].
+    #[inline]
+    pub fn scans(self, bytes: usize) -> Result<(), CommandError> {
+        self.reads((bytes / BYTES_PER_READ) as u64)
     }
 
     /// It adds so many, or takes them out.

@@ -358,6 +358,10 @@ pub enum Access {
     ReadDelete,
     /// Takes a part out: `RW DELETE`.
     Remove,
+    /// Changes one part and takes another out: `RW UPDATE DELETE`.
+    UpdateRemove,
+    /// Deletes, after a comparison if the options say so: `RW DELETE VARIABLE_FLAGS`.
+    VariableDelete,
     /// Deletes: `RM DELETE`.
     Delete,
     /// Reads a value in which Redis, but not Trefoil, caches the result: `RW ACCESS`.
@@ -387,6 +391,8 @@ impl Access {
             Access::Variable => &["RW", "access", "update", "variable_flags"],
             Access::ReadDelete => &["RW", "access", "delete"],
             Access::Remove => &["RW", "delete"],
+            Access::UpdateRemove => &["RW", "update", "delete"],
+            Access::VariableDelete => &["RW", "delete", "variable_flags"],
             Access::Delete => &["RM", "delete"],
             Access::ReadCaching => &["RW", "access"],
             Access::ReadExtend => &["RW", "access", "insert"],

@@ -18,6 +18,7 @@ pub mod outbound;
 mod parameters;
 mod replay;
 mod resolve;
+mod rewrite;
 mod scratch;
 mod skips;
 pub mod topology;

@@ -14,12 +14,13 @@ use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{Txn, Writer, change_catalog};
 use trefoil_store::{Keyspace, walk};
+use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
-use trefoil_wire::{Args, Span};
 
 use crate::command::Command;
 use crate::error::{Fault, quoted};
 use crate::files::{Entry, Event};
+use crate::rewrite;
 use crate::skips::Skips;
 
 type Handler = &'static trefoil_commands::Command<DataHandler>;
@@ -238,8 +239,6 @@ pub(crate) fn handler(command: &Command) -> Option<Handler> {
     let name = command.arg(0)?.to_ascii_lowercase();
     let mut found = *HANDLERS.get(match &name[..] {
         b"restore-asking" => &b"restore"[..],
-        // Redis 8 rewrites only the conditional forms to DEL.
-        b"delex" if command.spans.len() == 2 => b"del",
         name => name,
     })?;
     if !found.subcommands.is_empty() {
@@ -269,7 +268,7 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
     let db = u8::try_from(command.db).ok().filter(|&db| db < TABLES);
     let db = db.ok_or(CommandError::Other("Trefoil has only 16 databases"))?;
     txn.select(db);
-    let (spans, mut reply) = (without_redis_8_options(command), ReplyBuf::new());
+    let (spans, mut reply) = (rewrite::arguments(command), ReplyBuf::new());
     if !handler.spec.takes(spans.len()) {
         return Err(CommandError::Syntax);
     }
@@ -283,33 +282,4 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
         first_key: None,
         wait: None,
     })
-}
-
-/// Drops options that only decide whether a write happens. The source sends only writes that did.
-fn without_redis_8_options(command: &Command) -> Cow<'_, [Span]> {
-    let is_any = |at, words: &[&str]| words.iter().any(|word| command.is(at, word));
-    let mut spans = Cow::Borrowed(&command.spans[..]);
-    let is_set = command.is(0, "set");
-    if !is_set && !is_any(0, &["xadd", "xtrim"]) {
-        return spans;
-    }
-    let (mut at, mut dropped) = (if is_set { 3 } else { 2 }, 0);
-    while at < command.spans.len() {
-        let (len, is_dropped) = match () {
-            () if is_any(at, &["keepref"]) => (1, true),
-            () if is_any(at, &["ifeq", "ifne", "ifdeq", "ifdne", "idmpauto"]) => (2, true),
-            () if is_any(at, &["idmp"]) => (3, true),
-            () if is_any(at, &["maxlen", "minid", "limit"]) => {
-                (2 + usize::from(is_any(at + 1, &["=", "~"])), false)
-            }
-            () if is_set || is_any(at, &["nomkstream"]) => (1, false),
-            () => break,
-        };
-        if is_dropped && at + len <= command.spans.len() {
-            spans.to_mut().drain(at - dropped..at - dropped + len);
-            dropped += len;
-        }
-        at += len;
-    }
-    spans
 }

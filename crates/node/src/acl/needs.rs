@@ -81,6 +81,8 @@ fn rights(access: Access, group: Group, args: Args<'_>) -> Rights {
         | Access::Update
         | Access::Extend
         | Access::Remove
+        | Access::UpdateRemove
+        | Access::VariableDelete
         | Access::Delete => Rights::WRITE,
     }
 }

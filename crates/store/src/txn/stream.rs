@@ -116,6 +116,25 @@ impl StreamEditor<'_, '_> {
         count
     }
 
+    /// Removes one entry as part of a trim. Unlike [`Self::delete`], it leaves the counters as they are.
+    pub fn trim_entry(&mut self, id: StreamId) -> bool {
+        self.editor.remove_element(Name::Entry(id))
+    }
+
+    /// Checks that the record has room to delete `entries` entries, and to acknowledge the given number in each group.
+    pub fn check_deletion_room<'g>(
+        &self,
+        entries: u64,
+        groups: impl Iterator<Item = (&'g [u8], u64)>,
+    ) -> Result<(), RecordTooLong> {
+        // Each of these edits can be followed by one of the counters.
+        let len = |(name, count): (&[u8], u64)| {
+            (count as usize).saturating_mul(name.len() + 2 * EDIT_LEN_MAX)
+        };
+        let total = groups.map(len).fold(len((b"", entries)), usize::saturating_add);
+        self.editor.txn.check_room([total.min(1 << 40)])
+    }
+
     /// Overwrites the stream's counters. With several writers they can only grow: returns false, and changes nothing,
     /// if one would shrink.
     pub fn set_counters(&mut self, new: Counters) -> bool {

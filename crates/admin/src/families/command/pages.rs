@@ -49,6 +49,7 @@ const DIFFERENT: &[&str] = &[
     "wait",
     "waitaof",
     "watch",
+    "xnack",
     "zadd",
     "zscan",
 ];

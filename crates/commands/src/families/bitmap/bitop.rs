@@ -27,6 +27,10 @@ pub(super) const BITOP: Command<DataHandler> = Command::new(
                     Arg::word("or", "OR"),
                     Arg::word("xor", "XOR"),
                     Arg::word("not", "NOT"),
+                    Arg::word("diff", "DIFF"),
+                    Arg::word("diff1", "DIFF1"),
+                    Arg::word("andor", "ANDOR"),
+                    Arg::word("one", "ONE"),
                 ]),
             ),
             Arg::required("destkey", ArgKind::Key(0)),
@@ -43,10 +47,24 @@ enum Operation {
     Or,
     Xor,
     Not,
+    /// The bits of the first string that no other has.
+    Diff,
+    /// The bits of the other strings that the first lacks.
+    Diff1,
+    /// The bits of the first string that another has too.
+    AndOr,
+    /// The bits that exactly one string has.
+    One,
 }
 
 impl Operation {
     fn parse(call: &Call<'_, '_>) -> Result<Operation, CommandError> {
+        let of_several = |operation, name: &str| match call.len() {
+            5.. => Ok(operation),
+            _ => Err(CommandError::Detailed(format!(
+                "ERR BITOP {name} must be called with at least two source keys."
+            ))),
+        };
         match () {
             () if call.is(1, "AND") => Ok(Operation::And),
             () if call.is(1, "OR") => Ok(Operation::Or),
@@ -55,44 +73,73 @@ impl Operation {
             () if call.is(1, "NOT") => {
                 Err(CommandError::Other("ERR BITOP NOT must be called with a single source key."))
             }
+            () if call.is(1, "DIFF") => of_several(Operation::Diff, "DIFF"),
+            () if call.is(1, "DIFF1") => of_several(Operation::Diff1, "DIFF1"),
+            () if call.is(1, "ANDOR") => of_several(Operation::AndOr, "ANDOR"),
+            () if call.is(1, "ONE") => Ok(Operation::One),
             () => Err(CommandError::Syntax),
         }
     }
 
-    /// Joins another string to what there is; the shorter one counts as padded with zero bytes.
-    fn join(self, joined: &mut Vec<u8>, other: &[u8]) {
-        if joined.len() < other.len() {
-            joined.resize(other.len(), 0);
-        }
-        let (common, rest) = joined.split_at_mut(other.len());
-        let pairs = common.iter_mut().zip(other);
+    /// Adds a string other than the first. `first` is the result so far, and `extra` collects the bits of the
+    /// other strings, or for ONE the bits that were seen twice.
+    fn add(self, first: &mut Vec<u8>, extra: &mut Vec<u8>, other: &[u8]) {
         match self {
-            Operation::And => {
-                pairs.for_each(|(byte, other)| *byte &= other);
-                rest.fill(0);
-            }
-            Operation::Or => pairs.for_each(|(byte, other)| *byte |= other),
-            Operation::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+            Operation::And => join(first, other, |a, b| a & b),
+            Operation::Or => join(first, other, |a, b| a | b),
+            Operation::Xor => join(first, other, |a, b| a ^ b),
             Operation::Not => {}
+            Operation::Diff | Operation::Diff1 | Operation::AndOr => {
+                join(extra, other, |a, b| a | b)
+            }
+            Operation::One => {
+                extra.resize(extra.len().max(first.len().min(other.len())), 0);
+                for ((twice, seen), new) in extra.iter_mut().zip(&*first).zip(other) {
+                    *twice |= seen & new;
+                }
+                join(first, other, |a, b| a | b);
+            }
+        }
+    }
+
+    /// Turns `first` into the result, once all strings were added.
+    fn finish(self, first: &mut Vec<u8>, extra: &[u8]) {
+        match self {
+            Operation::And | Operation::Or | Operation::Xor => {}
+            Operation::Not => first.iter_mut().for_each(|byte| *byte = !*byte),
+            Operation::Diff | Operation::One => join(first, extra, |a, b| a & !b),
+            Operation::Diff1 => join(first, extra, |a, b| !a & b),
+            Operation::AndOr => join(first, extra, |a, b| a & b),
         }
     }
 }
 
+/// Combines two strings byte by byte. The shorter one counts as padded with zero bytes.
+fn join(joined: &mut Vec<u8>, other: &[u8], combine: impl Fn(u8, u8) -> u8) {
+    joined.resize(joined.len().max(other.len()), 0);
+    let (common, rest) = joined.split_at_mut(other.len());
+    common.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, *other));
+    rest.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+}
+
 fn bitop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let operation = Operation::parse(call)?;
-    let mut joined: Option<Vec<u8>> = None;
+    let mut total = 0;
+    for at in 3..call.len() {
+        let key = call.key(at);
+        total += call.txn.peek_string(&key)?.map_or(0, |view| view.bytes().len());
+    }
+    call.hold.scans(total)?;
+    let (mut joined, mut extra) = (Vec::new(), Vec::new());
     for at in 3..call.len() {
         let key = call.key(at);
         let bytes = call.txn.string(&key)?.map_or(&[][..], |view| view.bytes());
-        match &mut joined {
-            None => joined = Some(bytes.to_vec()),
-            Some(joined) => operation.join(joined, bytes),
+        match at {
+            3 => joined = bytes.to_vec(),
+            _ => operation.add(&mut joined, &mut extra, bytes),
         }
     }
-    let mut joined = joined.unwrap_or_default();
-    if matches!(operation, Operation::Not) {
-        joined.iter_mut().for_each(|byte| *byte = !*byte);
-    }
+    operation.finish(&mut joined, &extra);
     let (destination, len) = (call.key(2), joined.len());
     if joined.is_empty() {
         call.txn.delete(&destination);
@@ -128,6 +175,16 @@ mod tests {
             ("OBJECT ENCODING d", "$3 raw"),
             ("BITOP OR d none", ":0"),
             ("EXISTS d", ":0"),
+            ("MSET x 7 y 1b z 5", "+OK"),
+            ("BITOP DIFF d x y z", ":2"),
+            ("GET d", "$2 \\x02\\x00"),
+            ("BITOP DIFF1 d x y z", ":2"),
+            ("GET d", "$2 \\x00b"),
+            ("BITOP ANDOR d x y z", ":2"),
+            ("GET d", "$2 5\\x00"),
+            ("BITOP ONE d x y z", ":2"),
+            ("GET d", "$2 \\x02b"),
+            ("BITOP diff d x", "-ERR BITOP DIFF must be called with at least two source keys."),
             ("BITOP foo d b", "-ERR syntax error"),
             ("BITOP NOT d b ff", "-ERR BITOP NOT must be called with a single source key."),
         ]);

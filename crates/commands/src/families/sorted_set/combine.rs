@@ -30,14 +30,16 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights; scores are ignored.
+    Count,
 }
 
 impl Aggregate {
     /// Infinities of different signs add up to 0, as in Redis.
     fn unite(self, a: f64, b: f64) -> f64 {
         match self {
-            Aggregate::Sum if (a + b).is_nan() => 0.0,
-            Aggregate::Sum => a + b,
+            Aggregate::Sum | Aggregate::Count if (a + b).is_nan() => 0.0,
+            Aggregate::Sum | Aggregate::Count => a + b,
             Aggregate::Min => a.min(b),
             Aggregate::Max => a.max(b),
         }
@@ -50,7 +52,12 @@ const WEIGHTS: Arg = Arg::optional("weight", "WEIGHTS", ArgKind::Integer);
 const AGGREGATE: Arg = Arg::optional(
     "aggregate",
     "AGGREGATE",
-    ArgKind::OneOf(&[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")]),
+    ArgKind::OneOf(&[
+        Arg::word("sum", "SUM"),
+        Arg::word("min", "MIN"),
+        Arg::word("max", "MAX"),
+        Arg::word("count", "COUNT"),
+    ]),
 );
 
 const SHOWS: Spec = Spec {
@@ -213,6 +220,7 @@ impl Request {
                 () if call.is(at + 1, "SUM") => Aggregate::Sum,
                 () if call.is(at + 1, "MIN") => Aggregate::Min,
                 () if call.is(at + 1, "MAX") => Aggregate::Max,
+                () if call.is(at + 1, "COUNT") => Aggregate::Count,
                 () => return Err(CommandError::Syntax),
             };
             return Ok(at + 2);
@@ -229,7 +237,8 @@ impl Request {
         let mut scores: BTreeMap<Vec<u8>, f64> = BTreeMap::new();
         for (nth, (source, weight)) in self.sources.iter().zip(&self.weights).enumerate() {
             let weigh = |score: f64| {
-                let weighed = score * weight;
+                let weighed =
+                    if self.aggregate == Aggregate::Count { *weight } else { score * weight };
                 if weighed.is_nan() { 0.0 } else { weighed }
             };
             let mut seen = BTreeMap::new();

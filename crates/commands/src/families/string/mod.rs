@@ -1,5 +1,6 @@
 //! Strings.
 
+mod compare;
 mod counters;
 mod get;
 mod lcs;
@@ -25,6 +26,8 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &get::GETEX,
     &get::STRLEN,
     &get::DELIFEQ,
+    &compare::DELEX,
+    &compare::DIGEST,
     &set::SET,
     &set::SETNX,
     &set::SETEX,

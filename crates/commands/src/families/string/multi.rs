@@ -151,7 +151,7 @@ fn msetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         Condition::Always => None,
         Condition::Absent => Some(false),
         Condition::Present => Some(true),
-        Condition::Equal(_) => return Err(CommandError::Syntax),
+        Condition::Compared(..) => return Err(CommandError::Syntax),
     };
     if options.get {
         return Err(CommandError::Syntax);

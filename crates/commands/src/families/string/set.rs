@@ -2,6 +2,7 @@
 
 use trefoil_store::txn::Deadline;
 
+use super::compare::{Comparison, IFDEQ, IFDNE, IFEQ, IFNE};
 use super::{reply_string, store};
 use crate::call::{Call, DataHandler};
 use crate::deadline::{EXPIRATION, Timing};
@@ -29,7 +30,10 @@ pub(super) const SET: Command<DataHandler> = Command::new(
                 ArgKind::OneOf(&[
                     Arg::word("nx", "NX"),
                     Arg::word("xx", "XX"),
-                    Arg::behind("comparison-value", "IFEQ", ArgKind::String),
+                    IFEQ,
+                    IFNE,
+                    IFDEQ,
+                    IFDNE,
                 ]),
             ),
             Arg::optional("get", "GET", ArgKind::PureToken),
@@ -55,7 +59,7 @@ pub(super) enum Condition<'c> {
     Always,
     Absent,
     Present,
-    Equal(&'c [u8]),
+    Compared(Comparison, &'c [u8]),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -118,9 +122,17 @@ impl<'c> Options<'c> {
             self.get = true;
             return Some(1);
         }
-        if call.is(at, "IFEQ") && has_value && self.condition == Condition::Always {
-            self.condition = Condition::Equal(call.arg(at + 1));
-            return Some(2);
+        if let Some(comparison) = Comparison::parse(call, at).filter(|_| has_value) {
+            let fits = match self.condition {
+                Condition::Always => true,
+                // Valkey refuses a second IFEQ. The other comparisons follow Redis, where the last one counts.
+                Condition::Compared(before, _) => {
+                    before == comparison && comparison != Comparison::Equal
+                }
+                Condition::Absent | Condition::Present => false,
+            };
+            self.condition = Condition::Compared(comparison, call.arg(at + 1));
+            return fits.then_some(2);
         }
         let condition = match () {
             () if call.is(at, "NX") => Condition::Absent,
@@ -143,15 +155,18 @@ fn set_with_options(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         Condition::Present if !options.get => call.txn.peek(&key).is_some(),
         condition => {
             let view = call.txn.string(&key)?;
-            if options.get {
-                reply_string(&mut call.out, view);
-            }
-            match condition {
+            let applies = match condition {
                 Condition::Always => true,
                 Condition::Absent => view.is_none(),
                 Condition::Present => view.is_some(),
-                Condition::Equal(expected) => view.is_some_and(|view| view.bytes() == expected),
+                Condition::Compared(comparison, operand) => {
+                    comparison.holds(view.map(|view| view.bytes()), operand, call.hold)?
+                }
+            };
+            if options.get {
+                reply_string(&mut call.out, view);
             }
+            applies
         }
     };
     if applies {

@@ -3,8 +3,8 @@
 use trefoil_store::stream::{Counters, StreamId};
 
 use super::idempotent::{self, Message};
-use super::remove::{TRIM, Trim};
-use super::{KEY, NONDETERMINISTIC, about, ids, reply, unsigned_or};
+use super::trim::{TRIM, Trim};
+use super::{KEY, NONDETERMINISTIC, about, ids, references, reply, unsigned_or};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::STORES_FAST;
@@ -33,6 +33,7 @@ pub(super) const XADD: Command<DataHandler> = Command::new(
         args: &[
             KEY,
             Arg::optional("nomkstream", "NOMKSTREAM", ArgKind::PureToken),
+            references::OPTION,
             idempotent::OPTION,
             Arg { optional: true, ..TRIM },
             Arg::required(
@@ -124,8 +125,9 @@ fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         NewId::Explicit(id) if id > last_id() => id,
         NewId::Explicit(_) => return Err(NOT_ASCENDING),
     };
+    let plan = trim.plan(&stream, Some(id), call.hold)?;
     stream.add(id, (0..words.len() / 2).map(|at| (words.get(2 * at), words.get(2 * at + 1))));
-    stream.trim(trim.excess(stream.view()));
+    plan.apply(&mut stream);
     drop(stream);
     if let Some(reply_key) = reply_key {
         idempotent::remember(call.txn, &reply_key, id);

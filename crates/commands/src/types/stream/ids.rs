@@ -1,10 +1,23 @@
 //! Entry ids in arguments.
 
+use std::ops::Range;
+
 use trefoil_store::stream::StreamId;
 use trefoil_wire::Args;
 
+use crate::call::Call;
 use crate::error::CommandError;
 use crate::numbers::parse_u64;
+use crate::spec::{Arg, ArgKind};
+
+pub(super) const COUNTED_IDS: Arg = Arg::behind(
+    "ids",
+    "IDS",
+    ArgKind::Block(&[
+        Arg::required("numids", ArgKind::Integer),
+        Arg::several("id", ArgKind::String),
+    ]),
+);
 
 pub(super) const INVALID: CommandError =
     CommandError::Other("ERR Invalid stream ID specified as stream command argument");
@@ -17,6 +30,21 @@ pub(super) fn exact(text: &[u8]) -> Result<StreamId, CommandError> {
 /// Every argument as an [`exact`] id.
 pub(super) fn all(args: Args<'_>) -> Result<Vec<StreamId>, CommandError> {
     args.iter().map(exact).collect()
+}
+
+/// The indexes of the ids that follow their number, which is at `at`. The last two arguments are error messages.
+pub(super) fn counted(
+    call: &Call<'_, '_>,
+    at: usize,
+    not_positive: &'static str,
+    too_few: &'static str,
+) -> Result<Range<usize>, CommandError> {
+    let count = call.integer(at).ok().and_then(|count| usize::try_from(count).ok());
+    let count = count.filter(|&count| count > 0).ok_or(CommandError::Other(not_positive))?;
+    if count >= call.len() - at {
+        return Err(CommandError::Other(too_few));
+    }
+    Ok(at + 1..at + 1 + count)
 }
 
 /// An id, `-` for the smallest or `+` for the largest.

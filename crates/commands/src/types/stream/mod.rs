@@ -11,11 +11,14 @@ mod pending;
 mod range;
 mod rdb;
 mod read;
+mod references;
+mod release;
 mod remove;
 mod replicate;
 mod reply;
 mod sample;
 mod spec;
+mod trim;
 
 pub(super) use spec::StreamSpec;
 
@@ -29,6 +32,8 @@ const COMMANDS: &[&Command<DataHandler>] = &[
     &add::XSETID,
     &remove::XDEL,
     &remove::XTRIM,
+    &references::XDELEX,
+    &references::XACKDEL,
     &range::XLEN,
     &range::XRANGE,
     &range::XREVRANGE,
@@ -36,6 +41,7 @@ const COMMANDS: &[&Command<DataHandler>] = &[
     &read::XREADGROUP,
     &groups::XGROUP,
     &pending::XACK,
+    &release::XNACK,
     &pending::XPENDING,
     &claim::XCLAIM,
     &claim::XAUTOCLAIM,

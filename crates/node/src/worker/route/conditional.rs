@@ -18,7 +18,10 @@ const ALWAYS: &str = "once setnx msetnx getset getdel delifeq hsetnx hgetdel ren
 /// Commands that are conditional with certain options, and the index of their first option. A value
 /// that looks like an option only costs its command a hop.
 const WITH_OPTIONS: &[(&str, usize, &[&str])] = &[
-    ("set msetex", 3, &["nx", "xx", "get", "ifeq"]),
+    ("set msetex", 3, &["nx", "xx", "get", "ifeq", "ifne", "ifdeq", "ifdne"]),
+    ("delex", 2, &["ifeq", "ifne", "ifdeq", "ifdne"]),
+    // Of two groups that acknowledge an entry at the same time, one has to see that it is the last.
+    ("xackdel", 3, &["acked"]),
     ("xadd", 2, &["idmp", "idmpauto"]),
     ("hsetex", 2, &["fnx", "fxx"]),
     ("zadd geoadd expire pexpire expireat pexpireat", 2, &["nx", "xx", "gt", "lt"]),

@@ -49,6 +49,17 @@ impl Stream {
         sources.map(|(&source, index)| index.count_above(delivered_to(group, source))).sum()
     }
 
+    /// Whether a group has the id pending or has not yet received it.
+    #[must_use]
+    pub fn is_referenced(&self, id: StreamId) -> bool {
+        let source = self.entry(id).map(StreamEntry::source);
+        self.groups().any(|(_, group)| {
+            let delivered =
+                source.map_or_else(|| group.last_delivered_id(), |it| delivered_to(group, it));
+            id > delivered || group.pending(id).is_some()
+        })
+    }
+
     /// `entries-read` of XINFO.
     #[must_use]
     pub fn entries_read(&self, group: &ConsumerGroup) -> Option<u64> {
