@@ -57,7 +57,7 @@ impl Watermarks {
         replicas: usize,
         shard: ShardId,
     ) -> impl Iterator<Item = &PeerMarks> {
-        let counts = move |marks: &&PeerMarks| replicas != LOCAL.into() || marks.is_near();
+        let counts = move |marks: &&PeerMarks| replicas != usize::from(LOCAL) || marks.is_near();
         self.peers().filter(counts).filter(move |marks| marks.stores.get().has(shard))
     }
 
@@ -65,7 +65,7 @@ impl Watermarks {
     pub(super) fn others_needed(&self, replicas: usize, shard: ShardId) -> usize {
         match replicas {
             0 | 1 => 0,
-            _ if replicas == LOCAL.into() => majority(self.in_zone(shard)) - 1,
+            _ if replicas == usize::from(LOCAL) => majority(self.in_zone(shard)) - 1,
             _ => replicas - 1 + self.surplus(shard),
         }
     }

@@ -236,7 +236,8 @@ impl Watermarks {
         }
         let held = self.held_or_authored(replicas, shards, &written);
         // A zone-local write guarantees nothing to readers in other zones.
-        let ignores_leases = replicas == LOCAL.into() && self.peers().any(|marks| !marks.is_near());
+        let ignores_leases =
+            replicas == usize::from(LOCAL) && self.peers().any(|marks| !marks.is_near());
         if ignores_leases {
             held
         } else {
@@ -324,7 +325,9 @@ impl Watermarks {
     pub(super) fn largest_quorums(&self) -> (usize, usize) {
         let largest = |sizes: u64| match sizes.max(1).ilog2() as usize {
             // Only the full set is sure to satisfy both zone-local and ordinary quorums.
-            size if size == LOCAL.into() && sizes & !bit(size) > bit(1) => self.replicas_max(),
+            size if size == usize::from(LOCAL) && sizes & !bit(size) > bit(1) => {
+                self.replicas_max()
+            }
             size => size,
         };
         (largest(self.barriers.sizes()), largest(self.write_sizes()))
