@@ -288,6 +288,8 @@ pub enum Group {
     Stream,
     /// Collaborative documents.
     Document,
+    /// JSON documents.
+    Json,
     /// Cardinality estimates.
     HyperLogLog,
     /// Geospatial indexes.
@@ -322,6 +324,7 @@ impl Group {
             Group::SortedSet => "sorted-set",
             Group::Stream => "stream",
             Group::Document => "document",
+            Group::Json => "json",
             Group::HyperLogLog => "hyperloglog",
             Group::Geo => "geo",
             Group::Connection => "connection",

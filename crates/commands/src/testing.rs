@@ -9,6 +9,7 @@ use trefoil_wire::{Args, Span};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families;
+use crate::hold::Hold;
 use crate::spec::{Command, Flags};
 
 /// When tests begin, Unix milliseconds.
@@ -19,6 +20,7 @@ pub(crate) struct Server {
     pub(crate) keyspace: Keyspace,
     pub(crate) db: u8,
     pub(crate) string_len_max: usize,
+    pub(crate) hold: Hold,
     writer: Writer,
     protocol: Protocol,
 }
@@ -35,6 +37,7 @@ impl Server {
             ),
             db: 0,
             string_len_max: 512 << 20,
+            hold: Hold::Long,
             writer,
             protocol: Protocol::Resp2,
         }
@@ -135,7 +138,7 @@ impl Server {
             out: Reply::new(buf, self.protocol),
             db: self.db,
             string_len_max: self.string_len_max,
-            hold: crate::Hold::Long,
+            hold: self.hold,
             first_key: None,
             wait: None,
         };

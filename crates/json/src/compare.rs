@@ -27,12 +27,10 @@ pub fn is_equal<'a, 'b>(
     if one.kind() != other.kind() {
         return Ok(false);
     }
-    if one.kind().is_container() {
-        budget.look_into(one)?;
-        budget.look_into(other)?;
-    }
     match one.kind() {
         Kind::Array => {
+            budget.look_into(one)?;
+            budget.look_into(other)?;
             let mut others = other.items();
             for item in one.items() {
                 match others.next() {
@@ -43,6 +41,7 @@ pub fn is_equal<'a, 'b>(
             Ok(others.next().is_none())
         }
         Kind::Object => {
+            budget.scan(one.size() + other.size())?;
             let mut count = 0;
             for (name, member) in one.members() {
                 budget.look_into(other)?;

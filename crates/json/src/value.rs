@@ -40,6 +40,17 @@ pub enum Step<'a> {
 }
 
 impl Step<'_> {
+    /// The approximate bytes that an owned step takes.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        /// The bytes that the allocator adds to a small allocation, roughly.
+        const OVERHEAD: usize = 16;
+        match self {
+            Step::Member(name) => size_of::<Self>() + name.escaped().len() + OVERHEAD,
+            Step::Index(_) => size_of::<Self>(),
+        }
+    }
+
     /// The same step, independent of its source.
     #[must_use]
     pub fn into_owned(self) -> Step<'static> {

@@ -13,6 +13,8 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, encode_command};
 
+use crate::table::Entry;
+
 /// The reply to a write that failed on one node and may have run on another. The cause follows.
 const PARTLY_EXECUTED: &str =
     "UNKNOWN the command was split across nodes and may have been executed in part: ";
@@ -34,31 +36,36 @@ pub struct Part {
 impl Part {
     /// Builds the subcommand for the keys that `is_own` selects among the arguments at `keys`.
     pub(crate) fn of(
-        args: Args<'_>,
+        (entry, args): (&Entry, Args<'_>),
         keys: &[usize],
         (home, within): (Arc<Home>, Shards),
         is_own: impl Fn(&[u8]) -> bool,
     ) -> Part {
         let (mut words, mut own) = (vec![args.name()], Vec::new());
+        let shared = if keys.is_empty() { 1 } else { end_of_keys(entry, args) };
         for (nth, &at) in keys.iter().enumerate().filter(|(_, at)| is_own(args.get(**at))) {
             // Each key takes the arguments up to the next key.
-            let end = keys.get(nth + 1).copied().unwrap_or(args.len());
+            let end = keys.get(nth + 1).copied().unwrap_or(shared);
             words.extend((at..end).map(|at| args.get(at)));
             own.push(nth);
         }
-        if keys.is_empty() {
-            words.extend((1..args.len()).map(|at| args.get(at)));
-        }
+        words.extend((shared..args.len()).map(|at| args.get(at)));
         let mut command = Vec::new();
         encode_command(&mut command, &words);
         Part { home, within, command, keys: own, is_for_leader: false }
     }
 }
 
+/// The index of the trailing arguments that apply to all keys, such as the path of JSON.MGET.
+fn end_of_keys(entry: &Entry, args: Args<'_>) -> usize {
+    let last = entry.spec.keys.last().map_or(-1, |keys| keys.last.min(-1));
+    args.len().saturating_add_signed(isize::from(last) + 1)
+}
+
 /// Whether the last of the keys at `keys` lacks an argument that the others have, as in
 /// `MSET a 1 b`. Only its part would fail, so such a command must not be split.
-pub(crate) fn is_incomplete(args: Args<'_>, keys: &[usize]) -> bool {
-    matches!(keys, [.., before, last] if last - before != args.len() - last)
+pub(crate) fn is_incomplete(entry: &Entry, args: Args<'_>, keys: &[usize]) -> bool {
+    matches!(keys, [.., before, last] if last - before != end_of_keys(entry, args) - last)
 }
 
 /// The remaining parts of a split command, and the replies so far.

@@ -10,7 +10,10 @@ use trefoil_commands::Events;
 use trefoil_config::event_classes::{BY_EVENT, BY_KEY, EVICTED, EXPIRED, GENERIC, NEW, class_of};
 use trefoil_store::once::is_reply_key;
 use trefoil_store::record::{Cause, Edit, Edits, Effect, LogBuffer};
+use trefoil_store::types::Registered;
 use trefoil_store::{Keyspace, Kind};
+
+const JSON: Kind = Kind::Other(Registered::Json);
 
 /// Something that happened to a key.
 struct Event {
@@ -97,7 +100,7 @@ fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
         }
         // Removing the last element deleted the key.
         Effect::Delete { cause: Cause::Command, .. } if !removal.is_empty() => {
-            let kinds = [Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet];
+            let kinds = [Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, JSON];
             let of_group = kinds.into_iter().find(|kind| removal.starts_with(initial(*kind)));
             let class = of_group.map_or(GENERIC, class_of);
             vec![Event::new(class, removal), Event::new(GENERIC, "del")]
@@ -114,6 +117,7 @@ fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
 /// The first letters of a type's event names, which match those of its commands.
 fn initial(kind: Kind) -> &'static [char] {
     match kind {
+        JSON => &['j'],
         Kind::String | Kind::Other(_) => &[],
         Kind::List => &['l', 'r'],
         Kind::Set => &['s'],

@@ -178,7 +178,7 @@ fn introduce(call: &mut NodeCall<'_>) {
         reply.bulk(if is_master { b"master" } else { b"replica" });
     }
     reply.bulk(b"modules");
-    reply.empty_array();
+    super::module::reply_modules(&mut reply);
 }
 
 #[cfg(test)]
@@ -201,9 +201,11 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         let fields = |proto: u32| {
+            let module = if proto == 3 { "%4" } else { "*8" };
             format!(
                 "$6 server $5 redis $7 version $5 7.2.4 $5 proto :{proto} $2 id :1 $4 mode \
-                 $10 standalone $4 role $6 master $7 modules *0"
+                 $10 standalone $4 role $6 master $7 modules *1 {module} $4 name $6 ReJSON \
+                 $3 ver :80000 $4 path $0  $4 args *0"
             )
         };
         node.check(

@@ -1,9 +1,15 @@
-//! MODULE. Modules are not supported, but tools list them when they connect.
+//! MODULE. No module can be loaded. Clients look for RedisJSON in the list of modules before they use
+//! the JSON commands, so it is listed, as in Redis 8.
 
 use trefoil_commands::{Command, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeHandler};
+use trefoil_wire::resp::Reply;
 
 use super::help::{container, help, reply_help};
+
+/// The name of RedisJSON, and the version whose commands are implemented.
+pub(super) const JSON_NAME: &str = "ReJSON";
+pub(super) const JSON_VERSION: i64 = 80_000;
 
 /// The family's commands.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[MODULE];
@@ -14,7 +20,7 @@ const MODULE: Command<NodeHandler> = Command {
         arity: -2,
         group: Group::Server,
         since: "4.0.0",
-        summary: "Groups the commands about modules, of which there are none.",
+        summary: "Groups the commands about modules.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -26,7 +32,7 @@ const MODULE: Command<NodeHandler> = Command {
                 &[
                     "MODULE <subcommand>. Subcommands are:",
                     "LIST",
-                    "    List modules: none, nothing is loaded into this server.",
+                    "    List the Redis modules whose commands are built into this server.",
                     "HELP",
                     "    Show this help.",
                 ],
@@ -39,17 +45,31 @@ const MODULE: Command<NodeHandler> = Command {
                 flags: Flags::ADMIN.with(Flags::NOSCRIPT),
                 group: Group::Server,
                 since: "4.0.0",
-                summary: "Lists modules: there are none.",
+                summary: "Lists the Redis modules whose commands are built in.",
                 tips: &["nondeterministic_output_order"],
                 ..Spec::BASE
             },
             |call| {
-                call.reply().array(0);
+                reply_modules(&mut call.reply());
                 Ok(Flow::Continue)
             },
         ),
     ],
 };
+
+/// The list of modules, which HELLO includes too.
+pub(super) fn reply_modules(reply: &mut Reply<'_>) {
+    reply.array(1);
+    reply.map(4);
+    reply.bulk(b"name");
+    reply.bulk(JSON_NAME.as_bytes());
+    reply.bulk(b"ver");
+    reply.integer(JSON_VERSION);
+    reply.bulk(b"path");
+    reply.bulk(b"");
+    reply.bulk(b"args");
+    reply.empty_array();
+}
 
 #[cfg(test)]
 mod tests {
@@ -57,9 +77,11 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn no_modules_are_listed() {
+    fn json_is_listed() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.check(&mut client, &[("MODULE LIST", "*0")]);
+        let listed = "*1 *8 $4 name $6 ReJSON $3 ver :80000 $4 path $0  $4 args *0";
+        node.check(&mut client, &[("MODULE LIST", listed)]);
+        assert!(node.run(&mut client, "INFO modules").contains("module:name=ReJSON,ver=80000,"));
     }
 }

@@ -11,8 +11,6 @@ use crate::{Budget, DEPTH_MAX, Kind, Numbers, OverBudget, Step, Value, is_equal}
 
 /// Bounds the stack. A path and one absolute path in its filter can both reach the deepest value.
 const RECURSION_MAX: usize = 2 * DEPTH_MAX + 16;
-/// The bytes that the allocator adds to a small allocation, roughly.
-const ALLOCATION_OVERHEAD: usize = 16;
 
 /// The matches so far.
 pub(super) struct Matches<'a, V> {
@@ -36,12 +34,7 @@ impl<V> Matches<'_, V> {
     fn add(&mut self, value: V, budget: &mut Budget) -> Walked {
         budget.keep(size_of::<V>())?;
         if let Some(trail) = &self.trail {
-            let name_len = |step: &Step<'_>| match step {
-                Step::Member(name) => name.escaped().len() + ALLOCATION_OVERHEAD,
-                Step::Index(_) => 0,
-            };
-            let names: usize = trail.iter().map(name_len).sum();
-            budget.keep(size_of_val(trail) + size_of_val(&trail[..]) + names)?;
+            budget.keep(size_of_val(trail) + trail.iter().map(Step::memory).sum::<usize>())?;
             self.locations.push(trail.iter().cloned().map(Step::into_owned).collect());
         }
         self.values.push(value);
@@ -133,6 +126,10 @@ impl<'a, 'b, V: Value<'a>> Evaluator<'b, V> {
             return Ok(());
         }
         self.budget.look_into(value)?;
+        // An edited object orders its members first, which a walk that ends early must pay for too.
+        if value.kind() == Kind::Object && found.limit != usize::MAX {
+            self.budget.scan(value.size())?;
+        }
         let members = value.members().map(|(name, member)| (Step::Member(name), member));
         let items = value.items().enumerate().map(|(index, item)| (Step::Index(index), item));
         for (step, child) in members.chain(items) {

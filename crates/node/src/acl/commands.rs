@@ -8,7 +8,7 @@ use super::rules::{Reason, is_word};
 use crate::table::{Entry, TABLE};
 
 /// All categories, in the order of ACL CAT.
-pub const CATEGORIES: [&str; 21] = [
+pub const CATEGORIES: [&str; 22] = [
     "keyspace",
     "read",
     "write",
@@ -30,6 +30,7 @@ pub const CATEGORIES: [&str; 21] = [
     "connection",
     "transaction",
     "scripting",
+    "json",
 ];
 
 /// Returns the commands and subcommands of a category, or `None` if there is no such category.
@@ -154,6 +155,7 @@ pub fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + use<> {
         ("connection", is_of(Group::Connection) || is_about_connections(spec)),
         ("transaction", is_of(Group::Transactions)),
         ("scripting", is_of(Group::Scripting)),
+        ("json", is_of(Group::Json)),
     ]
     .into_iter()
     .filter_map(|(name, is_in)| is_in.then_some(name))

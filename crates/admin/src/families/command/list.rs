@@ -1,16 +1,17 @@
 //! COMMAND LIST.
 
-use trefoil_commands::{CommandError, glob_match};
+use trefoil_commands::{CommandError, Group, glob_match};
 use trefoil_node::table::{Entry, TABLE};
 use trefoil_node::worker::{Flow, NodeCall};
 
 use trefoil_node::acl::categories;
 
+use crate::families::module::JSON_NAME;
+
 /// Which commands are listed.
 enum Filter<'a> {
     All,
-    /// Of a module: there are none.
-    Module,
+    Module(&'a [u8]),
     Category(&'a [u8]),
     Pattern(&'a [u8]),
 }
@@ -20,7 +21,7 @@ pub(super) fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is = |at: usize, word: &str| args.get(at).eq_ignore_ascii_case(word.as_bytes());
     let filter = match args.len() {
         2 => Filter::All,
-        5 if is(2, "FILTERBY") && is(3, "MODULE") => Filter::Module,
+        5 if is(2, "FILTERBY") && is(3, "MODULE") => Filter::Module(args.get(4)),
         5 if is(2, "FILTERBY") && is(3, "ACLCAT") => Filter::Category(args.get(4)),
         5 if is(2, "FILTERBY") && is(3, "PATTERN") => Filter::Pattern(args.get(4)),
         _ => return Err(CommandError::Syntax),
@@ -39,7 +40,9 @@ fn collect<'t>(entries: &'t [Entry], filter: &Filter<'_>, names: &mut Vec<&'t st
     for entry in entries {
         let is_listed = match filter {
             Filter::All => true,
-            Filter::Module => false,
+            Filter::Module(name) => {
+                *name == JSON_NAME.as_bytes() && entry.spec.group == Group::Json
+            }
             Filter::Category(wanted) => {
                 categories(entry).any(|category| wanted.eq_ignore_ascii_case(category.as_bytes()))
             }

@@ -136,6 +136,7 @@ fn commands() -> String {
         Group::SortedSet,
         Group::Stream,
         Group::Document,
+        Group::Json,
         Group::HyperLogLog,
         Group::Geo,
         Group::Generic,

@@ -60,6 +60,8 @@ fn all_commands_are_counted_listed_and_documented() {
             ("COMMAND DOCS none", "*0"),
         ],
     );
+    let json = node.run(&mut client, "COMMAND LIST FILTERBY MODULE ReJSON");
+    assert!(json.contains("$8 json.get") && !json.contains("$3 get"), "{json}");
     let bitmaps = node.run(&mut client, "COMMAND LIST FILTERBY ACLCAT bitmap");
     assert!(bitmaps.contains("$8 bitcount"), "{bitmaps}");
     for entry in TABLE.entries() {

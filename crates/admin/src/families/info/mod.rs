@@ -117,6 +117,7 @@ mod tests {
             "Stats",
             "Replication",
             "CPU",
+            "Modules",
             "Errorstats",
             "Cluster",
             "Keyspace",

@@ -4,7 +4,7 @@ use super::sections::{self, InfoContext, Section};
 use super::text::Lines;
 
 /// The sections that describe the process itself.
-const KEPT: [&str; 4] = ["Server", "Clients", "Stats", "CPU"];
+const KEPT: [&str; 5] = ["Server", "Clients", "Stats", "CPU", "Modules"];
 
 const OWN: &[Section] = &[
     sections::section("Persistence", |_, lines| lines.field("loading", 0)),

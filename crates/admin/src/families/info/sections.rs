@@ -21,6 +21,7 @@ use super::commands::{commandstats, errorstats, latencystats};
 use super::memory::memory;
 use super::replication::{self, replication};
 use super::text::Lines;
+use crate::families::module::{JSON_NAME, JSON_VERSION};
 
 /// What sections are written from.
 pub(super) struct InfoContext<'a> {
@@ -59,12 +60,18 @@ pub(super) const ALL: &[Section] = &[
     section("Stats", stats),
     section("Replication", replication),
     section("CPU", cpu),
+    section("Modules", modules),
     Section { is_default: false, ..section("Commandstats", commandstats) },
     section("Errorstats", errorstats),
     Section { is_default: false, ..section("Latencystats", latencystats) },
     section("Cluster", cluster),
     section("Keyspace", keyspace),
 ];
+
+fn modules(_: &InfoContext<'_>, lines: &mut Lines) {
+    let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+    lines.field("module", format_args!("name={JSON_NAME},ver={JSON_VERSION},{rest}"));
+}
 
 fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     let Node { counters, .. } = seen.node;

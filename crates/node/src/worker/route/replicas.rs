@@ -122,11 +122,13 @@ fn split(regions: &Regions, Command { entry, args, .. }: Command<'_>, shards: Sh
         // The arguments before the first key apply to all keys, so the command cannot be split.
         return Route::refuse(APART);
     }
-    if is_incomplete(args, &keys) {
+    if is_incomplete(entry, args, &keys) {
         return Route::refuse(wrong_arity(&entry.full_name));
     }
     let part = |(home, within): (Arc<Home>, Shards)| {
-        Part::of(args, &keys, (home, within), |key| within.has(shard_of_slot(slot_of(key))))
+        Part::of((entry, args), &keys, (home, within), |key| {
+            within.has(shard_of_slot(slot_of(key)))
+        })
     };
     Route::Split(homes.into_iter().map(part).collect())
 }

@@ -29,6 +29,10 @@ pub(super) fn span(mut slots: impl Iterator<Item = u16>) -> Span {
 
 /// The command's Redis Cluster tip on where to send it.
 pub(in crate::worker) fn request_policy(entry: &Entry) -> Option<&'static str> {
+    // JSON.MGET does not advertise the tip: clients that follow it take all arguments for keys.
+    if entry.spec.name == "json.mget" {
+        return Some("multi_shard");
+    }
     entry.spec.tips.iter().find_map(|tip| tip.strip_prefix("request_policy:"))
 }
 

@@ -31,7 +31,7 @@ impl Worker {
             // The arguments before the first key apply to all keys.
             return Some(CROSS_SLOT);
         }
-        if is_incomplete(args, &entry.key_indexes(args).collect::<Vec<_>>()) {
+        if is_incomplete(entry, args, &entry.key_indexes(args).collect::<Vec<_>>()) {
             return Some(Route::refuse(wrong_arity(&entry.full_name)));
         }
         if slots(entry, args).any(|slot| table.access(slot) == Access::Hold) {
@@ -94,7 +94,7 @@ impl Worker {
             let home = Arc::clone(&self.slots.homes[&shard]);
             let is_own = |key: &[u8]| table.owner(slot_of(key)) == shard;
             let is_for_leader = shard == table.own && self.writer.following_ms.is_some();
-            Part { is_for_leader, ..Part::of(args, &keys, (home, Shards::NONE), is_own) }
+            Part { is_for_leader, ..Part::of((entry, args), &keys, (home, Shards::NONE), is_own) }
         };
         Route::Split(shards.into_iter().map(part).collect())
     }

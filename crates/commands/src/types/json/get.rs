@@ -1,0 +1,208 @@
+//! JSON.GET and JSON.MGET.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use trefoil_json::{Path, Style, Text, Value};
+use trefoil_store::types::json::Node;
+use trefoil_wire::resp::Reply;
+
+use super::reply::{self, Format, no_path};
+use super::work::{Outcome, PARSED_PER_UNIT, Work, metered};
+use super::{KEY, OPTIONAL_PATH, PATH, READING};
+use crate::call::{Call, DataHandler};
+use crate::error::CommandError;
+use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
+
+pub(super) const GET: Command<DataHandler> = Command::new(
+    Spec {
+        name: "json.get",
+        summary: "Returns the values at one or more paths as JSON text.",
+        args: &[
+            KEY,
+            Arg::optional("indent", "INDENT", ArgKind::String),
+            Arg::optional("newline", "NEWLINE", ArgKind::String),
+            Arg::optional("space", "SPACE", ArgKind::String),
+            Arg { multiple: true, ..OPTIONAL_PATH },
+        ],
+        ..READING
+    },
+    |call| metered(call, get),
+);
+
+/// The arguments of JSON.GET.
+struct Request<'c> {
+    style: Style<'c>,
+    format: Format,
+    /// Kept apart from the others, so that the usual call allocates nothing.
+    first: Path<'c>,
+    others: Vec<Path<'c>>,
+}
+
+impl<'c> Request<'c> {
+    fn parse(call: &Call<'c, '_>, work: &mut Work) -> Outcome<Request<'c>> {
+        let (mut style, mut format) = (Style::default(), Format::Text);
+        let (mut first, mut others, mut rest) = (None, Vec::new(), 2..call.len());
+        while let Some(at) = rest.next() {
+            let mut operand = || rest.next().ok_or(CommandError::WrongArity("json.get"));
+            match at {
+                _ if call.is(at, "INDENT") => style.indent = call.arg(operand()?),
+                _ if call.is(at, "NEWLINE") => style.newline = call.arg(operand()?),
+                _ if call.is(at, "SPACE") => style.space = call.arg(operand()?),
+                _ if call.is(at, "FORMAT") => format = Format::parse(call, operand()?, "STRING")?,
+                // Replies never escape more than JSON requires.
+                _ if call.is(at, "NOESCAPE") => {}
+                _ if first.is_none() => first = Some(work.path(call.arg(at))?),
+                _ => {
+                    let path = work.path(call.arg(at))?;
+                    work.budget.keep(path.as_str().len() * PARSED_BYTES_PER_BYTE)?;
+                    others.push(path);
+                }
+            }
+        }
+        Ok(Request { style, format, first: first.map_or_else(|| work.path(b"."), Ok)?, others })
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &Path<'c>> {
+        std::iter::once(&self.first).chain(&self.others)
+    }
+}
+
+/// The memory of a parsed path for each byte of its text, roughly.
+const PARSED_BYTES_PER_BYTE: usize = 64;
+
+fn get(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
+    let (key, request) = (call.key(1), Request::parse(call, work)?);
+    let Some(root) = work.read(call.txn, &key)? else {
+        call.out.null();
+        return Ok(());
+    };
+    if request.format != Format::Text {
+        return expanded(&mut call.out, root, &request, work);
+    }
+    let (path, style) = (&request.first, request.style);
+    let text = match request.others[..] {
+        [] if path.is_root() && !path.is_legacy() && style.is_compact() => {
+            work.reply(root.size())?;
+            let text = root.text();
+            return reply::in_pieces(&mut call.out, text.len() + 2, |write| {
+                ["[", &text, "]"].into_iter().for_each(|piece| write(piece.as_bytes()));
+            });
+        }
+        [] => text_at(root, path, path.is_legacy(), work)?.ok_or_else(|| no_path(path, ""))?,
+        _ => by_path(root, &request, work)?.into(),
+    };
+    declare_style(&text, style, work)?;
+    reply::styled(&mut call.out, &text, style)
+}
+
+/// Declares what a style adds to a text.
+fn declare_style(text: &str, style: Style<'_>, work: &mut Work) -> Outcome {
+    if style.is_compact() {
+        return Ok(());
+    }
+    work.declare(2 * text.len() / PARSED_PER_UNIT)?;
+    let added = style.len_of(text) - text.len();
+    work.reply(added)?;
+    work.declare(added / PARSED_PER_UNIT)
+}
+
+/// The first match, or else an array of all matches.
+fn text_at<'a>(
+    root: Node<'a>,
+    path: &Path<'_>,
+    only_first: bool,
+    work: &mut Work,
+) -> Outcome<Option<Cow<'a, str>>> {
+    if only_first {
+        let value = match path.is_root() {
+            true => Some(root),
+            false => path.values(root, 1, &mut work.budget)?.pop(),
+        };
+        work.reply(value.map_or(0, Value::size))?;
+        return Ok(value.map(Value::text));
+    }
+    let values = path.values(root, usize::MAX, &mut work.budget)?;
+    let len = values.iter().map(|value| value.size() + 1).sum::<usize>() + 1;
+    work.reply(len)?;
+    let mut text = String::with_capacity(len);
+    text.push('[');
+    for (nth, value) in values.into_iter().enumerate() {
+        text.extend([if nth == 0 { "" } else { "," }, &value.text()]);
+    }
+    text.push(']');
+    Ok(Some(text.into()))
+}
+
+/// An object with a member for each distinct path. One JSONPath gives all of them that dialect.
+fn by_path(root: Node<'_>, request: &Request<'_>, work: &mut Work) -> Outcome<String> {
+    let is_legacy = request.paths().all(Path::is_legacy);
+    let (mut object, mut seen) = (String::new(), BTreeSet::new());
+    for path in request.paths().filter(|path| seen.insert(path.as_str())) {
+        let text = text_at(root, path, is_legacy, work)?;
+        let text = text.ok_or_else(|| no_path(path.as_str(), ""))?;
+        let before = if object.is_empty() { "{" } else { "," };
+        object.extend([before, Text::of_string(path.as_str()).as_str(), ":", &text]);
+    }
+    Ok(object + "}")
+}
+
+/// Replies with an array of matches for each path.
+fn expanded(
+    out: &mut Reply<'_>,
+    root: Node<'_>,
+    request: &Request<'_>,
+    work: &mut Work,
+) -> Outcome {
+    let mut matches = Vec::new();
+    for path in request.paths() {
+        let values = path.values(root, usize::MAX, &mut work.budget)?;
+        for value in &values {
+            work.expand(*value)?;
+            if request.format == Format::Scalars {
+                declare_style(&value.text(), request.style, work)?;
+            }
+        }
+        matches.push(values);
+    }
+    out.array(matches.len());
+    for values in matches {
+        out.array(values.len());
+        values.into_iter().try_for_each(|it| request.format.write(out, it, request.style))?;
+    }
+    Ok(())
+}
+
+pub(super) const MGET: Command<DataHandler> = Command::new(
+    Spec {
+        name: "json.mget",
+        arity: -3,
+        keys: &[KeySpec::up_to(1, 2, Access::Read)],
+        summary: "Returns the values at one path in several keys.",
+        args: &[Arg::several("key", ArgKind::Key(0)), PATH],
+        ..READING
+    },
+    |call| metered(call, mget),
+);
+
+fn mget(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
+    let (path, mut texts) = (work.path(call.arg(call.len() - 1))?, Vec::new());
+    for at in 1..call.len() - 1 {
+        let key = call.key(at);
+        // A key of another type counts as missing, as in MGET.
+        let text = match work.read(call.txn, &key).unwrap_or(None) {
+            Some(root) => text_at(root, &path, path.is_legacy(), work)?,
+            None => None,
+        };
+        texts.push(text.map(Cow::into_owned));
+    }
+    call.out.array(texts.len());
+    for text in texts {
+        match text {
+            Some(text) => call.out.bulk(text.as_bytes()),
+            None => call.out.null(),
+        }
+        call.out.buf.check_len()?;
+    }
+    Ok(())
+}
