@@ -9,8 +9,6 @@ use super::{Place, Write};
 use crate::record::codec::Table;
 use crate::record::{DecodeError, Note};
 
-/// The approximate size limit. The newest conflict is kept even if it exceeds this.
-const BYTES_MAX: usize = 16 << 20;
 /// The size of a conflict, excluding its names and values.
 const HEAD_BYTES: usize = 200;
 /// A new conflict is checked for duplicates against this many recent ones.
@@ -44,6 +42,9 @@ pub struct Conflicts {
 }
 
 impl Conflicts {
+    /// The approximate size limit. The newest conflict is kept even if it exceeds this.
+    pub(crate) const BYTES_MAX: usize = 16 << 20;
+
     /// Adds a conflict unless an earlier merge has, as when a snapshot and the log overlap. The
     /// newest `own` entries are from the same merge, which can hide equal elements of a list.
     pub(crate) fn add_new(&mut self, conflict: Conflict, own: usize) -> bool {
@@ -55,11 +56,11 @@ impl Conflicts {
     }
 
     pub(crate) fn add(&mut self, conflict: Conflict) {
-        self.bytes += size(&conflict);
+        self.bytes += conflict.size();
         self.total += 1;
         self.last.push_back(conflict);
-        while self.bytes > BYTES_MAX && self.last.len() > 1 {
-            self.bytes -= self.last.pop_front().map_or(0, |oldest| size(&oldest));
+        while self.bytes > Conflicts::BYTES_MAX && self.last.len() > 1 {
+            self.bytes -= self.last.pop_front().map_or(0, |oldest| oldest.size());
         }
     }
 
@@ -92,6 +93,12 @@ impl Conflicts {
 }
 
 impl Conflict {
+    /// The bytes that it counts for in the log.
+    pub(crate) fn size(&self) -> usize {
+        let Conflict { key, name, kept, lost, .. } = self;
+        HEAD_BYTES + key.len() + name.len() + kept.value.len() + lost.value.len()
+    }
+
     /// Appends it as a [`Note::Conflict`].
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let Conflict { table, key, name, kept, lost, types } = self;
@@ -127,11 +134,6 @@ impl Place {
     }
 }
 
-fn size(conflict: &Conflict) -> usize {
-    let Conflict { key, name, kept, lost, .. } = conflict;
-    HEAD_BYTES + key.len() + name.len() + kept.value.len() + lost.value.len()
-}
-
 #[cfg(test)]
 mod tests {
     use trefoil_clock::Dot;
@@ -153,7 +155,7 @@ mod tests {
         assert!(!conflicts.add_new(conflict(4, 4 << 20), 0));
         let kept: Vec<u8> = conflicts.newest().map(|it| it.lost.value[0]).collect();
         assert_eq!((kept, conflicts.total()), (vec![4, 3, 2], 5));
-        conflicts.add(conflict(9, 2 * BYTES_MAX));
+        conflicts.add(conflict(9, 2 * Conflicts::BYTES_MAX));
         assert_eq!(conflicts.newest().len(), 1, "however long it is");
         conflicts.clear();
         assert_eq!((conflicts.newest().len(), conflicts.bytes, conflicts.total()), (0, 0, 6));

@@ -240,7 +240,8 @@ impl KeyDelta {
         let narrow = |(_, scope, _): &Detail| *scope != Scope::Key;
         let may_be = matches!(effect, Effect::PutString { creates: false, .. });
         let is_narrow = may_be && self.details.iter().any(narrow);
-        let details: Vec<_> = self.details.extract_if(.., |detail| narrow(detail)).collect();
+        let mut details: Vec<_> = self.details.extract_if(.., |detail| narrow(detail)).collect();
+        details.sort_by(|a, b| a.0.cmp(&b.0));
         // An expiry leaves the deadline as the record's earlier effects have made it.
         let deadline = is_expiry.then(|| self.take(&Place::Deadline));
         if is_whole && !is_narrow {
@@ -257,7 +258,8 @@ impl KeyDelta {
                 continue;
             }
             let mut incoming = self.take(&place);
-            let detail = details.iter().find(|(at, ..)| *at == place);
+            let first = details.partition_point(|(at, ..)| *at < place);
+            let detail = details.get(first).filter(|(at, ..)| *at == place);
             if detail.is_none_or(|(_, scope, _)| *scope != Scope::Sum) {
                 let write = held.map(|value| Write::new(dot, value));
                 incoming.writes = Some(write.into_iter().collect());

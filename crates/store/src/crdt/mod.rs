@@ -321,8 +321,12 @@ impl DotMap {
     /// because one orphan can be what makes another an orphan.
     fn drop_stable_orphans(&mut self, stable: &VersionVector) {
         let orphans = self.hidden_orphans();
-        let mut writes = orphans.iter().flat_map(|place| self.cells[place].writes());
-        if writes.all(|write| stable.covers(write.dot)) {
+        let mut dots = orphans
+            .iter()
+            .map(|place| &self.cells[place])
+            .flat_map(|cell| cell.writes().iter().map(|write| write.dot).chain(cell.increments()));
+        if dots.all(|dot| stable.covers(dot)) {
+            drop(dots);
             orphans.iter().for_each(|place| drop(self.cells.remove(place)));
         }
     }

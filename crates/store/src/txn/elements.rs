@@ -99,7 +99,8 @@ impl Editor<'_, '_> {
             Some(ElementEdit::Put(name, value)) => self.put_encoded(name, value),
             Some(ElementEdit::Remove(name)) => _ = self.remove(name),
             Some(ElementEdit::RemoveOldest(count)) => self.remove_oldest(count),
-            Some(ElementEdit::Announce(_)) | None => {}
+            Some(ElementEdit::Announce(bytes)) => self.announce_encoded(bytes),
+            None => {}
         }
     }
 

@@ -1,5 +1,7 @@
 //! Changes JSON documents.
 
+use trefoil_json::{Kind as JsonKind, Value};
+
 use crate::key::Key;
 use crate::kind::Kind;
 use crate::types::json::edit::Operation;
@@ -28,8 +30,12 @@ impl Txn<'_> {
             let Ok(mut editor) = Editor::open(self, *key, Kind::Other(Registered::Json)) else {
                 return;
             };
-            // An effect can increment a place only once.
+            // An increment needs an effect of its own, or merges would take other edits of its counter for it.
             while let ([edit, rest @ ..], []) = (edits, &editor.added[..]) {
+                let counts = editor.is_merged() && matches!(edit.change, Change::Increment { .. });
+                if counts && editor.is_changed {
+                    break;
+                }
                 editor.edit_json(edit);
                 edits = rest;
             }
@@ -43,17 +49,19 @@ impl Txn<'_> {
 
 impl Editor<'_, '_> {
     fn edit_json(&mut self, edit: &JsonEdit<'_>) {
+        // Taking an id begins a record, which must not stay empty.
+        let kind = || Some(self.typed::<Json>().root()?.at(edit.path)?.kind());
         let inserts = match edit.change {
-            Change::Insert(_, items) => items.len() as u32,
-            Change::Append(_) => 1,
+            Change::Insert(_, items) if kind() == Some(JsonKind::Array) => items.len() as u32,
+            Change::Append(_) if kind() == Some(JsonKind::String) => 1,
             _ => 0,
         };
         let first = (inserts > 0).then(|| self.take_inserted(inserts));
         let operations = self.typed::<Json>().operations(edit, self.is_merged(), first);
-        let sweeps = self.is_merged() && !operations.is_empty();
+        let crdt = self.txn.keyspace.crdt().filter(|_| !operations.is_empty());
         self.apply_json(operations);
-        if sweeps {
-            self.apply_json(self.typed::<Json>().sweep());
+        if let Some(origin) = crdt.map(|crdt| crdt.known().origin) {
+            self.apply_json(self.typed::<Json>().sweep(origin));
         }
     }
 

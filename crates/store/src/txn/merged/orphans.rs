@@ -8,12 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::Dot;
 
 use super::show::{Stored, folded};
-use crate::crdt::{Changes, Conflict, DotMap, Place, StoredValue, Write};
+use crate::crdt::{Changes, Conflict, Conflicts, DotMap, Place, StoredValue, Write};
 use crate::key::Key;
 use crate::kind::Kind;
 use crate::txn::Txn;
 use crate::txn::elements::other_of;
 use crate::types::{Elements, Registered};
+
+/// A longer record gets no more conflicts. Each repeats the key, so they could outgrow any record.
+const RECORD_BYTES_MAX: usize = 1 << 30;
 
 /// Hidden elements, each with the name of the element that hides it.
 type Hidden = BTreeMap<Box<[u8]>, Box<[u8]>>;
@@ -61,7 +64,11 @@ impl Txn<'_> {
             (dots.newest(&place).unwrap_or(Dot::STABLE), shown)
         };
         let (mut causes, mut conflicts) = (BTreeMap::new(), Vec::new());
+        let mut room = Conflicts::BYTES_MAX.min(RECORD_BYTES_MAX.saturating_sub(self.record_len()));
         for (name, cause) in &hidden {
+            if room == 0 {
+                break;
+            }
             let (dot, Some(lost)) = write(name) else { continue };
             if is_new(dot) || !(was_hidden.contains_key(name) || was_absent.contains(&**name)) {
                 let kept = causes.entry(cause).or_insert_with(|| {
@@ -70,7 +77,9 @@ impl Txn<'_> {
                 });
                 let (key, name) = (key.bytes().into(), of.label(name).into());
                 let (kept, lost) = (kept.clone(), Write::new(dot, lost));
-                conflicts.push(Conflict { table: self.table, key, name, kept, lost, types: None });
+                let conflict = Conflict { table: self.table, key, name, kept, lost, types: None };
+                room = room.saturating_sub(conflict.size());
+                conflicts.push(conflict);
             }
         }
         for conflict in conflicts {

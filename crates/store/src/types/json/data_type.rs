@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::FeatureLevel;
@@ -21,8 +21,11 @@ use crate::types::{
 pub struct Json {
     pub(super) root: Slot,
     pub(super) totals: Totals,
-    /// No hidden element has been seen since the last sweep. Only an optimization.
-    pub(super) is_swept: AtomicBool,
+    /// The lengths of all names. The tree shares their prefixes, but records and copies do not.
+    pub(super) name_bytes: usize,
+    /// The origin plus one of the leader that knows of no hidden element, or 0. A follower does not
+    /// notice them, but it has a new origin when it leads again.
+    pub(super) swept_by: AtomicU64,
 }
 
 impl Json {
@@ -34,8 +37,17 @@ impl Json {
 
     fn of_text(text: &str) -> Json {
         let mut json = Json::default();
-        json.totals = json.root.set(&[], ROOT, Some(Content { rank: 0, hides: 0, text }));
+        json.set(ROOT, Some(Content { rank: 0, hides: 0, text }));
         json
+    }
+
+    /// Returns the change of the number of elements.
+    fn set(&mut self, name: &[u8], new: Option<Content<'_>>) -> isize {
+        let change = self.root.set(&[], name, new);
+        self.totals += change;
+        self.name_bytes =
+            self.name_bytes.wrapping_add_signed(change.elements * name.len() as isize);
+        change.elements
     }
 
     /// The top-level value. A stored document always has one.
@@ -53,7 +65,7 @@ impl Json {
         let (node, len) = (child.node(), path.len());
         for layer in child.slot.iter().flat_map(|slot| &slot.layers) {
             let Some(node) = node.filter(|node| node.layer_id() == Some(layer.id)) else {
-                let _ = layer.walk(path, &mut |name, _, _| self.report(name, len, visit));
+                let _ = layer.walk(path, &mut 0, &mut |name, _| self.report(name, len, visit));
                 continue;
             };
             for (key, _) in layer.rows.iter().filter(|(_, slot)| !slot.layers.is_empty()) {
@@ -66,7 +78,7 @@ impl Json {
 
     /// Reports an element that is hidden by the slot whose segments are its first `len` bytes.
     fn report(&self, name: &[u8], len: usize, visit: VisitHidden<'_>) -> ControlFlow<()> {
-        self.is_swept.store(false, Relaxed);
+        self.swept_by.store(0, Relaxed);
         let mut cause = [&name[..len], &[VALUE]].concat();
         if self.root.find(&cause).is_some_and(|it| it.written.is_none() && it.tombstone.is_some()) {
             cause[len] = TOMBSTONE;
@@ -169,9 +181,10 @@ impl Elements for Json {
     }
 
     fn memory(&self) -> usize {
-        // The root has no row.
-        size_of::<Json>()
-            + ((self.totals.text + self.totals.tree) as usize).saturating_sub(ROW_BYTES)
+        // The root has no row. Callers rely on the result being at least the encoded size.
+        let tree = (self.totals.tree as usize).saturating_sub(ROW_BYTES);
+        let encoded = self.name_bytes + 16 * self.totals.elements as usize;
+        size_of::<Json>() + self.totals.text as usize + tree.max(encoded)
     }
 
     fn value_of(&self, name: &[u8]) -> Option<Box<[u8]>> {
@@ -179,29 +192,20 @@ impl Elements for Json {
         Some(self.root.find(name)?.content(role == Role::Tombstone)?.encode(role).into())
     }
 
-    fn walk(&self, mut skip: u64, visit: Visit<'_>) {
-        let _ = self.root.walk(&mut Vec::new(), &mut |name, role, content| {
-            if skip == 0 {
-                return visit(name, &content.encode(role));
-            }
-            skip -= 1;
-            ControlFlow::Continue(())
+    fn walk(&self, skip: u64, visit: Visit<'_>) {
+        let _ = self.root.walk(&mut Vec::new(), &mut (skip as isize), &mut |name, content| {
+            visit(name, &content.encode(Role::of(name).expect("a stored name is valid")))
         });
     }
 
     fn put_element(&mut self, name: &[u8], value: &[u8]) {
         if let Some(content) = Role::of(name).and_then(|role| Content::decode(role, value)) {
-            self.totals += self.root.set(&[], name, Some(content));
+            self.set(name, Some(content));
         }
     }
 
     fn remove_element(&mut self, name: &[u8]) -> bool {
-        if Role::of(name).is_none() {
-            return false;
-        }
-        let change = self.root.set(&[], name, None);
-        self.totals += change;
-        change.elements < 0
+        Role::of(name).is_some() && self.set(name, None) < 0
     }
 
     /// Folds all edits into the root value.
@@ -224,8 +228,8 @@ impl Elements for Json {
         for segment in name::segments(name) {
             let Some(node) = child.node().filter(|it| it.layer_id() == Some(segment.layer)) else {
                 let (len, mut path) = (path.len(), name[..name.len() - 1].to_vec());
-                let report = &mut |name: &[u8], _, _: Content<'_>| self.report(name, len, visit);
-                let _ = self.root.find(name).map(|slot| slot.walk(&mut path, report));
+                let report = &mut |name: &[u8], _: Content<'_>| self.report(name, len, visit);
+                let _ = self.root.find(name).map(|slot| slot.walk(&mut path, &mut 0, report));
                 return;
             };
             segment.encode(&mut path);
@@ -235,8 +239,8 @@ impl Elements for Json {
     }
 
     fn duplicate(&self) -> Box<dyn Elements> {
-        let is_swept = self.is_swept.load(Relaxed).into();
-        Box::new(Json { root: self.root.clone(), totals: self.totals, is_swept })
+        let swept_by = self.swept_by.load(Relaxed).into();
+        Box::new(Json { root: self.root.clone(), swept_by, ..*self })
     }
 
     fn into_garbage(mut self: Box<Self>) -> Vec<Garbage> {

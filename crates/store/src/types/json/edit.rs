@@ -3,6 +3,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::Origin;
 use trefoil_json::{Kind, Number, Step, Text, Value};
 
 use super::data_type::Json;
@@ -107,11 +108,11 @@ impl Json {
     }
 
     /// The removal of the edits that concurrent writes have hidden.
-    pub(crate) fn sweep(&self) -> Vec<Operation> {
-        let mut removals = Vec::new();
-        if !self.is_swept.load(Relaxed) {
+    pub(crate) fn sweep(&self, origin: Origin) -> Vec<Operation> {
+        let (mut removals, own) = (Vec::new(), u64::from(origin.0) + 1);
+        if self.swept_by.load(Relaxed) != own {
             self.hidden(ROOT, &mut |name, _| removals.push(Operation::Remove(name.into())));
-            self.is_swept.store(true, Relaxed);
+            self.swept_by.store(own, Relaxed);
         }
         removals
     }
@@ -128,6 +129,15 @@ impl Json {
         match (&edit.change, at.child.node().map(|node| (node, node.kind())), first) {
             (Change::Set(text), ..) => out.set(&at, text.as_str()),
             (Change::Delete, Some(_), _) if !edit.path.is_empty() => {
+                // Redis deletes a document that JSON.DEL leaves empty, so a replica gets a JSON.SET.
+                let root = at.parent.filter(|_| !is_merged && edit.path.len() == 1);
+                if root.is_some_and(|root| !root.has_several_children()) {
+                    return self.operations(
+                        &JsonEdit { path: &[], change: Change::Clear },
+                        false,
+                        None,
+                    );
+                }
                 out.announce(|path| Patch::Delete(path).encode());
                 out.delete(&at);
             }
@@ -173,7 +183,7 @@ impl Operations<'_> {
 
     fn remove_below(&mut self, at: &Location<'_>) {
         for layer in at.child.slot.iter().flat_map(|slot| &slot.layers) {
-            let _ = layer.walk(&mut at.segments.clone(), &mut |name, _, _| {
+            let _ = layer.walk(&mut at.segments.clone(), &mut 0, &mut |name, _| {
                 self.list.push(Operation::Remove(name.into()));
                 ControlFlow::Continue(())
             });
@@ -252,8 +262,8 @@ impl Operations<'_> {
 
     fn append(&mut self, at: Location<'_>, string: Node<'_>, suffix: &Text, new: Inserted) {
         if suffix.value().kind() == Kind::String {
-            let last = string.edits.and_then(|edits| edits.rows.iter().next_back());
-            let position = between_any(last.map(|(key, _)| key), None, new);
+            let last = string.edits.and_then(|edits| edits.rows.before(&[u8::MAX]));
+            let position = between_any(last, None, new);
             self.announce(|path| Patch::Append(path).encode());
             self.put(&Location::below(at.segments, string, &position), 0, suffix.as_str());
         }

@@ -82,7 +82,8 @@ impl<'a> Node<'a> {
     pub(super) fn item_key(self, index: usize) -> ItemKey<'a> {
         let Some(edits) = self.edits else { return ItemKey { index, position: None } };
         let start = |key: &[u8], shift| ItemKey::decode(key).index.saturating_add_signed(shift);
-        let (mut shift, rows) = edits.rows.skip_early(|key, shift| start(key, shift) <= index);
+        let (skipped, rows) = edits.rows.seek(|key, before| start(key, before.items) <= index);
+        let mut shift = skipped.items;
         for (key, slot) in rows {
             let weight = item_weight(key, slot);
             if start(key, shift) > index {
@@ -95,6 +96,15 @@ impl<'a> Node<'a> {
             shift += weight;
         }
         ItemKey { index: index.saturating_add_signed(-shift), position: None }
+    }
+
+    /// Whether it is a container with at least two children. This stops early, unlike a count.
+    pub(super) fn has_several_children(self) -> bool {
+        let written = self.rows(Kind::Object).filter(|(_, slot)| slot.written.is_some());
+        let deleted_max = self.edits.map_or(0, |edits| edits.rows.counts().elements as usize);
+        written.take(2).count() == 2
+            || self.span.child_count() > deleted_max + 1
+            || self.child_count() > 1
     }
 
     fn slot(self, key: &[u8]) -> Option<&'a Slot> {
@@ -197,7 +207,7 @@ impl<'a> Value<'a> for Node<'a> {
     }
 
     fn child_count(self) -> usize {
-        let weight = self.edits.map_or(0, |edits| edits.rows.weight());
+        let weight = self.edits.map_or(0, |edits| edits.rows.counts().items);
         let members = self.rows(Kind::Object).map(|(key, _)| {
             let child = self.child(key);
             isize::from(child.node().is_some()) - isize::from(child.inherited.is_some())

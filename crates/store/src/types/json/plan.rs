@@ -11,6 +11,8 @@ use crate::txn::WrongType;
 pub const BYTES_MAX: usize = 64 << 20;
 /// The most bytes of elements that one command may add. Each element repeats its path.
 const LOGGED_MAX: usize = 4 * BYTES_MAX;
+/// The most bytes of element names in one document, so that one record can remove or copy them all.
+const NAME_BYTES_MAX: usize = 4 * BYTES_MAX;
 /// Changing an element takes as long as scanning this many bytes.
 const ELEMENT_WORK: usize = 256;
 
@@ -24,7 +26,7 @@ pub enum JsonError {
     #[error("recursion limit exceeded: a JSON document may nest at most 128 levels")]
     TooDeep,
     /// See [`BYTES_MAX`].
-    #[error("a JSON document may have at most 64 MiB, and one command may change at most 256 MiB")]
+    #[error("a JSON document may have at most 64 MiB of text and 256 MiB of edits")]
     TooLarge,
 }
 
@@ -38,7 +40,7 @@ impl From<WrongType> for JsonError {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     work: usize,
-    /// The approximate bytes that the edits log.
+    /// About the most bytes that the edits log.
     pub(crate) logged: usize,
     /// Whether all edits are then folded into the root value.
     pub(crate) folds: bool,
@@ -58,6 +60,7 @@ struct Estimate {
     added: usize,
     removed: usize,
     logged: usize,
+    names: usize,
     /// The memory of the tree that they need.
     tree: usize,
     work: usize,
@@ -102,10 +105,13 @@ impl Estimate {
         }
         // The edits below a removed value are removed one by one.
         let below = node.and_then(|node| node.edits).filter(|_| removed > size / 2);
-        self.work += below.map_or(0, |it| it.elements as usize * ELEMENT_WORK);
+        let removal = ELEMENT_WORK + json.name_bytes / json.totals.elements.max(1) as usize;
+        self.work += below.map_or(0, |it| it.rows.counts().elements as usize * removal);
         self.work += elements * ELEMENT_WORK;
         // A single leader logs the path twice.
-        self.logged += added + elements * (2 * at.map_or(0, |at| at.segments.len()) + 32);
+        let names = elements * at.map_or(0, |at| at.segments.len());
+        self.logged += added + 2 * names + 32 * elements;
+        self.names += names;
         self.tree += elements * ROW_BYTES + edit.path.len() * LAYER_BYTES;
         (self.added, self.removed) = (self.added + added, self.removed + removed);
         if self.logged > LOGGED_MAX { Err(JsonError::TooLarge) } else { Ok(()) }
@@ -124,15 +130,19 @@ impl Json {
         edits.iter().try_for_each(|edit| sum.add(self, edit, is_merged))?;
         let before = self.root().map_or(0, Value::size);
         let size = before.saturating_sub(sum.removed) + sum.added;
-        if size > BYTES_MAX.max(before) {
+        let names = self.name_bytes + sum.names;
+        if size > BYTES_MAX.max(before) || (sum.names > 0 && names > NAME_BYTES_MAX) {
             return Err(JsonError::TooLarge);
         }
         // Folding is a new write of the root, so it would hide concurrent edits. A fold takes
         // linear time, and happens only after edits have wasted half as many bytes.
-        let waste = (self.totals.tree + self.totals.obsolete) as usize + sum.tree + sum.removed;
+        let tree = names.max(self.totals.tree as usize + sum.tree);
+        let waste = tree + self.totals.obsolete as usize + sum.removed;
         let replaces = matches!(edits, [JsonEdit { path: [], change: Change::Set(_) }]);
         let folds = !is_merged && !replaces && waste > size / 2;
         let folded = if folds { size + self.totals.elements as usize * ELEMENT_WORK } else { 0 };
-        Ok(Plan { work: sum.work + sum.logged + folded, logged: sum.logged, folds })
+        // At worst, the edits also remove every element.
+        let logged = sum.logged + self.name_bytes + 16 * self.totals.elements as usize;
+        Ok(Plan { work: sum.work + sum.logged + folded, logged, folds })
     }
 }

@@ -6,8 +6,8 @@ use std::ops::{AddAssign, ControlFlow, Sub};
 
 use trefoil_json::{Packed, Value};
 
-use super::name::{Content, ItemKey, LayerId, Role, Segment, TOMBSTONE, VALUE, segments};
-use super::rows::{Row, Rows};
+use super::name::{Content, ItemKey, LayerId, Segment, TOMBSTONE, VALUE, segments};
+use super::rows::{Counts, Row, Rows};
 use crate::types::Garbage;
 
 /// The approximate memory of a row and of a layer, with their allocations.
@@ -15,7 +15,7 @@ pub(super) const ROW_BYTES: usize = size_of::<(Box<[u8]>, Slot)>() + 24;
 pub(super) const LAYER_BYTES: usize = size_of::<Layer>() + 32;
 
 /// A layer with fewer elements is freed at once.
-const GARBAGE_ELEMENTS_MIN: i64 = 64;
+const GARBAGE_ELEMENTS_MIN: isize = 64;
 
 /// A place in a document: the root, a member or an item.
 #[derive(Clone, Debug, Default)]
@@ -39,20 +39,17 @@ pub(super) struct Written {
 #[derive(Clone, Debug)]
 pub(super) struct Layer {
     pub(super) id: LayerId,
-    /// For an array, the weight is the change of its length.
     pub(super) rows: Rows<Slot>,
     /// No member has a higher rank.
     pub(super) rank_max: u64,
     /// The approximate change of the length of the value's text.
     pub(super) growth: isize,
-    /// The number of elements in and below its rows.
-    pub(super) elements: i64,
 }
 
 /// Sums over a part of the tree, or a change of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
-    pub(super) elements: i64,
+    pub(super) elements: isize,
     /// The memory of the texts.
     pub(super) text: isize,
     /// The memory of the tree.
@@ -82,8 +79,8 @@ impl Sub for Totals {
     }
 }
 
-/// Receives the name, role and content of an element.
-pub(super) type VisitElement<'v> = &'v mut dyn FnMut(&[u8], Role, Content<'_>) -> ControlFlow<()>;
+/// Receives the name and the content of an element.
+pub(super) type VisitElement<'v> = &'v mut dyn FnMut(&[u8], Content<'_>) -> ControlFlow<()>;
 
 impl Row for Slot {
     fn is_empty(&self) -> bool {
@@ -139,16 +136,19 @@ impl Slot {
     fn set_below(&mut self, to: Segment<'_>, name: &[u8], new: Option<Content<'_>>) -> Totals {
         let at = self.layers.binary_search_by_key(&to.layer, |it| it.id).unwrap_or_else(|at| {
             let rows = Rows::default();
-            let layer = Layer { id: to.layer, rows, rank_max: 0, growth: 0, elements: 0 };
+            let layer = Layer { id: to.layer, rows, rank_max: 0, growth: 0 };
             self.layers.reserve_exact(1);
             self.layers.insert(at, layer);
             at
         });
         let layer = &mut self.layers[at];
-        let weigh = if let LayerId::Items(_) = to.layer { item_weight } else { |_: &_, _: &_| 0 };
-        let change = layer.rows.update(to.key, weigh, |slot| slot.set(to.key, name, new));
+        let count: fn(&[u8], &Slot) -> Counts = match to.layer {
+            LayerId::Items(_) => |key, slot| slot.counts(item_weight(key, slot)),
+            _ => |_, slot| slot.counts(0),
+        };
+        let mut change = Totals::default();
+        layer.rows.update(to.key, count, |slot| change = slot.set(to.key, name, new));
         layer.growth += change.growth;
-        layer.elements += change.elements;
         if let ([VALUE], Some(content)) = (name, new) {
             layer.rank_max = layer.rank_max.max(content.rank);
         }
@@ -159,13 +159,22 @@ impl Slot {
         change
     }
 
+    fn own_elements(&self) -> isize {
+        isize::from(self.written.is_some()) + isize::from(self.tombstone.is_some())
+    }
+
+    fn counts(&self, items: isize) -> Counts {
+        let below = self.layers.iter().map(|layer| layer.rows.counts().elements);
+        Counts { items, elements: self.own_elements() + below.sum::<isize>() }
+    }
+
     /// The totals without the slots below.
     fn own_totals(&self, key: &[u8]) -> Totals {
         let written = self.written.as_ref();
         let obsolete = written.map(|it| it.hides).max(self.tombstone).unwrap_or(0) as isize;
         let row = if self.is_empty() { 0 } else { ROW_BYTES + key.len() };
         Totals {
-            elements: i64::from(written.is_some()) + i64::from(self.tombstone.is_some()),
+            elements: self.own_elements(),
             text: written.map_or(0, |it| it.text.memory()) as isize,
             tree: (row + self.layers.len() * LAYER_BYTES) as isize,
             obsolete,
@@ -173,35 +182,52 @@ impl Slot {
         }
     }
 
-    /// Visits the elements in and below this slot, whose segments are `path`.
-    pub(super) fn walk(&self, path: &mut Vec<u8>, visit: VisitElement<'_>) -> ControlFlow<()> {
+    /// Visits the elements in and below this slot, whose segments are `path`, after the first `skip`.
+    pub(super) fn walk(
+        &self,
+        path: &mut Vec<u8>,
+        skip: &mut isize,
+        visit: VisitElement<'_>,
+    ) -> ControlFlow<()> {
         for last in [VALUE, TOMBSTONE] {
-            let Some(content) = self.content(last == TOMBSTONE) else { continue };
-            path.push(last);
-            visit(path, Role::of(path).expect("a stored name is valid"), content)?;
-            path.pop();
+            match self.content(last == TOMBSTONE) {
+                Some(_) if *skip > 0 => *skip -= 1,
+                Some(content) => {
+                    path.push(last);
+                    visit(path, content)?;
+                    path.pop();
+                }
+                None => {}
+            }
         }
-        self.layers.iter().try_for_each(|layer| layer.walk(path, visit))
+        self.layers.iter().try_for_each(|layer| layer.walk(path, skip, visit))
     }
 
     /// Moves the large layers below this slot out, in parts that are quick to free.
     pub(super) fn take_garbage(&mut self, garbage: &mut Vec<Garbage>) {
-        for layer in self.layers.extract_if(.., |layer| layer.elements > GARBAGE_ELEMENTS_MIN) {
-            for mut rows in layer.rows.into_chunks() {
+        let is_large = |layer: &mut Layer| layer.rows.counts().elements > GARBAGE_ELEMENTS_MIN;
+        for layer in self.layers.extract_if(.., is_large) {
+            layer.rows.into_leaves(&mut |mut rows| {
                 rows.iter_mut().for_each(|(_, slot)| slot.take_garbage(garbage));
                 garbage.push(Box::new(rows));
-            }
+            });
         }
     }
 }
 
 impl Layer {
     /// Like [`Slot::walk`]. `path` leads to the slot that has this layer.
-    pub(super) fn walk(&self, path: &mut Vec<u8>, visit: VisitElement<'_>) -> ControlFlow<()> {
-        let len = path.len();
-        for (key, slot) in self.rows.iter() {
+    pub(super) fn walk(
+        &self,
+        path: &mut Vec<u8>,
+        skip: &mut isize,
+        visit: VisitElement<'_>,
+    ) -> ControlFlow<()> {
+        let (len, (skipped, rows)) = (path.len(), self.rows.seek(|_, it| it.elements <= *skip));
+        *skip -= skipped.elements;
+        for (key, slot) in rows {
             Segment { layer: self.id, key }.encode(path);
-            slot.walk(path, visit)?;
+            slot.walk(path, skip, visit)?;
             path.truncate(len);
         }
         ControlFlow::Continue(())

@@ -1,5 +1,7 @@
 //! Edits against a plain tree, and the limits.
 
+use std::ops::ControlFlow;
+
 use proptest::prelude::*;
 use trefoil_clock::Origin;
 use trefoil_json::{Kind, Name, Number, Step, Text, Value};
@@ -215,6 +217,11 @@ proptest! {
         pairs.iter().for_each(|(name, value)| copy.put_element(name, value));
         prop_assert_eq!((copy.to_pairs(), copy.memory()), (json.to_pairs(), json.memory()));
         prop_assert_eq!(Model::of(root(&*copy)), model);
+        for (skip, (expected, _)) in json.to_pairs().iter().enumerate() {
+            let mut first = Vec::new();
+            json.walk(skip as u64, &mut |name, _| ControlFlow::Break(name.clone_into(&mut first)));
+            prop_assert_eq!(&first, expected);
+        }
         prop_assert!(pairs.iter().all(|(name, _)| copy.remove_element(name)));
         prop_assert_eq!(copy.memory(), Registered::Json.create().memory());
     }
@@ -320,6 +327,17 @@ fn edits_beyond_the_limits_are_refused() {
     store.edit(&[], Change::Insert(0, &half)).expect("it fits");
     assert_eq!(store.edit(&[], Change::Insert(0, &half)), Err(JsonError::TooLarge));
     store.edit(&steps("0"), Change::Set(&half[0])).expect("it takes the place of as much");
+}
+
+#[test]
+fn the_paths_of_edits_are_limited_and_counted() {
+    let (mut store, name) = (Store::new(true), "n".repeat(1 << 20));
+    store.edit(&[], Change::Set(&text(&format!(r#"{{"{name}":[]}}"#)))).expect("it fits");
+    let items = vec![text("0"); 100];
+    let mut append = || store.edit(&steps(&name), Change::Insert(0, &items)).map(drop);
+    assert_eq!([append(), append(), append()], [Ok(()), Ok(()), Err(JsonError::TooLarge)]);
+    assert!(store.json().memory() > 200 << 20);
+    store.edit(&[], Change::Set(&text("0"))).expect("a document can always be replaced");
 }
 
 /// These bytes are in users' files.

@@ -162,6 +162,24 @@ fn equal_members_with_different_ranks_leave_no_metadata() {
     assert!(regions.iter().all(|it| log(it).is_empty() && it.keyspace.unsettled() == 0));
 }
 
+#[test]
+fn compaction_keeps_an_unstable_counter_that_another_type_hides() {
+    let mut regions = concurrently(&[], &[], true);
+    regions[0].run(b"k", &[Command::Delete]);
+    regions[0].run(b"k", &[Command::Set(1)]);
+    regions[1].run(b"k", &all(&[Add("n", Number::Integer(1))]));
+    regions[2].writer.now_ms += 9;
+    regions[2].run(b"k", &all(&[Set("", START)]));
+    assert!(deliver(&mut regions, 1, 0));
+    let keyspace = &regions[0].keyspace;
+    let mut keys = keyspace.crdt().expect("a region").keys(0, keyspace.key(b"k").stripe());
+    keys.known.update(b"k", |dots| dots.compact(&VersionVector::default()));
+    drop(keys);
+    deliver_all(&mut regions);
+    let expected = START.replacen(":1", ":2", 1);
+    assert_eq!([0, 1, 2].map(|at| shown(&mut regions[at], b"k")), [&*expected; 3]);
+}
+
 /// Returns its source.
 struct Constant(Vec<u8>);
 
