@@ -8,9 +8,11 @@ use trefoil_config::region_map::RegionMap;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::regions::check_handler;
+use trefoil_store::Kind;
 use trefoil_store::collection::Field;
 use trefoil_store::crdt::{Conflict, Write};
 use trefoil_store::txn::{Deadline, Txn, WrongType, set_handler};
+use trefoil_store::types::Registered;
 
 use super::fields::{Fields, write_all};
 use super::help::{container, help, reply_help};
@@ -43,6 +45,11 @@ const WRITES: Flags = Flags::ADMIN.with(Flags::WRITE).with(Flags::NO_MULTI);
 
 const ONE_REGION: CommandError =
     CommandError::Other("ERR conflicts only occur in multi-leader and leaderless modes");
+
+const NOT_RESOLVED: CommandError = CommandError::Other(
+    "ERR the value must be JSON, and the path must name one group of siblings as CONFLICT SIBLINGS \
+     shows it; otherwise use JSON.SET",
+);
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 const FIELD: Arg = Arg { optional: true, ..Arg::required("field", ArgKind::String) };
@@ -140,10 +147,16 @@ fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (key, db) = (node.keyspace.key(call.args.get(2)), call.session.db);
     let resolved = call.worker.run_alone(|node, writer| {
         let mut txn = Txn::single(&node.keyspace, writer, db, &key);
+        let is_json = txn.peek(&key).is_some_and(|it| it.kind == Kind::Other(Registered::Json));
         match name {
+            _ if is_json => {
+                if !txn.resolve_element(&key, name.unwrap_or(b"$"), value) {
+                    return Err(NOT_RESOLVED);
+                }
+            }
             None => drop(txn.put(&key, value.into(), Deadline::Keep)),
             Some(name) => {
-                let mut hash = txn.edit_hash(&key)?;
+                let mut hash = txn.edit_hash(&key).map_err(|WrongType| CommandError::WrongType)?;
                 let deadline = hash.view().get(name).and_then(|field| field.deadline);
                 hash.put(Field { name, value, deadline });
             }
@@ -151,7 +164,7 @@ fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         Ok(txn.commit())
     });
     let Some(resolved) = resolved else { return Ok(Flow::Retry) };
-    call.depends_on = resolved.map_err(|WrongType| CommandError::WrongType)?.depends_on;
+    call.depends_on = resolved?.depends_on;
     call.reply().ok();
     Ok(Flow::Continue)
 }

@@ -123,7 +123,7 @@ pub enum Note<'a> {
         /// Its source; empty: the latest value is shown.
         source: &'a [u8],
     },
-    /// A value gave way to another one, see [`crate::crdt::Conflict`]. Only in snapshots.
+    /// An entry of the conflict log, in a snapshot or in a record whose merge hides an edit.
     Conflict {
         /// Where.
         table: Table,

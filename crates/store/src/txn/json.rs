@@ -1,10 +1,10 @@
 //! Changes JSON documents.
 
-use trefoil_json::{Kind as JsonKind, Value};
+use trefoil_json::{Kind as JsonKind, Text, Value};
 
 use crate::key::Key;
 use crate::kind::Kind;
-use crate::types::json::edit::Operation;
+use crate::types::json::edit::{Operation, addressable_ancestor};
 use crate::types::json::{Change, Json, JsonEdit, JsonError, Plan};
 use crate::types::{Elements, Registered};
 
@@ -24,8 +24,16 @@ impl Txn<'_> {
         Ok(plan)
     }
 
+    /// Whether a delete of the root's last child deletes the key, as it does in Redis 8. In the merging
+    /// modes that would discard concurrent additions, so it happens only for a Redis source's commands.
+    #[must_use]
+    pub fn deletes_emptied_json(&self) -> bool {
+        !self.keyspace.is_merged() || self.writer.ignores_expiry
+    }
+
     /// Makes planned edits in order. One whose path no longer exists does nothing.
     pub fn edit_json(&mut self, key: &Key<'_>, mut edits: &[JsonEdit<'_>], plan: Plan) {
+        let rewritten = addressable_ancestor(edits).filter(|_| !self.keyspace.is_merged());
         while !edits.is_empty() {
             let Ok(mut editor) = Editor::open(self, *key, Kind::Other(Registered::Json)) else {
                 return;
@@ -36,8 +44,13 @@ impl Txn<'_> {
                 if counts && editor.is_changed {
                     break;
                 }
-                editor.edit_json(edit);
+                editor.edit_json(edit, rewritten.is_none());
                 edits = rest;
+            }
+            let root = editor.typed::<Json>().root().filter(|_| editor.is_changed);
+            if let Some((path, value)) = rewritten.and_then(|path| Some((path, root?.at(path)?))) {
+                let change = Change::Set(&Text::of_value(value));
+                editor.edit_json(&JsonEdit { path, change }, true);
             }
             let json = editor.typed::<Json>();
             if plan.folds && json.element_count() > 1 && editor.is_changed {
@@ -48,7 +61,7 @@ impl Txn<'_> {
 }
 
 impl Editor<'_, '_> {
-    fn edit_json(&mut self, edit: &JsonEdit<'_>) {
+    fn edit_json(&mut self, edit: &JsonEdit<'_>, announces: bool) {
         // Taking an id begins a record, which must not stay empty.
         let kind = || Some(self.typed::<Json>().root()?.at(edit.path)?.kind());
         let inserts = match edit.change {
@@ -57,7 +70,8 @@ impl Editor<'_, '_> {
             _ => 0,
         };
         let first = (inserts > 0).then(|| self.take_inserted(inserts));
-        let operations = self.typed::<Json>().operations(edit, self.is_merged(), first);
+        let mut operations = self.typed::<Json>().operations(edit, self.is_merged(), first);
+        operations.retain(|it| announces || !matches!(it, Operation::Announce(_)));
         let crdt = self.txn.keyspace.crdt().filter(|_| !operations.is_empty());
         self.apply_json(operations);
         if let Some(origin) = crdt.map(|crdt| crdt.known().origin) {

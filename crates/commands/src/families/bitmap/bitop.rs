@@ -90,7 +90,7 @@ impl Operation {
             Operation::Xor => join(first, other, |a, b| a ^ b),
             Operation::Not => {}
             Operation::Diff | Operation::Diff1 | Operation::AndOr => {
-                join(extra, other, |a, b| a | b)
+                join(extra, other, |a, b| a | b);
             }
             Operation::One => {
                 extra.resize(extra.len().max(first.len().min(other.len())), 0);

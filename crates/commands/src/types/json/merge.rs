@@ -39,7 +39,7 @@ fn merge(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     for (mut location, target) in targets {
         match target {
             Some(_) => {
-                patch_at(&mut location, target, patch.value(), &mut edits, &mut work.budget)?
+                patch_at(&mut location, target, patch.value(), &mut edits, &mut work.budget)?;
             }
             // RedisJSON stores a patch for a new key or member as it is, with its nulls.
             None => edits.push((location, Edit::Change(Change::Set(&text)))),

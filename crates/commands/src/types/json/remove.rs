@@ -25,7 +25,7 @@ pub(super) const FORGET: Command<DataHandler> = Command::new(
 
 fn delete(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let (key, path) = (call.key(1), work.last_path(call, 2)?);
-    let is_merged = call.txn.keyspace().is_merged();
+    let deletes_emptied = call.txn.deletes_emptied_json();
     let Some(root) = work.peek(call.txn, &key)? else {
         call.out.integer(0);
         return Ok(());
@@ -34,10 +34,8 @@ fn delete(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     outermost(&mut targets);
     let count = targets.len();
     let has_root = targets.iter().any(|(location, _)| location.is_empty());
-    // Redis 8 deletes the key with the last child of the root. In the merging modes that would
-    // discard the children that other replicas add concurrently, so the empty root stays.
     let children = targets.iter().filter(|(location, _)| location.len() == 1).count();
-    if has_root || (children > 0 && !is_merged && !has_more_children(root, children)) {
+    if has_root || (children > 0 && deletes_emptied && !has_more_children(root, children)) {
         call.txn.delete(&key);
     } else {
         let edits = targets.into_iter().map(|(at, _)| (at, Edit::Change(Change::Delete)));

@@ -5,12 +5,15 @@ use trefoil_clock::{Dot, ShardId};
 
 use crate::crdt::handler::shown;
 use crate::crdt::{
-    Changes, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, StoredValue, Write,
+    Changes, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, Place, StoredValue,
+    Write,
 };
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
+use crate::kind::Kind;
 use crate::record::{Effect, Note};
 use crate::sync::MutexGuard;
+use crate::txn::edit::Editor;
 use crate::txn::{Mode, Outcome, Txn, Writer};
 
 use super::catch_up;
@@ -68,6 +71,38 @@ impl Txn<'_> {
             (place.name().into(), writes.iter().map(|write| shown(place, write)).collect())
         });
         siblings.collect()
+    }
+
+    /// Replaces the siblings that [`Txn::siblings`] lists under `label` with `value`, as a conflict
+    /// handler would. Returns false, and changes nothing, unless the key has a registered type with
+    /// exactly one such group of siblings, and the value is valid there.
+    pub fn resolve_element(&mut self, key: &Key<'_>, label: &[u8], value: &[u8]) -> bool {
+        let (Some(crdt), Some(meta)) = (self.keyspace.crdt(), self.peek(key)) else { return false };
+        let keys = crdt.keys(self.table, key.stripe());
+        let dots = keys.known.get(key.bytes()).unwrap_or_default();
+        let found = dots.siblings().filter_map(|(place, writes)| match place {
+            Place::In(kind @ Kind::Other(of), name)
+                if *kind == meta.kind && *place.name() == *label =>
+            {
+                Some((name.clone(), of.resolved(name, &writes.last()?.value, value)?))
+            }
+            _ => None,
+        });
+        let found: Vec<_> = found.collect();
+        drop(dots);
+        drop(keys);
+        let ([(name, value)], Ok(mut editor)) = (&found[..], Editor::open(self, *key, meta.kind))
+        else {
+            return false;
+        };
+        editor.put_encoded(name, value);
+        let mut hidden = Vec::new();
+        editor
+            .value()
+            .as_other()
+            .inspect(|it| it.hidden(name, &mut |name, _| hidden.push(name.to_vec())));
+        hidden.iter().for_each(|name| _ = editor.remove(name));
+        true
     }
 
     /// Runs `merge`, which merges `delta` into `dots`, and logs the values that this hides.

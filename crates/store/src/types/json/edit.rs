@@ -55,6 +55,20 @@ pub enum Change<'e> {
     },
 }
 
+/// RedisJSON has no path to a member whose name starts with a space. If an edit has such a name, a
+/// single leader announces a write of this common ancestor instead of the edits.
+pub(crate) fn addressable_ancestor<'e>(edits: &[JsonEdit<'e>]) -> Option<&'e [Step<'e>]> {
+    let is_odd =
+        |step: &Step<'_>| matches!(step, Step::Member(it) if it.escaped().starts_with(' '));
+    let odd = edits.iter().find_map(|it| Some(&it.path[..it.path.iter().position(is_odd)?]))?;
+    // A deleted value is no ancestor of anything.
+    let shared = |edit: &JsonEdit<'_>| {
+        let parent = &edit.path[..edit.path.len().saturating_sub(1)];
+        parent.iter().zip(odd).take_while(|(a, b)| a == b).count()
+    };
+    Some(&odd[..edits.iter().map(shared).min()?])
+}
+
 /// A change of elements.
 #[derive(Debug)]
 pub(crate) enum Operation {

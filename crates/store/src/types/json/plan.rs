@@ -3,7 +3,7 @@
 use trefoil_json::{DEPTH_MAX, Text, Value};
 
 use super::data_type::Json;
-use super::edit::{Change, JsonEdit};
+use super::edit::{Change, JsonEdit, addressable_ancestor};
 use super::slot::{LAYER_BYTES, ROW_BYTES};
 use crate::txn::WrongType;
 
@@ -128,6 +128,10 @@ impl Json {
     ) -> Result<Plan, JsonError> {
         let mut sum = Estimate { logged: edits.len() * key_len, ..Estimate::default() };
         edits.iter().try_for_each(|edit| sum.add(self, edit, is_merged))?;
+        let rewritten = addressable_ancestor(edits).filter(|_| !is_merged);
+        if let Some(ancestor) = rewritten.and_then(|path| self.root()?.at(path)) {
+            sum.logged += ancestor.size() + sum.added;
+        }
         let before = self.root().map_or(0, Value::size);
         let size = before.saturating_sub(sum.removed) + sum.added;
         let names = self.name_bytes + sum.names;

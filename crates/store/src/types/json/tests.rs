@@ -61,14 +61,14 @@ impl Model {
         match (self, path, change) {
             (Model::Array(items), [Step::Index(at)], Change::Delete) => _ = items.remove(*at),
             (Model::Array(items), [Step::Index(at), rest @ ..], _) => {
-                items[*at].apply(rest, change)
+                items[*at].apply(rest, change);
             }
             (Model::Object(members), [Step::Member(name), rest @ ..], _) => {
                 match (members.iter().position(|it| it.0 == *name), rest, change) {
                     (Some(at), [], Change::Delete) => _ = members.remove(at),
                     (Some(at), ..) => members[at].1.apply(rest, change),
                     (None, [], Change::Set(it)) => {
-                        members.push((name.clone().into_owned(), of(it)))
+                        members.push((name.clone().into_owned(), of(it)));
                     }
                     _ => {}
                 }
@@ -135,7 +135,7 @@ pub(crate) fn random_edit(
         (_, 1) if !path.is_empty() => Change::Delete,
         (Kind::Array | Kind::Object, 2) => Change::Clear,
         (Kind::Object, _) => {
-            path.push(Step::Member(Name::new(["a", "b", "c", "\"", ""][draw(5)])));
+            path.push(Step::Member(Name::new(["a", "b", " c", "\"", ""][draw(5)])));
             Change::Set(&value)
         }
         (Kind::Array, 3..=5) => {
@@ -219,7 +219,7 @@ proptest! {
         prop_assert_eq!(Model::of(root(&*copy)), model);
         for (skip, (expected, _)) in json.to_pairs().iter().enumerate() {
             let mut first = Vec::new();
-            json.walk(skip as u64, &mut |name, _| ControlFlow::Break(name.clone_into(&mut first)));
+            json.walk(skip as u64, &mut |name, _| { name.clone_into(&mut first); ControlFlow::Break(()) });
             prop_assert_eq!(&first, expected);
         }
         prop_assert!(pairs.iter().all(|(name, _)| copy.remove_element(name)));

@@ -203,6 +203,22 @@ fn a_handler_chooses_among_values_and_their_edits_follow() {
     }
 }
 
+#[test]
+fn resolving_to_a_hidden_sibling_brings_its_edits_back() {
+    let first = all(&[Set("o", "[]"), Push("o", "1")]);
+    let mut regions = concurrently(&first, &all(&[Set("o", "7")]), true);
+    let Region { keyspace, writer, .. } = &mut regions[2];
+    let key = keyspace.key(b"k");
+    let mut txn = Txn::single(keyspace, writer, 0, &key);
+    assert!(!txn.resolve_element(&key, b"$.n", b"1") && !txn.resolve_element(&key, b"$.o", b"["));
+    assert!(txn.resolve_element(&key, b"$.o", b"[]") && txn.siblings(&key).is_empty());
+    txn.commit();
+    regions[2].publish();
+    deliver_all(&mut regions);
+    let expected = START.replace(r#"{"x":1}"#, "[1]");
+    assert_eq!([0, 1, 2].map(|at| shown(&mut regions[at], b"k")), [&*expected; 3]);
+}
+
 fn random() -> impl Strategy<Value = Command> {
     any::<u64>().prop_map(|seed| Command::Json(Random(seed)))
 }
