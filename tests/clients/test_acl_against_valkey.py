@@ -37,7 +37,11 @@ def ports(server, valkey):  # noqa: F811
 
 
 def common_fields(reply):
-    """Valkey has added database permissions to ACL GETUSER, and has dropped Redis 7.2's payload flag."""
+    """Valkey has added database permissions to ACL GETUSER, and has dropped Redis 7.2's payload flag.
+
+    It has the category `json` only with a module.
+    """
+    reply = re.sub(r"^\*22 (.*) \$4 json\s*$", r"*21 \1", reply)
     reply = re.sub(r" \$9 databases \$6 alldbs| \$\d+ (skip-)?sanitize-payload", "", reply)
     return re.sub(r"([*%~])\d+ (?=\$\d (flags|commands|on|off) )", r"\1 ", reply).strip()
 

@@ -112,4 +112,4 @@ def test_every_command_is_described_as_in_valkey(connections):
                 other, mine = sorted(set(other) - set(mine)), sorted(set(mine) - set(other))
             apart[name, field] = (other, mine)
     assert apart == DIFFERENT
-    assert {name for name in unknown if not name.startswith(OURS)} == REDIS_8
+    assert {name for name in unknown if not name.startswith((*OURS, "json."))} == REDIS_8
