@@ -80,7 +80,7 @@ impl<'p> Parser<'p, '_> {
     /// Counts a selector or an operand.
     fn count(&mut self) -> Parsed<()> {
         self.selectors += 1;
-        self.budget.spend(2)?;
+        self.budget.keep(size_of::<Segment<'_>>() + size_of::<Selector<'_>>())?;
         self.check_len()?;
         check(self.selectors, SELECTORS_MAX, "selectors")
     }

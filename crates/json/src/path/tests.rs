@@ -116,8 +116,8 @@ fn plain_lookups_are_cheap_in_large_documents() {
     let name = "n".repeat(100_000);
     let document = json!({"a": members.collect::<Model>(), "l": vec![7; 50_000], &name: 1});
     let document = packed(&document.to_string());
-    assert_eq!(run(&document, "$.a.m49999[-1]", 40).as_deref(), Ok("49999"));
-    assert_eq!(run(&document, "$.l[40000:40002]", 40).as_deref(), Ok("7,7"));
+    assert_eq!(run(&document, "$.a.m49999[-1]", 60).as_deref(), Ok("49999"));
+    assert_eq!(run(&document, "$.l[40000:40002]", 60).as_deref(), Ok("7,7"));
     assert_eq!(run(&document, &format!("$[\"{name}\"]"), UNITS).as_deref(), Ok("1"));
 }
 

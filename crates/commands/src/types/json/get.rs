@@ -54,9 +54,8 @@ impl<'c> Request<'c> {
                 _ if call.is(at, "NOESCAPE") => {}
                 _ if first.is_none() => first = Some(work.path(call.arg(at))?),
                 _ => {
-                    let path = work.path(call.arg(at))?;
-                    work.budget.keep(path.as_str().len() * PARSED_BYTES_PER_BYTE)?;
-                    others.push(path);
+                    work.budget.keep(size_of::<Path<'_>>())?;
+                    others.push(work.path(call.arg(at))?);
                 }
             }
         }
@@ -67,9 +66,6 @@ impl<'c> Request<'c> {
         std::iter::once(&self.first).chain(&self.others)
     }
 }
-
-/// The memory of a parsed path for each byte of its text, roughly.
-const PARSED_BYTES_PER_BYTE: usize = 64;
 
 fn get(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let (key, request) = (call.key(1), Request::parse(call, work)?);
