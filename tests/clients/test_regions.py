@@ -20,6 +20,7 @@ from conftest import free_port
 from founding import live_flags, start_together, wait_linked
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from test_feature_level import reach_new_level
 
 pytestmark = pytest.mark.trefoil
 
@@ -30,6 +31,7 @@ READERS = {
     b"list": lambda client, key: client.lrange(key, 0, -1),
     b"string": lambda client, key: client.get(key),
     b"stream": lambda client, key: client.dump(key),
+    b"ReJSON-RL": lambda client, key: client.dump(key),
     b"set": lambda client, key: client.smembers(key),
     b"hash": lambda client, key: client.hgetall(key),
     b"zset": lambda client, key: client.zrange(key, 0, -1, withscores=True),
@@ -207,6 +209,7 @@ def said(reply):
 
 def test_writing_at_the_same_time_means_what_the_documentation_says(regions):
     world = regions()
+    reach_new_level(world.nodes)
     clients = [node.one(decode_responses=True) for node in world.nodes]
     wrong = []
     for (before, first, second, question, answer), swapped in itertools.product(rows(), (False, True)):

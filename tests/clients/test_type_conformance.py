@@ -98,7 +98,7 @@ def converged(nodes, keys):
 
 
 def test_the_registry_has_the_known_types(node):
-    assert event_classes(node()).keys() >= {"stream", "document"}
+    assert event_classes(node()).keys() >= {"stream", "document", "ReJSON-RL"}
 
 
 @pytest.mark.parametrize("source", ["log", "snapshot", "snapshot and log"])
