@@ -8,6 +8,7 @@
 //! file. Time comes in with the [`txn::Writer`] of a worker, records go out through its buffer.
 
 pub mod access;
+mod amount;
 pub mod apply;
 mod arrivals;
 pub mod catalog;
@@ -27,6 +28,7 @@ mod kind;
 pub mod observer;
 pub mod once;
 mod ownership;
+pub mod position;
 mod prefetch;
 pub mod record;
 mod sequencer;

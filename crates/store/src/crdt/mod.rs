@@ -16,7 +16,6 @@
 //! * A place with an unstable write has a cell. During a type conflict, every place has one.
 //! * If partial deltas empty a key or change its type, its metadata stays until that is stable.
 
-mod amount;
 mod arena_map;
 mod cell;
 mod cells;
@@ -27,7 +26,6 @@ mod dot_store;
 pub(crate) mod effects;
 mod expiry_limits;
 pub(crate) mod handler;
-pub mod position;
 mod progress;
 pub(crate) mod restore;
 mod resume_points;
@@ -42,10 +40,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use crate::Kind;
+pub use crate::amount::Amount;
 pub use crate::ownership::ShardOwnership;
+pub use crate::position;
 use crate::record::DecodeError;
 use crate::types::{ElementEdit, MergeRule};
-pub use amount::Amount;
 use cell::Cell;
 pub use cell::{CellDelta, CellValue, Clocks, CounterRun, Write};
 use cells::{CellMut, Cells};

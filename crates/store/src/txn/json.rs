@@ -18,7 +18,7 @@ impl Txn<'_> {
     /// The key has another type, or the edits exceed a limit.
     pub fn plan_json(&mut self, key: &Key<'_>, edits: &[JsonEdit<'_>]) -> Result<Plan, JsonError> {
         let (is_merged, empty) = (self.keyspace.is_merged(), Json::default());
-        let json = self.peek_elements::<Json>(key)?.unwrap_or(&empty);
+        let json = self.peek_elements(key).map_err(|_| JsonError::WrongType)?.unwrap_or(&empty);
         let plan = json.plan(edits, key.bytes().len(), is_merged)?;
         self.check_room([plan.logged]).map_err(|_| JsonError::TooLarge)?;
         Ok(plan)

@@ -1,6 +1,6 @@
 //! JSON documents as a registered data type.
 
-use trefoil_json::{Text, Value};
+use trefoil_json::Value;
 use trefoil_store::Key;
 use trefoil_store::record::{Edit, Edits};
 use trefoil_store::txn::{Txn, WrongType};
@@ -17,22 +17,6 @@ pub(in crate::types) struct JsonSpec;
 
 fn root_of(value: &dyn Elements) -> Option<Node<'_>> {
     value.downcast::<Json>()?.root()
-}
-
-/// RedisJSON finds a member by an escaped name, but would add one without removing the escapes. This
-/// adds it first. valkey-json lacks JSON.MERGE and does not need it, so its error is ignored.
-const ADD_MEMBER: &[u8] = b"redis.pcall('JSON.MERGE',KEYS[1],ARGV[1],ARGV[2])";
-
-/// If the last step of a patch's path is a name with escapes: its parent, and a merge patch that adds it.
-fn escaped_member(path: &str) -> Option<(&str, String)> {
-    let open = path.strip_suffix("\"]")?;
-    // Within a name, a quote follows a backslash.
-    let (parent, name) = open.rsplit_once("[\"").filter(|(_, name)| name.contains('\\'))?;
-    let mut characters = name.chars();
-    let unescaped =
-        || characters.next().and_then(|it| if it == '\\' { characters.next() } else { Some(it) });
-    let name: String = std::iter::from_fn(unescaped).collect();
-    Some((parent, format!("{{{}:0}}", Text::of_string(&name).as_str())))
 }
 
 impl TypeSpec for JsonSpec {
@@ -109,9 +93,6 @@ impl TypeSpec for JsonSpec {
             };
             match (&mut patch, value) {
                 (Some(Patch::Set(path)), Some(value)) => {
-                    if let Some((parent, patch)) = escaped_member(path) {
-                        out(&[b"EVAL", ADD_MEMBER, b"1", key, parent.as_bytes(), patch.as_bytes()]);
-                    }
                     out(&[b"JSON.SET", key, path.as_bytes(), &value]);
                 }
                 (Some(Patch::Append(path)), Some(value)) => {

@@ -259,9 +259,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
     let deadline_in = |ms: u8| now_ms + u64::from(ms);
     match command {
         Command::Set(value) => drop(txn.put(key, (&text(value)[..]).into(), Deadline::None)),
-        Command::SetKeepingDeadline(value) => {
-            txn.put(key, (&text(value)[..]).into(), Deadline::Keep);
-        }
+        Command::SetKeepingDeadline(it) => _ = txn.put(key, text(it)[..].into(), Deadline::Keep),
         Command::SetItem(seed, deadline) => set_item(txn, key, seed, deadline),
         Command::Append => {
             if txn.string(key)?.is_some() {

@@ -12,8 +12,8 @@ use super::name::{
 };
 use super::node::{Child, Node, amount_of};
 use super::patch::{Patch, path_of};
-use crate::crdt::Amount;
-use crate::crdt::position::{Inserted, between_any};
+use crate::amount::Amount;
+use crate::position::{Inserted, between_any};
 use crate::types::Elements;
 
 /// In the merging modes, one edit may log this many bytes of tombstones. Beyond that it writes the
@@ -55,11 +55,13 @@ pub enum Change<'e> {
     },
 }
 
-/// RedisJSON has no path to a member whose name starts with a space. If an edit has such a name, a
-/// single leader announces a write of this common ancestor instead of the edits.
+/// RedisJSON cannot write to a path with a name that starts with a space, or has a quote or a backslash.
+/// If an edit has one, a single leader announces a write of this common ancestor instead of the edits.
 pub(crate) fn addressable_ancestor<'e>(edits: &[JsonEdit<'e>]) -> Option<&'e [Step<'e>]> {
-    let is_odd =
-        |step: &Step<'_>| matches!(step, Step::Member(it) if it.escaped().starts_with(' '));
+    let is_odd = |step: &Step<'_>| match step {
+        Step::Member(name) => name.escaped().starts_with(' ') || name.plain().contains(['"', '\\']),
+        Step::Index(_) => false,
+    };
     let odd = edits.iter().find_map(|it| Some(&it.path[..it.path.iter().position(is_odd)?]))?;
     // A deleted value is no ancestor of anything.
     let shared = |edit: &JsonEdit<'_>| {

@@ -3,8 +3,8 @@
 use trefoil_clock::Hlc;
 use trefoil_json::{DEPTH_MAX, Kind, Name, Text, Value};
 
-use crate::crdt::{Amount, position};
-use crate::varint;
+use crate::amount::Amount;
+use crate::{position, varint};
 
 /// The last byte of a name. It sorts a slot's own elements before those below it.
 pub(super) const VALUE: u8 = 0;

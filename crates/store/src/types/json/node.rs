@@ -6,7 +6,7 @@ use trefoil_json::{Kind, Name, Number, Span, Step, Value};
 
 use super::name::{Base, FLOAT_SUM, ItemKey, LayerId};
 use super::slot::{Layer, Slot, item_weight};
-use crate::crdt::Amount;
+use crate::amount::Amount;
 
 /// A value in a document.
 #[derive(Clone, Copy, Debug)]
@@ -232,7 +232,7 @@ impl<'a> Value<'a> for Node<'a> {
             let has_moved = slot.and_then(|it| it.written.as_ref()).is_some_and(|it| it.rank > 0);
             Some((name, Child { slot, inherited: Some(span) }.node().filter(|_| !has_moved)?))
         });
-        kept.chain(self.added_members())
+        kept.chain(std::iter::once(self).flat_map(Node::added_members))
     }
 
     fn items(self) -> impl Iterator<Item = Self> {

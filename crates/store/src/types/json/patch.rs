@@ -54,14 +54,12 @@ impl<'p> Patch<'p> {
     }
 }
 
-/// RedisJSON reads only the escapes of the quote and the backslash in a name.
+/// Names need no escapes: see `addressable_ancestor`.
 pub(super) fn path_of(steps: &[Step<'_>]) -> String {
     let mut path = String::from("$");
     for step in steps {
         let _ = match step {
-            Step::Member(name) => {
-                write!(path, "[\"{}\"]", name.plain().replace('\\', r"\\").replace('"', "\\\""))
-            }
+            Step::Member(name) => write!(path, "[\"{}\"]", name.plain()),
             Step::Index(index) => write!(path, "[{index}]"),
         };
     }

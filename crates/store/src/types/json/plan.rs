@@ -5,7 +5,6 @@ use trefoil_json::{DEPTH_MAX, Text, Value};
 use super::data_type::Json;
 use super::edit::{Change, JsonEdit, addressable_ancestor};
 use super::slot::{LAYER_BYTES, ROW_BYTES};
-use crate::txn::WrongType;
 
 /// A command cannot grow a document beyond about this many bytes of text.
 pub const BYTES_MAX: usize = 64 << 20;
@@ -28,12 +27,6 @@ pub enum JsonError {
     /// See [`BYTES_MAX`].
     #[error("a JSON document may have at most 64 MiB of text and 256 MiB of edits")]
     TooLarge,
-}
-
-impl From<WrongType> for JsonError {
-    fn from(_: WrongType) -> JsonError {
-        JsonError::WrongType
-    }
 }
 
 /// Permission to make a list of edits.

@@ -70,11 +70,11 @@ impl Amount {
         Amount(self.0.saturating_sub(other.0))
     }
 
-    pub(super) fn to_bytes(self) -> [u8; 16] {
+    pub(crate) fn to_bytes(self) -> [u8; 16] {
         self.0.to_le_bytes()
     }
 
-    pub(super) fn of_bytes(bytes: [u8; 16]) -> Amount {
+    pub(crate) fn of_bytes(bytes: [u8; 16]) -> Amount {
         Amount(i128::from_le_bytes(bytes))
     }
 }
