@@ -165,6 +165,13 @@ def test_following_a_source(node, options):
     assert one.ask("JSON.ARRAPPEND", "j", ".new", 1) == 1
 
 
+def test_an_edit_that_would_differ_from_the_source_stops_the_import(node, tmp_path):
+    commands = [[b"JSON.SET", b"twice", b"$", b"[1]"], [b"JSON.NUMINCRBY", b"twice", b"$[0,0]", b"1"]]
+    (tmp_path / "in.aof").write_bytes(b"".join(map(encode, commands)))
+    result = trefoil("import", tmp_path / "in.aof", "-p", node().port)
+    assert result.returncode != 0 and "matches a value twice" in result.stderr
+
+
 PLAIN = ["'", "a.b", "line\nbreak", "\0\x1f\x7f", "", "$", "*", "0", "[0]", "é😀"]
 # RedisJSON cannot write to a path with one of these names.
 AWKWARD = ['"', "\\", '\\"', " ", "\\u0041"]

@@ -24,11 +24,10 @@ impl Txn<'_> {
         Ok(plan)
     }
 
-    /// Whether a delete of the root's last child deletes the key, as it does in Redis 8. In the merging
-    /// modes that would discard concurrent additions, so it happens only for a Redis source's commands.
+    /// Whether the command comes from a Redis source, whose result it must reproduce.
     #[must_use]
-    pub fn deletes_emptied_json(&self) -> bool {
-        !self.keyspace.is_merged() || self.writer.ignores_expiry
+    pub fn replays_redis(&self) -> bool {
+        self.writer.ignores_expiry
     }
 
     /// Makes planned edits in order. One whose path no longer exists does nothing.

@@ -91,7 +91,13 @@ pub(super) fn update<'t, R>(
     if targets.is_empty() && path.is_legacy() {
         return no_match().map_or(Ok(results), Err);
     }
+    let matches = targets.len();
     innermost_first(&mut targets);
+    if targets.len() < matches && call.txn.replays_redis() {
+        return Err(CommandError::Other(
+            "ERR the path matches a value twice, which Redis edits twice and Trefoil once",
+        ));
+    }
     let edits = targets
         .into_iter()
         .flat_map(|(location, edits)| std::iter::repeat_n(location, edits.len()).zip(edits));

@@ -25,7 +25,9 @@ pub(super) const FORGET: Command<DataHandler> = Command::new(
 
 fn delete(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let (key, path) = (call.key(1), work.last_path(call, 2)?);
-    let deletes_emptied = call.txn.deletes_emptied_json();
+    // Redis 8 deletes the key with the last child of the root. In the merging modes that would
+    // discard the children that other replicas add concurrently, so the empty root stays.
+    let deletes_emptied = !call.txn.keyspace().is_merged() || call.txn.replays_redis();
     let Some(root) = work.peek(call.txn, &key)? else {
         call.out.integer(0);
         return Ok(());
