@@ -180,15 +180,15 @@ macro_rules! detects {
 
 detects! {
     detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
-    detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 1, ["P2", "P3:"];
+    detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 9, ["P2", "P3:"];
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
-    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 162, ["P3/P4"];
+    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 126, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 48, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 1, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
-    detects_a_forgotten_session: Manual, SessionForgotten, 7, ["P7"];
+    detects_a_forgotten_session: Manual, SessionForgotten, 42, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
-    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 1, ["P3", "P7"];
+    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 2, ["P3", "P7"];
     detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 5, ["P5"];
     detects_a_skipped_list_removal: Manual, ListRemovalLost, 2, ["state is history"];
     detects_a_repeated_list_removal: Manual, ListRemovalTwice, 2, ["state is history"];
@@ -196,23 +196,23 @@ detects! {
     detects_a_skipped_set_removal: Manual, SetRemovalLost, 2, ["state is history"];
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
     detects_replies_without_a_lease: Managed, LeaseNotChecked, 11, ["P9: lease"];
-    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 4, ["P9: epoch"];
-    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 1, ["P3/P4"];
-    detects_a_revocation_by_one_voter: Managed, OneVotersView, 42, ["rash revocation"];
-    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 106, ["P3/P4", "P9"];
+    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 1, ["P9: epoch"];
+    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 2, ["P3/P4"];
+    detects_a_revocation_by_one_voter: Managed, OneVotersView, 199, ["rash revocation"];
+    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 84, ["P3/P4", "P9"];
     detects_an_election_that_ignores_zones: Zones, ZonesCounted, 6, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 3, ["control log", "agreement"];
-    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["self-healing", "P9", "P3/P4", "agreement"];
+    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 2, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 113, ["P5: max-loss"];
-    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 1, ["honest errors"];
-    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 15, ["state is history", "deleted data", "P3/P4"];
+    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 8, ["honest errors"];
+    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 13, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 11, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
-    detects_an_import_that_is_not_replicated: Sharded, ImportUnreplicated, 52, ["deleted data", "P3/P4"];
+    detects_an_import_that_is_not_replicated: Sharded, ImportUnreplicated, 77, ["deleted data", "P3/P4"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 5, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 78, ["holdings"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 55, ["holdings"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
-    detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 54, ["P17"];
+    detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 31, ["P17"];
 }

@@ -33,19 +33,16 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
 /// A seed that exposes a rare defect. The test's output names a new one if it no longer does.
 fn known_seed(defect: Defect) -> u64 {
     match defect {
-        Defect::AnswersUnasked
-        | Defect::HoldsInMemory
-        | Defect::IdentityReused
-        | Defect::ReadsBlindly => 4,
+        Defect::HoldsUnheard | Defect::IdentityReused | Defect::ReadsBlindly => 4,
         Defect::CountsOneSet => 82,
-        Defect::Overtakes | Defect::SeesNothing => 3,
+        Defect::HoldsInMemory | Defect::Overtakes | Defect::SeesNothing => 3,
         Defect::HintsCount => 7,
-        Defect::HoldsUnheard => 54,
-        Defect::LeasesUnpromised => 25,
+        Defect::AnswersUnasked => 146,
+        Defect::LeasesUnpromised | Defect::WritesBlindly => 25,
         Defect::MergedUnowed => 21,
         Defect::OriginReused => 15,
         Defect::OrphansKept => 2,
-        Defect::WritesBlindly => 10,
+        Defect::ExpiryIsFinal => 6,
         _ => 0,
     }
 }
