@@ -61,8 +61,9 @@ def started(binary: str) -> Iterator[Server]:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     with tempfile.TemporaryDirectory() as folder:
-        words = [binary, "server", "--port", str(port), "--data-dir", folder, "--threads", "1"]
-        with subprocess.Popen(["taskset", "-c", str(CORES[0]), *words], stderr=subprocess.DEVNULL) as process:
+        words = [binary, "server", "--port", str(port), "--data-dir", folder, "--threads", "1", "--http", "off"]
+        words = ["taskset", "-c", str(CORES[0]), *words]
+        with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
             try:
                 time.sleep(2)
                 with socket.create_connection(("127.0.0.1", port)) as connection:

@@ -59,6 +59,7 @@ def increment_locked(client):
 @pytest.mark.parametrize("shape", [{"count": 3}, {"count": 4, "n": 3}], ids=["whole", "sharded"])
 def test_races_have_one_winner(replicas, shape):
     clients = replicas(**shape).clients()
+    until(lambda: all(it.info("server")["feature_level"] >= 3 for it in clients), "the level that JSON needs")
     contests = {
         "set": (["DEL", "k"], lambda it: it.set("k", 1, nx=True)),
         "hsetnx": (["DEL", "k"], lambda it: it.hsetnx("k", "f", 1)),
@@ -67,6 +68,8 @@ def test_races_have_one_winner(replicas, shape):
         "getdel": (["SET", "k", 1], lambda it: it.getdel("k")),
         "ifne": (["DEL", "k"], lambda it: it.execute_command("SET", "k", 1, "IFNE", 1)),
         "delex": (["SET", "k", 1], lambda it: it.execute_command("DELEX", "k", "IFEQ", 1)),
+        "json nx": (["DEL", "j"], lambda it: it.execute_command("JSON.SET", "j", "$", 1, "NX")),
+        "arrpop": (["JSON.SET", "j", "$", "[1]"], lambda it: it.execute_command("JSON.ARRPOP", "j", ".")),
         "lpop": (["RPUSH", "k", 1], lambda it: it.lpop("k")),
         "spop": (["SADD", "k", 1], lambda it: it.spop("k")),
         "group": (["XADD", "s", "*", "f", 1], lambda it: it.xreadgroup("g", "c", {"s": ">"})),

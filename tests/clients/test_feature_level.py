@@ -87,6 +87,9 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
             others[0].ask("ONCE", "id", "INCR", "n")
         with pytest.raises(redis.ResponseError, match="'xadd idmp' needs feature level 3"):
             others[0].ask("XADD", "s", "IDMPAUTO", "p", "*", "f", "v")
+        for rule in ("-@json", "+json.get", "(~* +delex)", "+client|capa"):
+            with pytest.raises(redis.ResponseError, match=r"'ACL rule for .*' needs feature level 3"):
+                others[0].ask("ACL", "SETUSER", "app", "+get", rule)
         seen = status(others[0])
         assert (seen["upgrade"]["finished"], len(seen["upgrade"]["waiting-for"])) == (False, 1)
         (alert,) = [it for it in seen["alerts"] if it["kind"] == "versions"]

@@ -91,6 +91,12 @@ def test_the_limits_on_paths(ask, path, error):
     assert ask("JSON.GET", "j") == nested(100)
 
 
+def test_repeating_a_key_does_not_raise_the_budget(ask):
+    ask("JSON.SET", "j", "$", "[" + ",".join(['{"a":12345}'] * 40_000) + "]")
+    with pytest.raises(redis.ResponseError, match="too many values"):
+        ask("JSON.MGET", *["j"] * 2_000, "$[?@.a<0]")
+
+
 EVENTS = {
     'JSON.SET j $ {"n":1,"s":"","on":true,"list":[]}': "json.set",
     "JSON.SET j $.n 2": "json.set",
@@ -130,7 +136,8 @@ def test_each_write_raises_its_event_on_the_leader_and_a_follower(cluster):
 
 def test_acls(server, ask):
     ask("JSON.MSET", "open", "$", "[1]", "secret", "$", "[2]")
-    users = {"reader": ["+@read", "~*"], "editor": ["+@json", "~open", "%R~secret"], "guest": ["+@all", "-@json", "~*"]}
+    editor = ["+@json", "~open", "%R~secret", "%W~inbox"]
+    users = {"reader": ["+@read", "~*"], "editor": editor, "guest": ["+@all", "-@json", "~*"]}
     allowed = {
         "JSON.GET secret": {"reader", "editor"},
         "JSON.MGET open secret $": {"reader", "editor"},
@@ -138,6 +145,7 @@ def test_acls(server, ask):
         "JSON.DEBUG MEMORY other": {"reader"},
         "JSON.ARRAPPEND open $ 3": {"editor"},
         "JSON.ARRPOP secret": set(),
+        "JSON.DEL inbox $[?(@>1)]": set(),
         "JSON.MSET open $ 0 secret $ 0": set(),
         "TYPE open": {"reader", "guest"},
     }

@@ -92,6 +92,15 @@ def test_the_commands_are_described_and_permitted_as_in_redis(oracle, node):
         assert ours == theirs, rules
 
 
+def test_a_fatal_delivery_count_stays_the_highest(node):
+    one = node()
+    for line in ("XADD s 1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >", "XNACK s g FATAL IDS 1 1"):
+        one.ask(*line.split())
+    for line in ("XCLAIM s g b 0 1", "XREADGROUP GROUP g b STREAMS s 0"):
+        one.ask(*line.split())
+        assert one.ask("XPENDING", "s", "g", "-", "+", 1)[0][3] == 2**63 - 1
+
+
 def test_scripts_get_the_same_replies(oracle, node):
     script = b"local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'table' and reply.err and 'error' or reply"
     commands = [

@@ -1,19 +1,33 @@
 //! Finds the boundaries of values in canonical text, which is valid and has no whitespace.
 
 /// The position after the string whose opening quote is at `start`.
+#[inline]
 pub(crate) fn string_end(text: &[u8], start: usize) -> usize {
-    /// Most strings end before a vector search would have paid for its set-up.
-    const SHORT: usize = 16;
     let mut at = start + 1;
     loop {
-        let (near, far) = text[at..].split_at(SHORT.min(text.len() - at));
-        let found = near.iter().position(|byte| matches!(byte, b'"' | b'\\'));
-        let found = found.or_else(|| Some(SHORT + memchr::memchr2(b'"', b'\\', far)?));
-        at += found.expect("a string is closed");
+        at += quote_or_backslash(&text[at..]).expect("a string is closed");
         if text[at] == b'"' {
             return at + 1;
         }
         at += 2;
+    }
+}
+
+#[inline]
+fn quote_or_backslash(text: &[u8]) -> Option<usize> {
+    const ONES: u128 = u128::MAX / 0xff;
+    // Most strings end before a vector search would have paid for its set-up, so the first bytes
+    // are compared as one integer. The lowest set bit of a result marks the first equal byte.
+    let near = text.first_chunk().map_or(0, |bytes| {
+        let differences =
+            [b'"', b'\\'].map(|it| u128::from_le_bytes(*bytes) ^ (ONES * u128::from(it)));
+        let [quotes, backslashes] = differences.map(|it| it.wrapping_sub(ONES) & !it & (ONES << 7));
+        quotes | backslashes
+    });
+    if near == 0 {
+        memchr::memchr2(b'"', b'\\', text)
+    } else {
+        Some(near.trailing_zeros() as usize / 8)
     }
 }
 

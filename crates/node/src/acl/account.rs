@@ -91,6 +91,13 @@ impl Account {
         Change { name: self.name.to_vec(), value: Some(value) }
     }
 
+    /// A command or category in a change's rules for which release 0.2.0 would disable the user.
+    pub fn level_3_name(change: &Change) -> Option<String> {
+        let rules = Account::decode(&change.name, change.value.as_ref()?).user.describe();
+        super::commands::level_3_name(&rules)
+            .map(|name| name.escape_ascii().to_string().replace(')', ""))
+    }
+
     /// Decodes a catalog entry. An entry that cannot be read gives a user without any permission.
     pub(super) fn decode(name: &[u8], value: &[u8]) -> Account {
         let decoded = value.split_first_chunk().and_then(|(key, rest)| {

@@ -33,6 +33,22 @@ pub const CATEGORIES: [&str; 22] = [
     "json",
 ];
 
+/// The names that release 0.2.0 cannot read in a rule, with all that continue them after `.` or `|`.
+const SINCE_LEVEL_3: &str = "@json client|capa cluster|replace-shard commandlog debug|type-sample \
+    debug|types delex digest doc json once replication|accept-clock replication|clock \
+    session|outcome xackdel xdelex xnack";
+
+/// The first name in a user's description that needs feature level 3.
+pub(super) fn level_3_name(description: &[u8]) -> Option<&[u8]> {
+    let words = description.split(|byte| *byte == b' ');
+    let words = words.map(|word| word.strip_prefix(b"(").unwrap_or(word));
+    let mut names = words.filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
+    names.find(|name| {
+        let rest = |new: &str| name.strip_prefix(new.as_bytes());
+        SINCE_LEVEL_3.split(' ').any(|new| matches!(rest(new), Some([] | [b'.' | b'|' | b')', ..])))
+    })
+}
+
 /// Returns the commands and subcommands of a category, or `None` if there is no such category.
 pub fn commands_in(name: &[u8]) -> Option<Vec<&'static Entry>> {
     let name = CATEGORIES.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))?;

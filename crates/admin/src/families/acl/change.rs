@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::acl::{Account, NewChannels, User, check_name, file};
 use trefoil_node::clients::{DEFAULT_USER, Mark};
@@ -25,7 +26,16 @@ fn change_users(
     call: &mut NodeCall<'_>,
     plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
 ) -> Result<Flow, CommandError> {
-    if !call.change_catalog(Namespace::Users, plan)? {
+    let checked = |node: &Node| {
+        let changes = plan(node)?;
+        if let Some(name) = changes.iter().find_map(Account::level_3_name) {
+            let allowed =
+                node.feature_level.check(FeatureLevel::V0_3, &format!("ACL rule for {name}"));
+            allowed.map_err(CommandError::Detailed)?;
+        }
+        Ok(changes)
+    };
+    if !call.change_catalog(Namespace::Users, checked)? {
         return Ok(Flow::Retry);
     }
     if call.session.login.refresh(&call.worker.node) {

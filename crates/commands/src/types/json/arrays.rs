@@ -122,7 +122,7 @@ pub(super) const ARRTRIM: Command<DataHandler> = Command::new(
     Spec {
         arity: 5,
         flags: WRITES,
-        keys: &[KeySpec::one(1, Access::Remove)],
+        keys: &[KeySpec::one(1, Access::ReadDelete)],
         summary: "Keeps only an inclusive range of arrays, and returns their new lengths.",
         args: &[
             KEY,

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use trefoil_json::{Path, Style, Text, Value};
+use trefoil_json::{Budget, Path, Style, Text, Value};
 use trefoil_store::types::json::Node;
 use trefoil_wire::resp::Reply;
 
@@ -183,10 +183,17 @@ pub(super) const MGET: Command<DataHandler> = Command::new(
 
 fn mget(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let (path, mut texts) = (work.path(call.arg(call.len() - 1))?, Vec::new());
+    let mut seen = BTreeSet::new();
     for at in 1..call.len() - 1 {
-        let key = call.key(at);
+        let (key, budget) = (call.key(at), work.budget.left());
         // A key of another type counts as missing, as in MGET.
-        let text = match work.read(call.txn, &key).unwrap_or(None) {
+        let is_repeated = !seen.insert(call.arg(at));
+        let root = work.read(call.txn, &key).unwrap_or(None);
+        if is_repeated {
+            // A document adds to the budget only once.
+            work.budget = Budget::new(budget);
+        }
+        let text = match root {
             Some(root) => text_at(root, &path, path.is_legacy(), work)?,
             None => None,
         };

@@ -75,7 +75,8 @@ const READING: Spec = Spec {
 };
 const WRITING: Spec = Spec {
     flags: STORES,
-    keys: &[KeySpec::one(1, Access::Update)],
+    // The filter of a path can test any value, so each write needs permission to read.
+    keys: &[KeySpec::one(1, Access::ReadUpdate)],
     level: FeatureLevel::V0_3,
     ..READING
 };

@@ -11,7 +11,7 @@ use crate::flag_sets::WRITES;
 use crate::spec::{Access, Command, KeySpec, Spec};
 
 const REMOVING: Spec =
-    Spec { flags: WRITES, keys: &[KeySpec::one(1, Access::Remove)], ..writing("json.del") };
+    Spec { flags: WRITES, keys: &[KeySpec::one(1, Access::ReadDelete)], ..writing("json.del") };
 
 pub(super) const DEL: Command<DataHandler> = Command::new(
     Spec { summary: "Deletes values, and returns their number.", ..REMOVING },

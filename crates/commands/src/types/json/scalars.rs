@@ -12,14 +12,12 @@ use super::{KEY, OPTIONAL_PATH, PATH, VALUE, writing};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::WRITES;
-use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
+use crate::spec::{Arg, ArgKind, Command, Spec};
 
 const fn arithmetic(name: &'static str, summary: &'static str) -> Spec {
     const ARGS: &[Arg] = &[KEY, PATH, Arg::required("number", ArgKind::Double)];
-    Spec { arity: 4, keys: READ_UPDATE, summary, args: ARGS, ..writing(name) }
+    Spec { arity: 4, summary, args: ARGS, ..writing(name) }
 }
-
-const READ_UPDATE: &[KeySpec] = &[KeySpec::one(1, Access::ReadUpdate)];
 
 pub(super) const NUMINCRBY: Command<DataHandler> = Command::new(
     arithmetic("json.numincrby", "Adds to numbers, and returns the results."),
@@ -102,7 +100,6 @@ pub(super) const TOGGLE: Command<DataHandler> = Command::new(
     Spec {
         arity: -2,
         flags: WRITES,
-        keys: READ_UPDATE,
         summary: "Inverts booleans, and returns the results.",
         ..writing("json.toggle")
     },

@@ -141,7 +141,7 @@ fn set_document(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) const MSET: Command<DataHandler> = Command::new(
     Spec {
         arity: -4,
-        keys: &[KeySpec::to_end(1, 3, Access::Update)],
+        keys: &[KeySpec::to_end(1, 3, Access::ReadUpdate)],
         summary: "Sets values in several keys atomically.",
         args: &[Arg::several("triplet", ArgKind::Block(&[KEY, PATH, VALUE]))],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],

@@ -96,7 +96,8 @@ impl<'c> Claim<'c> {
             None if self.forces => 1,
             _ => return Outcome::Skipped,
         };
-        let deliveries = self.deliveries.unwrap_or(before.saturating_add((!self.just_ids).into()));
+        let counted = before.saturating_add((!self.just_ids).into()).min(i64::MAX as u64);
+        let deliveries = self.deliveries.unwrap_or(counted);
         let delivered_ms = self.delivered_ms.unwrap_or(now_ms);
         stream.mark_active(group, consumer);
         stream.put_pending(group, Pending { id, consumer, delivered_ms, deliveries });

@@ -342,7 +342,7 @@ fn redeliver(
     };
     reply::entry(out, entry);
     let pending = stream.view().group(group).and_then(|group| group.pending(id));
-    let deliveries = pending.map_or(1, |pending| pending.deliveries.saturating_add(1));
+    let deliveries = pending.map_or(1, |pending| pending.deliveries.min(i64::MAX as u64 - 1) + 1);
     stream.put_pending(group, Pending { id, consumer, delivered_ms, deliveries });
 }
 

@@ -13,7 +13,7 @@ use crate::table::{Entry, TABLE};
 const ALWAYS: &str = "once setnx msetnx getset getdel delifeq hsetnx hgetdel renamenx smove \
     lpop rpop lmpop lmove rpoplpush blpop brpop blmpop blmove brpoplpush \
     spop zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop xreadgroup xclaim xautoclaim \
-    mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim";
+    json.arrpop mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim";
 
 /// Commands that are conditional with certain options, and the index of their first option. A value
 /// that looks like an option only costs its command a hop.
@@ -22,6 +22,7 @@ const WITH_OPTIONS: &[(&str, usize, &[&str])] = &[
     ("delex", 2, &["ifeq", "ifne", "ifdeq", "ifdne"]),
     // Of two groups that acknowledge an entry at the same time, one has to see that it is the last.
     ("xackdel", 3, &["acked"]),
+    ("json.set", 4, &["nx", "xx"]),
     ("xadd", 2, &["idmp", "idmpauto"]),
     ("hsetex", 2, &["fnx", "fxx"]),
     ("zadd geoadd expire pexpire expireat pexpireat", 2, &["nx", "xx", "gt", "lt"]),

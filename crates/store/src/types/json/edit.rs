@@ -119,7 +119,8 @@ impl Json {
         let top = Location { segments: Vec::new(), child: self.top(), parent: None };
         path.iter().try_fold(top, |at, step| {
             let node = at.child.node()?;
-            Some(Location::below(at.segments, node, &node.key_of(step)?))
+            let below = Location::below(at.segments, node, &node.key_of(step)?);
+            (matches!(step, Step::Member(_)) || below.child.node().is_some()).then_some(below)
         })
     }
 

@@ -67,11 +67,11 @@ impl<'a> Node<'a> {
         Child { slot: self.slot(key), inherited }
     }
 
-    /// The key of an item that exists, or of any member.
+    /// The key of a member or an item, which need not exist.
     pub(super) fn key_of<'s>(self, step: &'s Step<'_>) -> Option<Cow<'s, [u8]>> {
         match (self.kind(), step) {
             (Kind::Object, Step::Member(name)) => Some(name.escaped().as_bytes().into()),
-            (Kind::Array, &Step::Index(index)) if index < self.child_count() => {
+            (Kind::Array, &Step::Index(index)) if index < i32::MAX as usize => {
                 Some(self.item_key(index).encode().into())
             }
             _ => None,

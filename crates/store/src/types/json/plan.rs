@@ -1,6 +1,6 @@
 //! Checks edits against the limits, and estimates their cost, before any of them is made.
 
-use trefoil_json::{DEPTH_MAX, Text, Value};
+use trefoil_json::{DEPTH_MAX, Step, Text, Value};
 
 use super::data_type::Json;
 use super::edit::{Change, JsonEdit, addressable_ancestor};
@@ -51,7 +51,6 @@ impl Plan {
 #[derive(Default)]
 struct Estimate {
     added: usize,
-    removed: usize,
     logged: usize,
     names: usize,
     /// The memory of the tree that they need.
@@ -60,7 +59,13 @@ struct Estimate {
 }
 
 impl Estimate {
-    fn add(&mut self, json: &Json, edit: &JsonEdit<'_>, is_merged: bool) -> Result<(), JsonError> {
+    /// Returns the bytes of text that the edit removes.
+    fn add(
+        &mut self,
+        json: &Json,
+        edit: &JsonEdit<'_>,
+        is_merged: bool,
+    ) -> Result<usize, JsonError> {
         let fits = |texts: &[Text], depth: usize| {
             let room = DEPTH_MAX.checked_sub(depth).ok_or(JsonError::TooDeep)?;
             let fits = |text: &Text| depth == 0 || text.fits_depth(room);
@@ -102,13 +107,20 @@ impl Estimate {
         self.work += below.map_or(0, |it| it.rows.counts().elements as usize * removal);
         self.work += elements * ELEMENT_WORK;
         // A single leader logs the path twice.
-        let names = elements * at.map_or(0, |at| at.segments.len());
+        let names = elements * at.map_or_else(|| name_len_max(edit.path), |at| at.segments.len());
         self.logged += added + 2 * names + 32 * elements;
         self.names += names;
         self.tree += elements * ROW_BYTES + edit.path.len() * LAYER_BYTES;
-        (self.added, self.removed) = (self.added + added, self.removed + removed);
-        if self.logged > LOGGED_MAX { Err(JsonError::TooLarge) } else { Ok(()) }
+        self.added += added;
+        if self.logged > LOGGED_MAX { Err(JsonError::TooLarge) } else { Ok(removed) }
     }
+}
+
+/// Bounds the name of a place that an earlier edit of the same command creates.
+fn name_len_max(path: &[Step<'_>]) -> usize {
+    let key_len =
+        |step: &Step<'_>| if let Step::Member(it) = step { it.escaped().len() } else { 16 };
+    path.iter().map(|step| key_len(step) + 16).sum()
 }
 
 impl Json {
@@ -120,13 +132,18 @@ impl Json {
         is_merged: bool,
     ) -> Result<Plan, JsonError> {
         let mut sum = Estimate { logged: edits.len() * key_len, ..Estimate::default() };
-        edits.iter().try_for_each(|edit| sum.add(self, edit, is_merged))?;
+        let removals = edits.iter().map(|edit| Ok((edit.path, sum.add(self, edit, is_merged)?)));
+        let mut removals = removals.collect::<Result<Vec<_>, _>>()?;
+        // Edits may overlap, and text is removed only once.
+        removals.sort_unstable();
+        removals.dedup_by(|next, kept| next.0.starts_with(kept.0));
+        let removed: usize = removals.iter().map(|(_, bytes)| bytes).sum();
         let rewritten = addressable_ancestor(edits).filter(|_| !is_merged);
         if let Some(ancestor) = rewritten.and_then(|path| self.root()?.at(path)) {
             sum.logged += ancestor.size() + sum.added;
         }
         let before = self.root().map_or(0, Value::size);
-        let size = before.saturating_sub(sum.removed) + sum.added;
+        let size = before.saturating_sub(removed) + sum.added;
         let names = self.name_bytes + sum.names;
         if size > BYTES_MAX.max(before) || (sum.names > 0 && names > NAME_BYTES_MAX) {
             return Err(JsonError::TooLarge);
@@ -134,7 +151,7 @@ impl Json {
         // Folding is a new write of the root, so it would hide concurrent edits. A fold takes
         // linear time, and happens only after edits have wasted half as many bytes.
         let tree = names.max(self.totals.tree as usize + sum.tree);
-        let waste = tree + self.totals.obsolete as usize + sum.removed;
+        let waste = tree + self.totals.obsolete as usize + removed;
         let replaces = matches!(edits, [JsonEdit { path: [], change: Change::Set(_) }]);
         let folds = !is_merged && !replaces && waste > size / 2;
         let folded = if folds { size + self.totals.elements as usize * ELEMENT_WORK } else { 0 };

@@ -326,6 +326,11 @@ fn edits_beyond_the_limits_are_refused() {
     store.edit(&[], Change::Set(&text("[]"))).expect("it fits");
     store.edit(&[], Change::Insert(0, &half)).expect("it fits");
     assert_eq!(store.edit(&[], Change::Insert(0, &half)), Err(JsonError::TooLarge));
+    let (first, zero, key) = (steps("0"), text("0"), store.0.key(b"k"));
+    let mut edits = vec![JsonEdit { path: &first, change: Change::Set(&zero) }; 3];
+    edits.extend([0, 0].map(|at| JsonEdit { path: &[], change: Change::Insert(at, &half) }));
+    let plan = Txn::single(&store.0, &mut store.1, 0, &key).plan_json(&key, &edits);
+    assert_eq!(plan.err(), Some(JsonError::TooLarge), "a value is removed only once");
     store.edit(&steps("0"), Change::Set(&half[0])).expect("it takes the place of as much");
 }
 
