@@ -98,7 +98,7 @@ def test_a_fatal_delivery_count_stays_the_highest(node):
         one.ask(*line.split())
     for line in ("XCLAIM s g b 0 1", "XREADGROUP GROUP g b STREAMS s 0"):
         one.ask(*line.split())
-        assert one.ask("XPENDING", "s", "g", "-", "+", 1)[0][3] == 2**63 - 1
+        assert one.one().xpending_range("s", "g", "-", "+", 1)[0]["times_delivered"] == 2**63 - 1
 
 
 def test_scripts_get_the_same_replies(oracle, node):
