@@ -320,12 +320,11 @@ impl DotMap {
     /// because one orphan can be what makes another an orphan.
     fn drop_stable_orphans(&mut self, stable: &VersionVector) {
         let orphans = self.hidden_orphans();
-        let mut dots = orphans
-            .iter()
-            .map(|place| &self.cells[place])
-            .flat_map(|cell| cell.writes().iter().map(|write| write.dot).chain(cell.increments()));
-        if dots.all(|dot| stable.covers(dot)) {
-            drop(dots);
+        let is_stable = |cell: &Cell| {
+            let mut dots = cell.writes().iter().map(|write| write.dot).chain(cell.increments());
+            dots.all(|dot| stable.covers(dot))
+        };
+        if orphans.iter().all(|place| is_stable(&self.cells[place])) {
             orphans.iter().for_each(|place| drop(self.cells.remove(place)));
         }
     }

@@ -8,8 +8,8 @@ use crate::types::json::edit::{Operation, addressable_ancestor};
 use crate::types::json::{Change, Json, JsonEdit, JsonError, Plan};
 use crate::types::{Elements, Registered};
 
-use super::Txn;
 use super::edit::Editor;
+use super::{Txn, WrongType};
 
 impl Txn<'_> {
     /// Checks edits of a document, without changing anything.
@@ -31,35 +31,48 @@ impl Txn<'_> {
     }
 
     /// Makes planned edits in order. One whose path no longer exists does nothing.
-    pub fn edit_json(&mut self, key: &Key<'_>, mut edits: &[JsonEdit<'_>], plan: Plan) {
-        let rewritten = addressable_ancestor(edits).filter(|_| !self.keyspace.is_merged());
-        while !edits.is_empty() {
-            let Ok(mut editor) = Editor::open(self, *key, Kind::Other(Registered::Json)) else {
-                return;
-            };
-            // An increment needs an effect of its own, or merges would take other edits of its counter for it.
-            while let ([edit, rest @ ..], []) = (edits, &editor.added[..]) {
-                let counts = editor.is_merged() && matches!(edit.change, Change::Increment { .. });
-                if counts && editor.is_changed {
-                    break;
-                }
-                editor.edit_json(edit, rewritten.is_none());
-                edits = rest;
-            }
-            let root = editor.typed::<Json>().root().filter(|_| editor.is_changed);
-            if let Some((path, value)) = rewritten.and_then(|path| Some((path, root?.at(path)?))) {
-                let change = Change::Set(&Text::of_value(value));
-                editor.edit_json(&JsonEdit { path, change }, true);
-            }
-            let json = editor.typed::<Json>();
-            if plan.folds && json.element_count() > 1 && editor.is_changed {
-                editor.remove_oldest(1);
+    pub fn edit_json(&mut self, key: &Key<'_>, edits: &[JsonEdit<'_>], plan: Plan) {
+        // An increment needs an effect of its own, or merges would take other edits of its counter for it.
+        let is_merged = self.keyspace.is_merged();
+        let counts = |it: &JsonEdit<'_>| is_merged && matches!(it.change, Change::Increment { .. });
+        for edits in edits.chunk_by(|a, b| !counts(a) && !counts(b)) {
+            match Editor::open(self, *key, Kind::Other(Registered::Json)) {
+                Ok(mut editor) if is_merged => editor.edit_and_sweep(edits),
+                Ok(mut editor) => editor.edit_and_fold(edits, plan),
+                Err(WrongType) => return,
             }
         }
     }
 }
 
 impl Editor<'_, '_> {
+    /// In the merging modes.
+    fn edit_and_sweep(&mut self, edits: &[JsonEdit<'_>]) {
+        edits.iter().for_each(|edit| self.edit_json(edit, false));
+        if let Some(crdt) = self.txn.keyspace.crdt().filter(|_| self.is_changed) {
+            let origin = crdt.known().origin;
+            self.apply_json(self.typed::<Json>().sweep(origin));
+        }
+    }
+
+    /// In single-leader mode.
+    fn edit_and_fold(&mut self, edits: &[JsonEdit<'_>], plan: Plan) {
+        let rewritten = addressable_ancestor(edits);
+        edits.iter().for_each(|edit| self.edit_json(edit, rewritten.is_none()));
+        if !self.is_changed {
+            return;
+        }
+        if let Some(path) = rewritten
+            && let Some(value) = self.typed::<Json>().root().and_then(|root| root.at(path))
+        {
+            let change = Change::Set(&Text::of_value(value));
+            self.edit_json(&JsonEdit { path, change }, true);
+        }
+        if plan.folds && self.typed::<Json>().element_count() > 1 {
+            self.remove_oldest(1);
+        }
+    }
+
     fn edit_json(&mut self, edit: &JsonEdit<'_>, announces: bool) {
         // Taking an id begins a record, which must not stay empty.
         let kind = || Some(self.typed::<Json>().root()?.at(edit.path)?.kind());
@@ -71,11 +84,7 @@ impl Editor<'_, '_> {
         let first = (inserts > 0).then(|| self.take_inserted(inserts));
         let mut operations = self.typed::<Json>().operations(edit, self.is_merged(), first);
         operations.retain(|it| announces || !matches!(it, Operation::Announce(_)));
-        let crdt = self.txn.keyspace.crdt().filter(|_| !operations.is_empty());
         self.apply_json(operations);
-        if let Some(origin) = crdt.map(|crdt| crdt.known().origin) {
-            self.apply_json(self.typed::<Json>().sweep(origin));
-        }
     }
 
     fn apply_json(&mut self, operations: Vec<Operation>) {

@@ -29,8 +29,6 @@ pub enum MergeRule {
     Siblings,
     /// The bytewise largest value wins, without a conflict.
     Maximum,
-    /// Like `Siblings`, for a decimal number whose concurrent increments add up.
-    Counter,
 }
 
 /// Receives the name and the value of an element.

@@ -1,7 +1,7 @@
 //! JSON.DEL, JSON.FORGET and JSON.CLEAR.
 
 use trefoil_json::{Number, Value};
-use trefoil_store::types::json::{Change, Node};
+use trefoil_store::types::json::Change;
 
 use super::edit::{Edit, Edits, apply, outermost};
 use super::work::{NO_KEY, Outcome, Work, metered};
@@ -37,7 +37,7 @@ fn delete(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let count = targets.len();
     let has_root = targets.iter().any(|(location, _)| location.is_empty());
     let children = targets.iter().filter(|(location, _)| location.len() == 1).count();
-    if has_root || (children > 0 && deletes_emptied && !has_more_children(root, children)) {
+    if has_root || (children > 0 && deletes_emptied && !root.has_more_children(children)) {
         call.txn.delete(&key);
     } else {
         let edits = targets.into_iter().map(|(at, _)| (at, Edit::Change(Change::Delete)));
@@ -46,10 +46,6 @@ fn delete(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     }
     call.out.integer(count as i64);
     Ok(())
-}
-
-fn has_more_children(value: Node<'_>, than: usize) -> bool {
-    value.members().nth(than).is_some() || value.item(than).is_some()
 }
 
 pub(super) const CLEAR: Command<DataHandler> = Command::new(
@@ -68,7 +64,7 @@ fn clear(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let mut edits = Edits::new();
     for (location, value) in path.locate(root, &mut work.budget)? {
         work.budget.look_into(value)?;
-        if has_more_children(value, 0) {
+        if value.has_more_children(0) {
             edits.push((location, Edit::Change(Change::Clear)));
         } else if value.number().is_some_and(|number| number.to_float() != 0.0) {
             edits.push((location, Edit::Set(Number::Integer(0).into())));

@@ -252,7 +252,7 @@ impl Editor<'_, '_> {
         Some(text)
     }
 
-    /// Adds to an element whose rule is [`crate::types::MergeRule::Counter`].
+    /// Like `increase_field`, for an element of a registered type that holds a decimal number.
     pub(in crate::txn) fn increase_element(&mut self, name: &[u8], by: Amount) {
         let held = self.value().as_other().and_then(|value| value.value_of(name));
         let sum = held.as_deref().and_then(Amount::of_text).unwrap_or_default().plus(by);

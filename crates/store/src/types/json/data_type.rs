@@ -119,7 +119,6 @@ impl DataType for JsonType {
 
     fn merge_rule(&self, name: &[u8]) -> MergeRule {
         match Role::of(name) {
-            Some(Role::Sum) => MergeRule::Counter,
             Some(Role::Tombstone) => MergeRule::Maximum,
             _ => MergeRule::Siblings,
         }

@@ -148,7 +148,7 @@ impl Json {
             (Change::Delete, Some(_), _) if !edit.path.is_empty() => {
                 // Redis deletes a document that JSON.DEL leaves empty, so a replica gets a JSON.SET.
                 let root = at.parent.filter(|_| !is_merged && edit.path.len() == 1);
-                if root.is_some_and(|root| !root.has_several_children()) {
+                if root.is_some_and(|root| !root.has_more_children(1)) {
                     return self.operations(
                         &JsonEdit { path: &[], change: Change::Clear },
                         false,

@@ -98,13 +98,14 @@ impl<'a> Node<'a> {
         ItemKey { index: index.saturating_add_signed(-shift), position: None }
     }
 
-    /// Whether it is a container with at least two children. This stops early, unlike a count.
-    pub(super) fn has_several_children(self) -> bool {
-        let written = self.rows(Kind::Object).filter(|(_, slot)| slot.written.is_some());
+    /// Whether it has more members or items than `count`. This mostly stops before counting them all.
+    #[must_use]
+    pub fn has_more_children(self, count: usize) -> bool {
+        let mut written = self.rows(Kind::Object).filter(|(_, slot)| slot.written.is_some());
         let deleted_max = self.edits.map_or(0, |edits| edits.rows.counts().elements as usize);
-        written.take(2).count() == 2
-            || self.span.child_count() > deleted_max + 1
-            || self.child_count() > 1
+        written.nth(count).is_some()
+            || self.span.child_count() > deleted_max + count
+            || self.child_count() > count
     }
 
     fn slot(self, key: &[u8]) -> Option<&'a Slot> {

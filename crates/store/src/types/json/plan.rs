@@ -138,7 +138,7 @@ impl Json {
         removals.sort_unstable();
         removals.dedup_by(|next, kept| next.0.starts_with(kept.0));
         let removed: usize = removals.iter().map(|(_, bytes)| bytes).sum();
-        let rewritten = addressable_ancestor(edits).filter(|_| !is_merged);
+        let rewritten = if is_merged { None } else { addressable_ancestor(edits) };
         if let Some(ancestor) = rewritten.and_then(|path| self.root()?.at(path)) {
             sum.logged += ancestor.size() + sum.added;
         }
