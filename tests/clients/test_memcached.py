@@ -9,8 +9,9 @@ import time
 import pylibmc
 import pymemcache
 import pytest
+from certificates import localhost_tls
 from clusters import until
-from conftest import Server, binary, free_port
+from conftest import Server, binary
 from django.core.cache.backends.memcached import PyLibMCCache, PyMemcacheCache
 from memcached_client import ANY_PORT, Binary, Text, packet, port_of
 
@@ -198,14 +199,10 @@ def test_protected_mode_refuses_remote_clients():
 
 
 def test_the_listener_uses_tls_if_the_node_does(start_server, tmp_path):
-    cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
-    words = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=localhost".split()
-    extensions = ["-addext", "subjectAltName=DNS:localhost", "-addext", "basicConstraints=CA:FALSE"]
-    subprocess.run([*words, *extensions, "-keyout", key, "-out", cert], check=True, capture_output=True)
-    tls = {"tls_port": free_port(), "tls_cert_file": cert, "tls_key_file": key, "tls_auth_clients": "no"}
+    tls = localhost_tls(tmp_path)
     port = port_of(start_server(memcache=ANY_PORT, persistence="no", **tls))
     with pytest.raises(ConnectionError):
         Text(port)("get k")
-    context = ssl.create_default_context(cafile=cert)
+    context = ssl.create_default_context(cafile=tls["tls_cert_file"])
     text, value = Text(context.wrap_socket(Text(port).socket, server_hostname="localhost")), "v" * 500_000
     assert text(f"ms k {len(value)}|{value}|mg k v") == f"HD|VA {len(value)}|{value}"

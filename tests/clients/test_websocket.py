@@ -7,8 +7,9 @@ import sys
 
 import pytest
 import redis
+from certificates import localhost_tls
 from clusters import node, until  # noqa: F401
-from conftest import binary, free_port
+from conftest import binary
 from deployments import MODES, deploy
 from raw_websocket import (
     AUTH,
@@ -328,16 +329,12 @@ def test_acl_changes_and_a_new_secret_revoke_open_documents(guarded):
 
 
 def test_the_listener_uses_tls_if_the_node_does(node, tmp_path):  # noqa: F811
-    cert, key, secret = tmp_path / "cert.pem", tmp_path / "key.pem", tmp_path / "secret"
-    words = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=localhost".split()
-    extensions = ["-addext", "subjectAltName=DNS:localhost", "-addext", "basicConstraints=CA:FALSE"]
-    subprocess.run([*words, *extensions, "-keyout", key, "-out", cert], check=True, capture_output=True)
+    tls, secret = localhost_tls(tmp_path), tmp_path / "secret"
     secret.write_text(SECRET + "\n")
-    tls = {"tls_port": free_port(), "tls_cert_file": cert, "tls_key_file": key, "tls_auth_clients": "no"}
     server = node(websocket_secret_file=secret, **tls, **ON)
     with pytest.raises((IndexError, ConnectionError)):
         Socket(server, "notes")
-    context, text = ssl.create_default_context(cafile=cert), b"v" * 2_000_000
+    context, text = ssl.create_default_context(cafile=tls["tls_cert_file"]), b"v" * 2_000_000
     assert Socket(server, "notes", tls=context).end() == 4401
     client = editor(server, "notes", token=jwt(key="notes"), tls=context)
     client.edit(typed(1, 0, text))
