@@ -433,6 +433,8 @@ impl Timekeeper {
     fn adopt(&mut self, now_us: i64, time: Reading) {
         self.move_near(now_us, time);
         self.trust = Trust::Checked;
+        // The peers that vouch for this time may be ignoring system clocks with the same error.
+        self.is_system_refuted |= self.is_system_off();
     }
 
     /// Prefers the local clocks to a reading of a peer's, which includes network delay.

@@ -333,19 +333,30 @@ fn a_node_whose_monotonic_clock_paused_catches_up() {
 
 #[test]
 fn a_promoted_follower_does_not_return_to_the_clock_that_its_leader_refuted() {
-    let mut world = World::start(&[2 * HOUR_US]);
-    world.run(1);
-    let (now_us, system_us) = world.clocks(0);
-    let time_us = system_us - 2 * HOUR_US;
-    let leader =
-        ClockReport { time_us, system_us: time_us, is_checked: true, ..Default::default() };
-    let keeper = &mut world.nodes[0].keeper;
-    keeper.on_report(now_us, now_us, NodeId(9), leader);
-    keeper.step(now_us, system_us, ClockInputs { peers: 1, follows: true, ..Default::default() });
-    world.run(60);
-    world.restart(0, false);
-    world.run(60);
-    assert_eq!((world.error(0), world.states()[0]), (0, "system-clock-off"));
+    // The leader's own system clock is right, or is as fast and is being ignored.
+    for leader_error_us in [0, 2 * HOUR_US] {
+        let mut world = World::start(&[2 * HOUR_US]);
+        world.run(1);
+        let (now_us, system_us) = world.clocks(0);
+        let time_us = system_us - 2 * HOUR_US;
+        let leader = ClockReport {
+            time_us,
+            system_us: time_us + leader_error_us,
+            is_checked: true,
+            ..Default::default()
+        };
+        let keeper = &mut world.nodes[0].keeper;
+        keeper.on_report(now_us, now_us, NodeId(9), leader);
+        keeper.step(
+            now_us,
+            system_us,
+            ClockInputs { peers: 1, follows: true, ..Default::default() },
+        );
+        world.run(60);
+        world.restart(0, false);
+        world.run(60);
+        assert_eq!((world.error(0), world.states()[0]), (0, "system-clock-off"));
+    }
 }
 
 #[test]
