@@ -305,6 +305,8 @@ def test_no_cutover_after_an_interrupted_full_sync(start_redis, node):
     source.ask("DEBUG", "POPULATE", 1_000_000)
     target.follow(source)
     reaches(target, "loading")
+    # The state is reported before the load has changed anything in the log.
+    until(lambda: target.info("all")["log_bytes_written"] > 100_000, "logged keys")
     target.ask("CLIENT", "PAUSE", 600_000, "WRITE")
     target.kill()
     source.kill()
