@@ -71,7 +71,7 @@ impl Subscribers {
         &self,
         post: &dyn Post,
         audience: Audience,
-        depends_on: Lsn,
+        depends_on: Option<Lsn>,
         source: &Source,
         body: &Arc<Vec<u8>>,
     ) {
@@ -189,7 +189,7 @@ impl Hub {
         message: (&[u8], &[u8]),
         depends_on: Lsn,
     ) -> usize {
-        self.publish_to(post, Audience::All, kind, message, depends_on)
+        self.publish_to(post, Audience::All, kind, message, Some(depends_on))
     }
 
     /// Like [`Hub::publish`], but subscribers outside `audience` are only counted.
@@ -199,7 +199,7 @@ impl Hub {
         audience: Audience,
         kind: Kind,
         (channel, payload): (&[u8], &[u8]),
-        depends_on: Lsn,
+        depends_on: Option<Lsn>,
     ) -> usize {
         // Held to the end, because the lock order determines the message order.
         let shard = self.of(kind).lock(channel);

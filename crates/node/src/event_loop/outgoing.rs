@@ -138,11 +138,11 @@ impl EventLoop {
 
     /// Appends a message to the output of its recipients that are still connected and subscribed.
     pub(super) fn deliver(&mut self, delivery: &Delivery) {
-        let gated = self.worker.node.is_gated();
+        let gate = delivery.depends_on.filter(|_| self.worker.node.is_gated());
         // A lease is checked when the message leaves.
-        let is_released = gated
-            && !self.worker.node.control_plane.lease.is_required()
-            && delivery.depends_on <= self.released();
+        let is_released = gate.is_some_and(|lsn| {
+            !self.worker.node.control_plane.lease.is_required() && lsn <= self.released()
+        });
         for address in delivery.to.iter() {
             let key = address.slot as usize;
             let Some(connection) = self.connections.get_mut(key) else { continue };
@@ -154,8 +154,8 @@ impl EventLoop {
                 continue;
             }
             let holders = connection.session.write_quorum_of_all();
-            if gated && (!is_released || holders.is_some()) {
-                connection.wait_for(position, delivery.depends_on, holders);
+            if let Some(lsn) = gate.filter(|_| !is_released || holders.is_some()) {
+                connection.wait_for(position, lsn, holders);
                 if !connection.in_waiting_list {
                     connection.in_waiting_list = true;
                     self.waiting.push(key);

@@ -31,8 +31,9 @@ pub struct Delivery {
     pub to: Arc<Vec<Address>>,
     /// Narrows `to` for messages that differ between TLS and plain clients.
     pub(crate) audience: Audience,
-    /// The message may be sent once this record is durable.
-    pub depends_on: Lsn,
+    /// The message may be sent once this record is durable, and under a lease if the node needs one.
+    /// `None` for news of the control plane, which is true whatever becomes of this node's role.
+    pub depends_on: Option<Lsn>,
     /// The matching subscription. A client that has unsubscribed since does not get the message.
     pub(crate) source: Source,
     /// The encoded message after its header.

@@ -54,7 +54,7 @@ impl Host for NodeHost {
 
     fn publish_sentinel_event(&self, audience: Audience, message: (&[u8], &[u8])) {
         for hub in [&self.hub, &self.sentinel_hub] {
-            hub.publish_to(&*self.post, audience, Kind::Plain, message, Lsn::ZERO);
+            hub.publish_to(&*self.post, audience, Kind::Plain, message, None);
         }
     }
 

@@ -129,5 +129,5 @@ fn what_a_transaction_publishes_waits_for_its_record() {
     node.check(&mut publisher, &[("EXEC", "*2 :1 +OK")]);
     let mail = node.mail();
     let Some((0, Mail::Deliver(delivery))) = mail.first() else { panic!("a message") };
-    assert_eq!(delivery.depends_on, before.next());
+    assert_eq!(delivery.depends_on, Some(before.next()));
 }
