@@ -62,7 +62,12 @@ def test_the_tools_see_the_roles_of_load_balanced_nodes(tmp_path):
         assert client(port + 2).info("replication")["role"] == "master"
         # Without REPLICATION STATUS, the status comes from INFO.
         client(port).execute_command("ACL", "SETUSER", "default", "-replication|status")
-        until(lambda: trefoil("status", "-p", port + 2).count(" follower ") == 2, "two followers in the status")
+
+        def is_healthy_with_two_followers():
+            status = trefoil("status", "-p", port + 2, code=None)
+            return status.startswith("HEALTHY") and status.count(" follower ") == 2
+
+        until(is_healthy_with_two_followers, "two followers in a healthy status")
 
 
 def test_distant_regions_restart_without_flags_and_gain_a_follower(tmp_path):
