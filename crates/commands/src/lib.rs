@@ -11,10 +11,12 @@
 #![forbid(unsafe_code)]
 
 mod call;
+pub mod changes;
 mod deadline;
 mod error;
 mod extended;
 pub mod families;
+mod feed;
 mod fingerprint;
 mod flag_sets;
 mod glob;

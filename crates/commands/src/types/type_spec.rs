@@ -7,6 +7,7 @@ use trefoil_store::types::{ElementEdit, Elements};
 use trefoil_wire::Args;
 
 use crate::call::DataHandler;
+use crate::feed::{Described, Detail, Feed};
 use crate::rdb_format::input::Input;
 use crate::spec::Command;
 use crate::words::Words;
@@ -49,6 +50,7 @@ pub struct Blocking {
 /// A data type's commands and external formats. A `value` always has this type.
 ///
 /// Without the three RDB methods and `replicate`, Redis gets a value as a hash of its elements.
+/// So does the changes feed without `feed_value` and `feed_edits`.
 pub trait TypeSpec: Sync {
     /// The type's commands.
     fn commands(&self) -> &'static [&'static Command<DataHandler>];
@@ -112,6 +114,27 @@ pub trait TypeSpec: Sync {
                 ElementEdit::Announce(_) | ElementEdit::RemoveOldest(_) => {}
             }
         }
+    }
+
+    /// Describes a whole value for the changes feed, starting with [`Feed::replace`].
+    fn feed_value(&self, value: &dyn Elements, out: &mut Feed<'_>) {
+        let pairs = value.to_pairs();
+        let words: Vec<&[u8]> = pairs.iter().flat_map(|(name, value)| [&**name, value]).collect();
+        out.replace(&[("elements", Detail::List(&words))]);
+    }
+
+    /// Describes the edits of an existing key for the changes feed.
+    fn feed_edits(&self, edits: Edits<'_>, _is_merged: bool, out: &mut Feed<'_>) -> Described {
+        let mut batch = out.batch();
+        for edit in edits.iter().filter_map(Edit::of_elements) {
+            match edit {
+                ElementEdit::Put(name, value) => batch.add("hset", [name, value]),
+                ElementEdit::Remove(name) => batch.add("hdel", [name]),
+                ElementEdit::Announce(_) | ElementEdit::RemoveOldest(_) => {}
+            }
+        }
+        batch.flush();
+        Described::Fully
     }
 
     /// The command that `trefoil diverged show` prints before the labels and values of a whole value.

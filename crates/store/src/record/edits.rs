@@ -4,7 +4,8 @@
 
 use super::codec::DecodeError;
 use crate::Kind;
-use crate::collection::Score;
+use crate::collection::element::{FieldElement, ScoredElement};
+use crate::collection::{Content, Score};
 use crate::types::ElementEdit;
 use crate::varint;
 
@@ -84,6 +85,29 @@ impl<'a> Edit<'a> {
     pub(crate) fn encode_add(out: &mut Vec<u8>, name: impl FnOnce(&mut Vec<u8>)) {
         out.push(ADD);
         name(out);
+    }
+
+    /// The edits that build a collection with this content.
+    pub fn of_content(content: Content<'a>) -> impl Iterator<Item = Edit<'a>> {
+        let mut rest = content.elements();
+        std::iter::from_fn(move || {
+            Some(match content.kind() {
+                _ if rest.is_empty() => return None,
+                Kind::String | Kind::List => Edit::Append(take_bytes(&mut rest).ok()?),
+                Kind::Set => Edit::Add(FieldElement::take(&mut rest).field),
+                Kind::Hash => {
+                    let FieldElement { field, value, deadline } = FieldElement::take(&mut rest);
+                    deadline.map_or(Edit::Set(field, value), |at| Edit::SetUntil(field, value, at))
+                }
+                Kind::SortedSet => {
+                    let ScoredElement { score, member } = ScoredElement::take(&mut rest);
+                    Edit::Score(member, score)
+                }
+                Kind::Other(_) => {
+                    Edit::Set(take_bytes(&mut rest).ok()?, take_bytes(&mut rest).ok()?)
+                }
+            })
+        })
     }
 
     /// The meaning of this edit for a registered type, if it has one.

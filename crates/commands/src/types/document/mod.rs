@@ -1,5 +1,6 @@
 //! Collaborative documents: the DOC commands.
 
+mod feed;
 mod maintain;
 mod open;
 mod spec;

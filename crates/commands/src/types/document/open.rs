@@ -200,6 +200,11 @@ impl<'o, 't> Open<'o, 't> {
     }
 }
 
+/// The content of a document as one update, or `None` if it cannot be decoded.
+pub(super) fn state_of(document: &Document) -> Option<Vec<u8>> {
+    Cache::load(document, None, 0, 0).ok()?.live.state().ok()
+}
+
 pub(super) fn new_generation(txn: &mut Txn<'_>) -> Generation {
     Generation(u64::from(txn.random()) << 32 | u64::from(txn.random()))
 }

@@ -1,12 +1,15 @@
 //! Documents as a registered data type. Redis has no such type, so it gets them as hashes.
 
 use trefoil_store::Key;
+use trefoil_store::record::Edits;
 use trefoil_store::txn::{Txn, WrongType};
 use trefoil_store::types::document::{Cursor, Document, Name, Stamp};
 use trefoil_store::types::{ElementEdit, Elements, Registered};
 
+use super::feed;
 use super::open::new_generation;
 use crate::call::DataHandler;
+use crate::feed::{Described, Feed};
 use crate::spec::Command;
 use crate::types::{Blocking, Draw, Quoting, TypeSpec};
 
@@ -78,6 +81,14 @@ impl TypeSpec for DocumentSpec {
         document.generations().next().is_some()
             && value.orphans().is_empty()
             && chunks.all(|chunk| trefoil_document::is_update(chunk.update))
+    }
+
+    fn feed_value(&self, value: &dyn Elements, out: &mut Feed<'_>) {
+        feed::value(value.downcast().expect("the registry passes a document"), out);
+    }
+
+    fn feed_edits(&self, edits: Edits<'_>, is_merged: bool, out: &mut Feed<'_>) -> Described {
+        feed::edits(edits, is_merged, out)
     }
 
     fn add_command(&self) -> &'static str {

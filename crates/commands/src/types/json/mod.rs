@@ -12,6 +12,7 @@ mod inspect;
 mod merge;
 #[cfg(test)]
 mod model_tests;
+mod patches;
 mod rdb;
 mod remove;
 mod reply;

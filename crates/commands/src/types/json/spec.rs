@@ -2,13 +2,14 @@
 
 use trefoil_json::Value;
 use trefoil_store::Key;
-use trefoil_store::record::{Edit, Edits};
+use trefoil_store::record::Edits;
 use trefoil_store::txn::{Txn, WrongType};
 use trefoil_store::types::json::{Json, Node, Patch};
 use trefoil_store::types::{ElementEdit, Elements, Registered};
 
-use super::rdb;
+use super::{patches, rdb};
 use crate::call::DataHandler;
+use crate::feed::{Described, Detail, Feed};
 use crate::rdb_format::input::Input;
 use crate::spec::Command;
 use crate::types::{Draw, Quoting, RdbVersion, RedisCommands, TypeSpec};
@@ -78,34 +79,22 @@ impl TypeSpec for JsonSpec {
     }
 
     fn replicate(&self, key: &[u8], edits: Edits<'_>, out: RedisCommands<'_>) {
-        let mut patch = None;
-        for edit in edits.iter().filter_map(Edit::of_elements) {
-            let value = match edit {
-                ElementEdit::Announce(bytes) => {
-                    patch = Patch::decode(bytes);
-                    if let Some(Patch::Delete(path)) = patch {
-                        out(&[b"JSON.DEL", key, path.as_bytes()]);
-                    }
-                    None
-                }
-                ElementEdit::Put(name, value) => Registered::Json.display(name, value),
-                ElementEdit::Remove(_) | ElementEdit::RemoveOldest(_) => None,
-            };
-            match (&mut patch, value) {
-                (Some(Patch::Set(path)), Some(value)) => {
-                    out(&[b"JSON.SET", key, path.as_bytes(), &value]);
-                }
-                (Some(Patch::Append(path)), Some(value)) => {
-                    out(&[b"JSON.STRAPPEND", key, path.as_bytes(), &value]);
-                }
-                (Some(Patch::Insert(path, index)), Some(value)) => {
-                    let at = index.to_string();
-                    out(&[b"JSON.ARRINSERT", key, path.as_bytes(), at.as_bytes(), &value]);
-                    *index = index.saturating_add(1);
-                }
-                _ => {}
-            }
+        patches::replicate(key, edits, out);
+    }
+
+    fn feed_value(&self, value: &dyn Elements, out: &mut Feed<'_>) {
+        if let Some(root) = root_of(value) {
+            out.replace(&[("value", Detail::Bytes(root.text().as_bytes()))]);
         }
+    }
+
+    /// Only a single leader announces the paths of its edits.
+    fn feed_edits(&self, edits: Edits<'_>, is_merged: bool, out: &mut Feed<'_>) -> Described {
+        if is_merged {
+            return Described::NeedsValue;
+        }
+        patches::feed(edits, out);
+        Described::Fully
     }
 
     fn add_command(&self) -> &'static str {

@@ -3,6 +3,7 @@
 mod add;
 mod claim;
 mod describe;
+mod feed;
 mod groups;
 mod idempotent;
 mod ids;

@@ -1,9 +1,10 @@
 //! The commands that repeat edits of a stream on a Redis replica.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 
 use trefoil_store::record::{Edit, Edits};
-use trefoil_store::stream::{Element, Name, Pending};
+use trefoil_store::stream::{Element, Name, Pending, StreamEntry};
 
 use crate::types::RedisCommands;
 
@@ -60,9 +61,7 @@ pub(super) fn edits(out: RedisCommands<'_>, key: &[u8], edits: Edits<'_>) {
 fn put_element(out: RedisCommands<'_>, key: &[u8], element: Element<'_>) {
     match element {
         Element::Entry(entry) => {
-            let fields: Vec<_> =
-                entry.fields().flat_map(|(name, value)| [name.into(), value.to_bytes()]).collect();
-            emit(out, &[b"XADD", key, &text(entry.id())], &fields);
+            emit(out, &[b"XADD", key, &text(entry.id())], &fields_of(entry));
         }
         Element::Counters(_, counters) => {
             let (last, added) = (text(counters.last_id), text(counters.added));
@@ -83,6 +82,11 @@ fn put_element(out: RedisCommands<'_>, key: &[u8], element: Element<'_>) {
         // Redis does not replicate a consumer's activity, and single-leader mode has no cursors.
         Element::Consumer(..) | Element::Cursor(..) => {}
     }
+}
+
+/// The fields and values of an entry, as XADD takes them.
+pub(super) fn fields_of(entry: StreamEntry<'_>) -> Vec<Cow<'_, [u8]>> {
+    entry.fields().flat_map(|(name, value)| [name.into(), value.to_bytes()]).collect()
 }
 
 fn emit(out: RedisCommands<'_>, words: &[&[u8]], more: &[impl AsRef<[u8]>]) {

@@ -6,8 +6,9 @@ use trefoil_store::stream::{Stream, StreamId};
 use trefoil_store::txn::{Txn, WrongType};
 use trefoil_store::types::{ElementEdit, Elements};
 
-use super::{describe, rdb, read, replicate, sample};
+use super::{describe, feed, rdb, read, replicate, sample};
 use crate::call::DataHandler;
+use crate::feed::{Described, Feed};
 use crate::rdb_format::form;
 use crate::rdb_format::input::Input;
 use crate::spec::Command;
@@ -83,6 +84,15 @@ impl TypeSpec for StreamSpec {
 
     fn replicate(&self, key: &[u8], edits: Edits<'_>, out: RedisCommands<'_>) {
         replicate::edits(out, key, edits);
+    }
+
+    fn feed_value(&self, value: &dyn Elements, out: &mut Feed<'_>) {
+        feed::value(stream_of(value), out);
+    }
+
+    fn feed_edits(&self, edits: Edits<'_>, _: bool, out: &mut Feed<'_>) -> Described {
+        feed::edits(edits, out);
+        Described::Fully
     }
 
     fn add_command(&self) -> &'static str {
