@@ -1,7 +1,8 @@
 //! A keyspace and a dispatcher for tests: a line in, the bytes of the reply out.
 
-use trefoil_clock::{Hlc, Lsn};
-use trefoil_store::txn::{StripeId, Txn, Writer};
+use trefoil_clock::{Hlc, Lsn, Origin};
+use trefoil_store::record::LogBatch;
+use trefoil_store::txn::{Foreign, Merged, StripeId, Txn, Writer, merge};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use trefoil_wire::{Args, Span};
@@ -41,6 +42,24 @@ impl Server {
             writer,
             protocol: Protocol::Resp2,
         }
+    }
+
+    /// The leader of a region in multi-leader mode. Each origin draws different random numbers.
+    pub(crate) fn in_region(origin: Origin) -> Server {
+        let (server, mut writer) = (Server::new(), Writer::new(0, origin.0));
+        writer.now_ms = START_MS;
+        Server { keyspace: server.keyspace.written_by_regions(origin), writer, ..server }
+    }
+
+    /// The encoded effects of each record that was logged since the last call.
+    pub(crate) fn take_records(&mut self) -> Vec<Vec<u8>> {
+        self.writer.log.take(LogBatch::default()).effects_from(0).map(Vec::from).collect()
+    }
+
+    /// Merges a record of another region, whose causal dependencies must be here.
+    pub(crate) fn merge(&mut self, foreign: &Foreign<'_>) {
+        let merged = merge(&self.keyspace, &mut self.writer, foreign, true);
+        assert!(matches!(merged, Ok(Merged::Yes(_))), "{merged:?}");
     }
 
     pub(crate) fn speak_resp3(&mut self) {

@@ -4,6 +4,10 @@
 //! that have the record.
 
 mod collections;
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;
 
 use trefoil_store::Kind;
 use trefoil_store::record::{Edit, Effect};
