@@ -99,6 +99,8 @@ defects! {
     ReplyNotLogged,
     /// A merge keeps the elements of a deleted document that were written concurrently with the delete.
     OrphansKept,
+    /// The changes feed delivers records that are written but not committed.
+    FeedReadsUncommitted,
 }
 
 thread_local! {

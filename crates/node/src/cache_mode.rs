@@ -30,6 +30,7 @@ const PARAMETERS: &[&str] = &[
 const COMMANDS: &[&str] = &[
     "save",
     "bgsave",
+    "changes",
     "bgrewriteaof",
     "waitaof",
     "debug|reload",

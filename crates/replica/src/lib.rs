@@ -9,6 +9,8 @@
 pub mod applier;
 pub mod apply_queue;
 pub mod backup_state;
+pub mod change_slots;
+pub mod changes;
 pub mod clock;
 pub mod completions;
 pub mod control;

@@ -3,6 +3,7 @@
 mod allocator;
 mod background;
 mod carrier;
+mod changes;
 mod clock;
 mod clock_sync;
 mod combiner;

@@ -1,4 +1,4 @@
-//! A blocking RESP3 session on another node, for readiness probes and invalidation feeds. It has a
+//! A blocking RESP3 session on another node, for readiness probes and feeds. It has a
 //! forwarding link of its own, with one stream.
 
 use std::io::{self, ErrorKind};
@@ -28,11 +28,13 @@ pub(crate) fn install(connector: &Connector) {
     CONNECTOR.get_or_init(|| connector.clone());
 }
 
-/// An open session of the default user.
+/// An open session.
 pub(crate) struct NodeClient {
     transport: Transport,
     poll: Poll,
     timeout: Duration,
+    /// A longer reply is an error.
+    pub(crate) reply_bytes_max: usize,
     mux: Mux,
     stream: StreamId,
     /// Commands for which the stream has no credit yet.
@@ -46,19 +48,30 @@ pub(crate) struct NodeClient {
 impl NodeClient {
     /// Connects to a node that accepts forwarded commands. `timeout` applies to each operation.
     pub(crate) fn connect(node: &Node, to: NodeId, timeout: Duration) -> io::Result<NodeClient> {
+        NodeClient::connect_as(node, &Login::default(), to, timeout)
+    }
+
+    /// Like [`NodeClient::connect`], for another than the default user.
+    pub(crate) fn connect_as(
+        node: &Node,
+        login: &Login,
+        to: NodeId,
+        timeout: Duration,
+    ) -> io::Result<NodeClient> {
         let connector = CONNECTOR.get().ok_or(ErrorKind::NotConnected)?;
         let mut transport = dial(connector, node, to, timeout).map_err(io::Error::other)?.transport;
         let poll = Poll::new()?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(transport.stream_mut(), Token(0), interest)?;
-        let (login, mut mux) = (Login::default(), Mux::dialer());
-        let credential = auth::credential(node, &login, connector.trust());
+        let mut mux = Mux::dialer();
+        let credential = auth::credential(node, login, connector.trust());
         let (purpose, names) = (Purpose::Commands, stream_names(node));
         let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let mut client = NodeClient {
             transport,
             poll,
             timeout,
+            reply_bytes_max: REPLY_BYTES_MAX,
             stream: mux.open(&header.encode(), 0),
             mux,
             unsent: Vec::new(),
@@ -90,7 +103,7 @@ impl NodeClient {
                 };
             }
             self.input.drain(..std::mem::take(&mut self.consumed));
-            if self.input.len() > REPLY_BYTES_MAX {
+            if self.input.len() > self.reply_bytes_max {
                 return Err(io::Error::other("the reply is too long"));
             }
             match self.mux.take(self.stream) {

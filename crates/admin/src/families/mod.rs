@@ -2,6 +2,7 @@
 
 mod acl;
 mod asked;
+mod changes;
 mod client;
 mod cluster;
 mod command;
@@ -51,6 +52,7 @@ pub(crate) const DATA_SUBCOMMANDS: &[(&str, Command<NodeHandler>)] =
 pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
     [
         acl::COMMANDS,
+        changes::COMMANDS,
         client::COMMANDS,
         cluster::COMMANDS,
         conflict::COMMANDS,

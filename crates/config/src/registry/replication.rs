@@ -81,6 +81,14 @@ pub(super) const REPLICATION: &[Parameter] = &[
          a full sync.",
     ),
     parameter(
+        "changes-max-retained-log",
+        Shape::Memory(1 << 20, ANY),
+        Place::Number(|s| &s.replication.changes_max_retained_log),
+        "1073741824",
+        "Bytes of log retained for slots and readers of the changes feed. A slot that is further \
+         behind is lost.",
+    ),
+    parameter(
         "repl-timeout",
         Shape::Integer(1, i32::MAX as i64),
         Place::Number(|s| &s.replication.repl_timeout_seconds),

@@ -30,6 +30,8 @@ pub struct ReplicationSettings {
     pub max_lag_ms: AtomicU64,
     /// Log that is kept for followers, bytes.
     pub max_retained_log: AtomicU64,
+    /// Log that is kept for the changes feed, bytes.
+    pub changes_max_retained_log: AtomicU64,
     /// A silent link is closed after this many seconds.
     pub repl_timeout_seconds: AtomicU64,
     /// Where other nodes connect, `host:port`; empty: nowhere.
@@ -220,6 +222,7 @@ impl Default for ReplicationSettings {
             max_lag_bytes: AtomicU64::new(0),
             max_lag_ms: AtomicU64::new(0),
             max_retained_log: AtomicU64::new(1 << 30),
+            changes_max_retained_log: AtomicU64::new(1 << 30),
             repl_timeout_seconds: AtomicU64::new(10),
             peer: RwLock::new(b"127.0.0.1:7379".into()),
             peer_announce: RwLock::default(),

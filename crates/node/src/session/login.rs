@@ -77,6 +77,32 @@ impl Login {
         Login { is_internal: true, ..Login::default() }
     }
 
+    /// A login of the same user, for work that another thread does for the session.
+    #[must_use]
+    pub fn duplicate(&self) -> Login {
+        Login { account: self.account.clone(), password: self.password.clone(), ..*self }
+    }
+
+    /// Whether the users are unchanged since [`Login::refresh`].
+    #[must_use]
+    pub fn is_current(&self, node: &Node) -> bool {
+        self.version == node.users_version()
+    }
+
+    /// Whether the user, as of the last refresh, may run a command with some arguments.
+    #[must_use]
+    pub fn may_run(&self, command: &str) -> bool {
+        self.unrestricted_at != NEVER
+            || self.account.as_ref().is_some_and(|it| it.user.may_run(command))
+    }
+
+    /// Whether the user, as of the last refresh, may read a key.
+    #[must_use]
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        let mut selectors = self.account.iter().flat_map(|account| &account.user.selectors);
+        self.unrestricted_at != NEVER || selectors.any(|selector| selector.allows_reading(key))
+    }
+
     /// The name of the current user.
     pub fn name(&self) -> &[u8] {
         self.account.as_ref().map_or(DEFAULT_USER, |account| &account.name)

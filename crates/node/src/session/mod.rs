@@ -4,6 +4,7 @@
 
 mod cancel;
 mod census;
+pub mod change_reads;
 mod clock;
 mod forwarded;
 mod freshness;
@@ -130,6 +131,8 @@ pub struct Session {
     pub promised: Option<Arc<Completion>>,
     /// A MIGRATE in progress; goes with [`Restrictions::WAITS`].
     pub(crate) migration: Option<Box<Migration>>,
+    /// Its thread for CHANGES. A pending job goes with [`Restrictions::WAITS`].
+    pub(crate) change_reads: Option<Box<change_reads::ChangeReads>>,
     /// The WATCH and MULTI state.
     pub transaction: Option<Box<Transaction>>,
     /// Its pub/sub subscriptions.
@@ -275,6 +278,7 @@ impl Session {
             waiting: None,
             promised: None,
             migration: None,
+            change_reads: None,
             transaction: None,
             subscriptions: None,
             tracking: None,

@@ -10,6 +10,7 @@
 mod admission;
 mod authorize;
 mod catalog;
+mod changes;
 mod dispatch;
 mod errors;
 pub mod exec;
@@ -39,6 +40,7 @@ mod waits;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+pub use changes::{StartReader, install_change_readers};
 use trefoil_clock::Lsn;
 use trefoil_config::event_classes;
 use trefoil_replica::exclusive::GateHandle;

@@ -99,6 +99,7 @@ impl Worker {
         if self.index == 0 {
             self.sync_policies();
             self.drop_idle_caches();
+            self.node.retain_for_slots();
         }
         let settings = &self.node.settings;
         self.node.applier.fit_to(settings.maxmemory.load(Relaxed));

@@ -76,7 +76,8 @@ impl Worker {
             // The role may be about to change.
             return Some(Ran::independent(Flow::Retry));
         }
-        if let Some(ran) = self.resume_migration(session, call, out) {
+        let resumed = self.resume_migration(session, call, out);
+        if let Some(ran) = resumed.or_else(|| self.resume_change_read(session, call, out)) {
             return Some(ran);
         }
         if session.promised.is_some() {

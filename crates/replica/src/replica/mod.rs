@@ -2,6 +2,7 @@
 
 mod admission;
 mod announce;
+mod changes;
 mod client_ports;
 mod clock;
 mod commit;
@@ -24,10 +25,11 @@ use trefoil_telemetry::timing::Timing;
 
 use crate::apply_queue::ApplyQueue;
 use crate::backup_state::BackupState;
+use crate::change_slots::SlotCache;
 use crate::clock::NodeClock;
 use crate::completions::Lookups;
 use crate::control_plane::ControlPlane;
-use crate::exclusive::{ExclusiveGate, Wake};
+use crate::exclusive::{ExclusiveGate, GateHandle, Wake};
 use crate::health::Vitals;
 use crate::host::Host;
 use crate::manifest::ManifestFile;
@@ -73,6 +75,10 @@ pub struct Replica {
     pub redis: RedisLinks,
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
+    /// The decoded slots of the changes feed.
+    change_slots: SlotCache,
+    /// The seat at the exclusive gate that the readers of the changes feed take turns in.
+    changes_seat: Mutex<GateHandle>,
     /// Searches for the replies to forwarded commands.
     pub lookups: Lookups,
     /// The progress of the threads, and the problems found in it.
@@ -136,8 +142,10 @@ impl Replica {
             feature_level: FeatureLevels::new(identity.node),
             sharding: Sharding::default(),
             sessions: Sessions::default(),
-            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot migration and snapshots.
-            exclusive: ExclusiveGate::new(workers + 6),
+            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot migration, the changes feed and snapshots.
+            exclusive: ExclusiveGate::new(workers + 7),
+            changes_seat: Mutex::new(GateHandle::new(workers + 5)),
+            change_slots: SlotCache::default(),
             settings,
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),
@@ -159,6 +167,7 @@ impl Replica {
         replica.replication.observe_stream_ms(replica.keyspace.sequencer().last().hlc.millis());
         replica.reconfigure();
         replica.restrain();
+        replica.retain_for_slots();
         replica
     }
 

@@ -3,7 +3,7 @@
 //! No state is acted on until the link has sent all output and the target has answered the last
 //! call. After any failure the source proposes to abort, and keeps its phase until that is applied.
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_cluster::sharding::{ExportStep, Phase, SlotTable};
 use trefoil_cluster::state::Migration;
 use trefoil_log::{Disk, WrittenEnd};
@@ -166,7 +166,7 @@ impl<D: Disk> Export<D> {
                 }
                 State::CatchUp { round: round + 1, begun_us: now_us, end: replica.log.appended() }
             }
-            State::Seal(_) => self.call(channel, Message::Seal).map(|()| State::NextStep)?,
+            State::Seal(end) => self.call(channel, seal(replica, end)).map(|()| State::NextStep)?,
             State::Release(end) => {
                 let obstacle = "the source's followers are not responding";
                 let is_released = replica.released() >= end;
@@ -280,6 +280,11 @@ impl<D: Disk> Export<D> {
         batch.shrink_to(KEPT_BYTES);
         Ok(())
     }
+}
+
+fn seal(replica: &Replica, end: Lsn) -> Message<'static> {
+    let has_position = replica.feature_level.allows(FeatureLevel::V0_3);
+    Message::Seal(has_position.then(|| replica.replication.epochs().position(end)))
 }
 
 impl Throttle {

@@ -6,8 +6,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{Lsn, Position};
 use trefoil_cluster::sharding::{Phase, SlotTable};
 use trefoil_cluster::state::{Migration, SlotSet};
 use trefoil_store::catalog::Namespace;
@@ -17,7 +17,7 @@ use trefoil_store::txn::{Writer, change_catalog, import_effects};
 
 use super::channel::Channel;
 use super::context::{Gate, SlotContext, check_running};
-use super::holdings::{holdings_change, log_holdings};
+use super::holdings::{holdings_change, log_holdings, source_change};
 use super::message::Message;
 use super::purge::{intersection, purge_slice};
 use super::wait::{Halt, Proposal, SECOND_US, Timer, failed};
@@ -38,6 +38,8 @@ pub(super) struct Import {
     tables: [Table; TABLES as usize],
     /// The keyspace's count of flushes at the start.
     flushes: u64,
+    /// The source's last record before the freeze.
+    source_end: Option<Position>,
     pool: Pool,
     timer: Timer,
     /// Once this is set, it replaces `state`.
@@ -81,6 +83,7 @@ impl Import {
             migration,
             tables,
             flushes,
+            source_end: None,
             pool: Pool::default(),
             timer: Timer::default(),
             abort: None,
@@ -186,7 +189,10 @@ impl Import {
                 State::AwaitFollowers(Call::Replicate, replica.keyspace.sequencer().last_lsn())
             }
             Message::Sync => State::LogHoldings(Call::Sync),
-            Message::Seal => State::LogHoldings(Call::Seal),
+            Message::Seal(source_end) => {
+                self.source_end = source_end;
+                State::LogHoldings(Call::Seal)
+            }
             _ => return Err(failed("unexpected message")),
         })
     }
@@ -235,7 +241,9 @@ impl Import {
                 replica.sharding.enter(import.migration.id, Phase::Sealed);
             }
             let change = holdings_change(Some(context.table_of(&import.migration)?.holdings()));
-            Ok(change_catalog(&replica.keyspace, writer, Namespace::Slots, &[change]).depends_on)
+            let source = import.source_end.map(|end| source_change(import.migration.source.0, end));
+            let changes: Vec<_> = source.into_iter().chain([change]).collect();
+            Ok(change_catalog(&replica.keyspace, writer, Namespace::Slots, &changes).depends_on)
         })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A frame is a kind byte, a little-endian `u32` length, and that many bytes.
 
-use trefoil_clock::ClusterId;
+use trefoil_clock::{ClusterId, Epoch, Lsn, Position};
 use trefoil_store::record::codec::{TABLES, Table};
 
 const HEADER_BYTES: usize = 5;
@@ -20,8 +20,9 @@ pub(super) enum Message<'a> {
     Replicate,
     /// Like `Replicate`, and they must be on disk as well.
     Sync,
-    /// Like `Replicate`, after the last effect.
-    Seal,
+    /// Like `Replicate`, after the last effect. From feature level 3 it has the source's last
+    /// record before the freeze.
+    Seal(Option<Position>),
     /// The reply.
     Done,
 }
@@ -35,7 +36,10 @@ impl<'a> Message<'a> {
             Message::Effects(effects) => (3, Vec::new(), effects),
             Message::Replicate => (4, Vec::new(), &[]),
             Message::Sync => (5, Vec::new(), &[]),
-            Message::Seal => (6, Vec::new(), &[]),
+            Message::Seal(end) => {
+                let numbers = end.into_iter().flat_map(|end| [end.epoch.0, end.lsn.0]);
+                (6, numbers.flat_map(u64::to_le_bytes).collect(), &[])
+            }
             Message::Done => (7, Vec::new(), &[]),
         };
         let len = u32::try_from(head.len() + body.len()).ok()?;
@@ -63,7 +67,12 @@ impl<'a> Message<'a> {
             (3, effects) => Some(Message::Effects(effects)),
             (4, []) => Some(Message::Replicate),
             (5, []) => Some(Message::Sync),
-            (6, []) => Some(Message::Seal),
+            (6, []) => Some(Message::Seal(None)),
+            (6, _) => {
+                let (epoch, lsn) = payload.split_first_chunk()?;
+                let [epoch, lsn] = [*epoch, lsn.try_into().ok()?].map(u64::from_le_bytes);
+                Some(Message::Seal(Some(Position { epoch: Epoch(epoch), lsn: Lsn(lsn) })))
+            }
             (7, []) => Some(Message::Done),
             _ => None,
         }
@@ -95,7 +104,8 @@ mod tests {
                 Message::Catalog(ClusterId(7), b"users"),
                 Message::Begin(9, tables),
                 Message::Effects(b"effects"),
-                Message::Seal,
+                Message::Seal(None),
+                Message::Seal(Some(Position { epoch: Epoch(3), lsn: Lsn(1 << 40) })),
             ][nth];
             let (mut frame, mut again) = (Vec::new(), Vec::new());
             prop_assert!(sent.encode(&mut frame).is_some());

@@ -26,5 +26,6 @@ mod wait;
 pub use catalog::CatalogSender;
 pub use context::SlotContext;
 pub use exporter::Exporter;
-pub use holdings::{holdings_change, stored_holdings};
+pub(crate) use holdings::{HOLDINGS, SOURCE, decode_holdings, decode_source};
+pub use holdings::{has_logged_holdings, holdings_change, stored_holdings};
 pub use importer::Importer;

@@ -227,6 +227,7 @@ impl<D: Disk> Snapshot<D> {
             self.disk.remove(&older.name)?;
             removed += 1;
         }
+        self.replica.retain_for_slots();
         self.replica.log.retain_after(self.start_lsn);
         Ok(Finished { name, keys: self.keys, bytes, removed, start_lsn: self.start_lsn })
     }

@@ -41,18 +41,24 @@ impl BackupHold {
         needed_after: Lsn,
         segments: impl Fn() -> I,
     ) -> Lsn {
-        let fits = |held: &Lsn| {
-            let is_extra = |segment: &&SegmentInfo| {
-                segment.ranges.iter().any(|range| *held < range.last && range.last <= needed_after)
-            };
-            segments().filter(is_extra).map(|it| it.bytes).sum::<u64>()
-                <= self.bytes_max.load(Relaxed)
-        };
         let held = [&self.archiver, &self.exports].map(|lsn| Lsn(lsn.load(Relaxed)));
-        held.into_iter()
-            .filter(|held| *held < needed_after)
-            .filter(fits)
-            .min()
-            .unwrap_or(needed_after)
+        oldest_within(held, self.bytes_max.load(Relaxed), needed_after, segments)
     }
+}
+
+/// The oldest of `needed_after` and those `positions` that keep at most `bytes_max` more log.
+pub(super) fn oldest_within<'s, I: Iterator<Item = &'s SegmentInfo>>(
+    positions: impl IntoIterator<Item = Lsn>,
+    bytes_max: u64,
+    needed_after: Lsn,
+    segments: impl Fn() -> I,
+) -> Lsn {
+    let fits = |held: &Lsn| {
+        let is_extra = |segment: &&SegmentInfo| {
+            segment.ranges.iter().any(|range| *held < range.last && range.last <= needed_after)
+        };
+        segments().filter(is_extra).map(|it| it.bytes).sum::<u64>() <= bytes_max
+    };
+    let older = positions.into_iter().filter(|held| *held < needed_after);
+    older.filter(fits).min().unwrap_or(needed_after)
 }

@@ -506,6 +506,10 @@ impl<D: Disk> LogDriver<D> {
     fn tell_extent(&self) {
         let (floor_bytes, kept_bytes) = (self.retired_bytes, self.writer.log_bytes());
         let end = self.writer.written_end(stream());
+        let span = |end: &trefoil_log::WrittenEnd| (end.floor.lsn, end.segment);
+        if self.queue.written_end().as_ref().map(span) != Some(span(&end)) {
+            self.queue.changes_hold.set_segments(self.writer.segments());
+        }
         self.queue.set_extent(Extent { end, end_bytes: floor_bytes + kept_bytes, floor_bytes });
     }
 

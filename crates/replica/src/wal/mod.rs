@@ -1,6 +1,7 @@
 //! The write path of the write-ahead log: queueing, ordering, group commit and syncing.
 
 mod backup_hold;
+mod changes_hold;
 mod driver;
 mod group_commit;
 mod merge;
@@ -12,6 +13,7 @@ mod syncer;
 mod task;
 
 pub use backup_hold::BackupHold;
+pub use changes_hold::ChangesHold;
 pub use driver::{LogDriver, LogFailure, Progress, Turn};
 pub use pin::LogPin;
 pub use queue::{Extent, LogHealth, LogQueue, Stop};

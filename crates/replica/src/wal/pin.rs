@@ -28,7 +28,11 @@ impl Pins {
     }
 
     pub(super) fn lowest(&self) -> Option<Lsn> {
+        self.positions().into_iter().min()
+    }
+
+    pub(super) fn positions(&self) -> Vec<Lsn> {
         let pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pins.iter().filter_map(Weak::upgrade).map(|pin| Lsn(pin.load(Relaxed))).min()
+        pins.iter().filter_map(Weak::upgrade).map(|pin| Lsn(pin.load(Relaxed))).collect()
     }
 }

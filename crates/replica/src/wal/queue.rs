@@ -18,6 +18,7 @@ use trefoil_store::record::LogBatch;
 use crate::sync::{
     AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering,
 };
+use crate::wal::changes_hold::ChangesHold;
 use crate::wal::pin::{LogPin, Pins};
 use crate::wal::{BackupHold, Received, SyncStats, Task, Ticket};
 
@@ -62,6 +63,8 @@ pub struct LogQueue {
     pins: Pins,
     /// The log that backups still have to read.
     pub backup_hold: BackupHold,
+    /// The log that the changes feed needs.
+    pub changes_hold: ChangesHold,
     /// Bytes of records written since an arbitrary beginning.
     bytes_logged: AtomicU64,
     /// Sync times, and the age of the unsynced records.
@@ -153,6 +156,7 @@ impl LogQueue {
             needed_after: AtomicU64::new(u64::MAX),
             pins: Pins::default(),
             backup_hold: BackupHold::default(),
+            changes_hold: ChangesHold::default(),
             bytes_logged: AtomicU64::new(0),
             syncs: SyncStats::default(),
         }

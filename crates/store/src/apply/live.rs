@@ -151,6 +151,7 @@ fn apply_any(
             ) => {
                 continue;
             }
+            Effect::Note(Note::Spans { .. }) if keyspace.crdt().is_none() => continue,
             _ => {}
         }
         decoded.push((effect, effect.key().map(|(_, bytes)| keyspace.key(bytes).hash())));

@@ -20,21 +20,24 @@ pub enum Namespace {
     Primaries = 4,
     /// The slots for which a shard of a single-leader cluster has complete data.
     Slots = 5,
+    /// The slots of the changes feed, from feature level 3.
+    Changes = 6,
 }
 
 impl Namespace {
-    pub(crate) const ALL: [Namespace; 6] = [
+    pub(crate) const ALL: [Namespace; 7] = [
         Namespace::Users,
         Namespace::Functions,
         Namespace::Policies,
         Namespace::RedisSource,
         Namespace::Primaries,
         Namespace::Slots,
+        Namespace::Changes,
     ];
 
     /// The namespaces that are the same in all shards of a cluster.
-    pub const SHARED: [Namespace; 3] =
-        [Namespace::Users, Namespace::Functions, Namespace::Policies];
+    pub const SHARED: [Namespace; 4] =
+        [Namespace::Users, Namespace::Functions, Namespace::Policies, Namespace::Changes];
 }
 
 /// One write to the catalog.

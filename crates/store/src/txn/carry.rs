@@ -57,7 +57,7 @@ impl Carried {
     }
 
     /// Appends the effect that makes a key hold it.
-    pub(super) fn encode(&self, table: Table, key: &[u8], out: &mut Vec<u8>) {
+    pub fn encode(&self, table: Table, key: &[u8], out: &mut Vec<u8>) {
         let (deadline, creates) = (self.deadline, false);
         let (value, raw) = match &self.value {
             CarriedValue::Small { bytes, raw } => (&bytes[..], *raw),

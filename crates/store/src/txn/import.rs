@@ -2,11 +2,15 @@
 //!
 //! An imported effect is logged under a local LSN and then replayed, so followers and recovery treat
 //! it like any other record. A large collection arrives, and is logged, in parts.
+//!
+//! These records start with [`MOVED`], so that the changes feed can tell them from writes.
+
+use trefoil_clock::Shards;
 
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::record::codec::{TABLES, Table, set_table};
-use crate::record::{DecodeError, Effect};
+use crate::record::{DecodeError, Effect, Note};
 use crate::stripe::place_of;
 
 use super::{Mode, StripeId, Touch, Txn, Writer};
@@ -14,6 +18,8 @@ use super::{Mode, StripeId, Touch, Txn, Writer};
 /// Followers apply a record of up to this size in place.
 const RECORD_LEN: usize = 15 << 10;
 const DELETES_PER_RECORD: usize = 256;
+/// Marks a record that only changes where keys are stored.
+const MOVED: Note<'static> = Note::Spans { shards: Shards::NONE };
 
 /// Applies and logs another shard's effects. `tables` maps its tables to local ones. The caller is
 /// the leader, inside the exclusive gate.
@@ -76,6 +82,10 @@ pub fn purge_step(keyspace: &Keyspace, writer: &mut Writer, stripe: StripeId) ->
             names.push(Entry::from_pointer(pointer).key().into());
         });
     }
+    if !names.is_empty() {
+        txn.begin(names.len() * 32);
+        MOVED.encode(txn.writer.log.effects());
+    }
     for name in &names {
         txn.delete(&keyspace.key(name));
     }
@@ -91,6 +101,7 @@ impl<'a> Txn<'a> {
         (txn.mode, txn.table) = (Mode::Replaying, stripe.table);
         txn.first = Some(keyspace.hold(stripe.table, stripe.stripe));
         txn.begin(RECORD_LEN);
+        MOVED.encode(txn.writer.log.effects());
         txn
     }
 }

@@ -40,7 +40,9 @@ impl Kind {
                 false => Kind::Write,
             },
             Run::Node(_) => match entry.full_name.as_str() {
-                "function|list" | "function|dump" | "conflict|siblings" => Kind::Read,
+                "function|list" | "function|dump" | "conflict|siblings" | "changes|read" => {
+                    Kind::Read
+                }
                 "conflict|resolve" | "once" => Kind::Write,
                 "watch" => Kind::Watch,
                 "multi" => Kind::Multi,

@@ -44,7 +44,12 @@ impl<D: Disk> LogDriver<D> {
         let covered = self.queue.take_retain().unwrap_or(self.segments.covered);
         (self.segments.covered, self.segments.checked_at) = (covered, (self.clock)());
         let needed_after = self.queue.needed_after().unwrap_or(covered).min(covered);
-        let needed_after = self.queue.backup_hold.apply(needed_after, || self.writer.segments());
+        let for_backups = self.queue.backup_hold.apply(needed_after, || self.writer.segments());
+        let needed_after = match self.segments.retained_after < for_backups {
+            true => self.queue.changes_hold.apply(needed_after, || self.writer.segments()),
+            false => for_backups,
+        }
+        .min(for_backups);
         while needed_after > self.segments.retained_after
             && self.may_start(self.segments.retire_after)
         {

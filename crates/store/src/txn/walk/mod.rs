@@ -4,6 +4,7 @@
 //! language can carry it. What is there during a whole walk is met at least once, however the index
 //! grows or shrinks meanwhile.
 
+mod copy;
 mod in_txn;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,8 @@ use crate::record::codec::{Table, encode_version};
 use crate::slot::{SLOTS, slot_of};
 use crate::stripe::place_of;
 use crate::txn::{Writer, merged};
+
+pub use copy::{Copied, copy_key, copy_slot};
 
 const STRIPE_SHIFT: u32 = 38;
 const PLACE_DROPPED_BITS: u32 = 64 - STRIPE_SHIFT;

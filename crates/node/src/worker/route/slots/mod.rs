@@ -15,6 +15,7 @@ use std::sync::Arc;
 use trefoil_clock::NodeId;
 use trefoil_cluster::sharding::{Access, SlotTable};
 use trefoil_commands::{Flags, parse_u64};
+use trefoil_replica::slots::has_logged_holdings;
 use trefoil_store::walk::slot_of_cursor;
 use trefoil_wire::Args;
 
@@ -134,9 +135,19 @@ impl Worker {
         is_script_or_read.then(|| self.route_to_leader(kind))
     }
 
+    /// Whether a command that may empty a database has to wait for a migration.
+    fn is_moving(&self, table: &SlotTable) -> bool {
+        let is_leading = self.node.replication.is_leading();
+        table.is_holding() || (is_leading && !has_logged_holdings(&self.node.keyspace, table))
+    }
+
     /// Delays a command until the migration's outcome is known, which needs a majority of the voters.
     fn hold(&mut self, command: Command<'_>) -> Route {
-        self.expect_change();
+        // Logging the holdings wakes no worker.
+        match self.slots.table.as_ref().is_some_and(|table| table.is_holding()) {
+            true => self.expect_change(),
+            false => self.put_off(),
+        }
         match self.node.control_plane.lease.expired_for_ms() {
             Some(_) if !command.is_behind_others => self.wait_for_leader(LEASE_EXPIRED),
             _ => Route::Wait,
@@ -175,7 +186,8 @@ impl Worker {
         args: Args<'_>,
     ) -> Option<&'static str> {
         let table = self.slots.table.as_ref()?;
-        if entry.spec.keys.is_empty() && entry.spec.flags.has(Flags::WRITE) && table.is_holding() {
+        if entry.spec.keys.is_empty() && entry.spec.flags.has(Flags::WRITE) && self.is_moving(table)
+        {
             return Some("TRYAGAIN slots are moving between shards");
         }
         let foreign = (!self.serves_keys(entry, args)).then_some(NOT_LOCAL);

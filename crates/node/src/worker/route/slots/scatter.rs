@@ -77,7 +77,8 @@ impl Worker {
         // A flush or a script could change the frozen slots, and a listing could miss them.
         let may_write = kind == Kind::Write && !entry.spec.flags.has(Flags::CATALOG);
         let is_listing = kind == Kind::Read && is_about_data;
-        ((may_write || is_listing) && table.is_holding()).then(|| self.hold(command))
+        let is_held = (may_write && self.is_moving(table)) || (is_listing && table.is_holding());
+        is_held.then(|| self.hold(command))
     }
 
     fn split_by_shard(

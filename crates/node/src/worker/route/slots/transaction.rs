@@ -70,7 +70,7 @@ impl Worker {
             Span::Several => return Some(CROSS_SLOT),
         };
         let is_held = |slot| table.access(slot) == Access::Hold;
-        if table.is_holding() && (may_write_anywhere || watched.chain(slot).any(is_held)) {
+        if (may_write_anywhere && self.is_moving(table)) || watched.chain(slot).any(is_held) {
             return Some(self.hold(command));
         }
         let slot = slot?;

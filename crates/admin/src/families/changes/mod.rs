@@ -1,0 +1,65 @@
+//! CHANGES: the changes feed and its slots.
+
+mod read;
+mod slot;
+
+use trefoil_clock::FeatureLevel;
+use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
+use trefoil_node::node::Node;
+use trefoil_node::worker::NodeHandler;
+use trefoil_replica::change_slots::{Cursor, Slot};
+
+use super::help::{container, help, reply_help};
+
+/// The family's commands.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+    spec: Spec {
+        name: "changes",
+        arity: -2,
+        flags: Flags::NONE,
+        summary: "Commands that read the feed of committed changes.",
+        complexity: "Depends on subcommand.",
+        ..BASE
+    },
+    run: container,
+    subcommands: &[HELP, read::READ, slot::SLOT],
+}];
+
+const BASE: Spec = Spec {
+    flags: Flags::NOSCRIPT.with(Flags::NO_MULTI),
+    group: Group::Server,
+    since: "7.2.0",
+    level: FeatureLevel::V0_3,
+    ..Spec::BASE
+};
+
+const HELP: Command<NodeHandler> = help(|call| {
+    reply_help(
+        call,
+        &[
+            "CHANGES <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            "READ (<cursor>|$|0|SNAPSHOT|SLOT <name>) [MATCH <pattern>] [COUNT <n>] [BLOCK <ms>]",
+            "    Return the next cursor, the committed changes before it, and 1 during a snapshot.",
+            "SLOT CREATE <name> [MATCH <pattern>] [SNAPSHOT] [INTO <stream>]",
+            "    Create a durable position, for which the cluster keeps its log.",
+            "SLOT ACK <name> <cursor>",
+            "    Move a slot forward.",
+            "SLOT DROP <name>",
+            "    Remove a slot.",
+            "SLOT LIST",
+            "    Return the slots with their state and lag.",
+            "HELP",
+            "    Print this help.",
+        ],
+    )
+});
+
+fn parse_cursor(text: &[u8]) -> Result<Cursor, CommandError> {
+    let invalid = "ERR invalid cursor; pass the first element of a CHANGES READ reply unchanged";
+    Cursor::decode(text).ok_or(CommandError::Other(invalid))
+}
+
+fn find_slot(node: &Node, name: &[u8]) -> Result<Slot, CommandError> {
+    let found = node.change_slots().iter().find(|slot| slot.name.as_bytes() == name).cloned();
+    found.ok_or(CommandError::Other("NOSLOT no such slot; see CHANGES SLOT LIST"))
+}

@@ -1,0 +1,108 @@
+//! CHANGES READ.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
+use trefoil_node::session::change_reads::{Done, Work};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::changes::feed::Start;
+use trefoil_replica::changes::{Query, Request};
+use trefoil_wire::resp::Protocol;
+
+use super::{BASE, find_slot, parse_cursor};
+
+pub(super) const READ: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "read",
+        arity: -3,
+        flags: BASE.flags.with(Flags::READONLY).with(Flags::BLOCKING),
+        summary: "Returns the committed changes after a cursor, in order.",
+        complexity: "O(N) in the size of the log that is read",
+        args: &[
+            Arg::required(
+                "start",
+                ArgKind::OneOf(&[
+                    Arg::required("cursor", ArgKind::String),
+                    Arg::word("snapshot", "SNAPSHOT"),
+                    Arg::behind("name", "SLOT", ArgKind::String),
+                ]),
+            ),
+            Arg::optional("pattern", "MATCH", ArgKind::Pattern),
+            Arg::optional("count", "COUNT", ArgKind::Integer),
+            Arg::optional("milliseconds", "BLOCK", ArgKind::Integer),
+        ],
+        ..BASE
+    },
+    read,
+);
+
+fn read(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    match call.read_changes(plan)? {
+        None => return Ok(Flow::Retry),
+        Some(Done::Read(cursor, batch)) => {
+            let mut reply = call.reply();
+            reply.array(3);
+            reply.bulk(cursor.encode().as_bytes());
+            reply.array(batch.count);
+            if batch.count > 0 {
+                call.out.extend_shared(&Arc::new(batch.events));
+            }
+            call.reply().integer(cursor.is_in_snapshot().into());
+        }
+        Some(Done::Fetched(fetched)) => {
+            let mut reply = call.reply();
+            reply.array(2);
+            reply.bulk(&fetched.encode());
+            reply.bulk(&fetched.events);
+        }
+    }
+    Ok(Flow::Continue)
+}
+
+fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
+    let (args, is_resp3) = (call.args, call.session.protocol == Protocol::Resp3);
+    let (mut query, mut block, mut options) = (Query { is_resp3, ..Query::default() }, None, 3);
+    let start = args.get(2);
+    let from = match start {
+        b"$" => Err(Start::Now),
+        b"0" => Err(Start::Beginning),
+        _ if start.eq_ignore_ascii_case(b"snapshot") => Err(Start::Snapshot),
+        _ if start.eq_ignore_ascii_case(b"slot") => {
+            let name = (args.len() > 3).then(|| args.get(3)).ok_or(CommandError::Syntax)?;
+            let slot = find_slot(&call.worker.node, name)?;
+            (query.pattern, options) = (slot.pattern, 4);
+            Ok(slot.cursor)
+        }
+        b"PART" if args.len() == 4 && call.session.is_peer() => {
+            return Request::decode(args.get(3)).map(Work::Fetch).ok_or(CommandError::Syntax);
+        }
+        _ => Ok(parse_cursor(start)?),
+    };
+    for at in (options..args.len()).step_by(2) {
+        let value = (at + 1 < args.len()).then(|| args.get(at + 1)).ok_or(CommandError::Syntax)?;
+        match &args.get(at).to_ascii_uppercase()[..] {
+            b"MATCH" if options == 4 => {
+                return Err(CommandError::Other("ERR a slot is read with its own pattern"));
+            }
+            b"MATCH" => query.pattern = Some(value.into()),
+            b"COUNT" => {
+                let count = parse_u64(value).filter(|count| *count > 0);
+                let count =
+                    count.ok_or(CommandError::Other("ERR COUNT must be a positive integer"))?;
+                query.count = count.min(COUNT_MAX) as usize;
+            }
+            b"BLOCK" => {
+                let invalid = CommandError::Other("ERR BLOCK must be 0 or more milliseconds");
+                let millis = parse_u64(value).ok_or(invalid)?;
+                block =
+                    Some(if millis == 0 { Duration::MAX } else { Duration::from_millis(millis) });
+            }
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    Ok(Work::Read { from, query, block })
+}
+
+/// The limit on a batch's bytes is reached before this many events.
+const COUNT_MAX: u64 = 100_000;

@@ -1,0 +1,137 @@
+//! CHANGES SLOT: creates, moves, drops and lists slots.
+
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_node::acl::random_bytes;
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::change_slots::{Slot, SlotStatus};
+use trefoil_replica::changes::feed::{Start, check_cluster};
+use trefoil_store::catalog::{Change, Namespace};
+
+use super::{BASE, find_slot, parse_cursor};
+use crate::families::fields::{Fields, write_all};
+
+const PATTERN_LEN_MAX: usize = 4_096;
+
+const NAME: Arg = Arg::required("name", ArgKind::String);
+
+pub(super) const SLOT: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "slot",
+        arity: -3,
+        flags: BASE.flags.with(Flags::CATALOG).with(Flags::MAY_REPLICATE).with(Flags::DANGEROUS),
+        summary: "Creates, acknowledges, drops or lists durable positions in the changes feed.",
+        args: &[Arg::required(
+            "action",
+            ArgKind::OneOf(&[
+                Arg::behind(
+                    "create",
+                    "CREATE",
+                    ArgKind::Block(&[
+                        NAME,
+                        Arg::optional("pattern", "MATCH", ArgKind::Pattern),
+                        Arg::optional("snapshot", "SNAPSHOT", ArgKind::PureToken),
+                    ]),
+                ),
+                Arg::behind(
+                    "ack",
+                    "ACK",
+                    ArgKind::Block(&[NAME, Arg::required("cursor", ArgKind::String)]),
+                ),
+                Arg::behind("name", "DROP", ArgKind::String),
+                Arg::word("list", "LIST"),
+            ]),
+        )],
+        ..BASE
+    },
+    |call| match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {
+        (b"CREATE", 4..) => create(call),
+        (b"ACK", 5) => acknowledge(call),
+        (b"DROP", 4) => {
+            let name = call.args.get(3);
+            change(call, |node| Ok(find_slot(node, name)?.removal()))
+        }
+        (b"LIST", 3) => list(call),
+        _ => Err(CommandError::Other("ERR syntax error; see CHANGES HELP")),
+    },
+);
+
+fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let args = call.args;
+    let invalid = "ERR a slot's name has 1 to 63 letters, digits, '_', '-' and '.'";
+    let name = Slot::check_name(args.get(3)).ok_or(CommandError::Other(invalid))?;
+    let (mut start, mut pattern, mut options) = (Start::Now, None, args.iter().skip(4));
+    while let Some(option) = options.next() {
+        match &option.to_ascii_uppercase()[..] {
+            b"MATCH" => pattern = Some(options.next().ok_or(CommandError::Syntax)?.to_vec()),
+            b"SNAPSHOT" => start = Start::Snapshot,
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    if pattern.as_ref().is_some_and(|pattern| pattern.len() > PATTERN_LEN_MAX) {
+        return Err(CommandError::Detailed(format!(
+            "ERR a slot's pattern has at most {PATTERN_LEN_MAX} bytes"
+        )));
+    }
+    let stored = call.store_new_cursor(start, |call, cursor| {
+        let id = u64::from_le_bytes(random_bytes());
+        let slot = Slot { name: name.into(), id, pattern, into: None, cursor: cursor.clone() };
+        call.change_catalog(Namespace::Changes, |node| {
+            check_room(node, name).map(|()| vec![slot.creation()])
+        })
+    })?;
+    let Some(cursor) = stored else { return Ok(Flow::Retry) };
+    call.reply().bulk(cursor.encode().as_bytes());
+    Ok(Flow::Continue)
+}
+
+fn check_room(node: &Node, name: &str) -> Result<(), CommandError> {
+    let slots = node.change_slots();
+    if slots.iter().any(|slot| slot.name == name) {
+        return Err(CommandError::Other("BUSYSLOT a slot of this name already exists"));
+    }
+    if slots.len() >= Slot::COUNT_MAX {
+        let text = format!("ERR a cluster has at most {} slots; drop one first", Slot::COUNT_MAX);
+        return Err(CommandError::Detailed(text));
+    }
+    Ok(())
+}
+
+fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let (name, cursor) = (call.args.get(3), parse_cursor(call.args.get(4))?);
+    change(call, |node| {
+        let slot = find_slot(node, name)?;
+        check_cluster(node, &cursor).map_err(|error| CommandError::Detailed(error.to_string()))?;
+        // A late or repeated acknowledgement must not move the slot back.
+        let is_new = !cursor.is_covered_by(&slot.cursor);
+        Ok(is_new.then(|| slot.acknowledgement(&cursor)).into_iter().collect())
+    })
+}
+
+fn change(
+    call: &mut NodeCall<'_>,
+    plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
+) -> Result<Flow, CommandError> {
+    if !call.change_catalog(Namespace::Changes, plan)? {
+        return Ok(Flow::Retry);
+    }
+    call.reply().ok();
+    Ok(Flow::Continue)
+}
+
+fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let describe = |SlotStatus { slot, state, lag_bytes, lag_ms, .. }| {
+        let mut fields = Fields::default();
+        fields.text("name", slot.name);
+        fields.text("match", slot.pattern.unwrap_or_else(|| b"*".into()));
+        fields.text("into", slot.into.map(|target| target.key).unwrap_or_default());
+        fields.text("cursor", slot.cursor.encode());
+        fields.text("state", state.name());
+        fields.number("lag-bytes", lag_bytes);
+        fields.number("lag-ms", lag_ms);
+        fields
+    };
+    let slots: Vec<_> = call.worker.node.change_slot_statuses().into_iter().map(describe).collect();
+    write_all(&mut call.reply(), &slots);
+    Ok(Flow::Continue)
+}

@@ -1,0 +1,136 @@
+//! Parks a CHANGES command while its connection's thread reads the feed.
+
+use std::sync::{Arc, OnceLock};
+
+use trefoil_clock::Lsn;
+use trefoil_commands::CommandError;
+use trefoil_replica::change_slots::Cursor;
+use trefoil_replica::changes::FeedError;
+use trefoil_replica::changes::feed::Start;
+use trefoil_wire::Args;
+use trefoil_wire::resp::ReplyBuf;
+
+use super::{NodeCall, Ran, UNBLOCKED_BY_CLIENT, Worker};
+use crate::clients::Wait;
+use crate::mail::Address;
+use crate::node::Node;
+use crate::session::change_reads::{Done, Job, JobQueue, Work};
+use crate::session::{Restrictions, Session, Waiting};
+use crate::table::{Entry, Run};
+
+/// Starts a thread that does the jobs in a queue, and wakes the connection's worker after each.
+pub type StartReader = fn(&Arc<Node>, &Arc<JobQueue>, Address) -> Result<(), FeedError>;
+
+static START_READER: OnceLock<StartReader> = OnceLock::new();
+
+const NO_THREADS: &str = "ERR this process does not serve the changes feed";
+/// An older kept cursor is from a command that was refused meanwhile.
+const KEPT_MS_MAX: u64 = 1_000;
+
+/// Enables CHANGES. Only the first call has an effect.
+pub fn install_change_readers(start: StartReader) {
+    START_READER.get_or_init(|| start);
+}
+
+impl NodeCall<'_> {
+    /// Creates a cursor and passes it to `store`, which returns false to be called again later.
+    /// Returns `None` until both are done: the handler must then return `Flow::Retry`.
+    ///
+    /// # Errors
+    /// As [`NodeCall::read_changes`], or `store` failed.
+    pub fn store_new_cursor(
+        &mut self,
+        start: Start,
+        store: impl FnOnce(&mut Self, &Cursor) -> Result<bool, CommandError>,
+    ) -> Result<Option<Cursor>, CommandError> {
+        let now_ms = self.worker.writer.now_ms;
+        let kept = self.session.change_reads.as_mut().and_then(|reads| reads.kept.take());
+        let is_usable = |(cursor, since_ms): &(Cursor, u64)| {
+            cursor.is_in_snapshot() == (start == Start::Snapshot) && now_ms < since_ms + KEPT_MS_MAX
+        };
+        let cursor = match kept.filter(is_usable) {
+            Some((cursor, _)) => cursor,
+            None => match self.read_changes(|_| Ok(Work::Start(start)))? {
+                Some(Done::Read(cursor, _)) => cursor,
+                _ => return Ok(None),
+            },
+        };
+        if store(self, &cursor)? {
+            return Ok(Some(cursor));
+        }
+        self.session.change_reads.get_or_insert_default().kept = Some((cursor, now_ms));
+        Ok(None)
+    }
+
+    /// Has the connection's thread do the work that `plan` returns. Returns `None` until it is done:
+    /// the handler must then return `Flow::Retry`, and will be called again without admission.
+    ///
+    /// # Errors
+    /// `plan` or the work failed, or the node has too many readers.
+    pub fn read_changes(
+        &mut self,
+        plan: impl FnOnce(&NodeCall<'_>) -> Result<Work, CommandError>,
+    ) -> Result<Option<Done>, CommandError> {
+        let Some(job) = self.session.pending_change_read().cloned() else {
+            return self.submit(plan(self)?).map(|()| None);
+        };
+        if self.session.record.is_unblocked() {
+            job.cancel();
+        }
+        let Some(result) = job.take_result() else { return Ok(None) };
+        let how = self.session.record.end_waiting();
+        self.session.waiting = None;
+        self.session.restrictions.clear(Restrictions::WAITS);
+        self.session.change_reads.iter_mut().for_each(|reads| reads.pending = None);
+        match how {
+            Wait::Refused => Err(CommandError::Other(UNBLOCKED_BY_CLIENT)),
+            _ => result.map(Some).map_err(failed),
+        }
+    }
+
+    fn submit(&mut self, work: Work) -> Result<(), CommandError> {
+        let (node, session) = (&self.worker.node, &mut *self.session);
+        let blocks = matches!(work, Work::Read { block: Some(_), .. });
+        let job = Arc::new(Job::new(work, session.login.duplicate()));
+        let reads = session.change_reads.get_or_insert_default();
+        if !reads.queue.as_ref().is_some_and(|queue| queue.push(&job)) {
+            let queue = Arc::new(JobQueue::default());
+            queue.push(&job);
+            let start = START_READER.get().ok_or(CommandError::Other(NO_THREADS))?;
+            start(node, &queue, session.address).map_err(failed)?;
+            reads.queue = Some(queue);
+        }
+        reads.pending = Some(job);
+        session.restrictions.set(Restrictions::WAITS);
+        if blocks {
+            let waiting = Waiting::new(u64::MAX, Lsn::ZERO, &node.counters.waiting);
+            session.waiting = Some(Box::new(waiting.told_by(&session.record)));
+        }
+        Ok(())
+    }
+}
+
+impl Session {
+    fn pending_change_read(&self) -> Option<&Arc<Job>> {
+        self.change_reads.as_ref()?.pending.as_ref()
+    }
+}
+
+impl Worker {
+    /// Continues the session's CHANGES command. Returns `None` if it has none.
+    pub(super) fn resume_change_read(
+        &mut self,
+        session: &mut Session,
+        (entry, args): (&'static Entry, Args<'_>),
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        session.pending_change_read()?;
+        let Run::Node(index) = entry.run else { return None };
+        let handler = self.handler(index, entry, session);
+        Some(self.run_node(session, args, (entry, handler), out))
+    }
+}
+
+fn failed(error: FeedError) -> CommandError {
+    CommandError::Detailed(error.to_string())
+}

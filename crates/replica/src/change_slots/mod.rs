@@ -1,0 +1,11 @@
+//! The stored state of the changes feed: cursors, and the slots that keep them in the catalog.
+//!
+//! The formats are in docs/formats/changes.md. [`crate::changes`] reads the feed.
+
+mod cursor;
+mod slot;
+
+pub use cursor::Cursor;
+pub(crate) use cursor::{Causal, Part, fold_id};
+pub(crate) use slot::SlotCache;
+pub use slot::{Slot, SlotState, SlotStatus, Target};

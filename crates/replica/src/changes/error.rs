@@ -1,0 +1,58 @@
+//! Why the feed cannot continue.
+
+use thiserror::Error;
+use trefoil_clock::NodeId;
+
+const START_OVER: &str = "start again with SNAPSHOT";
+
+/// An error reply of CHANGES.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum FeedError {
+    /// The same cursor may work later, or on another node.
+    #[error("TRYAGAIN {0}")]
+    Unavailable(String),
+    /// The changes after the cursor are gone.
+    #[error("GAP {0}; {START_OVER}")]
+    Gap(String),
+    /// The cursor covers changes that were discarded.
+    #[error("LOSTBRANCH {0}; {START_OVER}")]
+    LostBranch(String),
+    /// The cursor needs a shard that this node does not know. It is a gap unless the node learns
+    /// of the shard soon.
+    #[error("GAP shard {0} has left the cluster with unread changes; {START_OVER}")]
+    NoShard(u32),
+    /// The request makes no sense in this cluster.
+    #[error("ERR {0}")]
+    Invalid(String),
+    /// The reader's permissions have changed during the command.
+    #[error("NOPERM this user may no longer read the changes feed")]
+    Denied,
+}
+
+impl FeedError {
+    /// Reads another node's error reply, or the reason why it gave none.
+    #[must_use]
+    pub fn of_reply(node: NodeId, text: &str) -> FeedError {
+        let (code, cause) = text.split_once(' ').unwrap_or((text, ""));
+        let cause = cause.trim_end_matches(START_OVER).trim_end_matches("; ").to_owned();
+        match code {
+            "GAP" => FeedError::Gap(cause),
+            "LOSTBRANCH" => FeedError::LostBranch(cause),
+            "TRYAGAIN" => FeedError::Unavailable(cause),
+            "ERR" if cause.starts_with("the cursor") => FeedError::Invalid(cause),
+            _ => FeedError::Unavailable(format!("node {node} did not send its changes: {text}")),
+        }
+    }
+
+    /// Whether repeating the request may help.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self, FeedError::Unavailable(_) | FeedError::NoShard(_))
+    }
+}
+
+impl From<trefoil_store::record::DecodeError> for FeedError {
+    fn from(error: trefoil_store::record::DecodeError) -> FeedError {
+        FeedError::Unavailable(format!("a log record is malformed ({error}); use another node"))
+    }
+}

@@ -1,0 +1,304 @@
+//! Advances a cursor over all logs of the cluster, from any node.
+//!
+//! A cursor has a part for each shard in single-leader mode. In leaderless mode with `n`, it has a
+//! part for each replica that it reads from. Otherwise it has one, for this node's log.
+
+use std::cmp::Reverse;
+
+use trefoil_clock::{NodeId, RegionId, ShardId, Shards};
+use trefoil_cluster::sharding::{Holdings, SlotTable};
+use trefoil_cluster::state::{GROUP_SLOTS, SlotSet};
+use trefoil_store::slot::SLOTS;
+
+use super::position::check_origin;
+use super::{FeedError, Fetched, Query, Request};
+use crate::Replica;
+use crate::change_slots::{Causal, Cursor, Part};
+use crate::regions::Regions;
+
+/// The `log` of a part that no region or replica has read yet.
+const NO_LOG: u32 = u32::MAX;
+
+/// Access to the logs of this and other nodes.
+pub trait Logs {
+    /// Has a node answer a request. `None` is this node.
+    ///
+    /// # Errors
+    /// The node's error, or [`FeedError::Unavailable`] if it cannot be reached.
+    fn fetch(&mut self, node: Option<NodeId>, request: &Request) -> Result<Fetched, FeedError>;
+}
+
+/// Where a new cursor starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Start {
+    /// At the first record.
+    Beginning,
+    /// After the last record.
+    Now,
+    /// Like `Now`, and with all existing keys.
+    Snapshot,
+}
+
+/// The events of one round over all parts.
+#[derive(Default, Debug)]
+pub struct Batch {
+    /// The events in RESP.
+    pub events: Vec<u8>,
+    /// Their number.
+    pub count: usize,
+    /// Another round would make progress at once.
+    pub has_more: bool,
+}
+
+/// Creates a cursor.
+///
+/// # Errors
+/// A part of the cluster is unavailable.
+pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cursor, FeedError> {
+    let (table, copied) =
+        (replica.sharding.table(), if start == Start::Snapshot { 0 } else { SLOTS });
+    let whole = Part::at_start(replica.log_id(), SlotSet::ALL);
+    if start == Start::Beginning {
+        if table.is_some() {
+            let text = "a sharded cluster cannot be read from 0; start with SNAPSHOT";
+            return Err(FeedError::Invalid(text.into()));
+        }
+        let part = match replica.regions {
+            Some(_) => Part { log: NO_LOG, causal: Some(Causal::default()), ..whole },
+            None => whole,
+        };
+        return Ok(Cursor { copied, parts: vec![part] });
+    }
+    let own = replica.replication.identity().node;
+    let sources: Vec<(Option<NodeId>, Part)> = if let Some(table) = &table {
+        let source = |shard: &ShardId| (node_of(table, shard.0), whole.clone());
+        table.leaders.keys().map(source).collect()
+    } else if let Some(regions) = divided(replica) {
+        let homes = regions.spread(Shards::DATA).ok_or_else(no_replica)?.into_iter();
+        homes
+            .map(|(home, shards)| (Some(home.node).filter(|it| *it != own), whole.within(shards)))
+            .collect()
+    } else {
+        vec![(None, whole)]
+    };
+    let (mut parts, mut covered) = (Vec::new(), SlotSet::NONE);
+    for (node, part) in sources {
+        let part = logs.fetch(node, &Request { part, query: None, copied, copy_end: 0 })?.part;
+        covered = covered.with(part.slots);
+        parts.push(part);
+    }
+    let slot_count: u32 = parts.iter().map(|part| part.slots.slot_count()).sum();
+    match covered == SlotSet::ALL && slot_count == u32::from(SLOTS) {
+        true => Ok(Cursor { copied, parts }),
+        false => Err(FeedError::Unavailable("slots are moving between shards".into())),
+    }
+}
+
+/// Checks that a cursor is from this cluster, as far as this node can tell.
+///
+/// # Errors
+/// It is not.
+pub fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
+    cursor.parts.iter().try_for_each(|part| check_origin(replica, part))
+}
+
+/// Reads the next events of every part, and advances the cursor past them.
+///
+/// # Errors
+/// A part cannot continue, or none has events and one is unavailable. The cursor is unchanged.
+pub fn read(
+    replica: &Replica,
+    logs: &mut dyn Logs,
+    cursor: &mut Cursor,
+    query: &Query,
+) -> Result<Batch, FeedError> {
+    let (table, mut parts) = (replica.sharding.table(), cursor.parts.clone());
+    check_cluster(replica, cursor)?;
+    for shard in table.iter().flat_map(|table| table.leaders.keys()) {
+        if parts.iter().all(|part| part.log != shard.0) {
+            parts.push(Part::at_start(shard.0, Holdings::initial(*shard).slots));
+        }
+    }
+    let [count, bytes] = [query.count, query.bytes].map(|it| it.div_ceil(parts.len()));
+    let query = Query { count, bytes, ..query.clone() };
+    let mut round = Round {
+        replica,
+        logs,
+        query,
+        copied: cursor.copied,
+        batch: Batch::default(),
+        failure: None,
+    };
+    if let Some(regions) = divided(replica) {
+        for part in std::mem::take(&mut parts) {
+            round.read_from_replicas(regions, &part, &mut parts)?;
+        }
+    } else {
+        (0..parts.len()).try_for_each(|at| round.read_shard(table.as_deref(), &mut parts, at))?;
+    }
+    match round.failure {
+        Some(error) if round.batch.count == 0 && !round.batch.has_more => Err(error),
+        _ => {
+            *cursor = Cursor { copied: round.copied, parts };
+            Ok(round.batch)
+        }
+    }
+}
+
+struct Round<'r> {
+    replica: &'r Replica,
+    logs: &'r mut dyn Logs,
+    /// The share of one part.
+    query: Query,
+    copied: u16,
+    batch: Batch,
+    /// Why a part could not be read this time.
+    failure: Option<FeedError>,
+}
+
+impl Round<'_> {
+    /// Reads a shard, or the only log of a cluster without shards.
+    fn read_shard(
+        &mut self,
+        table: Option<&SlotTable>,
+        parts: &mut [Part],
+        at: usize,
+    ) -> Result<(), FeedError> {
+        if let Some((source, end)) = parts[at].awaits {
+            match parts.iter().find(|part| part.log == source) {
+                Some(part) if part.position >= end => parts[at].awaits = None,
+                // The source may have advanced in this round, or will report its own error.
+                Some(_) => return Ok(()),
+                None => return self.defer(FeedError::NoShard(source)),
+            }
+        }
+        let part = &parts[at];
+        let others = parts.iter().enumerate().filter(|(other, _)| *other != at).map(|(_, it)| it);
+        let is_awaited =
+            |it: &Part| it.awaits.is_some_and(|(log, end)| log == part.log && part.position < end);
+        let has_slots = |table: &SlotTable| table.data_shards().contains(&ShardId(part.log));
+        let is_local = part.causal.is_some() || part.log == self.replica.log_id();
+        let node = table.and_then(|table| node_of(table, part.log));
+        // While two shards hold a slot, either copy may be stale.
+        let sole = others.clone().fold(part.slots, |slots, other| slots.without(other.slots));
+        let mut result = match is_local || node.is_some() {
+            true => self.fetch(node, part.clone(), sole),
+            false => Err(FeedError::NoShard(part.log)),
+        };
+        // A follower can have less log than its leader.
+        let leader = self.replica.replication.leader().and_then(|link| link.node);
+        if is_local && leader.is_some() && matches!(result, Err(FeedError::Gap(_))) {
+            result = self.fetch(leader, part.clone(), sole);
+        }
+        let is_needed = || {
+            !part.slots.is_empty() || others.clone().any(is_awaited) || table.is_some_and(has_slots)
+        };
+        match result {
+            Ok(next) => {
+                let has_advanced = next.position != part.position;
+                self.batch.has_more |= has_advanced && others.clone().any(is_awaited);
+                parts[at] = next;
+                Ok(())
+            }
+            Err(error) if error.is_transient() && !is_needed() => Ok(()),
+            Err(error) => self.defer(error),
+        }
+    }
+
+    /// Reads a part from its replica or, failing that, from others. The results go to `parts`.
+    fn read_from_replicas(
+        &mut self,
+        regions: &Regions,
+        part: &Part,
+        parts: &mut Vec<Part>,
+    ) -> Result<(), FeedError> {
+        let (map, last, mut left) = (regions.map(), RegionId(part.log), part.shards());
+        let mut members: Vec<RegionId> = map.others().chain([map.own()]).collect();
+        let share = |member| regions.served_by(member).among(left).len();
+        members.sort_by_key(|&it| (it != last, Reverse(share(it)), it != map.own()));
+        let mut failure: Option<FeedError> = None;
+        for member in members {
+            let shards = if member == last { left } else { regions.served_by(member).among(left) };
+            if shards.is_empty() {
+                continue;
+            }
+            let some = part.within(shards);
+            let home = regions.member_home(member).filter(|_| member != map.own());
+            let result = match home.filter(|_| regions.link(member).is_up) {
+                None if member != map.own() => Err(no_replica()),
+                home => self.fetch(home.map(|home| home.node), some.clone(), some.slots),
+            };
+            match result {
+                Ok(next) => {
+                    add_part(parts, next);
+                    left = left.without(shards);
+                }
+                Err(error) => failure = failure.filter(FeedError::is_transient).or(Some(error)),
+            }
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        parts.push(part.within(left));
+        self.defer(failure.unwrap_or_else(no_replica))
+    }
+
+    /// Adds a part's next events to the batch. The snapshot may continue in `copyable`.
+    fn fetch(
+        &mut self,
+        node: Option<NodeId>,
+        part: Part,
+        copyable: SlotSet,
+    ) -> Result<Part, FeedError> {
+        let groups = self.copied / GROUP_SLOTS..SLOTS / GROUP_SLOTS;
+        let end = groups.clone().find(|group| !copyable.has_group(*group)).unwrap_or(groups.end);
+        let query = Some(self.query.clone());
+        let request = Request { part, query, copied: self.copied, copy_end: end * GROUP_SLOTS };
+        let Fetched { part, copied, has_more, count, mut events } =
+            self.logs.fetch(node, &request)?;
+        match self.batch.events.is_empty() {
+            true => self.batch.events = events,
+            false => self.batch.events.append(&mut events),
+        }
+        self.batch.count += count;
+        self.batch.has_more |= has_more;
+        self.copied = copied;
+        Ok(part)
+    }
+
+    /// Lets the other parts continue if this one may recover.
+    fn defer(&mut self, error: FeedError) -> Result<(), FeedError> {
+        if !error.is_transient() {
+            return Err(error);
+        }
+        self.failure.get_or_insert(error);
+        Ok(())
+    }
+}
+
+/// Adds a part, or joins it with one at the same place of the same replica's log.
+fn add_part(parts: &mut Vec<Part>, part: Part) {
+    let place = |it: &Part| (it.log, it.position, it.causal.as_ref().map(|it| it.is_syncing));
+    let Some(same) = parts.iter_mut().find(|it| place(it) == place(&part)) else {
+        return parts.push(part);
+    };
+    same.slots = same.slots.with(part.slots);
+    if let (Some(same), Some(causal)) = (&mut same.causal, &part.causal) {
+        same.complete.join(&causal.complete);
+        same.seen.join(&causal.seen);
+    }
+}
+
+/// The leader of another shard.
+fn node_of(table: &SlotTable, shard: u32) -> Option<NodeId> {
+    table.leaders.get(&ShardId(shard)).filter(|_| shard != table.own.0).map(|leader| leader.node)
+}
+
+/// The replication state, if each node stores only some of the keys.
+fn divided(replica: &Replica) -> Option<&Regions> {
+    replica.regions.as_ref().filter(|_| replica.keyspace.holdings().is_some())
+}
+
+fn no_replica() -> FeedError {
+    FeedError::Unavailable("no replica of some keys is reachable".into())
+}

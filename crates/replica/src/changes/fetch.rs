@@ -1,0 +1,460 @@
+//! Answers a [`Request`] from this node's log and data.
+//!
+//! Values are copied from the data for a snapshot, after a change of log, and for edits whose
+//! result the log does not show. A copy is at least as new as the log position, so each use has a
+//! rule that keeps later events from applying twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+
+use trefoil_clock::{Lsn, Origin, Shards};
+use trefoil_commands::changes::{Described, Detail, Operation, describe};
+use trefoil_commands::glob_match;
+use trefoil_log::Disk;
+use trefoil_store::catalog::Namespace;
+use trefoil_store::once::is_reply_key;
+use trefoil_store::record::codec::Table;
+use trefoil_store::record::{CatalogEntries, Cause, Effect, Note, Stamp};
+use trefoil_store::slot::{SLOTS, slot_of};
+use trefoil_store::txn::Carried;
+use trefoil_store::walk::{copy_key, copy_slot};
+
+use super::events::Events;
+use super::position::{
+    await_commit, check_served, committed, flushed_slots, locate, move_to_end, not_served,
+};
+use super::records::Records;
+use super::{FeedError, Fetched, Query, Reading, Request, causal};
+use crate::Replica;
+use crate::change_slots::{Part, fold_id};
+use crate::slots::{HOLDINGS, SOURCE, decode_holdings, decode_source};
+use crate::wal::LogPin;
+
+/// One request reads about this much log, however few events it finds.
+const SCANNED_BYTES_MAX: usize = 16 << 20;
+
+type TableKey = (Table, Box<[u8]>);
+
+/// Reads this node's log for one client. It keeps the log after its position, up to a limit.
+pub struct LogReader<D: Disk> {
+    records: Records<D>,
+    pin: Option<LogPin>,
+}
+
+/// The state of one request.
+struct Fetch<'f, 'r> {
+    replica: &'f Replica,
+    reading: &'f mut Reading<'r>,
+    query: &'f Query,
+    part: Part,
+    within: causal::Within,
+    /// The last record that was read.
+    lsn: Lsn,
+    copied: u16,
+    events: Events,
+    /// The record and the origin that the next events belong to, until `events` has them.
+    next_tx: Option<(Lsn, Option<Origin>)>,
+    scanned_bytes: usize,
+    /// The shard's slots have changed, so the other parts have to be consulted.
+    must_stop: bool,
+    /// While syncing: the keys whose values are to be sent.
+    dirty: BTreeSet<TableKey>,
+    /// At the end of a sync: the keys that were sent as of a later record.
+    ahead: BTreeMap<TableKey, Lsn>,
+    /// The keys whose last event was a copy in place of an edit, as of this record.
+    resent: BTreeMap<TableKey, Lsn>,
+    /// The newest record that a copy includes.
+    newest_copy: Lsn,
+}
+
+impl<D: Disk> LogReader<D> {
+    /// Creates a reader of the log on `disk`.
+    pub fn new(disk: D) -> LogReader<D> {
+        LogReader { records: Records::new(disk), pin: None }
+    }
+
+    /// Advances a part of a cursor by one batch.
+    ///
+    /// # Errors
+    /// The part cannot continue on this node, or not now.
+    pub fn fetch(
+        &mut self,
+        replica: &Replica,
+        request: &Request,
+        reading: &mut Reading<'_>,
+    ) -> Result<Fetched, FeedError> {
+        let replication = &replica.replication;
+        let (generation, mut part) = (replication.role_generation(), request.part.clone());
+        committed(replica)?;
+        self.records.begin(replication.epochs());
+        let (lsn, mut fetched) = match &request.query {
+            None => {
+                let end = move_to_end(replica, &mut part, reading.wait)?;
+                part.time_ms = reading.now_ms;
+                let copied = request.copied;
+                (end, Fetched { part, copied, has_more: false, count: 0, events: Vec::new() })
+            }
+            Some(query) => {
+                let lsn = locate(replica, &mut self.records, &mut part)?;
+                self.hold(replica, lsn);
+                part.log = replica.log_id();
+                Fetch::new(replica, reading, query, (part, lsn), request.copied)
+                    .run(&mut self.records, request.copy_end)?
+            }
+        };
+        if replication.role_generation() != generation
+            || replication.epochs() != self.records.epochs
+        {
+            return Err(FeedError::Unavailable("the leader has changed during the read".into()));
+        }
+        // The client may lose this reply and ask again, so the pin stays at the request's position.
+        if request.query.is_none() {
+            self.hold(replica, lsn);
+        }
+        (fetched.part.log, fetched.part.cluster) =
+            (replica.log_id(), fold_id(replication.cluster().0));
+        fetched.part.move_to(lsn, &self.records.epochs);
+        Ok(fetched)
+    }
+
+    fn hold(&mut self, replica: &Replica, lsn: Lsn) {
+        self.pin.get_or_insert_with(|| replica.log.changes_hold.pin(lsn)).advance(lsn);
+    }
+}
+
+impl<'f, 'r> Fetch<'f, 'r> {
+    fn new(
+        replica: &'f Replica,
+        reading: &'f mut Reading<'r>,
+        query: &'f Query,
+        (part, lsn): (Part, Lsn),
+        copied: u16,
+    ) -> Fetch<'f, 'r> {
+        Fetch {
+            replica,
+            reading,
+            query,
+            within: replica.keyspace.holdings().map(|_| part.shards()),
+            part,
+            lsn,
+            copied,
+            events: Events::new(query.is_resp3),
+            next_tx: None,
+            scanned_bytes: 0,
+            must_stop: false,
+            dirty: BTreeSet::new(),
+            ahead: BTreeMap::new(),
+            resent: BTreeMap::new(),
+            newest_copy: Lsn::ZERO,
+        }
+    }
+
+    fn run<D: Disk>(
+        mut self,
+        records: &mut Records<D>,
+        copy_end: u16,
+    ) -> Result<(Lsn, Fetched), FeedError> {
+        let (end, copied) = (committed(self.replica)?, self.copied);
+        let was_syncing = self.is_syncing();
+        self.read(records, end, true)?;
+        let is_at_end = self.lsn >= end && !self.must_stop;
+        if was_syncing {
+            self.sync(records)?;
+        } else if is_at_end && self.copied < copy_end && !self.is_full() {
+            self.snapshot(records, copy_end)?;
+        }
+        await_commit(self.replica, self.newest_copy, self.reading.wait)?;
+        if is_at_end {
+            self.part.time_ms = self.part.time_ms.max(self.reading.now_ms);
+        }
+        let has_more = !is_at_end
+            || self.must_stop
+            || self.copied > copied
+            || was_syncing != self.is_syncing();
+        let Fetch { lsn, part, copied, events, .. } = self;
+        Ok((
+            lsn,
+            Fetched { part, copied, has_more, count: events.count, events: events.into_bytes() },
+        ))
+    }
+
+    fn is_syncing(&self) -> bool {
+        self.part.causal.as_ref().is_some_and(|causal| causal.is_syncing)
+    }
+
+    fn is_full(&self) -> bool {
+        self.events.count + self.dirty.len() >= self.query.count
+            || self.events.len() >= self.query.bytes
+            || self.scanned_bytes >= SCANNED_BYTES_MAX
+    }
+
+    /// Reads the committed records up to `end`, or fewer if `may_pause` and the batch is full.
+    fn read<D: Disk>(
+        &mut self,
+        records: &mut Records<D>,
+        end: Lsn,
+        may_pause: bool,
+    ) -> Result<(), FeedError> {
+        let start = self.lsn;
+        while self.lsn < end && !self.must_stop && !(may_pause && self.is_full()) {
+            let (stamp, effects) = records.next(self.replica, self.lsn, end)?;
+            let first =
+                (!effects.is_empty()).then(|| Effect::decode(&mut &effects[..])).transpose()?;
+            let origin = match (&mut self.part.causal, &first) {
+                (Some(it), Some(first)) => match causal::advance(it, self.within, stamp.hlc, first)
+                {
+                    // The next replica may have no log before this point.
+                    Err(error) if error == not_served() && may_pause && self.lsn > start => {
+                        self.must_stop = true;
+                        break;
+                    }
+                    origin => Some(origin?),
+                },
+                _ => None,
+            };
+            self.scanned_bytes += effects.len() + size_of::<Stamp>();
+            (self.lsn, self.part.time_ms) = (stamp.lsn, stamp.hlc.millis());
+            self.next_tx = Some((stamp.lsn, origin));
+            self.on_record(effects)?;
+        }
+        Ok(())
+    }
+
+    fn on_record(&mut self, mut effects: &[u8]) -> Result<(), FeedError> {
+        // A merge logs every deletion as a command's, so the remote effects have the cause.
+        let (mut cause, mut remote) = ("command", &[][..]);
+        while !effects.is_empty() {
+            match Effect::decode(&mut effects)? {
+                Effect::Note(Note::Spans { shards: Shards::NONE }) => break,
+                Effect::Note(Note::Catalog { entries }) => self.on_catalog(entries),
+                Effect::Note(Note::State { .. }) => cause = "sync",
+                Effect::Note(Note::Merged { effects, .. }) => {
+                    remote = effects;
+                    self.on_remote(effects)?;
+                }
+                Effect::Swap { a, b } => {
+                    self.part.tables.swap(a.into(), b.into());
+                    self.put_keyless(a, "swapdb", &[("other", Detail::Number(b.into()))]);
+                }
+                Effect::Flush { table } => self.on_flush(table),
+                effect => {
+                    self.on_effect(&effect, deletion_cause(&effect, remote).unwrap_or(cause))?
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A remote write that changes nothing here may have changed the key in the consumer's old region.
+    fn on_remote(&mut self, mut effects: &[u8]) -> Result<(), FeedError> {
+        while self.is_syncing() && !effects.is_empty() {
+            self.on_effect(&Effect::decode(&mut effects)?, "sync")?;
+        }
+        Ok(())
+    }
+
+    fn on_catalog(&mut self, entries: CatalogEntries<'_>) {
+        let is_sharded = self.part.causal.is_none();
+        for entry in entries.iter().filter(|it| is_sharded && it.namespace == Namespace::Slots) {
+            match (entry.name, entry.value) {
+                (HOLDINGS, Some(value)) => {
+                    self.part.slots = decode_holdings(value).map_or(self.part.slots, |it| it.slots);
+                }
+                (SOURCE, Some(value)) => self.part.awaits = decode_source(value),
+                _ => {}
+            }
+            self.must_stop = true;
+        }
+    }
+
+    fn on_flush(&mut self, table: Table) {
+        // From here on, the consumer has exactly what the log says of this table.
+        self.ahead.retain(|(it, _), _| *it != table);
+        self.resent.retain(|(it, _), _| *it != table);
+        let db = self.part.db_of(table);
+        match flushed_slots(&self.part) {
+            _ if self.part.slots.is_empty() => {}
+            Some(slots) => {
+                self.put_keyless(db, "flushdb", &[("slots", Detail::Bytes(slots.as_bytes()))])
+            }
+            None => self.put_keyless(db, "flushdb", &[]),
+        }
+    }
+
+    fn on_effect(&mut self, effect: &Effect<'_>, cause: &str) -> Result<(), FeedError> {
+        let Some((table, key)) = effect.key() else { return Ok(()) };
+        let needs_slot = self.copied < SLOTS || self.within.is_some();
+        let is_read =
+            |slot| slot < self.copied && (self.within.is_none() || self.part.slots.has_slot(slot));
+        if (needs_slot && !is_read(slot_of(key))) || !self.is_wanted(key) {
+            return Ok(());
+        }
+        if self.is_syncing() {
+            self.dirty.insert((table, key.into()));
+            return Ok(());
+        }
+        let is_included = |copies: &BTreeMap<TableKey, Lsn>, lsn| {
+            !copies.is_empty() && copies.get(&(table, key.into())).is_some_and(|copy| *copy >= lsn)
+        };
+        if matches!(effect, Effect::Note(_)) || is_included(&self.ahead, self.lsn) {
+            return Ok(());
+        }
+        let count = self.events.count;
+        if self.put(effect, cause) == Described::NeedsValue {
+            if !is_included(&self.resent, self.lsn) {
+                let lsn = self.put_current(table, key, cause)?;
+                self.resent.insert((table, key.into()), lsn);
+            }
+        } else if self.events.count > count && !self.resent.is_empty() {
+            self.resent.remove(&(table, key.into()));
+        }
+        Ok(())
+    }
+
+    fn is_wanted(&self, key: &[u8]) -> bool {
+        !is_reply_key(key)
+            && self.query.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key))
+            && (self.reading.may_read)(key)
+    }
+
+    /// Sends the keys that were written since the consumer's old position. The sync ends once the
+    /// log has been read past every value that the consumer has.
+    fn sync<D: Disk>(&mut self, records: &mut Records<D>) -> Result<(), FeedError> {
+        let ends = self.part.causal.as_ref().is_some_and(|it| it.complete.includes(&it.seen));
+        self.part.time_ms = self.reading.now_ms;
+        self.next_tx = Some((self.lsn, None));
+        for (table, key) in std::mem::take(&mut self.dirty) {
+            let lsn = self.put_current(table, &key, "sync")?;
+            self.ahead.insert((table, key), lsn);
+        }
+        if ends && !self.must_stop {
+            await_commit(self.replica, self.newest_copy, self.reading.wait)?;
+            self.part.causal.iter_mut().for_each(|causal| causal.is_syncing = false);
+            self.read(records, self.newest_copy, false)?;
+        }
+        Ok(())
+    }
+
+    /// Copies further hash slots. Each is sent at the log position where it was copied.
+    fn snapshot<D: Disk>(
+        &mut self,
+        records: &mut Records<D>,
+        copy_end: u16,
+    ) -> Result<(), FeedError> {
+        let replica = self.replica;
+        let (mut copies, mut count, mut extent) = (Vec::new(), self.events.count, 0);
+        let is_owned =
+            |slot| replica.sharding.table().is_none_or(|table| table.owned.has_slot(slot));
+        for slot in (self.copied..copy_end).take_while(|slot| is_owned(*slot)) {
+            let mut copy = self.in_gate(|| copy_slot(&replica.keyspace, slot))?;
+            copy.keys.retain(|(_, key, _)| self.is_wanted(key));
+            count += copy.keys.len();
+            extent += copy.keys.iter().map(|(.., value)| value.extent()).sum::<u64>();
+            copies.push(copy);
+            // An element stands for up to 256 bytes.
+            if count >= self.query.count || extent >= self.query.bytes as u64 / 64 {
+                break;
+            }
+        }
+        check_served(replica, &self.part)?;
+        for copy in copies {
+            await_commit(replica, copy.lsn, self.reading.wait)?;
+            self.read(records, copy.lsn, false)?;
+            if self.must_stop {
+                break;
+            }
+            (self.part.time_ms, self.next_tx) = (self.reading.now_ms, Some((self.lsn, None)));
+            for (table, key, value) in &copy.keys {
+                self.put_value(*table, key, Some(value), "snapshot")?;
+            }
+            self.copied += 1;
+        }
+        Ok(())
+    }
+
+    /// Sends a key's current value, and returns the last record that it includes.
+    fn put_current(&mut self, table: Table, key: &[u8], cause: &str) -> Result<Lsn, FeedError> {
+        let keyspace = &self.replica.keyspace;
+        let (lsn, value) = self.in_gate(|| copy_key(keyspace, table, key))?;
+        check_served(self.replica, &self.part)?;
+        if lsn > self.newest_copy {
+            self.newest_copy = lsn;
+            let shards = self.within.unwrap_or(Shards::ALL);
+            if let Some(causal) = &mut self.part.causal {
+                causal.seen.join(&keyspace.clock_within(shards));
+                causal.seen.join(&keyspace.ahead().within(shards));
+            }
+        }
+        self.put_value(table, key, value.as_ref(), cause).map(|()| lsn)
+    }
+
+    fn put_value(
+        &mut self,
+        table: Table,
+        key: &[u8],
+        value: Option<&Carried>,
+        cause: &str,
+    ) -> Result<(), FeedError> {
+        let mut bytes = Vec::new();
+        match value {
+            Some(value) => value.encode(table, key, &mut bytes),
+            None => Effect::Delete { table, key, cause: Cause::Command }.encode(&mut bytes),
+        }
+        self.put(&Effect::decode(&mut &bytes[..])?, cause);
+        Ok(())
+    }
+
+    fn in_gate<T>(&mut self, work: impl Fn() -> T) -> Result<T, FeedError> {
+        loop {
+            if let Some(done) = self.replica.in_changes_seat(&work) {
+                return Ok(done);
+            }
+            if !(self.reading.wait)() {
+                return Err(FeedError::Unavailable("a command has locked all keys".into()));
+            }
+        }
+    }
+
+    fn put(&mut self, effect: &Effect<'_>, cause: &str) -> Described {
+        let Some((table, key)) = effect.key() else { return Described::Fully };
+        self.begin_tx();
+        let (db, is_merged) = (self.part.db_of(table), self.part.causal.is_some());
+        describe(effect, is_merged, &mut |operation| {
+            self.events.put(db, Some(key), cause, operation)
+        })
+    }
+
+    fn put_keyless(&mut self, db: u8, op: &'static str, details: &[(&'static str, Detail<'_>)]) {
+        self.begin_tx();
+        self.events.put(db, None, "command", Operation { op, type_name: None, details });
+    }
+
+    fn begin_tx(&mut self) {
+        let Some((lsn, origin)) = self.next_tx.take() else { return };
+        let (events, log) = (&mut self.events, self.part.log);
+        events.time_ms = self.part.time_ms;
+        events.tx.clear();
+        _ = write!(events.tx, "{log}-{}", lsn.0);
+        match self.replica.regions.as_ref().map(|regions| regions.map()) {
+            Some(map) => {
+                map.name(origin.map_or(map.own(), Origin::region)).clone_into(&mut events.origin)
+            }
+            None if events.origin.is_empty() => events.origin = format!("shard-{log}"),
+            None => {}
+        }
+    }
+}
+
+/// The cause of a deletion that no command asked for. `remote` has the effects of a merged record.
+fn deletion_cause(effect: &Effect<'_>, mut remote: &[u8]) -> Option<&'static str> {
+    /// Expiry and eviction come first in a record, and few keys share one.
+    const LOOKED_AT_MAX: usize = 256;
+    let &Effect::Delete { table, key, .. } = effect else { return None };
+    let remote = std::iter::from_fn(|| Effect::decode(&mut remote).ok()).take(LOOKED_AT_MAX);
+    std::iter::once(*effect).chain(remote).find_map(|it| match it {
+        _ if it.key() != Some((table, key)) => None,
+        Effect::Delete { cause: Cause::Expired, .. } => Some("expiry"),
+        Effect::Delete { cause: Cause::Evicted, .. } => Some("eviction"),
+        _ => None,
+    })
+}

@@ -1,0 +1,196 @@
+//! Places a cursor in this node's log: at its end, where the cursor was, or where a cursor from
+//! another region or replica can continue.
+
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{Lsn, Shards, VersionVector};
+use trefoil_cluster::sharding::Holdings;
+use trefoil_cluster::state::SlotSet;
+use trefoil_log::Disk;
+use trefoil_store::catalog::Namespace;
+use trefoil_store::crdt::RegionProgress;
+use trefoil_store::record::{Effect, Note};
+
+use super::FeedError;
+use super::records::Records;
+use crate::change_slots::{Causal, Part, fold_id};
+use crate::slots::stored_holdings;
+use crate::{Replica, export};
+
+/// The last record that is committed, in the log's files and applied.
+pub(super) fn committed(replica: &Replica) -> Result<Lsn, FeedError> {
+    let text = "this node has no committed data now; check `trefoil status`";
+    let committed =
+        export::committed(replica).ok_or_else(|| FeedError::Unavailable(text.into()))?;
+    if is_planted(Defect::FeedReadsUncommitted) {
+        return Ok(replica.log.appended());
+    }
+    Ok(committed.min(replica.keyspace.sequencer().last_lsn()))
+}
+
+/// Waits until a record is committed.
+pub(super) fn await_commit(
+    replica: &Replica,
+    lsn: Lsn,
+    wait: &mut dyn FnMut() -> bool,
+) -> Result<(), FeedError> {
+    while committed(replica)? < lsn {
+        if !wait() {
+            let text = format!("record {lsn} is not committed yet; check `trefoil status`");
+            return Err(FeedError::Unavailable(text));
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless this node has the current data of all leaderless shards of a part.
+pub(super) fn check_served(replica: &Replica, part: &Part) -> Result<(), FeedError> {
+    match replica.keyspace.holdings() {
+        Some(holdings) if !holdings.serves.includes(part.shards()) => Err(not_served()),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn not_served() -> FeedError {
+    FeedError::Gap("no replica has the log of these keys from the cursor on".into())
+}
+
+/// Moves a part to the last record.
+pub(super) fn move_to_end(
+    replica: &Replica,
+    part: &mut Part,
+    wait: &mut dyn FnMut() -> bool,
+) -> Result<Lsn, FeedError> {
+    let (keyspace, shards) = (&replica.keyspace, replica.shards_of(part));
+    let layout = || (keyspace.catalog().version(Namespace::Slots), keyspace.names());
+    // A record that changes the layout is numbered before it has done so. It runs alone, or holds
+    // the catalog's lock.
+    let settled = || replica.in_changes_seat(|| (stored_holdings(keyspace), layout()));
+    let before = settled();
+    let progress = keyspace.standing();
+    let end = keyspace.sequencer().last_lsn();
+    part.causal = progress.map(|RegionProgress { origin, clock, .. }| {
+        let mut seen = keyspace.clock();
+        seen.join(&keyspace.ahead());
+        Causal {
+            origin,
+            complete: clock.within(shards),
+            seen: seen.within(shards),
+            is_syncing: false,
+        }
+    });
+    await_commit(replica, end, wait)?;
+    check_served(replica, part)?;
+    let changed = || FeedError::Unavailable("databases or slots are being moved".into());
+    let (holdings, (_, (tables, _))) =
+        settled().filter(|it| Some(*it) == before).ok_or_else(changed)?;
+    part.tables = tables;
+    if part.causal.is_none() {
+        part.slots = holdings.unwrap_or(Holdings::initial(replica.sharding.shard())).slots;
+    }
+    Ok(end)
+}
+
+/// Fails if a part is from another cluster. All shards have the same cluster id, but regions do not.
+pub(super) fn check_origin(replica: &Replica, part: &Part) -> Result<(), FeedError> {
+    let is_comparable =
+        part.cluster != 0 && (part.causal.is_none() || part.log == replica.log_id());
+    let is_other = is_comparable && part.cluster != fold_id(replica.replication.cluster().0);
+    match is_other || part.causal.is_some() != replica.regions.is_some() {
+        true => Err(FeedError::Invalid("the cursor belongs to another cluster".into())),
+        false => Ok(()),
+    }
+}
+
+/// Returns the record of this node's log after which a part continues.
+pub(super) fn locate<D: Disk>(
+    replica: &Replica,
+    records: &mut Records<D>,
+    part: &mut Part,
+) -> Result<Lsn, FeedError> {
+    let (lsn, is_own) = (part.position.lsn, part.log == replica.log_id());
+    check_origin(replica, part)?;
+    let is_beyond =
+        replica.replication.is_leading() && lsn > replica.keyspace.sequencer().last_lsn();
+    let is_in = part.is_in(&records.epochs);
+    let lost = || {
+        let epoch = part.position.epoch;
+        FeedError::LostBranch(format!(
+            "record {lsn} of epoch {epoch} was lost in a failover or a crash"
+        ))
+    };
+    match is_in {
+        _ if !is_own && part.causal.is_none() => {
+            Err(FeedError::Unavailable(format!("this node is not in shard {}", part.log)))
+        }
+        _ if !is_own => switch(replica, records, part),
+        true if !is_beyond => Ok(lsn),
+        false if !part.is_cut_from(&records.epochs) => {
+            Err(FeedError::Unavailable("this node has not reached the cursor's epoch yet".into()))
+        }
+        _ if part.causal.is_none() => Err(lost()),
+        // The rest of a write quorum sends back what this replica has lost.
+        _ if replica.quorums().writes > 1 => switch(replica, records, part),
+        _ => {
+            let lost = lost();
+            switch(replica, records, part).map_err(|_| lost)
+        }
+    }
+}
+
+/// Moves a part from another log to the last progress report that the consumer is known to have passed.
+fn switch<D: Disk>(
+    replica: &Replica,
+    records: &mut Records<D>,
+    part: &mut Part,
+) -> Result<Lsn, FeedError> {
+    let (shards, old) = (replica.shards_of(part), part.causal.take().unwrap_or_default());
+    check_served(replica, part)?;
+    if !replica.keyspace.clock().includes(&old.seen) {
+        let text = "this replica has not received all changes that the cursor covers";
+        return Err(FeedError::Unavailable(text.into()));
+    }
+    let (lsn, origin, complete) = last_report_within(replica, records, &old.complete, shards)?;
+    let is_syncing = !complete.includes(&old.seen);
+    part.causal = Some(Causal { origin, complete, seen: old.seen, is_syncing });
+    Ok(lsn)
+}
+
+fn last_report_within<D: Disk>(
+    replica: &Replica,
+    records: &mut Records<D>,
+    known: &VersionVector,
+    shards: Shards,
+) -> Result<(Lsn, trefoil_clock::Origin, VersionVector), FeedError> {
+    let (end, is_divided) = (committed(replica)?, replica.keyspace.holdings().is_some());
+    let floor = Lsn(replica.log.written_end().map_or(0, |it| it.floor.lsn.0.saturating_sub(1)));
+    let hint = replica.keyspace.reached_by(known, shards).filter(|lsn| *lsn > floor);
+    let empty = Causal::default();
+    let mut found =
+        (floor == Lsn::ZERO && !is_divided).then_some((floor, empty.origin, empty.complete));
+    if hint.is_some_and(|lsn| lsn > end) {
+        return Err(FeedError::Unavailable(
+            "this node's latest records are not committed yet".into(),
+        ));
+    }
+    let mut after = hint.map_or(floor, |lsn| Lsn(lsn.0 - 1));
+    while after < end {
+        let (stamp, mut effects) = records.next(replica, after, end)?;
+        after = stamp.lsn;
+        let first = (!effects.is_empty()).then(|| Effect::decode(&mut effects)).transpose()?;
+        let Some(Effect::Note(note @ Note::Progress { .. })) = first else { continue };
+        let RegionProgress { origin, clock, holdings, .. } = RegionProgress::decode(&note)?;
+        if !known.includes_within(&clock, shards) {
+            break;
+        }
+        let is_served = !is_divided || holdings.serves.includes(shards);
+        found = is_served.then(|| (after, origin, clock.within(shards)));
+    }
+    found.ok_or_else(|| {
+        FeedError::Gap("this replica's log does not reach back to the cursor".into())
+    })
+}
+
+/// The hash slots of a flush, unless it empties the whole database.
+pub(super) fn flushed_slots(part: &Part) -> Option<String> {
+    (part.slots != SlotSet::ALL).then(|| part.slots.to_string())
+}

@@ -1,0 +1,101 @@
+//! The replica's part in the changes feed: the log that it keeps for slots, and their status.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Lsn, Shards};
+
+use super::Replica;
+use crate::change_slots::{Cursor, Part, Slot, SlotState, SlotStatus, fold_id};
+use crate::sync::lock;
+
+/// The place in this node's log from which a cursor would continue.
+struct Need {
+    after: Lsn,
+    /// The cursor's position in time, in Unix milliseconds.
+    time_ms: Option<u64>,
+    is_lost: bool,
+}
+
+impl Replica {
+    /// The slots of the changes feed, ordered by name.
+    #[must_use]
+    pub fn change_slots(&self) -> Arc<[Slot]> {
+        self.change_slots.get(self.keyspace.catalog())
+    }
+
+    /// Tells the log which records the slots need. Call it periodically, and before log is released.
+    pub fn retain_for_slots(&self) {
+        let slots = self.change_slots();
+        let needs = slots.iter().map(|slot| self.need(&slot.cursor));
+        let positions = needs.filter(|need| !need.is_lost).map(|need| need.after).collect();
+        let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
+        self.log.changes_hold.set_slots(positions, bytes_max);
+    }
+
+    /// The state and lag of each slot in this node's log.
+    #[must_use]
+    pub fn change_slot_statuses(&self) -> Vec<SlotStatus> {
+        let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
+        let (extent, last) = (self.log.extent(), self.keyspace.sequencer().last());
+        let status = |slot: &Slot| {
+            let Need { after, time_ms, is_lost } = self.need(&slot.cursor);
+            let lag_bytes =
+                extent.as_ref().map_or(0, |it| self.log.changes_hold.bytes_after(after, it));
+            let lag_ms = time_ms.map_or(0, |time_ms| last.hlc.millis().saturating_sub(time_ms));
+            let state = match lag_bytes > bytes_max / 2 {
+                _ if is_lost => SlotState::Lost,
+                true => SlotState::AtRisk,
+                false => SlotState::Ok,
+            };
+            SlotStatus { slot: slot.clone(), state, position: after, lag_bytes, lag_ms }
+        };
+        self.change_slots().iter().map(status).collect()
+    }
+
+    /// Runs `work` inside the exclusive gate, unless that is closed now.
+    pub(crate) fn in_changes_seat<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        let mut seat = lock(&self.changes_seat);
+        seat.begin(&self.exclusive);
+        let done = seat.is_inside().then(work);
+        self.wake(seat.end(&self.exclusive));
+        done
+    }
+
+    /// The id of this node's log in a cursor: its region or leaderless node, or else its shard.
+    pub(crate) fn log_id(&self) -> u32 {
+        self.regions.as_ref().map_or(self.sharding.shard().0, |regions| regions.map().own().0)
+    }
+
+    /// The leaderless shards whose records a part covers.
+    pub(crate) fn shards_of(&self, part: &Part) -> Shards {
+        self.keyspace.holdings().map_or(Shards::ALL, |_| part.shards())
+    }
+
+    fn need(&self, cursor: &Cursor) -> Need {
+        let floor = self.log.written_end().map_or(0, |it| it.floor.lsn.0.saturating_sub(1));
+        let (floor, own) = (Lsn(floor), self.log_id());
+        let served = self.keyspace.holdings().map_or(Shards::ALL, |it| it.serves.with(it.takes));
+        let need = |part: &Part| {
+            let time_ms = Some(part.time_ms).filter(|time_ms| *time_ms > 0);
+            if part.log == own {
+                let is_foreign = part.position.lsn > Lsn::ZERO
+                    && part.cluster != fold_id(self.replication.cluster().0);
+                // Another region or replica may still have a branch that is lost here.
+                let is_cut = part.causal.is_none() && part.is_cut_from(&self.replication.epochs());
+                let is_lost = is_foreign || is_cut || part.position.lsn < floor;
+                return Some(Need { after: part.position.lsn, time_ms, is_lost });
+            }
+            // Only the log that the cursor is in decides whether a slot is lost.
+            let (causal, shards) = (part.causal.as_ref()?, self.shards_of(part).among(served));
+            let report = self.keyspace.reached_by(&causal.complete, shards);
+            let after = report.map_or(floor, |lsn| Lsn(lsn.0 - 1).max(floor));
+            (!shards.is_empty()).then_some(Need { after, time_ms, is_lost: false })
+        };
+        let oldest = cursor.parts.iter().filter_map(need).min_by_key(|it| (!it.is_lost, it.after));
+        // A shard that is newer than the cursor is read from its start.
+        let is_new_shard = self.regions.is_none();
+        let after = if is_new_shard { Lsn::ZERO } else { self.keyspace.sequencer().last_lsn() };
+        oldest.unwrap_or(Need { after, time_ms: None, is_lost: is_new_shard && floor > Lsn::ZERO })
+    }
+}
