@@ -18,7 +18,7 @@ pub(super) fn value(content: Content<'_>, is_merged: bool, feed: &mut Feed<'_>) 
         match edit {
             Edit::Append(element) if is_merged => {
                 let (position, value) = split_placed(element);
-                positions.push(position);
+                positions.push(hex(position));
                 words.push(value.into());
             }
             Edit::Append(word) | Edit::Add(word) => words.push(word.into()),
@@ -36,6 +36,7 @@ pub(super) fn value(content: Content<'_>, is_merged: bool, feed: &mut Feed<'_>) 
     if positions.is_empty() {
         feed.replace(&[elements]);
     } else {
+        let positions = slices(&positions);
         feed.replace(&[elements, ("positions", Detail::List(&positions))]);
     }
     emit(expiring.into_iter(), is_merged, feed);
@@ -83,7 +84,7 @@ fn emit<'e>(edits: impl Iterator<Item = Edit<'e>>, is_merged: bool, feed: &mut F
                 if is_merged =>
             {
                 let (position, value) = split_placed(element);
-                batch.add("lput", [position, value]);
+                batch.add("lput", [hex(position), value.into()]);
             }
             Edit::Append(value) => batch.add("rpush", [value]),
             Edit::Insert(0, value) => batch.add("lpush", [value]),
@@ -100,10 +101,17 @@ fn emit<'e>(edits: impl Iterator<Item = Edit<'e>>, is_merged: bool, feed: &mut F
             Edit::Set(field, value) => batch.add("hset", [field, value]),
             Edit::SetUntil(field, value, at) => batch.add_until("hset", [field, value], Some(at)),
             Edit::Score(member, score) => batch.add("zadd", scored(score, member)),
+            Edit::Remove(position) if removal == "ldel" => batch.add(removal, [hex(position)]),
             Edit::Remove(name) => batch.add(removal, [name]),
         }
     }
     batch.flush();
+}
+
+/// A list position as text, which clients that decode replies accept. It sorts like the bytes.
+fn hex(position: &[u8]) -> Cow<'static, [u8]> {
+    let digits = position.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect::<Vec<u8>>().into()
 }
 
 /// A member as ZADD takes it, with the score as ZSCORE prints it.
