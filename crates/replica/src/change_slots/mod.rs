@@ -4,6 +4,8 @@
 
 mod cursor;
 mod slot;
+#[cfg(test)]
+mod tests;
 
 pub use cursor::Cursor;
 pub(crate) use cursor::{Causal, Part, fold_id};

@@ -1,0 +1,109 @@
+//! Tests of the stored formats of cursors and slots.
+
+use proptest::prelude::*;
+use trefoil_clock::{Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position};
+use trefoil_cluster::state::SlotSet;
+use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::txn::{Writer, change_catalog};
+use trefoil_store::{KeyHasher, Keyspace, Sequencer};
+
+use super::{Cursor, Part, Slot, SlotCache};
+
+/// Version 1 cursors. They must decode in every later release.
+const TWO_SHARDS: &str =
+    "c1.gIABAgCCyvrXDeuRt4wIAQj22t6ArDQAAQD_AwAAAYLK-tcNlvSc7AsBEffa3oCsNAABgAT_BwAArsEToQ";
+const REGION_IN_SNAPSHOT: &str =
+    "c1.AAEAzeat0grf9s2CBQELl5LdgKw0AAEA_wcAAYACFIACAADqRxfAogGBAgEAFCYXwKIBAADrDzu4";
+
+fn cursor_at(lsn: u64) -> Cursor {
+    let position = Position { epoch: Epoch(1), lsn: Lsn(lsn) };
+    Cursor { copied: 0, parts: vec![Part { position, ..Part::at_start(0, SlotSet::ALL) }] }
+}
+
+#[test]
+fn version_1_cursors_decode() {
+    let [sharded, region] = [TWO_SHARDS, REGION_IN_SNAPSHOT].map(|text| {
+        let cursor = Cursor::decode(text.as_bytes()).unwrap();
+        assert_eq!(cursor.encode(), text);
+        cursor
+    });
+    let place = |part: &Part| (part.log, part.position.lsn.0, part.slots.to_string());
+    let places: Vec<_> = sharded.parts.iter().map(place).collect();
+    assert_eq!(places, [(0, 8, "0-8191".into()), (1, 17, "8192-16383".into())]);
+    assert!(!sharded.is_in_snapshot() && region.is_in_snapshot());
+    assert_eq!(region.parts[0].causal.as_ref().unwrap().complete.ends().len(), 2);
+}
+
+#[test]
+fn a_cursor_with_impossible_fields_is_refused() {
+    let spoilers: [fn(&mut Cursor); 4] = [
+        |it| it.copied = 16_385,
+        |it| it.parts.clear(),
+        |it| it.parts[0].tables[3] = 4,
+        |it| it.parts[0].position.lsn = Lsn(u64::MAX),
+    ];
+    for spoil in spoilers {
+        let mut cursor = cursor_at(1);
+        spoil(&mut cursor);
+        assert_eq!(Cursor::decode(cursor.encode().as_bytes()), None);
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_cursor_is_refused(at in 0..TWO_SHARDS.len(), byte: u8) {
+        let mut text = TWO_SHARDS.as_bytes().to_vec();
+        prop_assert_eq!(Cursor::decode(&text[..at]), None);
+        let is_same = std::mem::replace(&mut text[at], byte) == byte;
+        prop_assert_eq!(Cursor::decode(&text).is_some(), is_same);
+    }
+}
+
+#[test]
+fn a_position_is_cut_only_by_another_leaders_epoch() {
+    let entry = |epoch, leader, first| EpochEntry {
+        epoch: Epoch(epoch),
+        leader: NodeId(leader),
+        first_lsn: Lsn(first),
+    };
+    let table = |entries: &[EpochEntry]| EpochTable::from_entries(entries.to_vec()).unwrap();
+    let (first, second) = (entry(1, 7, 1), entry(2, 8, 10));
+    let mut part = Part::at_start(0, SlotSet::ALL);
+    part.move_to(Lsn(15), &table(&[first, second]));
+    let verdict =
+        |entries: &[EpochEntry]| (part.is_in(&table(entries)), part.is_cut_from(&table(entries)));
+    assert_eq!(verdict(&[first]), (false, false), "a lagging follower");
+    assert_eq!(verdict(&[first, second, entry(3, 7, 16)]), (true, false));
+    assert_eq!(verdict(&[first, second, entry(3, 7, 15)]), (false, true));
+    assert_eq!(verdict(&[first, entry(2, 9, 10)]), (false, true), "two promotions by hand");
+}
+
+#[test]
+fn a_late_acknowledgement_neither_revives_a_slot_nor_moves_its_successor() {
+    let sequencer = Sequencer::starting_after(Lsn::ZERO, trefoil_clock::Hlc::default());
+    let (keyspace, cache) = (Keyspace::new(KeyHasher::new(1), sequencer, 1), SlotCache::default());
+    let cursors_after = |changes: &[Change]| -> Vec<Cursor> {
+        change_catalog(&keyspace, &mut Writer::new(0, 1), Namespace::Changes, changes);
+        cache.get(keyspace.catalog()).iter().map(|slot| slot.cursor.clone()).collect()
+    };
+    let old = Slot { name: "s".into(), id: 1, pattern: None, into: None, cursor: cursor_at(1) };
+    let new = Slot { id: 2, cursor: cursor_at(7), ..old.clone() };
+    assert_eq!(cursors_after(&[old.creation()]), [cursor_at(1)]);
+    assert_eq!(cursors_after(&[old.acknowledgement(&cursor_at(5))]), [cursor_at(5)]);
+    assert_eq!(cursors_after(&old.removal()), []);
+    assert_eq!(cursors_after(&[old.acknowledgement(&cursor_at(6))]), []);
+    assert_eq!(cursors_after(&[new.creation()]), [cursor_at(7)]);
+}
+
+#[test]
+fn version_1_slots_keep_their_bytes() {
+    let pattern = Some(b"a*".to_vec());
+    let slot = Slot { name: "s".into(), id: 9, pattern, into: None, cursor: cursor_at(5) };
+    let cursor = [0, 1, 0, 0, 0, 1, 5, 0, 0, 1, 0, 255, 7, 0, 0];
+    let entry = |name: &str, head: &[u8]| Change {
+        name: name.into(),
+        value: Some([head, &cursor].concat()),
+    };
+    assert_eq!(slot.creation(), entry("slot/s", b"\x01s\x09\x01\x02a*\x00"));
+    assert_eq!(slot.acknowledgement(&slot.cursor), entry("position/s", &[9]));
+}
