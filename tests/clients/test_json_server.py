@@ -7,6 +7,7 @@ import clusters
 import pytest
 import redis
 import sharded as sharding
+import test_regions
 from clusters import caught_up, pairs, until
 from raw_resp import RawConnection, encode
 from server_threads import suspended
@@ -14,7 +15,7 @@ from test_feature_level import reach_new_level
 from test_type_conformance import attempt, events_until_marker, listening
 
 pytestmark = pytest.mark.trefoil
-node, cluster, sharded = clusters.node, clusters.cluster, sharding.sharded
+node, cluster, sharded, regions = clusters.node, clusters.cluster, sharding.sharded, test_regions.regions
 
 
 @pytest.fixture
@@ -161,8 +162,17 @@ def test_acls(server, ask):
     assert ask("JSON.MGET", "open", "secret", ".") == ["[1,3]", "[2]"]
 
 
-def test_other_clients_are_served_during_a_command_on_a_large_document(start_server):
-    server = start_server(threads=1)
+@pytest.fixture(params=["single-leader", "multi-leader", "leaderless"])
+def one_worker(request, start_server, regions):
+    if request.param == "single-leader":
+        return start_server(threads=1)
+    world = regions(threads=1, **({"r": 2, "w": 2} if request.param == "leaderless" else {}))
+    reach_new_level(world.nodes)
+    return world.nodes[0]
+
+
+def test_other_clients_are_served_during_a_command_on_a_large_document(one_worker):
+    server = one_worker
     other, text = server.client(), json.dumps([{"id": at, "name": "x" * 60} for at in range(60_000)])
     with RawConnection(server.port) as busy:
         busy.ask([[b"CLIENT", b"SETNAME", b"busy"]])

@@ -114,6 +114,12 @@ impl Completion {
         lock(&self.finished).is_some()
     }
 
+    /// Whether the result has changes to install, or the command must run again.
+    pub(crate) fn needs_keys(&self) -> bool {
+        let finished = lock(&self.finished);
+        finished.as_ref().is_some_and(|it| it.result == Ok(true) || !it.writer.log.is_empty())
+    }
+
     pub(crate) fn take(&self) -> Option<Finished> {
         lock(&self.finished).take()
     }

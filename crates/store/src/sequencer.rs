@@ -56,6 +56,11 @@ impl Sequencer {
         Stamp { lsn: state.lsn, hlc }
     }
 
+    /// A timestamp that is later than all earlier stamps and earlier than all later ones. It takes no LSN.
+    pub(crate) fn reserve(&self, wall_ms: u64) -> Hlc {
+        lock(&self.state).clock.tick(self.stamp_ms(wall_ms))
+    }
+
     /// The last stamp that was handed out or found.
     #[must_use]
     pub fn last(&self) -> Stamp {

@@ -77,6 +77,17 @@ impl Worker {
         {
             return Some(self.reject(session, &not_for_subscribers(entry), out));
         }
+        self.admit_to_data(session, entry, args, out)
+    }
+
+    /// The checks of [`Worker::admit`] that depend on this node's role and on the other replicas.
+    pub(super) fn admit_to_data(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
         if let Some(text) = self.refusal_in_region(entry) {
             return Some(self.reject(session, text, out));
         }

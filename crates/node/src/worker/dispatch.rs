@@ -199,8 +199,7 @@ impl Worker {
                 None => return Ran::independent(Flow::Retry),
             },
         };
-        // Edits of detached keys carry no CRDT metadata, so they could not be merged.
-        let insists = self.insists || self.node.regions.is_some();
+        let insists = self.insists || !self.may_detach(entry);
         let hold = if locks == Locks::Everything || insists { Hold::Long } else { Hold::Brief };
         let node = &*self.node;
         let (keyspace, writer, db) = (&node.keyspace, &mut self.writer, session.db);

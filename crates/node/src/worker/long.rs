@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::Flags;
+use trefoil_commands::{Flags, Group};
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::txn::{Outcome, Txn};
 use trefoil_wire::Args;
@@ -28,6 +28,15 @@ const FAILURES_MAX: u32 = 3;
 const SHARED_REPLY_MIN: usize = 16 << 10;
 
 impl Worker {
+    /// Whether a command may run on detached keys. They have no CRDT metadata, which most writes need in the merging
+    /// modes. The effects of a JSON command depend only on its documents.
+    #[inline]
+    pub(super) fn may_detach(&self, entry: &Entry) -> bool {
+        self.node.regions.is_none()
+            || !entry.spec.flags.has(Flags::WRITE)
+            || entry.spec.group == Group::Json
+    }
+
     /// Runs a command that visits about `elements` elements.
     #[cold]
     pub(super) fn run_long(
@@ -188,7 +197,20 @@ impl Worker {
             return Some(Ran::independent(Flow::Retry));
         }
         session.restrictions.clear(Restrictions::WAITS);
-        let finished = session.promised.take()?.take()?;
+        let promised = session.promised.take()?;
+        // Quorums, barriers, primaries and shard ownership must hold when a write gets its dot. A read was complete
+        // when its keys were detached.
+        if self.node.regions.is_some()
+            && promised.needs_keys()
+            && let Some(ran) = self.admit_to_data(session, entry, args, out)
+        {
+            if ran.flow == Flow::Retry {
+                session.restrictions.set(Restrictions::WAITS);
+                session.promised = Some(promised);
+            }
+            return Some(ran);
+        }
+        let finished = promised.take()?;
         // A follower checked the read's consistency when the keys were detached.
         let is_of_now = finished.effort.role_generation == self.node.replication.role_generation();
         let may_write = self.writer.following_ms.is_none()

@@ -15,6 +15,8 @@ use crate::sync::{Mutex, MutexGuard, lock};
 /// An edit of more elements is never deferred. Other replicas spend a cell on each element, and
 /// this one has to count a similar amount or it would accept more than they can hold.
 const DEFERRED_ELEMENTS_MAX: usize = 2;
+/// Longer edits are not deferred, because decoding them later would parse their values under a stripe lock.
+const DEFERRED_EDIT_BYTES_MAX: usize = 16 << 10;
 
 /// Totals over all stripes, in bytes.
 pub(crate) struct Usage {
@@ -67,7 +69,10 @@ impl StripeMetaGuard<'_> {
     /// [`StripeMeta::defer`], within the memory limit for deferred writes.
     pub(crate) fn try_defer(&mut self, dot: Dot, effect: &Effect<'_>, is_narrow: bool) -> bool {
         let is_small = match effect {
-            Effect::Edit { edits, .. } => edits.iter().nth(DEFERRED_ELEMENTS_MAX).is_none(),
+            Effect::Edit { edits, .. } => {
+                edits.bytes().len() <= DEFERRED_EDIT_BYTES_MAX
+                    && edits.iter().nth(DEFERRED_ELEMENTS_MAX).is_none()
+            }
             Effect::PutCollection { .. } => false,
             _ => true,
         };

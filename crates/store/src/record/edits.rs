@@ -215,7 +215,7 @@ impl<'a> Edits<'a> {
         self.kind
     }
 
-    pub(super) fn bytes(self) -> &'a [u8] {
+    pub(crate) fn bytes(self) -> &'a [u8] {
         self.bytes
     }
 

@@ -5,16 +5,19 @@
 //! any thread. What came of it, values and record, is [adopted] by a transaction on the same keys, in a moment
 //! again, unless one of them has changed meanwhile: then the work was for nothing.
 //!
+//! In the merging modes, adoption also records the effects in the CRDT metadata; see `merged::staged`.
+//!
 //! [set apart]: Txn::set_apart
 //! [adopted]: Txn::adopt
 
-use trefoil_clock::{Hlc, Lsn};
+use trefoil_clock::{Dot, Hlc, Lsn};
 
 use crate::entry::{self, Entry};
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::record::{Cause, Stamp};
 
+use super::merged::Staged;
 use super::mutate::mutation;
 use super::{StripeId, Txn, Writer};
 
@@ -24,6 +27,8 @@ pub struct Apart {
     keys: Vec<SetApart>,
     /// Of the names of databases when they were set apart.
     names_version: u64,
+    /// See [`Staged::author`].
+    author: Option<Dot>,
 }
 
 struct SetApart {
@@ -36,7 +41,10 @@ struct SetApart {
 impl Apart {
     /// A writer for transactions on them, set as `writer` is.
     pub fn writer(&self, writer: &mut Writer) -> Writer {
-        Writer { worker: 0, ..writer.stand_in() }
+        // Only the real keyspace knows whether another replica may have renewed an expired key.
+        let hides_expired = writer.hides_expired || self.keyspace.is_merged();
+        let staged = self.author.map(|author| Box::new(Staged::new(author)));
+        Writer { worker: 0, hides_expired, staged, ..writer.stand_in() }
     }
 
     /// A transaction on all of them.
@@ -70,8 +78,9 @@ impl Apart {
 impl Txn<'_> {
     /// Sets keys apart as they are now; they stay where they are. The transaction holds their stripes.
     pub fn set_apart<'k>(&mut self, keys: impl IntoIterator<Item = (Table, &'k [u8])>) -> Apart {
-        let names_version = self.keyspace.names_version();
-        let mut apart = Apart { keyspace: self.keyspace.alike(), keys: Vec::new(), names_version };
+        let (names_version, author) = (self.keyspace.names_version(), self.reserve_author());
+        let keyspace = self.keyspace.alike();
+        let mut apart = Apart { keyspace, keys: Vec::new(), names_version, author };
         let mut writer = Writer::new(0, 1);
         let nothing = Stamp { lsn: Lsn::ZERO, hlc: Hlc(0) };
         let mut copy = Txn::replaying(&apart.keyspace, &mut writer, nothing);
@@ -97,7 +106,8 @@ impl Txn<'_> {
     }
 
     /// Makes keys hold what they have come to hold apart, and logs the record that `writer` has of it: the only one.
-    /// False: one of them is not what it was when it was set apart, and nothing was done.
+    /// False: one of them is not what it was when it was set apart, or its effects could not be staged, and nothing
+    /// was done.
     pub fn adopt(&mut self, apart: &Apart, writer: &mut Writer) -> bool {
         if writer.log.is_empty() {
             return true;
@@ -115,22 +125,40 @@ impl Txn<'_> {
         if !apart.keys.iter().all(is_as_it_was) {
             return false;
         }
-        mutation(|| {
-            let stamp = self.keyspace.sequencer().next(self.writer.now_ms);
-            self.writer.log.adopt(stamp, std::mem::take(&mut writer.log));
-            self.tally.records.add(1);
-            self.stamp = Some(stamp);
-            self.take_over(apart, stamp);
+        let adopted = mutation(|| {
+            if self.keyspace.is_merged() {
+                let stamp = self.log_staged(writer.staged.as_ref()?, writer.log.len())?;
+                // The observer has seen the effects.
+                self.install(apart, stamp, |_| {});
+            } else {
+                let stamp = self.log_adopted(writer);
+                self.take_over(apart, stamp);
+            }
+            self.tally.expired.add(apart.keyspace.tally(0).expired.get());
+            Some(())
         });
-        self.tally.expired.add(apart.keyspace.tally(0).expired.get());
+        adopted.is_some()
+    }
+
+    /// Makes the record of `writer` this transaction's, without copying it.
+    fn log_adopted(&mut self, writer: &mut Writer) -> Stamp {
+        let stamp = self.keyspace.sequencer().next(self.writer.now_ms);
+        self.writer.log.adopt(stamp, std::mem::take(&mut writer.log));
+        self.tally.records.add(1);
+        self.stamp = Some(stamp);
         if self.keyspace.is_awaited() {
             self.writer.arrivals.append(&mut writer.arrivals);
         }
-        true
+        stamp
     }
 
     /// Makes each key that has changed apart hold what it holds there.
     pub(crate) fn take_over(&mut self, apart: &Apart, stamp: Stamp) {
+        let keyspace = self.keyspace;
+        self.install(apart, stamp, |key| keyspace.observer().on_key_changed(key, Cause::Command));
+    }
+
+    fn install(&mut self, apart: &Apart, stamp: Stamp, on_changed: impl Fn(&[u8])) {
         for known in &apart.keys {
             let new = apart.entry(known);
             if new.map(Entry::version) == known.version {
@@ -138,7 +166,7 @@ impl Txn<'_> {
             }
             self.select_table(known.table);
             let key = self.key(&known.key);
-            self.keyspace.observer().on_key_changed(&known.key, Cause::Command);
+            on_changed(&known.key);
             match (self.look_up(&key), new) {
                 (found, Some(new)) => {
                     let content = entry::Content { version: stamp.lsn.0, ..new.content() };

@@ -108,14 +108,22 @@ impl Editor<'_, '_> {
     pub(super) fn show_element(&mut self, name: &[u8], value: Option<&[u8]>) {
         let Some(elements) = self.value().as_other() else { return };
         let data_type = elements.data_type();
-        let Some(value) = value.filter(|it| data_type.accepts(ElementEdit::Put(name, it))) else {
+        let is_announced = data_type.is_announced(name) && elements.value_of(name).is_none();
+        let prepared = &mut self.txn.writer.prepared;
+        let built = value.and_then(|it| prepared.take((self.key.bytes(), data_type), name, it));
+        let is_valid =
+            |it: &&[u8]| built.is_some() || data_type.accepts(ElementEdit::Put(name, it));
+        let Some(value) = value.filter(is_valid) else {
             self.remove(name);
             return;
         };
-        if data_type.is_announced(name) && elements.value_of(name).is_none() {
+        if is_announced {
             self.announce_encoded(name);
         }
-        self.put_encoded(name, value);
+        let Some(built) = built else { return self.put_encoded(name, value) };
+        let put =
+            |it: &mut LargeCollection, _: &_| (true, it.other_mut().put_from(&*built, name, value));
+        self.change(put, |edits| Edit::Set(name, value).encode(edits));
     }
 
     /// Ends a merge. Every replica finds the same orphans, so their removal is not replicated.

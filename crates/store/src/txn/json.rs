@@ -49,8 +49,9 @@ impl Editor<'_, '_> {
     /// In the merging modes.
     fn edit_and_sweep(&mut self, edits: &[JsonEdit<'_>]) {
         edits.iter().for_each(|edit| self.edit_json(edit, false));
-        if let Some(crdt) = self.txn.keyspace.crdt().filter(|_| self.is_changed) {
-            let origin = crdt.known().origin;
+        let detached = self.txn.writer.staged.as_ref().map(|staged| staged.author.origin);
+        let origin = detached.or_else(|| Some(self.txn.keyspace.crdt()?.known().origin));
+        if let Some(origin) = origin.filter(|_| self.is_changed) {
             self.apply_json(self.typed::<Json>().sweep(origin));
         }
     }

@@ -111,6 +111,10 @@ pub struct Writer {
     edits: Vec<u8>,
     /// The same for the clock of a record that is merged.
     clock: Vec<u8>,
+    /// Set if it writes to detached keys in a merging mode.
+    staged: Option<Box<merged::Staged>>,
+    /// The large elements of the record that is being merged.
+    prepared: merged::Prepared,
     estimates: EstimateCache,
     random: SplitMix64,
 }
@@ -139,6 +143,8 @@ impl Writer {
             scheduled_flush: item::CachedFlush::default(),
             edits: Vec::new(),
             clock: Vec::new(),
+            staged: None,
+            prepared: merged::Prepared::default(),
             estimates: EstimateCache::default(),
             random: SplitMix64::seed_from_u64(seed.into()),
         }

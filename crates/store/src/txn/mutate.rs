@@ -138,6 +138,8 @@ impl<'a> Txn<'a> {
         if self.logs() {
             if self.keyspace.crdt().is_some() {
                 self.tell(effect, reach);
+            } else if let Some(staged) = &mut self.writer.staged {
+                staged.push(effect, reach);
             }
             effect.encode(self.writer.log.effects());
             self.keyspace.observer().on_effect(effect);

@@ -138,6 +138,11 @@ pub trait Elements: Any + Debug + Send + Sync {
     /// Adds or replaces an element that [`DataType::accepts`].
     fn put_element(&mut self, name: &[u8], value: &[u8]);
 
+    /// Like `put_element`. `source` has the same element, so a type may share it instead of decoding `value`.
+    fn put_from(&mut self, _source: &dyn Elements, name: &[u8], value: &[u8]) {
+        self.put_element(name, value);
+    }
+
     /// Removes an element, and returns whether it existed.
     fn remove_element(&mut self, name: &[u8]) -> bool;
 

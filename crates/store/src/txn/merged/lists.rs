@@ -43,9 +43,10 @@ impl Editor<'_, '_> {
     /// Reserves unique ids for `count` elements that this record inserts, and returns the first.
     pub(in crate::txn) fn take_inserted(&mut self, count: u32) -> Inserted {
         let stamp = self.txn.begin(0).hlc;
-        let dot = match self.txn.keyspace.crdt() {
-            Some(crdt) => crdt.name(stamp, crdt.shard_of(self.key.stripe())),
-            None => Dot { stamp, ..Dot::STABLE },
+        let dot = match (self.txn.keyspace.crdt(), &self.txn.writer.staged) {
+            (Some(crdt), _) => crdt.name(stamp, crdt.shard_of(self.key.stripe())),
+            (None, Some(staged)) => staged.author,
+            (None, None) => Dot { stamp, ..Dot::STABLE },
         };
         let index = self.txn.inserted;
         self.txn.inserted += count;

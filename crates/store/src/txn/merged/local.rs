@@ -18,6 +18,7 @@ use crate::txn::{Deadline, Mode, Txn};
 use super::show::Stored;
 
 /// An increment of a place, as opposed to an overwrite.
+#[derive(Clone)]
 pub(in crate::txn) struct Addition {
     pub(in crate::txn) place: Place,
     pub(in crate::txn) by: Amount,

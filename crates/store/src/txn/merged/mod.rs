@@ -18,11 +18,13 @@ mod local;
 mod memory;
 mod orphans;
 mod plain;
+mod prepared;
 mod repair;
 mod replayed;
 mod restore;
 mod show;
 mod sketch;
+mod staged;
 mod standing;
 mod state;
 #[cfg(test)]
@@ -47,8 +49,10 @@ pub use conflict::set_handler;
 pub use digest::{Comparison, KeyDigest, compare, key_digests, stripe_digest, tell_digest};
 pub(super) use local::{Addition, Reach, Removal};
 use local::{catch_up, note};
+pub(super) use prepared::Prepared;
 pub use repair::KeySample;
 use show::Stored;
+pub(super) use staged::Staged;
 pub(crate) use standing::keep;
 pub use standing::{begin_reign, clear_strays, stand, tell_holdings};
 use state::State;
@@ -161,6 +165,7 @@ pub fn merge(
     let stripe_of = |(table, key): &(Table, Box<[u8]>)| {
         StripeId::new(*table, keyspace.key(key).stripe() as u16)
     };
+    writer.prepared = Prepared::of(&told);
     let mut txn = match is_alone {
         true => Txn::exclusive(keyspace, writer, 0),
         false => {
@@ -173,7 +178,9 @@ pub fn merge(
     txn.restore_before(crdt, &told, clocks, may_withdraw);
     txn.begin_merged(crdt, foreign);
     txn.join_all(crdt, &told, shard, clocks);
-    Ok(Merged::Yes(txn.commit()))
+    let outcome = txn.commit();
+    writer.prepared = Prepared::default();
+    Ok(Merged::Yes(outcome))
 }
 
 /// Logs a record of a shard that this node does not store, for hinted handoff to an unavailable replica.

@@ -2,6 +2,7 @@
 //! equal.
 
 mod conflicts;
+mod detached;
 mod expiry;
 mod histories;
 mod json;

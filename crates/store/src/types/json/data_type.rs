@@ -11,7 +11,7 @@ use trefoil_json::{DEPTH_MAX, Text, Value};
 use super::name::{self, Content, ROOT, Role, Segment, TOMBSTONE, VALUE};
 use super::node::{Child, Node};
 use super::patch::Patch;
-use super::slot::{ROW_BYTES, Slot, Totals};
+use super::slot::{ROW_BYTES, Slot, Totals, Written};
 use crate::types::{
     DataType, ElementEdit, Elements, Garbage, MergeRule, Registered, Typed, Visit, VisitHidden,
 };
@@ -37,12 +37,12 @@ impl Json {
 
     fn of_text(text: &str) -> Json {
         let mut json = Json::default();
-        json.set(ROOT, Some(Content { rank: 0, hides: 0, text }));
+        json.set(ROOT, Some(Content { rank: 0, hides: 0, text }.into()));
         json
     }
 
     /// Returns the change of the number of elements.
-    fn set(&mut self, name: &[u8], new: Option<Content<'_>>) -> isize {
+    fn set(&mut self, name: &[u8], new: Option<Written>) -> isize {
         let change = self.root.set(&[], name, new);
         self.totals += change;
         self.name_bytes =
@@ -199,7 +199,14 @@ impl Elements for Json {
 
     fn put_element(&mut self, name: &[u8], value: &[u8]) {
         if let Some(content) = Role::of(name).and_then(|role| Content::decode(role, value)) {
-            self.set(name, Some(content));
+            self.set(name, Some(content.into()));
+        }
+    }
+
+    fn put_from(&mut self, source: &dyn Elements, name: &[u8], value: &[u8]) {
+        match source.downcast::<Json>().and_then(|it| it.root.find(name)?.written.clone()) {
+            Some(written) => _ = self.set(name, Some(written)),
+            None => self.put_element(name, value),
         }
     }
 

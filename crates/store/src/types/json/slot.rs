@@ -35,6 +35,14 @@ pub(super) struct Written {
     hides: u32,
 }
 
+impl From<Content<'_>> for Written {
+    /// Copies and indexes the text.
+    fn from(Content { rank, hides, text }: Content<'_>) -> Written {
+        let text = Packed::new(text);
+        Written { digest: text.digest(), text, rank, hides }
+    }
+}
+
 /// The edits of one value.
 #[derive(Clone, Debug)]
 pub(super) struct Layer {
@@ -116,24 +124,19 @@ impl Slot {
     }
 
     /// Puts or removes an element. `name` is the rest of its name, and `key` that of this slot.
-    pub(super) fn set(&mut self, key: &[u8], mut name: &[u8], new: Option<Content<'_>>) -> Totals {
+    pub(super) fn set(&mut self, key: &[u8], mut name: &[u8], new: Option<Written>) -> Totals {
         let before = self.own_totals(key);
         let mut below = Totals::default();
         match Segment::take(&mut name) {
             Some(segment) => below = self.set_below(segment, name, new),
             None if name == [TOMBSTONE] => self.tombstone = new.map(|content| content.hides),
-            None => {
-                self.written = new.map(|Content { rank, hides, text }| {
-                    let text = Packed::new(text);
-                    Written { digest: text.digest(), text, rank, hides }
-                });
-            }
+            None => self.written = new,
         }
         below += self.own_totals(key) - before;
         below
     }
 
-    fn set_below(&mut self, to: Segment<'_>, name: &[u8], new: Option<Content<'_>>) -> Totals {
+    fn set_below(&mut self, to: Segment<'_>, name: &[u8], new: Option<Written>) -> Totals {
         let at = self.layers.binary_search_by_key(&to.layer, |it| it.id).unwrap_or_else(|at| {
             let rows = Rows::default();
             let layer = Layer { id: to.layer, rows, rank_max: 0, growth: 0 };
@@ -146,12 +149,12 @@ impl Slot {
             LayerId::Items(_) => |key, slot| slot.counts(item_weight(key, slot)),
             _ => |_, slot| slot.counts(0),
         };
+        if let ([VALUE], Some(written)) = (name, &new) {
+            layer.rank_max = layer.rank_max.max(written.rank);
+        }
         let mut change = Totals::default();
         layer.rows.update(to.key, count, |slot| change = slot.set(to.key, name, new));
         layer.growth += change.growth;
-        if let ([VALUE], Some(content)) = (name, new) {
-            layer.rank_max = layer.rank_max.max(content.rank);
-        }
         if layer.rows.is_empty() {
             self.layers.remove(at);
             self.layers.shrink_to_fit();

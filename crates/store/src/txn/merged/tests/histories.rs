@@ -7,6 +7,8 @@ use super::*;
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Run(usize, u8, Vec<Command>),
+    /// Like `Run`, on a detached key. A record from the last region is merged before the key is adopted.
+    RunDetached(usize, u8, Vec<Command>, usize),
     Deliver(usize, usize),
     Settle,
     /// Delivers all records and makes them causally stable.
@@ -93,6 +95,11 @@ pub(super) fn steps(
 pub(super) fn take_step(regions: &mut [Region], step: &Step) {
     match step {
         Step::Run(at, key, commands) => regions[*at].run(&[b'k', *key], commands),
+        Step::RunDetached(at, key, commands, from) => {
+            let detached = regions[*at].detach(&[b'k', *key], commands);
+            deliver(regions, *from, *at);
+            regions[*at].adopt(detached);
+        }
         Step::Deliver(from, to) => drop(deliver(regions, *from, *to)),
         Step::Settle => compact(regions),
         Step::CatchUp => {
@@ -106,7 +113,7 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
     }
 }
 
-fn go_through(steps: &[Step], settles: bool) -> Vec<Region> {
+pub(super) fn go_through(steps: &[Step], settles: bool) -> Vec<Region> {
     let mut regions = regions();
     regions.iter_mut().for_each(|region| region.remembers_all = !settles);
     for step in steps {

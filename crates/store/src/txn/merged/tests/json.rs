@@ -62,20 +62,20 @@ pub(super) fn run(txn: &mut Txn<'_>, key: &Key<'_>, command: JsonCommand) -> Res
 }
 
 /// The document of a region, or an empty string.
-fn shown(region: &mut Region, name: &[u8]) -> String {
+pub(super) fn shown(region: &mut Region, name: &[u8]) -> String {
     let key = region.keyspace.key(name);
     let mut txn = Txn::single(&region.keyspace, &mut region.writer, 0, &key);
     read(&mut txn, &key).ok().flatten().map(|it| it.as_str().to_owned()).unwrap_or_default()
 }
 
-fn all(commands: &[JsonCommand]) -> Vec<Command> {
+pub(super) fn all(commands: &[JsonCommand]) -> Vec<Command> {
     commands.iter().copied().map(Command::Json).collect()
 }
 
-const START: &str = r#"{"n":1,"s":"a","l":[1,2],"o":{"x":1}}"#;
+pub(super) const START: &str = r#"{"n":1,"s":"a","l":[1,2],"o":{"x":1}}"#;
 
 /// Runs two lists of commands concurrently on [`START`]. The second is later.
-fn concurrently(first: &[Command], second: &[Command], is_stable: bool) -> Vec<Region> {
+pub(super) fn concurrently(first: &[Command], second: &[Command], is_stable: bool) -> Vec<Region> {
     let mut regions = regions();
     regions[0].run(b"k", &all(&[Set("", START)]));
     deliver_all(&mut regions);
