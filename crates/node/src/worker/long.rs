@@ -29,12 +29,13 @@ const SHARED_REPLY_MIN: usize = 16 << 10;
 
 impl Worker {
     /// Whether a command may run on detached keys. They have no CRDT metadata, which most writes need in the merging
-    /// modes. The effects of a JSON command depend only on its documents.
+    /// modes. The effects of a JSON command depend only on its documents. A Yjs document's cache would be lost whenever
+    /// a merge copies the detached value.
     #[inline]
     pub(super) fn may_detach(&self, entry: &Entry) -> bool {
         self.node.regions.is_none()
-            || !entry.spec.flags.has(Flags::WRITE)
             || entry.spec.group == Group::Json
+            || !(entry.spec.flags.has(Flags::WRITE) || entry.spec.group == Group::Document)
     }
 
     /// Runs a command that visits about `elements` elements.

@@ -155,7 +155,7 @@ pub fn merge(
     }
     let told = RecordDelta::of(|_| dot, effects)?;
     told.keys.values().try_for_each(|saying| saying.delta.check(dot.stamp))?;
-    let own = crdt.clock_within(shard.with(Shards::COMMON));
+    let mut own = crdt.clock_within(shard.with(Shards::COMMON));
     if told.keys.values().any(|saying| !own.includes(&saying.seen)) {
         return Ok(Merged::TooEarly);
     }
@@ -173,6 +173,10 @@ pub fn merge(
             Txn::several(keyspace, writer, 0, &mut stripes)
         }
     };
+    if !txn.writer.prepared.is_empty() {
+        // Local writes have continued during the parsing.
+        own = crdt.clock_within(shard.with(Shards::COMMON));
+    }
     let clocks = Clocks { own: &own, theirs: clock };
     let may_withdraw = !clock.includes_within(&crdt.known().restored, shard);
     txn.restore_before(crdt, &told, clocks, may_withdraw);

@@ -39,6 +39,10 @@ impl Prepared {
         prepared
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Takes the value that has only this element. A merge may choose a sibling that was not prepared.
     pub(in crate::txn) fn take(
         &mut self,
