@@ -108,6 +108,9 @@ pub(crate) enum Message {
     Memory(Memory),
     /// A new node's `maxmemory`, sent before each `Join`. Release 0.2.0 ignores it.
     Limit(u64),
+    /// Member to Raft leader, with each report while the changes feed still needs its shard's log.
+    /// The feed needs feature level 0.3.
+    UnreadChanges,
 }
 
 /// A request to renew a lease. See the `lease` module.

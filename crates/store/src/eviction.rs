@@ -74,7 +74,11 @@ impl Pool {
             }
             while let Some(candidate) = self.candidates.pop() {
                 let key = keyspace.key(&candidate.key);
-                if !keyspace.decides(key.stripe() as u16) || writer.hides(key.stripe() as u16) {
+                let stripe = key.stripe() as u16;
+                if !keyspace.decides(stripe)
+                    || writer.hides(stripe)
+                    || writer.frozen.contains(&stripe)
+                {
                     continue;
                 }
                 let mut txn = Txn::single_in_table(keyspace, writer, candidate.table, &key);

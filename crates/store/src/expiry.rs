@@ -51,6 +51,7 @@ pub fn expire_step(
         || usize::from(cursor.stripe) % shares != share
         || !keyspace.decides(cursor.stripe)
         || writer.hides(cursor.stripe)
+        || writer.frozen.contains(&cursor.stripe)
         || keyspace.sum(|tally| tally.timed(cursor.table)) == 0
     {
         step.wrapped = cursor.skip(keyspace, share, shares);

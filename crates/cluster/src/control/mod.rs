@@ -103,6 +103,7 @@ pub struct Control {
     address_book: AddressBook,
     local: LocalReport,
     memory: Memory,
+    has_unread_changes: bool,
     level: FeatureLevel,
     /// This voter's watch over each shard's leader.
     watches: BTreeMap<ShardId, LeaderWatch>,
@@ -172,6 +173,11 @@ impl Control {
     /// Takes the size of this node's data and its limit, also while the node is alone.
     pub fn set_memory(&mut self, memory: Memory) {
         self.memory = memory;
+    }
+
+    /// Takes whether the changes feed still needs this shard's log, which delays the shard's removal.
+    pub fn set_unread_changes(&mut self, has_unread_changes: bool) {
+        self.has_unread_changes = has_unread_changes;
     }
 
     /// Takes the cluster's feature level, which limits the commands that this node proposes.

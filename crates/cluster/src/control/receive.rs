@@ -139,6 +139,7 @@ impl Control {
             Message::Silence(_)
             | Message::Report(_)
             | Message::Memory(_)
+            | Message::UnreadChanges
             | Message::Resign(_)
             | Message::HandoverFailed(_)
             | Message::Ask { .. } => self.on_message_to_leader(now_ms, from, message),
@@ -154,6 +155,9 @@ impl Control {
             Message::Silence(silence) => controller.on_silence(from, silence, input),
             Message::Report(report) => controller.on_report(from, report, input, decisions),
             Message::Memory(memory) => controller.on_memory(from, memory, now_ms),
+            Message::UnreadChanges => {
+                controller.on_unread_changes(input.state.shard_of(from), now_ms)
+            }
             Message::Resign(resign) => controller.on_resign(from, resign, input),
             Message::HandoverFailed(kept) => controller.on_handover_failed(from, kept, input),
             Message::Ask { id, epoch, request } if id.node == from => {

@@ -84,5 +84,8 @@ impl Control {
         if let Some(memory) = memory {
             self.send(leader, Message::Memory(memory), out);
         }
+        if self.has_unread_changes {
+            self.send(leader, Message::UnreadChanges, out);
+        }
     }
 }

@@ -124,6 +124,7 @@ impl Control {
             address_book,
             local: LocalReport::default(),
             memory: Memory::default(),
+            has_unread_changes: false,
             level: FeatureLevel::V0_2,
             watches: BTreeMap::new(),
             is_vote_decided: false,

@@ -1,5 +1,9 @@
 //! Drives a rebalance: proposes its next step, and backs off after an aborted migration.
 
+use std::collections::BTreeMap;
+
+use trefoil_clock::ShardId;
+
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::raft::Index;
 use crate::sharding::next_step;
@@ -7,6 +11,10 @@ use crate::state::{Command, ShardCommand};
 
 const BACKOFF_MS: u64 = 100;
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
+/// How long a report of unread changes keeps a drained shard. Nodes repeat it twice a second.
+const UNREAD_MS: u64 = 2_000;
+/// How long a new controller waits for such reports.
+const FIRST_REPORTS_MS: u64 = 600;
 
 #[derive(Debug, Default)]
 pub(super) struct Rebalancer {
@@ -16,9 +24,15 @@ pub(super) struct Rebalancer {
     idle_at: Option<Index>,
     failures: u32,
     retry_ms: u64,
+    /// When a node of each shard last reported that the changes feed needs its log.
+    unread_ms: BTreeMap<ShardId, u64>,
 }
 
 impl Controller {
+    pub(crate) fn on_unread_changes(&mut self, shard: ShardId, now_ms: u64) {
+        self.rebalancer.unread_ms.insert(shard, now_ms);
+    }
+
     pub(super) fn rebalance(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
         let rebalancer = &mut self.rebalancer;
         let failures = input.state.sharding.rebalance.as_ref().map_or(0, |it| it.failures);
@@ -34,14 +48,30 @@ impl Controller {
         if input.now_ms < retry_ms {
             return self.wake(retry_ms);
         }
+        let is_unread = |shard| {
+            self.rebalancer
+                .unread_ms
+                .get(&shard)
+                .is_some_and(|at_ms| input.now_ms < at_ms + UNREAD_MS)
+        };
         // A proposal is refused during a transfer of Raft leadership.
         let command = match next_step(input.state) {
             Some(_) if !input.may_reconfigure => return,
             Some(begin @ ShardCommand::Begin(_)) => self
                 .shortfall(input.state)
                 .map_or(begin, |it| ShardCommand::Postpone(it.to_string())),
+            Some(ShardCommand::Remove(_)) if input.now_ms < self.since_ms + FIRST_REPORTS_MS => {
+                return self.wake(self.since_ms + FIRST_REPORTS_MS);
+            }
+            Some(ShardCommand::Remove(shard)) if is_unread(shard) => {
+                ShardCommand::Postpone(format!(
+                    "shard {} is kept until the changes feed has been read and acknowledged; see \
+                 CHANGES SLOT LIST, and drop any abandoned slot",
+                    shard.0
+                ))
+            }
             Some(command) => command,
-            None => return rebalancer.idle_at = Some(input.committed),
+            None => return self.rebalancer.idle_at = Some(input.committed),
         };
         out.push(Decision::Propose {
             command: Command::Shards(command),

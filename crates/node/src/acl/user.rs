@@ -128,12 +128,18 @@ impl User {
     /// Whether the rules allow a command that has no keys, whatever `rename-command` has done to it.
     /// `name` is spelled as in the rules.
     pub(crate) fn may_run(&self, name: &str) -> bool {
+        !self.selectors_for(name).is_empty()
+    }
+
+    /// The selectors that allow such a command.
+    pub(crate) fn selectors_for(&self, name: &str) -> Vec<&Selector> {
         let mut call = OwnedArgs::default();
         name.split('|').for_each(|word| call.push(&[word.as_bytes()]));
         let args = call.args();
         let entry = TABLE.meaning(Names::Original, args.name());
         let entry = entry.and_then(|it| if args.len() > 1 { it.within(args) } else { Some(it) });
-        entry.is_some_and(|entry| self.check(entry, args).is_ok())
+        let allows = |it: &&Selector| entry.is_some_and(|entry| it.check(entry, args).is_ok());
+        self.selectors.iter().filter(allows).collect()
     }
 
     /// Checks a call that has the right number of arguments.

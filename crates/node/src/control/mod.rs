@@ -182,6 +182,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             self.on_rejection(rejection)?;
         }
         self.control.set_memory(self.node.memory());
+        self.control.set_unread_changes(self.node.has_unread_changes());
         for message in &input.messages {
             self.on_message(message)?;
         }

@@ -96,11 +96,13 @@ impl Login {
             || self.account.as_ref().is_some_and(|it| it.user.may_run(command))
     }
 
-    /// Whether the user, as of the last refresh, may read a key.
-    #[must_use]
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        let mut selectors = self.account.iter().flat_map(|account| &account.user.selectors);
-        self.unrestricted_at != NEVER || selectors.any(|selector| selector.allows_reading(key))
+    /// Returns a test for the keys that a command without key arguments may show to the user, as
+    /// of the last refresh.
+    pub fn readable_by(&self, command: &str) -> impl Fn(&[u8]) -> bool + use<'_> {
+        let is_unrestricted = self.unrestricted_at != NEVER;
+        let account = self.account.as_ref().filter(|_| !is_unrestricted);
+        let selectors = account.map(|it| it.user.selectors_for(command)).unwrap_or_default();
+        move |key| is_unrestricted || selectors.iter().any(|it| it.allows_reading(key))
     }
 
     /// The name of the current user.

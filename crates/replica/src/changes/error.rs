@@ -49,6 +49,10 @@ impl FeedError {
     pub fn is_transient(&self) -> bool {
         matches!(self, FeedError::Unavailable(_) | FeedError::NoShard(_))
     }
+
+    pub(super) fn foreign() -> FeedError {
+        FeedError::Invalid("the cursor belongs to another cluster".into())
+    }
 }
 
 impl From<trefoil_store::record::DecodeError> for FeedError {

@@ -4,6 +4,7 @@
 //! part for each replica that it reads from. Otherwise it has one, for this node's log.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use trefoil_clock::{NodeId, RegionId, ShardId, Shards};
 use trefoil_cluster::sharding::{Holdings, SlotTable};
@@ -81,14 +82,11 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
     } else {
         vec![(None, whole)]
     };
-    let (mut parts, mut covered) = (Vec::new(), SlotSet::NONE);
+    let mut parts = Vec::new();
     for (node, part) in sources {
-        let part = logs.fetch(node, &Request { part, query: None, copied, copy_end: 0 })?.part;
-        covered = covered.with(part.slots);
-        parts.push(part);
+        parts.push(logs.fetch(node, &Request { part, query: None, copied, copy_end: 0 })?.part);
     }
-    let slot_count: u32 = parts.iter().map(|part| part.slots.slot_count()).sum();
-    match covered == SlotSet::ALL && slot_count == u32::from(SLOTS) {
+    match is_partition(&parts) {
         true => Ok(Cursor { copied, parts }),
         false => Err(FeedError::Unavailable("slots are moving between shards".into())),
     }
@@ -99,7 +97,22 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
 /// # Errors
 /// It is not.
 pub fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
-    cursor.parts.iter().try_for_each(|part| check_origin(replica, part))
+    cursor.parts.iter().try_for_each(|part| check_origin(replica, part))?;
+    let parts = &cursor.parts[..];
+    let logs: BTreeSet<u32> = parts.iter().map(|part| part.log).collect();
+    let is_well_formed = match (divided(replica), &replica.regions) {
+        (Some(_), _) => is_partition(parts),
+        (None, Some(_)) => parts.len() == 1 && is_partition(parts),
+        (None, None) => logs.len() == parts.len(),
+    };
+    is_well_formed.then_some(()).ok_or_else(FeedError::foreign)
+}
+
+/// Whether each hash slot is in exactly one part.
+fn is_partition(parts: &[Part]) -> bool {
+    let covered = parts.iter().fold(SlotSet::NONE, |all, part| all.with(part.slots));
+    let count: u32 = parts.iter().map(|part| part.slots.slot_count()).sum();
+    covered == SlotSet::ALL && count == u32::from(SLOTS)
 }
 
 /// Reads the next events of every part, and advances the cursor past them.
@@ -217,8 +230,13 @@ impl Round<'_> {
         let share = |member| regions.served_by(member).among(left).len();
         members.sort_by_key(|&it| (it != last, Reverse(share(it)), it != map.own()));
         let mut failure: Option<FeedError> = None;
-        for member in members {
-            let shards = if member == last { left } else { regions.served_by(member).among(left) };
+        // The last replica's log continues for a while even in the shards that it has given up.
+        let has_given_up = members[0] == last && !regions.served_by(last).includes(left);
+        let attempts = has_given_up.then_some((last, Shards::ALL)).into_iter();
+        for (member, served) in
+            attempts.chain(members.iter().map(|it| (*it, regions.served_by(*it))))
+        {
+            let shards = served.among(left);
             if shards.is_empty() {
                 continue;
             }

@@ -4,7 +4,7 @@
 //! result the log does not show. A copy is at least as new as the log position, so each use has a
 //! rule that keeps later events from applying twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use trefoil_clock::{Lsn, Origin, Shards};
@@ -57,9 +57,7 @@ struct Fetch<'f, 'r> {
     scanned_bytes: usize,
     /// The shard's slots have changed, so the other parts have to be consulted.
     must_stop: bool,
-    /// While syncing: the keys whose values are to be sent.
-    dirty: BTreeSet<TableKey>,
-    /// At the end of a sync: the keys that were sent as of a later record.
+    /// The keys that a sync has sent, each as of a record that may be ahead of `lsn`.
     ahead: BTreeMap<TableKey, Lsn>,
     /// The keys whose last event was a copy in place of an edit, as of this record.
     resent: BTreeMap<TableKey, Lsn>,
@@ -142,7 +140,6 @@ impl<'f, 'r> Fetch<'f, 'r> {
             next_tx: None,
             scanned_bytes: 0,
             must_stop: false,
-            dirty: BTreeSet::new(),
             ahead: BTreeMap::new(),
             resent: BTreeMap::new(),
             newest_copy: Lsn::ZERO,
@@ -156,10 +153,14 @@ impl<'f, 'r> Fetch<'f, 'r> {
     ) -> Result<(Lsn, Fetched), FeedError> {
         let (end, copied) = (committed(self.replica)?, self.copied);
         let was_syncing = self.is_syncing();
+        let seen = self.part.causal.as_ref().filter(|_| was_syncing).map(|it| it.seen.clone());
         self.read(records, end, true)?;
-        let is_at_end = self.lsn >= end && !self.must_stop;
-        if was_syncing {
-            self.sync(records)?;
+        // A follower that lags behind the cursor must not copy its older values.
+        let (is_paused, is_at_end) = (self.lsn < end, self.lsn == end && !self.must_stop);
+        if let Some((seen, causal)) = seen.zip(self.part.causal.as_ref()) {
+            if is_at_end && causal.complete.includes(&seen) {
+                self.end_sync(records)?;
+            }
         } else if is_at_end && self.copied < copy_end && !self.is_full() {
             self.snapshot(records, copy_end)?;
         }
@@ -167,10 +168,8 @@ impl<'f, 'r> Fetch<'f, 'r> {
         if is_at_end {
             self.part.time_ms = self.part.time_ms.max(self.reading.now_ms);
         }
-        let has_more = !is_at_end
-            || self.must_stop
-            || self.copied > copied
-            || was_syncing != self.is_syncing();
+        let has_more =
+            is_paused || self.must_stop || self.copied > copied || was_syncing != self.is_syncing();
         let Fetch { lsn, part, copied, events, .. } = self;
         Ok((
             lsn,
@@ -183,7 +182,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
     }
 
     fn is_full(&self) -> bool {
-        self.events.count + self.dirty.len() >= self.query.count
+        self.events.count >= self.query.count
             || self.events.len() >= self.query.bytes
             || self.scanned_bytes >= SCANNED_BYTES_MAX
     }
@@ -225,7 +224,11 @@ impl<'f, 'r> Fetch<'f, 'r> {
         let (mut cause, mut remote) = ("command", &[][..]);
         while !effects.is_empty() {
             match Effect::decode(&mut effects)? {
-                Effect::Note(Note::Spans { shards: Shards::NONE }) => break,
+                // Slots have moved, or in the merging modes a repair has corrected a value.
+                Effect::Note(Note::Spans { shards: Shards::NONE }) => match self.part.causal {
+                    None => break,
+                    Some(_) => cause = "sync",
+                },
                 Effect::Note(Note::Catalog { entries }) => self.on_catalog(entries),
                 Effect::Note(Note::State { .. }) => cause = "sync",
                 Effect::Note(Note::Merged { effects, .. }) => {
@@ -289,14 +292,15 @@ impl<'f, 'r> Fetch<'f, 'r> {
         if (needs_slot && !is_read(slot_of(key))) || !self.is_wanted(key) {
             return Ok(());
         }
-        if self.is_syncing() {
-            self.dirty.insert((table, key.into()));
-            return Ok(());
-        }
         let is_included = |copies: &BTreeMap<TableKey, Lsn>, lsn| {
             !copies.is_empty() && copies.get(&(table, key.into())).is_some_and(|copy| *copy >= lsn)
         };
-        if matches!(effect, Effect::Note(_)) || is_included(&self.ahead, self.lsn) {
+        if is_included(&self.ahead, self.lsn) {
+            return Ok(());
+        }
+        if self.is_syncing() {
+            let lsn = self.put_current(table, key, "sync")?;
+            self.ahead.insert((table, key.into()), lsn);
             return Ok(());
         }
         let count = self.events.count;
@@ -317,22 +321,12 @@ impl<'f, 'r> Fetch<'f, 'r> {
             && (self.reading.may_read)(key)
     }
 
-    /// Sends the keys that were written since the consumer's old position. The sync ends once the
-    /// log has been read past every value that the consumer has.
-    fn sync<D: Disk>(&mut self, records: &mut Records<D>) -> Result<(), FeedError> {
-        let ends = self.part.causal.as_ref().is_some_and(|it| it.complete.includes(&it.seen));
-        self.part.time_ms = self.reading.now_ms;
-        self.next_tx = Some((self.lsn, None));
-        for (table, key) in std::mem::take(&mut self.dirty) {
-            let lsn = self.put_current(table, &key, "sync")?;
-            self.ahead.insert((table, key), lsn);
-        }
-        if ends && !self.must_stop {
-            await_commit(self.replica, self.newest_copy, self.reading.wait)?;
-            self.part.causal.iter_mut().for_each(|causal| causal.is_syncing = false);
-            self.read(records, self.newest_copy, false)?;
-        }
-        Ok(())
+    /// Returns to ordinary events, once the log has been read past the values of all earlier batches.
+    /// This batch continues until it has passed its own.
+    fn end_sync<D: Disk>(&mut self, records: &mut Records<D>) -> Result<(), FeedError> {
+        await_commit(self.replica, self.newest_copy, self.reading.wait)?;
+        self.part.causal.iter_mut().for_each(|causal| causal.is_syncing = false);
+        self.read(records, self.newest_copy, false)
     }
 
     /// Copies further hash slots. Each is sent at the log position where it was copied.
@@ -378,12 +372,13 @@ impl<'f, 'r> Fetch<'f, 'r> {
         let (lsn, value) = self.in_gate(|| copy_key(keyspace, table, key))?;
         check_served(self.replica, &self.part)?;
         if lsn > self.newest_copy {
-            self.newest_copy = lsn;
             let shards = self.within.unwrap_or(Shards::ALL);
             if let Some(causal) = &mut self.part.causal {
                 causal.seen.join(&keyspace.clock_within(shards));
                 causal.seen.join(&keyspace.ahead().within(shards));
             }
+            // The cursor must not name a write that a failover can still discard.
+            self.newest_copy = keyspace.sequencer().last_lsn();
         }
         self.put_value(table, key, value.as_ref(), cause).map(|()| lsn)
     }

@@ -78,7 +78,7 @@ pub(super) fn move_to_end(
             is_syncing: false,
         }
     });
-    await_commit(replica, end, wait)?;
+    await_commit(replica, keyspace.sequencer().last_lsn(), wait)?;
     check_served(replica, part)?;
     let changed = || FeedError::Unavailable("databases or slots are being moved".into());
     let (holdings, (_, (tables, _))) =
@@ -96,7 +96,7 @@ pub(super) fn check_origin(replica: &Replica, part: &Part) -> Result<(), FeedErr
         part.cluster != 0 && (part.causal.is_none() || part.log == replica.log_id());
     let is_other = is_comparable && part.cluster != fold_id(replica.replication.cluster().0);
     match is_other || part.causal.is_some() != replica.regions.is_some() {
-        true => Err(FeedError::Invalid("the cursor belongs to another cluster".into())),
+        true => Err(FeedError::foreign()),
         false => Ok(()),
     }
 }
@@ -123,18 +123,43 @@ pub(super) fn locate<D: Disk>(
             Err(FeedError::Unavailable(format!("this node is not in shard {}", part.log)))
         }
         _ if !is_own => switch(replica, records, part),
-        true if !is_beyond => Ok(lsn),
+        true if !is_beyond => check_seen(replica, part).map(|()| lsn),
         false if !part.is_cut_from(&records.epochs) => {
             Err(FeedError::Unavailable("this node has not reached the cursor's epoch yet".into()))
         }
         _ if part.causal.is_none() => Err(lost()),
-        // The rest of a write quorum sends back what this replica has lost.
-        _ if replica.quorums().writes > 1 => switch(replica, records, part),
-        _ => {
-            let lost = lost();
-            switch(replica, records, part).map_err(|_| lost)
-        }
+        _ => check_seen(replica, part).and_then(|()| switch(replica, records, part)),
     }
+}
+
+/// Fails unless this log has all that the consumer got from it. That includes copies that were
+/// ahead of the cursor's position.
+fn check_seen(replica: &Replica, part: &Part) -> Result<(), FeedError> {
+    let Some((causal, regions)) = part.causal.as_ref().zip(replica.regions.as_ref()) else {
+        return Ok(());
+    };
+    let mut clock = replica.keyspace.clock();
+    clock.join(&replica.keyspace.ahead());
+    let served = replica.keyspace.holdings().map_or(Shards::ALL, |holdings| holdings.serves);
+    let seen = causal.seen.ends().filter(|dot| served.has(dot.origin.shard()));
+    let missing: Vec<_> = seen.filter(|dot| !clock.covers(*dot)).collect();
+    // Other members send their own writes again, and a write quorum returns this member's.
+    let is_lost = missing.iter().any(|dot| dot.origin.region() == regions.map().own())
+        && replica.replication.is_leading()
+        && replica.quorums().writes <= 1;
+    match missing.is_empty() {
+        true => Ok(()),
+        false if is_lost => {
+            Err(FeedError::LostBranch("delivered writes were lost in a failover or a crash".into()))
+        }
+        false => Err(incomplete()),
+    }
+}
+
+fn incomplete() -> FeedError {
+    FeedError::Unavailable(
+        "this replica has not received all changes that the cursor covers".into(),
+    )
 }
 
 /// Moves a part from another log to the last progress report that the consumer is known to have passed.
@@ -146,8 +171,7 @@ fn switch<D: Disk>(
     let (shards, old) = (replica.shards_of(part), part.causal.take().unwrap_or_default());
     check_served(replica, part)?;
     if !replica.keyspace.clock().includes(&old.seen) {
-        let text = "this replica has not received all changes that the cursor covers";
-        return Err(FeedError::Unavailable(text.into()));
+        return Err(incomplete());
     }
     let (lsn, origin, complete) = last_report_within(replica, records, &old.complete, shards)?;
     let is_syncing = !complete.includes(&old.seen);

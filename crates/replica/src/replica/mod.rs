@@ -16,7 +16,7 @@ mod sharding;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use trefoil_clock::{EpochTable, Identity};
+use trefoil_clock::{EpochTable, Identity, Lsn};
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
@@ -77,6 +77,8 @@ pub struct Replica {
     pub backup: BackupState,
     /// The decoded slots of the changes feed.
     change_slots: SlotCache,
+    /// A record after which this shard has held no slots, if it holds none now.
+    drained_at: Mutex<Option<Lsn>>,
     /// The seat at the exclusive gate that the readers of the changes feed take turns in.
     changes_seat: Mutex<GateHandle>,
     /// Searches for the replies to forwarded commands.
@@ -146,6 +148,7 @@ impl Replica {
             exclusive: ExclusiveGate::new(workers + 7),
             changes_seat: Mutex::new(GateHandle::new(workers + 5)),
             change_slots: SlotCache::default(),
+            drained_at: Mutex::default(),
             settings,
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),
@@ -189,7 +192,7 @@ impl Replica {
         host: impl Host + 'static,
         settings: Settings,
     ) -> Arc<Replica> {
-        use trefoil_clock::{ClusterId, Hlc, Lsn, NodeId};
+        use trefoil_clock::{ClusterId, Hlc, NodeId};
         use trefoil_store::{KeyHasher, Sequencer};
         let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
         let mut keyspace = Keyspace::new(KeyHasher::new(42), sequencer, 3);

@@ -36,6 +36,11 @@ impl ChangesHold {
         lock(&self.slots).iter().copied().min()
     }
 
+    /// The oldest position of such a slot or of a running reader.
+    pub(crate) fn oldest(&self) -> Option<Lsn> {
+        self.oldest_slot().into_iter().chain(self.readers.lowest()).min()
+    }
+
     /// Keeps the records after `lsn` for a running reader.
     pub(crate) fn pin(&self, lsn: Lsn) -> LogPin {
         self.readers.add(lsn)

@@ -67,7 +67,7 @@ impl ClusterLogs {
             waited += WAIT_POLL;
             waited < WAIT_TIMEOUT
         };
-        let may_read = &|key: &[u8]| self.login.may_read(key);
+        let may_read = &self.login.readable_by("changes|read");
         self.local.fetch(&self.node, request, &mut Reading { may_read, wait, now_ms: wall_ms() })
     }
 

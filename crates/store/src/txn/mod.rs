@@ -81,6 +81,9 @@ pub struct Writer {
     /// In a sharded cluster: a bit for each stripe that belongs to another shard. Walks, expiry and
     /// eviction pass over those. Set per batch.
     pub hidden: Option<[u64; STRIPES / 64]>,
+    /// The stripes whose keys are being handed to another shard, which would miss their expiry or
+    /// eviction. Set per batch.
+    pub frozen: std::ops::Range<u16>,
     /// SCAN stops at a hidden stripe, with a cursor that the stripe's owner continues; set per command.
     pub scans_all_shards: bool,
     /// Expired keys that are met are not deleted, only not shown (CLIENT PAUSE); set per batch.
@@ -129,6 +132,7 @@ impl Writer {
             no_touch: false,
             within: None,
             hidden: None,
+            frozen: 0..0,
             scans_all_shards: false,
             hides_expired: false,
             ignores_expiry: false,
@@ -160,6 +164,7 @@ impl Writer {
             hides_expired,
             following_ms,
             hidden: self.hidden,
+            record_len_max: self.record_len_max,
             confirmed_ms: self.confirmed_ms,
             stopwatch: self.stopwatch,
             ..Writer::new(worker, self.random())

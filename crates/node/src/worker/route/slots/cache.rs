@@ -83,6 +83,9 @@ impl Worker {
         let homes = table.iter().flat_map(|table| &table.leaders);
         let homes = homes.map(|(shard, leader)| (*shard, Arc::new(Home::from(leader)))).collect();
         self.writer.hidden = readable.map(|slots| SlotSet::ALL.without(slots).bits());
+        let held = table.as_ref().filter(|table| table.is_holding());
+        self.writer.frozen =
+            held.and_then(|it| it.migration.as_ref()).map_or(0..0, |it| it.groups.clone());
         let readable = readable.unwrap_or(SlotSet::ALL);
         self.slots = SlotCache { table, readable, homes, version, holdings_version, lacks_map };
         // These clients run their commands again, and are then held or sent to the new owner.
