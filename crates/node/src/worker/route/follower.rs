@@ -51,8 +51,10 @@ impl Worker {
                 self.route_follower_read(session, Kind::Read)
             }
             Kind::Write if !forwards => self.refuse_write(session, command, writes),
-            // Only the leader wakes blocked clients, so XREAD BLOCK waits there.
-            Kind::Read if may_block(&entry.spec, args) => self.route_to_leader(kind),
+            // Only the leader wakes blocked clients, so XREAD BLOCK waits there. The feed polls.
+            Kind::Read if may_block(&entry.spec, args) && entry.full_name != "changes|read" => {
+                self.route_to_leader(kind)
+            }
             Kind::Read | Kind::Scan if !watches => self.route_follower_read(session, kind),
             Kind::Unwatch if !watches => LOCAL,
             Kind::Watch if !forwards && !watches => LOCAL,
