@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod changes;
 mod cluster;
 mod configuration;
 mod connection;
@@ -68,6 +69,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Failover(options)) => failover::run(&options),
         Some(Command::Keyspace(options)) => keyspace::run(&options),
+        Some(Command::Changes(options)) => changes::run(&options).map(done),
         Some(Command::Diverged(options)) => diverged::run(&options),
         Some(Command::Receipts(options)) => diverged::run_receipts(&options),
         Some(Command::Repair(options)) => Ok(repair::run(&options)),

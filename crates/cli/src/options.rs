@@ -53,6 +53,8 @@ pub(crate) enum Command {
     Failover(crate::failover::FailoverOptions),
     /// List, show or change keyspaces and their policies.
     Keyspace(crate::keyspace::KeyspaceOptions),
+    /// Print committed changes as JSON lines.
+    Changes(crate::changes::ChangesOptions),
     /// Inspect, reapply or delete writes that were archived after a failover.
     Diverged(crate::diverged::DivergedOptions),
     /// List past truncations of diverged writes and the acknowledgement policy at the time.

@@ -1,0 +1,231 @@
+//! `trefoil changes`: prints the changes feed as JSON lines.
+
+mod lines;
+mod nodes;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use trefoil_replica::change_slots::Cursor;
+use trefoil_server::terminal::print_error;
+use trefoil_status::record::{rows, text};
+use trefoil_wire::resp::client::Value;
+
+use crate::output::{Reader, print};
+use crate::target::Target;
+use nodes::{Nodes, Retry};
+
+/// How long a read blocks, which also bounds the time to notice a signal.
+const BLOCK_MS: &[u8] = b"500";
+/// A node that has more log to search does not send an empty reply sooner than this.
+const SHORT_READ: Duration = Duration::from_secs(1);
+/// The shortest time between acknowledgements of printed events.
+const ACK_INTERVAL: Duration = Duration::from_millis(250);
+/// The same without events. An acknowledgement is a write, which itself advances the cursor.
+const IDLE_ACK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The options of `trefoil changes`.
+#[derive(Args, Debug)]
+#[command(after_help = HELP, after_long_help = HELP)]
+pub(crate) struct ChangesOptions {
+    /// Keep waiting for changes, and reconnect after a failure.
+    #[arg(long, short)]
+    follow: bool,
+    /// Where to begin: a cursor, `now`, or `start` for the cluster's first write. [default: `now`
+    /// with --follow, `start` without]
+    #[arg(long, value_name = "CURSOR|now|start", group = "position")]
+    from: Option<String>,
+    /// Begin with all existing keys.
+    #[arg(long, group = "position")]
+    snapshot: bool,
+    /// Continue from this slot, with its pattern, and acknowledge the printed events.
+    #[arg(long, value_name = "NAME", group = "position")]
+    slot: Option<String>,
+    /// Print only the keys that match this glob pattern.
+    #[arg(long = "match", value_name = "PATTERN", conflicts_with = "slot")]
+    pattern: Option<OsString>,
+    /// Client addresses of several nodes, to use in turn instead of --host and --port.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        value_parser = nodes::parse_address,
+        conflicts_with_all = ["host", "port"],
+        help_heading = "Connection"
+    )]
+    cluster: Vec<(String, u16)>,
+    #[command(flatten)]
+    target: Target,
+}
+
+const HELP: &str = "\
+Each event is one line. The last line of each batch has a `cursor`, from which --from resumes.
+A string that is not UTF-8 is printed as {\"base64\":\"...\"}.
+Without --follow, the command stops after the existing changes, and prints its cursor to standard
+error.
+
+Examples:
+  trefoil changes --follow --match 'user:*'
+  trefoil changes --snapshot > keys.jsonl
+  redis-cli CHANGES SLOT CREATE search SNAPSHOT
+  trefoil changes --follow --slot search --cluster db-1:6379,db-2:6379 | ./index";
+
+/// One reply of CHANGES READ.
+struct Batch<'r> {
+    cursor: String,
+    events: &'r [Value],
+    in_snapshot: bool,
+}
+
+impl Batch<'_> {
+    fn parse(reply: &Value) -> Result<Batch<'_>> {
+        let parse = || {
+            let [cursor, events, in_snapshot, ..] = reply.as_elements()? else { return None };
+            Some(Batch {
+                cursor: text(cursor)?,
+                events: events.as_elements()?,
+                in_snapshot: in_snapshot.as_integer()? != 0,
+            })
+        };
+        parse().context("invalid reply to CHANGES READ")
+    }
+}
+
+/// The end of the feed when the command began. Without it, steady writes would keep it running.
+struct End(Option<Cursor>);
+
+impl End {
+    fn now(nodes: &mut Nodes) -> Result<End> {
+        let reply = nodes.call(&[b"CHANGES", b"READ", b"$"], Retry::EachNode)?;
+        let batch = reply.as_ref().map(Batch::parse).transpose()?;
+        Ok(End(batch.and_then(|batch| Cursor::decode(batch.cursor.as_bytes()))))
+    }
+
+    /// Cursors from different replicas cannot be compared, so a read that finds nothing counts too.
+    fn is_reached(&self, batch: &Batch<'_>, read_time: Duration) -> bool {
+        let cursors = self.0.as_ref().zip(Cursor::decode(batch.cursor.as_bytes()));
+        cursors.is_some_and(|(end, cursor)| end.is_covered_by(&cursor))
+            || (batch.events.is_empty() && !batch.in_snapshot && read_time < SHORT_READ)
+    }
+}
+
+/// Runs `trefoil changes`.
+pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
+    let stop = stop_on_signal()?;
+    let mut nodes = Nodes::new(&options.target, &options.cluster)?;
+    let retry = if options.follow { Retry::Until(&stop) } else { Retry::EachNode };
+    let (mut cursor, pattern) = match &options.slot {
+        Some(name) => match nodes.call(&[b"CHANGES", b"SLOT", b"LIST"], retry)? {
+            Some(slots) => slot_position(&slots, name)?,
+            None => return Ok(()),
+        },
+        None => (first_cursor(options), options.pattern.as_ref().map(|it| it.as_bytes().to_vec())),
+    };
+    let end = if options.follow { None } else { Some(End::now(&mut nodes)?) };
+    let mut slot = options.slot.as_deref().map(Slot::new);
+    let mut has_read = false;
+    while !stop.load(Ordering::Relaxed) {
+        let mut words: Vec<&[u8]> = vec![b"CHANGES", b"READ", cursor.as_bytes()];
+        words.extend(pattern.iter().flat_map(|pattern| [b"MATCH".as_slice(), pattern]));
+        // The first read turns `$` into a cursor at once, so that a reconnect misses nothing.
+        if options.follow && has_read {
+            words.extend([b"BLOCK", BLOCK_MS]);
+        }
+        let begun = Instant::now();
+        let Some(reply) = nodes.call(&words, retry)? else { break };
+        let batch = Batch::parse(&reply)?;
+        let lines = lines::format(batch.events, &batch.cursor);
+        if print(&lines).context("cannot write to standard output")? == Reader::Gone {
+            return Ok(());
+        }
+        let is_done = end.as_ref().is_some_and(|end| end.is_reached(&batch, begun.elapsed()));
+        (cursor, has_read) = (batch.cursor, true);
+        if is_done {
+            break;
+        }
+        if let Some(slot) = &mut slot {
+            slot.advance(&mut nodes, &cursor, !batch.events.is_empty())?;
+        }
+    }
+    if has_read {
+        print_error(&format!("stopped at cursor {cursor}"));
+        if let Some(slot) = &slot {
+            slot.acknowledge(&mut nodes, &cursor, Retry::EachNode)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a flag that SIGINT and SIGTERM set. A second signal ends the process at once.
+fn stop_on_signal() -> Result<Arc<AtomicBool>> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_default(signal, Arc::clone(&stop))?;
+        signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+    Ok(stop)
+}
+
+fn first_cursor(options: &ChangesOptions) -> String {
+    match options.from.as_deref() {
+        None if options.snapshot => "SNAPSHOT",
+        None if options.follow => "$",
+        Some("now") => "$",
+        None | Some("start") => "0",
+        Some(cursor) => cursor,
+    }
+    .to_owned()
+}
+
+/// Finds a slot's cursor and pattern in the reply to CHANGES SLOT LIST.
+fn slot_position(slots: &Value, name: &str) -> Result<(String, Option<Vec<u8>>)> {
+    let Some(slot) = rows(slots).into_iter().find(|slot| slot.text("name") == name) else {
+        bail!("there is no slot '{name}'\nCreate it with: redis-cli CHANGES SLOT CREATE {name}");
+    };
+    if let Some(stream) = slot.said("into") {
+        bail!("the slot '{name}' feeds the stream '{stream}'; read that, or use another slot");
+    }
+    let pattern = slot.get("match").and_then(Value::as_bytes).map(<[u8]>::to_vec);
+    Ok((slot.text("cursor"), pattern))
+}
+
+/// Limits the rate of acknowledgements to a slot.
+struct Slot<'o> {
+    name: &'o str,
+    last_attempt: Instant,
+    has_unacknowledged_events: bool,
+}
+
+impl Slot<'_> {
+    fn new(name: &str) -> Slot<'_> {
+        Slot { name, last_attempt: Instant::now(), has_unacknowledged_events: false }
+    }
+
+    /// Acknowledges `cursor` if that is due. All events before it must have been flushed.
+    fn advance(&mut self, nodes: &mut Nodes, cursor: &str, had_events: bool) -> Result<()> {
+        self.has_unacknowledged_events |= had_events;
+        let interval =
+            if self.has_unacknowledged_events { ACK_INTERVAL } else { IDLE_ACK_INTERVAL };
+        if self.last_attempt.elapsed() >= interval {
+            // Reads continue while the cluster refuses writes; a later attempt covers this one.
+            self.has_unacknowledged_events = !self.acknowledge(nodes, cursor, Retry::Never)?;
+            self.last_attempt = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Returns whether the cluster has stored the cursor.
+    fn acknowledge(&self, nodes: &mut Nodes, cursor: &str, retry: Retry<'_>) -> Result<bool> {
+        let words = ["CHANGES", "SLOT", "ACK", self.name, cursor].map(str::as_bytes);
+        let reply = nodes.call(&words, retry).with_context(|| {
+            format!("cannot acknowledge the slot '{}', so it may repeat events", self.name)
+        })?;
+        Ok(reply.is_some())
+    }
+}

@@ -1,0 +1,142 @@
+//! A connection to one of several nodes, which moves on to the next after a temporary failure.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use trefoil_server::terminal::print_error;
+use trefoil_status::text::split_address;
+use trefoil_wire::resp::client::Value;
+
+use crate::connection::{AskError, Connection, Door};
+use crate::target::Target;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause after all nodes have failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Prefixes of the errors that time or another node can cure.
+const TEMPORARY: [&str; 11] = [
+    "TRYAGAIN",
+    "LOADING",
+    "MASTERDOWN",
+    "CLUSTERDOWN",
+    "NOQUORUM",
+    "NOREPLICAS",
+    "READONLY",
+    "UNKNOWN",
+    "UNBLOCKED",
+    "BUSY ",
+    "ERR max number of clients",
+];
+
+/// What to do after a temporary failure.
+#[derive(Clone, Copy)]
+pub(super) enum Retry<'s> {
+    /// Return no reply.
+    Never,
+    /// Try the other nodes, and then fail.
+    EachNode,
+    /// Try until the flag is set, and then return no reply. If no node has ever been reachable,
+    /// the addresses are probably wrong, and this is like `EachNode`.
+    Until(&'s AtomicBool),
+}
+
+/// The nodes that the user named, and the connection to the current one.
+pub(super) struct Nodes {
+    door: Door,
+    targets: Vec<Target>,
+    current: usize,
+    connection: Option<Connection>,
+    has_reached_any: bool,
+}
+
+/// Parses one address of `--cluster`.
+pub(super) fn parse_address(address: &str) -> Result<(String, u16), &'static str> {
+    let (host, port) = split_address(address).ok_or("expected HOST:PORT")?;
+    Ok((host.to_owned(), port))
+}
+
+fn is_temporary(error: &str) -> bool {
+    // A new cluster takes a moment to raise its feature level.
+    TEMPORARY.iter().any(|it| error.starts_with(it)) || error.ends_with("Retry in a few seconds")
+}
+
+impl Nodes {
+    /// Uses the credentials of `target`, and its address if `addresses` is empty.
+    pub(super) fn new(target: &Target, addresses: &[(String, u16)]) -> Result<Nodes> {
+        let mut targets = vec![target.clone(); addresses.len().max(1)];
+        for (target, address) in targets.iter_mut().zip(addresses) {
+            (target.host, target.port) = address.clone();
+        }
+        let door = target.door()?;
+        Ok(Nodes { door, targets, current: 0, connection: None, has_reached_any: false })
+    }
+
+    /// Runs a command that is safe to repeat. Returns `None` if `retry` gives up without an error.
+    pub(super) fn call(&mut self, words: &[&[u8]], retry: Retry<'_>) -> Result<Option<Value>> {
+        let mut failures = 0;
+        loop {
+            let error = match self.attempt(words) {
+                Ok(reply) => {
+                    if failures > 0 {
+                        print_error(&format!("continuing on {}", self.target().address()));
+                    }
+                    return Ok(Some(reply));
+                }
+                Err(error) => error,
+            };
+            failures += 1;
+            let (AskError::Refused(reason) | AskError::Unreachable(reason)) = &error;
+            let is_refusal = matches!(error, AskError::Refused(_));
+            self.has_reached_any |= is_refusal;
+            let is_permanent = is_refusal && !is_temporary(reason);
+            let has_tried_all = failures >= self.targets.len();
+            let gives_up = match retry {
+                Retry::Never => false,
+                Retry::EachNode => has_tried_all,
+                Retry::Until(_) => has_tried_all && !self.has_reached_any,
+            };
+            if is_permanent || gives_up {
+                return Err(self.explain(error));
+            }
+            if failures <= self.targets.len() {
+                print_error(&format!("{}: {reason}; retrying", self.target().address()));
+            }
+            self.connection = None;
+            self.current = (self.current + 1) % self.targets.len();
+            match retry {
+                Retry::Never => return Ok(None),
+                Retry::Until(stop) if stop.load(Ordering::Relaxed) => return Ok(None),
+                _ if failures % self.targets.len() == 0 => std::thread::sleep(RETRY_PAUSE),
+                _ => {}
+            }
+        }
+    }
+
+    fn target(&self) -> &Target {
+        &self.targets[self.current]
+    }
+
+    fn attempt(&mut self, words: &[&[u8]]) -> Result<Value, AskError> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.door.open(&self.target().host, self.target().port)?,
+        };
+        self.has_reached_any = true;
+        let connection = self.connection.insert(connection);
+        connection.send(REPLY_TIMEOUT, &redis::Cmd::new().arg(words).get_packed_command())?;
+        connection.next_reply(REPLY_TIMEOUT)
+    }
+
+    fn explain(&self, error: AskError) -> anyhow::Error {
+        let advice = match &error {
+            AskError::Refused(it) if it.starts_with("GAP") || it.starts_with("LOSTBRANCH") => {
+                "\nDiscard what was built from this feed, and start again with --snapshot. With \
+                 --slot, drop the slot and create it with SNAPSHOT."
+            }
+            AskError::Refused(it) if it.ends_with("SNAPSHOT") => "\nPass --snapshot or --follow.",
+            _ => "",
+        };
+        anyhow!("{}{advice}", self.target().explain(error))
+    }
+}
