@@ -1,0 +1,84 @@
+"""Readers of the changes feed, for its tests."""
+
+import contextlib
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import redis
+from clusters import Node, until
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+Event = dict[str, Any]
+
+
+def connect(node: Node, **arguments: Any) -> redis.Redis:
+    """A client that never repeats a command."""
+    return node.one(retry=Retry(NoBackoff(), 0), **{"protocol": 3, **arguments})
+
+
+def named(fields: dict[bytes, Any] | list[Any]) -> Event:
+    """A map in either protocol, with names as text and values unchanged."""
+    items = fields.items() if isinstance(fields, dict) else zip(fields[::2], fields[1::2], strict=True)
+    return {name.decode(): value for name, value in items}
+
+
+def await_feed(*nodes: Node) -> None:
+    """Waits for the feature level that the feed needs."""
+    for node in nodes:
+        until(lambda node=node: node.info("server")["feature_level"] >= 3, "feature level 3")
+        until(lambda node=node: node.ask("CHANGES", "READ", "$"), "a node that serves the feed")
+
+
+def slots(node: Node) -> dict[str, Event]:
+    rows = [named(row) for row in node.ask("CHANGES", "SLOT", "LIST")]
+    return {row["name"].decode(): row for row in rows}
+
+
+def addresses(*nodes: Node) -> str:
+    return ",".join(f"127.0.0.1:{node.port}" for node in nodes)
+
+
+def summary(events: list[Event]) -> list[str]:
+    """Each event as `op key`."""
+    return [b" ".join([event["op"], event.get("key", b"")]).decode().strip() for event in events]
+
+
+class Feed:
+    """A reader that keeps its cursor. It starts from now, unless it is given another start."""
+
+    def __init__(self, node: Node, start: bytes | str = "$", *options: object, **arguments: Any) -> None:
+        self.client, self.cursor, self.options = connect(node, **arguments), start, options
+        self.in_snapshot = False
+        if start == "$":
+            assert self.read() == []
+
+    def read(self, *options: object) -> list[Event]:
+        reply = self.client.execute_command("CHANGES", "READ", self.cursor, *self.options, *options)
+        self.cursor, events, self.in_snapshot = reply
+        return [named(event) for event in events]
+
+    def through(self, key: bytes, *options: object) -> list[Event]:
+        """Reads until an event for `key` arrives, and returns the other events. Any error reply fails the test."""
+        events: list[Event] = []
+        for _ in range(5_000):
+            batch = self.read("BLOCK", 20_000, *options)
+            events += [event for event in batch if event.get("key") != key]
+            if any(event.get("key") == key for event in batch):
+                return events
+            assert batch or self.in_snapshot, f"no event for {key!r} after {summary(events)[-10:]}"
+        raise AssertionError(f"no event for {key!r}")
+
+
+@contextlib.contextmanager
+def background(words: list[object], output: Path, errors: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs a program that appends to these files, and kills it at the end."""
+    with output.open("ab") as stdout, errors.open("ab") as stderr:
+        process = subprocess.Popen(list(map(str, words)), stdout=stdout, stderr=stderr)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
