@@ -29,6 +29,7 @@ struct Status {
     healthy: bool,
     /// The memory limit, and the percentage of it that is used.
     memory: Option<(u64, u64)>,
+    has_unread_changes: bool,
 }
 
 impl Reporting {
@@ -53,10 +54,11 @@ impl Control {
         let Some(leader) = self.raft.leader().filter(|_| self.may_report()) else { return };
         let local = &self.local;
         let (led, fenced, whole, healthy) = (local.led, local.fenced, local.whole, local.healthy);
-        let intact = local.intact;
+        let (intact, has_unread_changes) = (local.intact, self.has_unread_changes);
         let memory = Some(self.memory).filter(|_| self.level >= FeatureLevel::V0_3);
         let used = memory.and_then(|it| Some((it.limit?, it.data * 100 / it.limit?.max(1))));
-        let status = Some(Status { led, fenced, whole, intact, healthy, memory: used });
+        let status =
+            Some(Status { led, fenced, whole, intact, healthy, memory: used, has_unread_changes });
         if self.reporting.next_ms > now_ms && self.reporting.last_status == status {
             return;
         }
@@ -84,7 +86,7 @@ impl Control {
         if let Some(memory) = memory {
             self.send(leader, Message::Memory(memory), out);
         }
-        if self.has_unread_changes {
+        if has_unread_changes {
             self.send(leader, Message::UnreadChanges, out);
         }
     }

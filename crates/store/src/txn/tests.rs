@@ -263,6 +263,26 @@ fn fields_that_expire_are_taken_out_and_logged_and_the_key_with_the_last_one() {
 }
 
 #[test]
+fn keys_of_frozen_stripes_are_neither_expired_nor_evicted() {
+    use crate::eviction::{Policy, Pool, Ranking};
+    let (keyspace, mut writer) = (keyspace(), writer());
+    let key = keyspace.key(b"moving");
+    let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
+    txn.put(&key, (&b"v"[..]).into(), Deadline::At(1_000_100));
+    txn.commit();
+    writer.now_ms = 2_000_000;
+    let stripe = key.stripe() as u16;
+    for (frozen, left) in [(stripe..stripe + 1, 1), (0..0, 0)] {
+        writer.frozen = frozen;
+        let policy = Policy { population: walk::Population::AllKeys, ranking: Ranking::Random };
+        Pool::default().evict_one(&keyspace, &mut writer, policy, 5);
+        let mut cursor = ExpiryCursor::default();
+        while !expire_step(&keyspace, &mut writer, &mut cursor, 0, 1).wrapped {}
+        assert_eq!(keyspace.len(0), left);
+    }
+}
+
+#[test]
 fn each_field_expires_at_its_moment_and_followers_count_the_others_at_once() {
     let (keyspace, mut writer) = (keyspace(), writer());
     let key = keyspace.key(b"hash");

@@ -1,0 +1,79 @@
+"""The changes feed where it meets other features: shard removal, lagging followers, repair and selectors."""
+
+import pytest
+from change_feeds import Feed, await_feed, named, summary
+from clusters import SlowLink, caught_up, node, until  # noqa: F401
+from deployments import deploy
+from sharded import forwarding, sharded  # noqa: F401
+from test_repair import corrupt, repair
+
+pytestmark = pytest.mark.trefoil
+
+
+def test_a_shard_is_removed_only_after_a_slot_has_read_it(sharded):
+    cluster = sharded(2, 1)
+    await_feed(*cluster.nodes)
+    entry, leaving = cluster.leader(0), cluster.leader(1)
+    key, client = cluster.key_in(1), forwarding(entry)
+    entry.ask("CHANGES", "SLOT", "CREATE", "slow")
+    until(lambda: leaving.ask("CHANGES", "SLOT", "LIST"), "the slot in the other shard")
+    client.rpush(key, "before")
+    entry.ask("CLUSTER", "REMOVE-SHARD", 1)
+    until(lambda: "changes feed" in (cluster.status(entry)["last-error"] or ""), "a postponed removal")
+    client.rpush(key, "after")
+    events = []
+
+    def consume():
+        cursor, batch, _ = entry.ask("CHANGES", "READ", "SLOT", "slow", "BLOCK", 100)
+        events.extend(map(named, batch))
+        entry.ask("CHANGES", "SLOT", "ACK", "slow", cursor)
+
+    until(lambda: consume() or len(cluster.status(entry)["shards"]) == 1, "the removal")
+    leaving.kill()
+    client.rpush(key, "last")
+    until(lambda: consume() or len(events) >= 3, "all changes")
+    assert [event["elements"] for event in events] == [[b"before"], [b"after"], [b"last"]]
+
+
+def test_a_lagging_follower_does_not_continue_a_snapshot_from_older_values(node):
+    slow = SlowLink(1 << 30)
+    leader = node(peer_announce=f"127.0.0.1:{slow.port}")
+    slow.target = leader.peer_port
+    follower = node(replicaof=f"127.0.0.1 {leader.port}")
+    caught_up(leader, follower)
+    await_feed(leader, follower)
+    keys = [f"key:{at}" for at in range(20)]
+    leader.one().mset(dict.fromkeys(keys, "old"))
+    caught_up(leader, follower)
+    with slow.stalling(0):
+        leader.one().mset(dict.fromkeys(keys, "new"))
+        first = Feed(leader, "SNAPSHOT")
+        events = first.read("COUNT", 1)
+        rest = Feed(follower, first.cursor)
+        rest.client.execute_command("CONSISTENCY", "eventual")
+        assert rest.read() == [] and rest.in_snapshot
+    until(lambda: events.extend(rest.read("BLOCK", 100)) or not rest.in_snapshot, "the end of the snapshot")
+    assert sorted((event["key"].decode(), event["value"]) for event in events) == [(key, b"new") for key in sorted(keys)]
+    slow.close()
+
+
+def test_a_repair_reaches_the_readers_of_the_damaged_replica(tmp_path):
+    with deploy("leaderless", tmp_path) as world:
+        await_feed(*world.nodes)
+        world.origin.ask("SET", "string", "GOOD")
+        corrupt(world, world.entry, {"GOOD": "EVIL"})
+        feed = Feed(world.entry, "SNAPSHOT")
+        assert [event["value"] for event in feed.read()] == [b"EVIL"]
+        code, output = repair(world.origin)
+        assert code == 0, output
+        world.entry.ask("SET", "end", 1)
+        assert [(event["value"], event["cause"]) for event in feed.through(b"end")] == [(b"GOOD", b"sync")]
+
+
+def test_a_selector_for_other_commands_reveals_no_keys(node):
+    server = node()
+    await_feed(server)
+    server.ask("ACL", "SETUSER", "reader", "on", ">secret", "+changes|read", "~open:*", "(+set ~hidden:*)")
+    feed = Feed(server, username="reader", password="secret")
+    server.one().mset({"hidden:1": 1, "open:1": 1, "open:end": 1})
+    assert summary(feed.through(b"open:end")) == ["set open:1"]
