@@ -40,11 +40,10 @@ impl Replica {
     #[must_use]
     pub fn change_slot_statuses(&self) -> Vec<SlotStatus> {
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
-        let (extent, last) = (self.log.extent(), self.keyspace.sequencer().last());
+        let last = self.keyspace.sequencer().last();
         let status = |slot: &Slot| {
             let Need { after, time_ms, is_lost } = self.need(&slot.cursor);
-            let lag_bytes =
-                extent.as_ref().map_or(0, |it| self.log.changes_hold.bytes_after(after, it));
+            let lag_bytes = self.log.bytes_after(after);
             let lag_ms = time_ms.map_or(0, |time_ms| last.hlc.millis().saturating_sub(time_ms));
             let state = match lag_bytes > bytes_max / 2 {
                 _ if is_lost => SlotState::Lost,

@@ -42,23 +42,21 @@ impl BackupHold {
         segments: impl Fn() -> I,
     ) -> Lsn {
         let held = [&self.archiver, &self.exports].map(|lsn| Lsn(lsn.load(Relaxed)));
-        oldest_within(held, self.bytes_max.load(Relaxed), needed_after, segments)
+        let fits = |held: &Lsn| {
+            let extra = extra_segments(*held, needed_after, segments());
+            extra.map(|it| it.bytes).sum::<u64>() <= self.bytes_max.load(Relaxed)
+        };
+        held.into_iter().filter(fits).fold(needed_after, Lsn::min)
     }
 }
 
-/// The oldest of `needed_after` and those `positions` that keep at most `bytes_max` more log.
-pub(super) fn oldest_within<'s, I: Iterator<Item = &'s SegmentInfo>>(
-    positions: impl IntoIterator<Item = Lsn>,
-    bytes_max: u64,
+/// The segments that would be removed up to `needed_after`, if `held` did not keep them.
+pub(super) fn extra_segments<'s>(
+    held: Lsn,
     needed_after: Lsn,
-    segments: impl Fn() -> I,
-) -> Lsn {
-    let fits = |held: &Lsn| {
-        let is_extra = |segment: &&SegmentInfo| {
-            segment.ranges.iter().any(|range| *held < range.last && range.last <= needed_after)
-        };
-        segments().filter(is_extra).map(|it| it.bytes).sum::<u64>() <= bytes_max
-    };
-    let older = positions.into_iter().filter(|held| *held < needed_after);
-    older.filter(fits).min().unwrap_or(needed_after)
+    segments: impl Iterator<Item = &'s SegmentInfo>,
+) -> impl Iterator<Item = &'s SegmentInfo> {
+    segments.filter(move |segment| {
+        segment.ranges.iter().any(|range| held < range.last && range.last <= needed_after)
+    })
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use trefoil_clock::Lsn;
 use trefoil_log::SegmentInfo;
 
-use super::backup_hold::oldest_within;
+use super::backup_hold::extra_segments;
 use super::pin::{LogPin, Pins};
 use super::queue::Extent;
 use crate::sync::lock;
@@ -78,5 +78,61 @@ impl ChangesHold {
             before = last.0;
         }
         total
+    }
+}
+
+/// The oldest of `needed_after` and those `positions` that keep at most `bytes_max` more log.
+///
+/// The segment in which a position lies does not count, because most of it may have been read.
+/// So a slot is lost only if it really lags by more than the limit, however small that is.
+fn oldest_within<'s, I: Iterator<Item = &'s SegmentInfo>>(
+    positions: Vec<Lsn>,
+    bytes_max: u64,
+    needed_after: Lsn,
+    segments: impl Fn() -> I,
+) -> Lsn {
+    let fits = |held: &Lsn| {
+        let extra = extra_segments(*held, needed_after, segments()).skip(1);
+        extra.map(|it| it.bytes).sum::<u64>() <= bytes_max
+    };
+    positions.into_iter().filter(fits).fold(needed_after, Lsn::min)
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_log::{FrameSeq, LsnRange, SegmentNo};
+
+    use super::*;
+    use crate::data_dir::stream;
+
+    /// The position after which log stays, of five segments with 10 records and 100 bytes each.
+    fn retained_after(slots: &[u64], bytes_max: u64) -> u64 {
+        let segments = [0, 1, 2, 3, 4].map(|at| SegmentInfo {
+            number: SegmentNo(at),
+            first_seq: FrameSeq(at),
+            last_seq: FrameSeq(at),
+            bytes: 100,
+            ranges: vec![LsnRange {
+                stream: stream(),
+                first: Lsn(at * 10 + 1),
+                last: Lsn(at * 10 + 10),
+            }],
+        });
+        let hold = ChangesHold::default();
+        hold.set_slots(slots.iter().copied().map(Lsn).collect(), bytes_max);
+        hold.apply(Lsn(42), || segments.iter()).0
+    }
+
+    #[test]
+    fn a_slot_within_the_limit_keeps_its_segment_even_if_that_is_larger() {
+        assert_eq!(retained_after(&[39], 50), 39);
+        assert_eq!(retained_after(&[29], 150), 29);
+    }
+
+    #[test]
+    fn a_slot_beyond_the_limit_keeps_nothing_and_does_not_harm_the_others() {
+        assert_eq!(retained_after(&[29], 50), 42);
+        assert_eq!(retained_after(&[5, 25, 45], 150), 25);
+        assert_eq!(retained_after(&[45], 150), 42);
     }
 }

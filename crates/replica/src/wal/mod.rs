@@ -5,6 +5,7 @@ mod changes_hold;
 mod driver;
 mod group_commit;
 mod merge;
+mod offsets;
 mod pin;
 mod queue;
 mod received;

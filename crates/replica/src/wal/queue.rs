@@ -19,6 +19,7 @@ use crate::sync::{
     AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering,
 };
 use crate::wal::changes_hold::ChangesHold;
+use crate::wal::offsets::Offsets;
 use crate::wal::pin::{LogPin, Pins};
 use crate::wal::{BackupHold, Received, SyncStats, Task, Ticket};
 
@@ -58,6 +59,7 @@ pub struct LogQueue {
     appended: AtomicU64,
     durable: AtomicU64,
     extent: Mutex<Option<Extent>>,
+    offsets: Mutex<Offsets>,
     /// Followers need the records after this one. `u64::MAX` means that none does.
     needed_after: AtomicU64,
     pins: Pins,
@@ -157,6 +159,7 @@ impl LogQueue {
             pins: Pins::default(),
             backup_hold: BackupHold::default(),
             changes_hold: ChangesHold::default(),
+            offsets: Mutex::default(),
             bytes_logged: AtomicU64::new(0),
             syncs: SyncStats::default(),
         }
@@ -295,6 +298,14 @@ impl LogQueue {
     /// Set by the log thread before it publishes the matching progress.
     pub fn set_extent(&self, extent: Extent) {
         *self.extent.lock().unwrap_or_else(PoisonError::into_inner) = Some(extent);
+        let mut offsets = self.offsets.lock().unwrap_or_else(PoisonError::into_inner);
+        offsets.note(extent.end.lsn, extent.end_bytes, extent.floor_bytes);
+    }
+
+    /// The size of the retained log after a record. It is a rougher estimate for old records.
+    pub(crate) fn bytes_after(&self, lsn: Lsn) -> u64 {
+        let recent = self.offsets.lock().unwrap_or_else(PoisonError::into_inner).bytes_after(lsn);
+        recent.or_else(|| Some(self.changes_hold.bytes_after(lsn, &self.extent()?))).unwrap_or(0)
     }
 
     /// Whether clients' writes have to wait, for the log thread or for an overdue sync.
