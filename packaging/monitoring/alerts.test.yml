@@ -226,6 +226,34 @@ tests:
               action: Run `INFO persistence` on the node, and read `backup_state` and `backup_last_error`.
       - { eval_time: 7m, alertname: TrefoilBackupLate, exp_alerts: [] }
 
+  - name: an abandoned slot of the changes feed
+    interval: 1m
+    input_series:
+      - series: trefoil_changes_slot_state{instance="a", slot="search", state="at-risk"}
+        values: 0 1 1 0 0 stale
+      - series: trefoil_changes_slot_state{instance="a", slot="search", state="lost"}
+        values: 0 0 0 1 1 stale
+      - series: trefoil_changes_slot_state{instance="a", slot="cache", state="ok"}
+        values: 1x5
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilChangesSlotAtRisk, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilChangesSlotAtRisk
+        exp_alerts:
+          - exp_labels: { instance: a, slot: search, state: at-risk, severity: warning }
+            exp_annotations:
+              summary: Changes slot search lags by more than half of changes-max-retained-log on a.
+              action: Make its consumer read and acknowledge, raise `changes-max-retained-log`, or run `CHANGES SLOT DROP search`.
+      - { eval_time: 3m, alertname: TrefoilChangesSlotAtRisk, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: TrefoilChangesSlotLost
+        exp_alerts:
+          - exp_labels: { instance: a, slot: search, state: lost, severity: critical }
+            exp_annotations:
+              summary: Changes slot search is lost, because the log of a no longer continues from its position.
+              action: Run `CHANGES SLOT DROP search`. To resume, discard the consumer's copy and create the slot again with `SNAPSHOT`.
+      - { eval_time: 5m, alertname: TrefoilChangesSlotLost, exp_alerts: [] }
+
   - name: TrefoilDiskFull
     interval: 1m
     input_series:

@@ -108,6 +108,24 @@ groups:
           summary: The backup of {{ $labels.instance }} is late or failing.
           action: Run `INFO persistence` on the node, and read `backup_state` and `backup_last_error`.
 
+      - alert: TrefoilChangesSlotAtRisk
+        expr: trefoil_changes_slot_state{state="at-risk"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Changes slot {{ $labels.slot }} lags by more than half of changes-max-retained-log on {{ $labels.instance }}.
+          action: Make its consumer read and acknowledge, raise `changes-max-retained-log`, or run `CHANGES SLOT DROP {{ $labels.slot }}`.
+
+      - alert: TrefoilChangesSlotLost
+        expr: trefoil_changes_slot_state{state="lost"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Changes slot {{ $labels.slot }} is lost, because the log of {{ $labels.instance }} no longer continues from its position.
+          action: Run `CHANGES SLOT DROP {{ $labels.slot }}`. To resume, discard the consumer's copy and create the slot again with `SNAPSHOT`.
+
       - alert: TrefoilDiskFull
         expr: trefoil_problem{cause="log-failed"} == 1
         labels:

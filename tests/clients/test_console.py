@@ -1,6 +1,7 @@
 """The web console in Chromium, against real clusters of each mode."""
 
 import contextlib
+import os
 import re
 import shutil
 
@@ -136,6 +137,23 @@ def test_multi_leader_shows_lag_and_conflicting_keys_as_text(page, world):
         until(write_concurrently, "a conflict", SECONDS)
     expect(page.locator("#conflicts td .literal").first).to_have_text(HOSTILE_KEY)
     expect(page.locator("main img, main script")).to_have_count(0)
+
+
+def test_slots_of_the_changes_feed_are_listed_with_their_patterns_as_text(page, world):
+    node = world.add(changes_max_retained_log="1mb")
+    visit(page, node)
+    expect_health(page, "Healthy")
+    expect(page.locator("#changes-slots")).to_be_hidden()
+    until(lambda: node.ask("CHANGES", "SLOT", "CREATE", "search", "MATCH", HOSTILE_KEY), "a slot")
+    expect(page.locator("#changes-slots .literal")).to_have_text(["search", HOSTILE_KEY])
+    expect(page.locator("#changes-slots .state.good")).to_have_text("ok")
+    node.ask("SET", "large", os.urandom(2 << 20))
+    expect(page.locator("#changes-slots .state.warn")).to_have_text("at-risk")
+    expect(page.locator("#alerts [data-kind=changes-slot-at-risk]")).to_contain_text("CHANGES SLOT DROP search")
+    expect(page.locator("main img, main script")).to_have_count(0)
+    node.ask("CHANGES", "SLOT", "DROP", "search")
+    expect(page.locator("#changes-slots")).to_be_hidden()
+    expect_health(page, "Healthy")
 
 
 def test_leaderless_shows_lag_hints_and_placement(page, world):

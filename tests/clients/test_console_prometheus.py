@@ -45,8 +45,9 @@ def test_the_dashboard_queries_are_valid_promql(tmp_path):
 def test_real_nodes_export_every_metric_in_use(tmp_path):
     used = set(re.findall(r"\b(?:trefoil|process)_\w+", RULES + DASHBOARD))
     # The label values that the expressions select.
-    selected = ['role="leader"', 'state="detached"', 'state="lost"']
+    selected = ['role="leader"', 'state="detached"', 'state="lost"', 'state="at-risk"']
     with deploy("region-follower", tmp_path, max_lag_ms=5000, backup_to=tmp_path / "backups") as world:
+        until(lambda: world.origin.ask("CHANGES", "SLOT", "CREATE", "search"), "a slot")
 
         def scrape():
             return [http_get(node, "/metrics")[1] for node in world.nodes]

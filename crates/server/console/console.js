@@ -21,6 +21,7 @@ const PANELS = {
   shards: views.shards,
   nodes: views.nodes,
   links: views.links,
+  "changes-slots": views.changesSlots,
   guarantee: details.guarantee,
   failovers: details.failovers,
   conflicts: details.conflicts,

@@ -17,6 +17,7 @@ export interface Status {
   receipts: Receipt[];
   conflicts: { total: number; recent: Conflict[] } | null;
   hints: Hint[];
+  "changes-slots": ChangesSlot[];
   placement: { n: number; moving: number; shards: Shard[] } | null;
   membership: { change: string | null } | null;
   sharding: { shards: SlotOwner[]; rebalance: Rebalance } | null;
@@ -147,6 +148,16 @@ export interface Hint {
   shards: number;
   records: number;
   bytes: number;
+}
+
+export interface ChangesSlot {
+  name: string;
+  match: string | null;
+  into: string | null;
+  state: string;
+  "lag-bytes": number | null;
+  "lag-ms": number | null;
+  group: string | null;
 }
 
 export interface Shard {

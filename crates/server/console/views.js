@@ -1,4 +1,4 @@
-// The panels about the cluster's present state: overview, alerts, shards, nodes and links.
+// The panels about the cluster's present state: overview, alerts, shards, nodes, links and slots of the changes feed.
 
 /** @import { Health, Member, Rebalance, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
@@ -11,6 +11,9 @@ const HEALTH = {
   degraded: { tone: "warn", title: "Degraded", severity: "Warning" },
   down: { tone: "bad", title: "Down", severity: "Critical" },
 };
+
+/** @type {Map<string, Tone>} */
+const SLOT_TONES = new Map([["ok", "good"], ["lost", "bad"]]);
 
 const HOST_AND_PORT = /^([\w.-]+|\[[\da-f:.]+\]):\d+$/i;
 
@@ -184,5 +187,27 @@ export function links(status) {
   return [
     heading("Replication links", plural(rows.length, "link")),
     table(["Link", "State", ">Lag", ">Records", ">Bytes"], rows),
+  ];
+}
+
+/** @param {Status} status */
+export function changesSlots(status) {
+  const slots = status["changes-slots"];
+  if (slots.length === 0) return null;
+  const hasGroups = status.groups.length > 1;
+  const rows = slots.map((slot) => [
+    literal(slot.name),
+    slot.match ? literal(slot.match) : UNKNOWN,
+    slot.into ? literal(slot.into) : UNKNOWN,
+    [
+      html(`span.state.${SLOT_TONES.get(slot.state) ?? "warn"}`, slot.state),
+      hasGroups && slot.state !== "ok" && slot.group && html("small", "in ", literal(slot.group)),
+    ],
+    duration(slot["lag-ms"]),
+    bytes(slot["lag-bytes"]),
+  ]);
+  return [
+    heading("Changes feed", plural(rows.length, "slot")),
+    table(["Slot", "Match", "Into", "State", ">Lag", ">Log"], rows),
   ];
 }

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use trefoil_replica::change_slots::SlotState;
+
 /// The node behind the endpoint.
 pub trait Backend: Send + Sync {
     /// The TLS configuration for a new connection. If there is one, plaintext is refused.
@@ -77,6 +79,8 @@ pub struct Status {
     pub applied_at_ms: Option<u64>,
     /// The followers and peers that receive this node's log, connected or not.
     pub replicas: Vec<Replica>,
+    /// On a leader, the slots of the changes feed.
+    pub logical_slots: Vec<LogicalSlot>,
     /// A follower's link to its leader.
     pub receiver: Option<Receiver>,
     /// Settings under their PostgreSQL names. None of them may be secret.
@@ -149,6 +153,19 @@ pub enum Slot {
     Reserved,
     /// It needs a full copy of the data.
     Lost,
+}
+
+/// A slot of the changes feed.
+#[derive(Clone, Debug)]
+pub struct LogicalSlot {
+    /// Its name.
+    pub name: String,
+    /// The last record that its consumer has acknowledged.
+    pub confirmed: u64,
+    /// Whether the log still holds what it needs.
+    pub state: SlotState,
+    /// The retention limit minus its lag, in bytes. It is negative beyond the limit.
+    pub safe_bytes: i64,
 }
 
 /// A follower's link to its leader.

@@ -23,7 +23,7 @@ mod views;
 mod wire;
 
 pub use backend::{
-    Backend, Denied, Login, Receiver, Replica, ReplicaState, Slot, Status, SyncState,
+    Backend, Denied, LogicalSlot, Login, Receiver, Replica, ReplicaState, Slot, Status, SyncState,
 };
 pub use sample::sample;
 pub use server::Server;

@@ -1,12 +1,15 @@
 //! Translates a node's status into PostgreSQL's terms.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_clock::NodeId;
 use trefoil_replica::Replica as Node;
+use trefoil_replica::change_slots::SlotStatus;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState, Role};
 use trefoil_replication::single_leader::Acks;
 use trefoil_status::{NodeStatus, Peer, Positions};
 
-use crate::backend::{Receiver, Replica, ReplicaState, Slot, Status, SyncState};
+use crate::backend::{LogicalSlot, Receiver, Replica, ReplicaState, Slot, Status, SyncState};
 
 /// The parameters in `pg_settings`. `primary_conninfo` would need the permission for CONFIG GET.
 const SETTINGS: [&str; 5] = [
@@ -36,9 +39,22 @@ pub fn sample(node: &Node, now_ms: u64) -> Status {
         written: positions.written.0,
         applied_at_ms: Some(node.keyspace.sequencer().last().hlc.millis()).filter(|&ms| ms > 0),
         replicas: if is_leading { followers.chain(peers).collect() } else { Vec::new() },
+        logical_slots: if is_leading { logical_slots(node) } else { Vec::new() },
         receiver: if is_leading { None } else { receiver(node, &status) },
         settings: SETTINGS.into_iter().filter_map(setting).collect(),
     }
+}
+
+fn logical_slots(node: &Node) -> Vec<LogicalSlot> {
+    let limit = node.settings.replication.changes_max_retained_log.load(Relaxed);
+    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+    let slot = |it: SlotStatus| LogicalSlot {
+        name: it.slot.name,
+        confirmed: it.position.0,
+        state: it.state,
+        safe_bytes: limit.saturating_sub_unsigned(it.lag_bytes),
+    };
+    node.change_slot_statuses().into_iter().map(slot).collect()
 }
 
 fn is_in_own_zone(node: &Node, row: &FollowerRow) -> bool {

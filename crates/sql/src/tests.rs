@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rusqlite::types::ValueRef;
+use trefoil_replica::change_slots::SlotState;
 
-use crate::backend::{Replica, ReplicaState, Status};
+use crate::backend::{LogicalSlot, Replica, ReplicaState, Status};
 use crate::error::{Result, code};
 use crate::translate::translate;
 use crate::types::Type;
@@ -27,8 +28,25 @@ fn sample() -> Sample {
         replica(3, "new", 0x1_0000_0010, None),
         Replica { state: None, ..replica(4, "away", 0, None) },
     ];
-    let status =
-        Status { now_ms: 1_700_000_000_500, written: 0x1_0000_0011, replicas, ..Status::default() };
+    let slot = |name: &str, state, safe_bytes| LogicalSlot {
+        name: name.into(),
+        confirmed: 0x1f,
+        state,
+        safe_bytes,
+    };
+    let logical_slots = vec![
+        slot("a", SlotState::Ok, 900),
+        slot("b", SlotState::AtRisk, 0),
+        slot("c", SlotState::AtRisk, -1),
+        slot("d", SlotState::Lost, 500),
+    ];
+    let status = Status {
+        now_ms: 1_700_000_000_500,
+        written: 0x1_0000_0011,
+        replicas,
+        logical_slots,
+        ..Status::default()
+    };
     Sample { settings: parameters::all(&status, "ann".into(), Duration::ZERO), status }
 }
 
@@ -72,6 +90,17 @@ fn expressions_follow_postgresql() {
 }
 
 #[test]
+fn slots_of_the_changes_feed_are_logical_slots() {
+    let sql = "SELECT slot_name, wal_status, restart_lsn, confirmed_flush_lsn, safe_wal_size \
+               FROM pg_replication_slots WHERE slot_type = 'logical' AND database = current_database()";
+    let rows =
+        "a|reserved|0/1F|0/1F|900;b|extended|0/1F|0/1F|0;c|unreserved|0/1F|0/1F|-1;d|lost||0/1F|";
+    assert_eq!(query(sql).as_deref(), Ok(rows));
+    let inactive = query("SELECT slot_name FROM pg_replication_slots WHERE NOT active");
+    assert_eq!(inactive.as_deref(), Ok("away"));
+}
+
+#[test]
 fn views_can_be_filtered_joined_grouped_and_sorted() {
     let cases = [
         (
@@ -84,7 +113,7 @@ fn views_can_be_filtered_joined_grouped_and_sorted() {
         ("SELECT max(replay_lag), count(*) FILTER (WHERE pid > 1) FROM V", "00:01:01.25|2"),
         ("SELECT pid > 1 AS late, count(*) n FROM V GROUP BY late ORDER BY n DESC", "t|2;f|1"),
         (
-            "SELECT slot_name, active FROM pg_replication_slots s LEFT JOIN V r ON s.active_pid = r.pid WHERE r.state IS NULL",
+            "SELECT slot_name, active FROM pg_replication_slots s LEFT JOIN V r ON s.active_pid = r.pid WHERE r.state IS NULL AND slot_type = 'physical'",
             "away|f",
         ),
         (

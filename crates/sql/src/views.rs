@@ -1,9 +1,12 @@
 //! The views: their columns, and their rows for one sample of the node.
 
 use rusqlite::types::Value;
+use trefoil_replica::change_slots::SlotState;
 
-use crate::backend::{Replica, ReplicaState, Slot, Status, SyncState};
+use crate::backend::{LogicalSlot, Replica, ReplicaState, Slot, Status, SyncState};
 use crate::types::Type::{self, Bool, Int, Interval, Lsn, Text, Timestamp};
+
+const DATABASE: &str = "trefoil";
 
 /// Everything that one statement can see.
 pub(crate) struct Sample {
@@ -104,7 +107,10 @@ const SLOTS: View = View {
         ("safe_wal_size", Int),
         ("two_phase", Bool),
     ],
-    rows: |sample| sample.status.replicas.iter().map(slot_row).collect(),
+    rows: |Sample { status, .. }| {
+        let physical = status.replicas.iter().map(slot_row);
+        physical.chain(status.logical_slots.iter().map(logical_slot_row)).collect()
+    },
 };
 
 fn slot_row(replica: &Replica) -> Vec<Value> {
@@ -127,6 +133,34 @@ fn slot_row(replica: &Replica) -> Vec<Value> {
         Value::Null,
         text(status),
         Value::Null,
+        false.into(),
+    ]
+}
+
+fn logical_slot_row(slot: &LogicalSlot) -> Vec<Value> {
+    let is_retained = slot.state != SlotState::Lost;
+    let status = match slot.state {
+        SlotState::Ok => "reserved",
+        SlotState::AtRisk if slot.safe_bytes >= 0 => "extended",
+        SlotState::AtRisk => "unreserved",
+        SlotState::Lost => "lost",
+    };
+    vec![
+        text(&slot.name),
+        text("changes"),
+        text("logical"),
+        Value::Null,
+        text(DATABASE),
+        false.into(),
+        // No connection owns a slot: its consumer can read it on any node.
+        Value::Null,
+        Value::Null,
+        Value::Null,
+        Value::Null,
+        number(is_retained.then_some(slot.confirmed)),
+        number(Some(slot.confirmed)),
+        text(status),
+        is_retained.then_some(slot.safe_bytes).into(),
         false.into(),
     ]
 }
@@ -204,7 +238,7 @@ fn function_row(Sample { status, settings }: &Sample) -> Vec<Value> {
         false.into(),
         format!("PostgreSQL {}", setting("server_version")).into(),
         text("pg_catalog"),
-        text("trefoil"),
+        text(DATABASE),
         text(setting("session_authorization")),
     ]
 }

@@ -7,6 +7,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Unit;
 use trefoil_node::node::Node;
+use trefoil_replica::change_slots::SlotStatus;
 use trefoil_status::{NodeStatus, Positions};
 use trefoil_telemetry::counters::Totals;
 
@@ -17,6 +18,7 @@ pub(super) struct Seen<'a> {
     pub(super) totals: Totals,
     pub(super) status: NodeStatus,
     pub(super) positions: Positions,
+    pub(super) changes_slots: Vec<SlotStatus>,
 }
 
 impl Seen<'_> {
@@ -27,6 +29,7 @@ impl Seen<'_> {
             totals: node.counters.totals(),
             status: NodeStatus::of(node, now_ms),
             positions: Positions::of(node),
+            changes_slots: node.change_slot_statuses(),
         }
     }
 }

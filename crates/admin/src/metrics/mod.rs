@@ -4,6 +4,7 @@
 //! released name never changes its meaning.
 
 mod backup;
+mod changes;
 mod clock;
 mod data;
 mod format;
@@ -36,6 +37,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("Data, log and snapshots", data::METRICS),
     ("Backups (reported by a leader with `backup-to`)", backup::METRICS),
     ("Migration (reported by a leader that follows Redis)", redis_source::METRICS),
+    ("Slots of the changes feed (reported by leaders and leaderless nodes)", changes::METRICS),
     ("Replication", replication::METRICS),
     ("Followers (reported by the leader)", links::OF_FOLLOWERS),
     ("Leader link (reported by followers)", links::OF_LEADER),

@@ -51,6 +51,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
             ))
         }),
     );
+    section("CHANGES SLOTS", tables::changes_slots(status, look));
     section("FAULT TOLERANCE", tables::tolerance(status, look));
     section("FAILOVERS", tables::failovers(status, look));
     section("REDIS SOURCE", local.redis_source.as_ref().map(|source| line(source.summary())));
@@ -74,6 +75,7 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
     }
     let local = &status.local;
     section(format!("KEYSPACES IN SHARD {}", number(local)), Some(keyspaces(local, look)));
+    section("CHANGES SLOTS".into(), tables::changes_slots(status, look));
     section("FAULT TOLERANCE".into(), tables::tolerance(status, look));
     section("FAILOVERS".into(), tables::failovers(status, look));
     let source = |group: &Group| {

@@ -1,8 +1,7 @@
 //! The cluster-wide tables of `trefoil status`. A table without rows is `None`.
 
 use trefoil_status::cluster::{Group, Hints, Link, Node, Status};
-use trefoil_status::report::Failover;
-use trefoil_status::report::Shard;
+use trefoil_status::report::{ChangesSlot, Failover, Shard};
 use trefoil_status::text::{bytes, short, span, utc};
 
 use crate::paint::{Look, Tone, usual};
@@ -103,6 +102,26 @@ pub(super) fn hints(status: &Status, look: Look) -> Option<String> {
     };
     let rows: Vec<_> = status.hints.iter().map(row).collect();
     table(look, ["node", "for", "shards", "records", "size"], &rows)
+}
+
+pub(super) fn changes_slots(status: &Status, look: Look) -> Option<String> {
+    let row = |slot: &ChangesSlot| {
+        let tone = match slot.state.as_str() {
+            "ok" => Tone::Good,
+            "lost" => Tone::Bad,
+            _ => Tone::Warning,
+        };
+        [
+            usual(&slot.name),
+            (tone, slot.state.clone()),
+            optional(slot.lag_ms, span),
+            optional(slot.lag_bytes, bytes),
+            usual(slot.pattern.as_deref().unwrap_or("-")),
+            usual(slot.into.as_deref().unwrap_or("-")),
+        ]
+    };
+    let rows: Vec<_> = status.changes_slots.iter().map(row).collect();
+    table(look, ["name", "state", "lag", "log", "match", "into"], &rows)
 }
 
 /// What would happen if more nodes failed now.

@@ -109,6 +109,9 @@ impl Slot {
 }
 
 impl SlotState {
+    /// All states, from the best to the worst.
+    pub const ALL: [SlotState; 3] = [SlotState::Ok, SlotState::AtRisk, SlotState::Lost];
+
     /// The name in replies, status and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {

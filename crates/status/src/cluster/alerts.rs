@@ -47,6 +47,8 @@ pub(super) enum Kind {
     Migration,
     Clock,
     OpenNode,
+    ChangesSlotAtRisk,
+    ChangesSlotLost,
 }
 
 /// Something that the operator should know.
@@ -83,15 +85,19 @@ impl Found {
         text: String,
         advice: impl Into<String>,
     ) {
+        self.add_verbatim(kind, health, shortened(&text), advice.into());
+    }
+
+    /// Adds an alert whose text has users' names, which must stay whole if they look like node ids.
+    pub(super) fn add_verbatim(
+        &mut self,
+        kind: Kind,
+        health: Health,
+        text: String,
+        advice: String,
+    ) {
         let command = command(kind, &self.address);
-        self.alerts.push(Alert {
-            kind,
-            cause: None,
-            health,
-            text: shortened(&text),
-            advice: advice.into(),
-            command,
-        });
+        self.alerts.push(Alert { kind, cause: None, health, text, advice, command });
     }
 
     /// Adds an alert with the cause and the advice of a node's problem.
@@ -122,7 +128,9 @@ fn command(kind: Kind, address: &str) -> String {
             redis_cli("REPLICATION LAG")
         }
         Kind::NodeDown => redis_cli("PING"),
-        Kind::NodeState => redis_cli("INFO replication"),
+        Kind::NodeState | Kind::ChangesSlotAtRisk | Kind::ChangesSlotLost => {
+            redis_cli("INFO replication")
+        }
         Kind::Clock => redis_cli("REPLICATION CLOCK"),
         Kind::OpenNode => redis_cli("ACL GETUSER default"),
         Kind::Hints => redis_cli("HINTS"),

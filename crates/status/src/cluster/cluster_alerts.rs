@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Status;
 use super::alerts::{Alert, Found, Health, Kind};
+use super::changes_slots::about_changes_slots;
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
 use super::shard_alerts::about_shards;
@@ -42,6 +43,7 @@ pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> 
             advice,
         );
     }
+    about_changes_slots(&status.changes_slots, groups, &mut found);
     found.at(&status.asked);
     if let Some(table) = &status.membership {
         membership(table, &mut found);

@@ -5,6 +5,7 @@
 
 mod alerts;
 mod backup;
+mod changes_slots;
 mod clock;
 mod cluster_alerts;
 mod discovery;
@@ -23,9 +24,10 @@ mod upgrade;
 use serde::Serialize;
 
 use crate::answer::{Answer, distinct, local_group};
-use crate::report::{Failover, MemberTable, Receipt, SlotMap};
+use crate::report::{ChangesSlot, Failover, MemberTable, Receipt, SlotMap};
 use crate::text::short;
 pub use alerts::{Alert, Health};
+use changes_slots::changes_slots;
 use cluster_alerts::alerts;
 pub use discovery::NodeFilter;
 use group::GroupSummary;
@@ -60,6 +62,8 @@ pub struct Status {
     pub receipts: Vec<Receipt>,
     pub conflicts: Option<Conflicts>,
     pub hints: Vec<Hints>,
+    /// The slots of the changes feed, ordered by name.
+    pub changes_slots: Vec<ChangesSlot>,
     pub placement: Option<Placement>,
     /// The feature level and the progress of an upgrade.
     upgrade: Option<Upgrade>,
@@ -130,6 +134,7 @@ impl Status {
             failovers,
             conflicts: (!local_name.is_empty()).then(|| conflicts(&answers)),
             hints: hints(&topology, &answers),
+            changes_slots: changes_slots(&groups, &answers),
             placement: source.and_then(|source| placement(&topology, source)),
             upgrade: Upgrade::of(&topology.nodes, &answers),
             nodes: topology.nodes,

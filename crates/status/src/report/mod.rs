@@ -64,6 +64,8 @@ pub struct Report {
     pub(crate) groups: Vec<OtherGroup>,
     pub(crate) placement: Option<ShardReplicas>,
     pub(crate) hints: Vec<HintedShard>,
+    /// The slots of the changes feed. Release 0.2.0 does not report them.
+    pub changes_slots: Vec<ChangesSlot>,
 }
 
 impl Report {
@@ -293,4 +295,22 @@ pub(crate) struct HintedShard {
     pub(crate) replicas: Vec<String>,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
+}
+
+/// A slot of the changes feed. A report has one node's view and no group; the cluster status has
+/// the worst view of any leader.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct ChangesSlot {
+    pub name: String,
+    #[serde(rename = "match")]
+    pub pattern: Option<String>,
+    /// The stream that its events are appended to.
+    pub into: Option<String>,
+    /// `ok`, `at-risk` or `lost`. The cluster status has `unknown` if no leader has reported.
+    pub state: String,
+    pub lag_bytes: Option<u64>,
+    pub lag_ms: Option<u64>,
+    /// The group in which it has this state and lags most.
+    pub group: Option<String>,
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{Epoch, Lsn, Shards};
 use trefoil_config::settings::Quorums;
 use trefoil_node::node::Node;
+use trefoil_replica::change_slots::SlotStatus;
 use trefoil_replica::good_followers;
 use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
@@ -35,6 +36,7 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let end = if is_master { positions.last } else { positions.written };
     history(node, end, lines);
     backlog(node, positions.floor, end, lines);
+    changes_slots(node, lines);
     own(node, &status, &positions, lines);
 }
 
@@ -124,6 +126,21 @@ fn backlog(node: &Node, floor: Lsn, end: Lsn, lines: &mut Lines) {
         if end > floor { floor.next() } else { Lsn::ZERO },
     );
     lines.field("repl_backlog_histlen", end.0.saturating_sub(floor.0));
+}
+
+/// The slots of the changes feed, as this node's log serves them.
+fn changes_slots(node: &Node, lines: &mut Lines) {
+    let slots = node.change_slot_statuses();
+    lines.field("changes_slots", slots.len());
+    for (index, SlotStatus { slot, state, position, lag_bytes, lag_ms, .. }) in
+        slots.iter().enumerate()
+    {
+        let (name, state) = (&slot.name, state.name());
+        let line = format!(
+            "name={name},state={state},offset={position},lag_bytes={lag_bytes},lag_ms={lag_ms}"
+        );
+        lines.field(&format!("changes_slot{index}"), line);
+    }
 }
 
 /// The fields that Redis does not have.

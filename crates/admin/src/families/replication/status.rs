@@ -15,6 +15,7 @@ use trefoil_commands::{Command, Spec};
 use trefoil_log::list_diverged;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeHandler};
+use trefoil_replica::change_slots::SlotStatus;
 use trefoil_replica::diverged;
 use trefoil_replica::health::Problem;
 use trefoil_replica::problems::problems;
@@ -29,6 +30,8 @@ use crate::families::{cluster, conflict, hints, info, keyspace, member};
 
 /// The most failovers, receipts and conflicts in a report.
 const HISTORY_MAX: usize = 20;
+/// The most bytes of a slot's pattern or stream key in a report.
+const NAME_LEN_MAX: usize = 200;
 
 pub(super) const STATUS: Command<NodeHandler> = Command::new(
     Spec {
@@ -77,6 +80,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.map("keyspace", Some(keyspace::describe(node)));
     fields.text("info", info::status_sections(node, now_ms));
     fields.maps("failovers", failovers(node, now_ms));
+    fields.maps("changes-slots", node.change_slot_statuses().iter().map(changes_slot).collect());
     let holdouts = node.feature_level.holdouts(FeatureLevel::SUPPORTED);
     fields.maps("upgrade-waits-for", holdouts.iter().map(holdout).collect());
     if let Some(regions) = &node.regions {
@@ -107,6 +111,21 @@ fn problem(problem: &Problem) -> Fields {
     fields.text("severity", problem.cause.severity().name());
     fields.text("text", &*problem.text);
     fields.text("advice", problem.cause.advice());
+    fields
+}
+
+fn changes_slot(status: &SlotStatus) -> Fields {
+    let abridged = |text: &[u8]| match text.len() > NAME_LEN_MAX {
+        true => [&text[..NAME_LEN_MAX], b"..."].concat(),
+        false => text.to_vec(),
+    };
+    let (mut fields, slot) = (Fields::default(), &status.slot);
+    fields.text("name", slot.name.as_str());
+    fields.text("match", abridged(slot.pattern.as_deref().unwrap_or(b"*")));
+    fields.text("into", slot.into.as_ref().map(|it| abridged(&it.key)).unwrap_or_default());
+    fields.text("state", status.state.name());
+    fields.number("lag-bytes", status.lag_bytes);
+    fields.number("lag-ms", status.lag_ms);
     fields
 }
 

@@ -1,0 +1,174 @@
+//! The slots of the changes feed across the cluster, and their alerts.
+//!
+//! Only leaders count, because a follower that has joined recently may lack older log.
+
+use std::collections::BTreeMap;
+
+use trefoil_replica::change_slots::SlotState;
+
+use super::alerts::{Found, Health, Kind};
+use super::group::Group;
+use crate::answer::Answer;
+use crate::report::ChangesSlot;
+use crate::text::{bytes, span};
+
+impl ChangesSlot {
+    /// `None` if the state is unknown, or has a name from a later release.
+    fn known_state(&self) -> Option<SlotState> {
+        SlotState::ALL.into_iter().find(|state| state.name() == self.state)
+    }
+
+    /// Combines two leaders' views of one slot.
+    fn worst(self, other: ChangesSlot) -> ChangesSlot {
+        let (lag_bytes, lag_ms) =
+            (self.lag_bytes.max(other.lag_bytes), self.lag_ms.max(other.lag_ms));
+        let rank = |it: &ChangesSlot| (it.known_state(), it.lag_bytes);
+        let worse = if rank(&other) > rank(&self) { other } else { self };
+        ChangesSlot { lag_bytes, lag_ms, ..worse }
+    }
+}
+
+/// Each slot with its worst state and lag on the leaders that have answered.
+pub(super) fn changes_slots(groups: &[Group], answers: &[&Answer]) -> Vec<ChangesSlot> {
+    let leaders = Vec::from_iter(groups.iter().filter_map(|group| {
+        let is_leader = |it: &&&Answer| it.trouble.is_none() && it.node() == group.leader;
+        Some((group, answers.iter().find(is_leader).filter(|it| it.is_master())?))
+    }));
+    let mut found: BTreeMap<&str, ChangesSlot> = BTreeMap::new();
+    for (group, leader) in &leaders {
+        for row in &leader.report.changes_slots {
+            let view = ChangesSlot { group: Some(group.title().into()), ..row.clone() };
+            let slot = match found.remove(row.name.as_str()) {
+                Some(earlier) => earlier.worst(view),
+                None => view,
+            };
+            found.insert(&row.name, slot);
+        }
+    }
+    if leaders.is_empty() {
+        for row in answers.iter().flat_map(|answer| &answer.report.changes_slots) {
+            let state = "unknown".into();
+            let slot = ChangesSlot { state, lag_bytes: None, lag_ms: None, ..row.clone() };
+            found.insert(&row.name, slot);
+        }
+    }
+    found.into_values().collect()
+}
+
+pub(super) fn about_changes_slots(slots: &[ChangesSlot], groups: &[Group], found: &mut Found) {
+    for slot in slots {
+        let Some(group) = groups.iter().find(|it| Some(it.title()) == slot.group.as_deref()) else {
+            continue;
+        };
+        let name = &slot.name;
+        let place = if groups.len() > 1 { format!(" in {}", group.name) } else { String::new() };
+        let (kind, text, advice) = match slot.known_state() {
+            Some(SlotState::AtRisk) => (
+                Kind::ChangesSlotAtRisk,
+                format!(
+                    "changes slot {name} lags by {} ({}){place}, more than half of changes-max-retained-log",
+                    bytes(slot.lag_bytes.unwrap_or(0)),
+                    span(slot.lag_ms.unwrap_or(0)),
+                ),
+                format!(
+                    "{}, raise changes-max-retained-log, or if it is unused: CHANGES SLOT DROP {name}",
+                    match slot.into {
+                        Some(_) => "check that its stream can be written",
+                        None => "make its consumer read and acknowledge",
+                    }
+                ),
+            ),
+            Some(SlotState::Lost) => (
+                Kind::ChangesSlotLost,
+                format!(
+                    "changes slot {name} is lost: the log{place} no longer continues from its position"
+                ),
+                format!(
+                    "run CHANGES SLOT DROP {name}; to resume, discard the consumer's copy and create the slot again with SNAPSHOT"
+                ),
+            ),
+            Some(SlotState::Ok) | None => continue,
+        };
+        found.at(&group.address).add_verbatim(kind, Health::Degraded, text, advice);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_wire::resp::client::Value;
+
+    use super::*;
+    use crate::answer::Contact;
+
+    fn id(node: u8) -> String {
+        format!("{node:032x}")
+    }
+
+    /// The report of a node with one slot, given as its name, state, lag in bytes and lag in time.
+    fn answer(node: u8, role: &str, slot: Option<[&str; 4]>) -> Answer {
+        let info = format!("role:{role}\r\ntrefoil_node:{}\r\n", id(node));
+        let mut reply = vec![Value::bulk("info"), Value::bulk(info.as_str())];
+        if let Some([name, state, size, ms]) = slot {
+            let words = ["name", name, "state", state, "lag-bytes", size, "lag-ms", ms, "new", "x"];
+            let row = Value::Array(words.map(Value::bulk).into());
+            reply.extend([Value::bulk("changes-slots"), Value::Array(vec![row])]);
+        }
+        Answer::new(Contact::default(), &Value::Array(reply))
+    }
+
+    /// The slots and alerts of a cluster in which nodes 1 and 2 lead a group each.
+    fn combine(answers: &[Answer]) -> (Vec<ChangesSlot>, Found) {
+        let groups = [("eu", 1), ("us", 2)].map(|(name, leader)| Group {
+            name: name.into(),
+            leader: Some(id(leader)),
+            address: format!("{name}:1"),
+            ..Group::default()
+        });
+        let (slots, mut found) =
+            (changes_slots(&groups, &Vec::from_iter(answers)), Found::default());
+        about_changes_slots(&slots, &groups, &mut found);
+        (slots, found)
+    }
+
+    #[test]
+    fn the_worst_leader_counts_and_followers_do_not() {
+        let (slots, found) = combine(&[
+            answer(3, "slave", Some(["s", "lost", "9000", "9000"])),
+            answer(1, "master", Some(["s", "ok", "10", "700"])),
+            answer(2, "master", Some(["s", "at-risk", "2000", "5"])),
+        ]);
+        let expected = ChangesSlot {
+            name: "s".into(),
+            state: "at-risk".into(),
+            lag_bytes: Some(2_000),
+            lag_ms: Some(700),
+            group: Some("us".into()),
+            ..ChangesSlot::default()
+        };
+        assert_eq!(slots, [expected]);
+        let [alert] = &found.alerts[..] else { panic!("{:?}", found.alerts) };
+        assert_eq!((alert.kind, alert.health), (Kind::ChangesSlotAtRisk, Health::Degraded));
+        assert!(alert.text.contains("slot s lags by 2.0 kB (700 ms) in us"), "{}", alert.text);
+        assert_eq!(alert.command, "redis-cli -h us -p 1 INFO replication");
+    }
+
+    #[test]
+    fn a_lost_slot_is_named_in_full_although_another_leader_reports_no_slots() {
+        let name = id(0xab);
+        let lost = answer(1, "master", Some([&name, "lost", "0", "0"]));
+        let (_, found) = combine(&[lost, answer(2, "master", None)]);
+        let [alert] = &found.alerts[..] else { panic!("{:?}", found.alerts) };
+        assert_eq!(alert.kind, Kind::ChangesSlotLost);
+        assert!(alert.text.contains(&name) && alert.advice.contains(&format!("DROP {name}")));
+    }
+
+    #[test]
+    fn a_followers_slot_is_listed_only_while_no_leader_answers() {
+        let follower = answer(3, "slave", Some(["s", "lost", "1", "1"]));
+        let (slots, found) = combine(std::slice::from_ref(&follower));
+        let unknown =
+            ChangesSlot { name: "s".into(), state: "unknown".into(), ..ChangesSlot::default() };
+        assert_eq!((slots, found.alerts), (vec![unknown], Vec::new()));
+        assert_eq!(combine(&[follower, answer(1, "master", None)]).0, []);
+    }
+}
