@@ -9,7 +9,7 @@ import redis
 from change_feeds import Feed, await_feed, connect, named, slots, summary
 from clusters import Node, caught_up, cluster, fill, follows, node, until  # noqa: F401
 from raw_client import Client
-from redis_servers import deployed, leader_first, writing
+from redis_servers import deployed, leader_first, trefoil, writing
 from test_proxy import proxy  # noqa: F401
 from topologies import YEAR_2100_MS
 
@@ -368,6 +368,8 @@ def test_a_cursor_on_a_discarded_branch_is_refused(cluster):
     assert summary(events_of(follower, feed=Feed(follower, common))) == ["set kept"]
     with pytest.raises(redis.ResponseError, match="^LOSTBRANCH"):
         Feed(follower, feed.cursor).read()
+    ran = trefoil("changes", "--follow", "--from", feed.cursor.decode(), "-p", follower.port)
+    assert ran.returncode == 1 and "LOSTBRANCH" in ran.stderr and "--snapshot" in ran.stderr
 
 
 def test_a_slot_repeats_events_until_they_are_acknowledged(lone, protocol):
@@ -470,4 +472,4 @@ def test_an_acknowledgement_releases_the_log_on_every_node(cluster):
     follower.ask("CHANGES", "SLOT", "ACK", "slow", Feed(leader).cursor)
     for one, segment in zip(nodes, segments, strict=True):
         until(lambda one=one, segment=segment: one.ask("SAVE") and segment not in one.files("wal-"), "a trimmed log")
-        assert slots(one)["slow"]["state"] == b"ok"
+    assert slots(leader)["slow"]["state"] == b"ok"

@@ -74,7 +74,7 @@ impl Nodes {
 
     /// Runs a command that is safe to repeat. Returns `None` if `retry` gives up without an error.
     pub(super) fn call(&mut self, words: &[&[u8]], retry: Retry<'_>) -> Result<Option<Value>> {
-        let mut failures = 0;
+        let mut failures = 0_usize;
         loop {
             let error = match self.attempt(words) {
                 Ok(reply) => {
@@ -107,7 +107,7 @@ impl Nodes {
             match retry {
                 Retry::Never => return Ok(None),
                 Retry::Until(stop) if stop.load(Ordering::Relaxed) => return Ok(None),
-                _ if failures % self.targets.len() == 0 => std::thread::sleep(RETRY_PAUSE),
+                _ if failures.is_multiple_of(self.targets.len()) => std::thread::sleep(RETRY_PAUSE),
                 _ => {}
             }
         }
