@@ -117,7 +117,6 @@ impl Status {
             local = own.unwrap_or(first).clone();
             groups.clone_from(&shard_groups);
         }
-
         let mode = if sharding.is_some() { "single-leader".into() } else { keyspace.mode };
         let topology = Topology::new(&groups, mode == "leaderless", membership.as_ref(), described);
         let failovers = failovers(&topology, &answers);
