@@ -45,13 +45,14 @@ def test_a_lagging_follower_does_not_continue_a_snapshot_from_older_values(node)
     keys = [f"key:{at}" for at in range(20)]
     leader.one().mset(dict.fromkeys(keys, "old"))
     caught_up(leader, follower)
-    with slow.stalling(0):
-        leader.one().mset(dict.fromkeys(keys, "new"))
-        first = Feed(leader, "SNAPSHOT")
-        events = first.read("COUNT", 1)
-        rest = Feed(follower, first.cursor)
-        rest.client.execute_command("CONSISTENCY", "eventual")
-        assert rest.read() == [] and rest.in_snapshot
+    slow.sever()
+    leader.one().mset(dict.fromkeys(keys, "new"))
+    first = Feed(leader, "SNAPSHOT")
+    events = first.read("COUNT", 1)
+    rest = Feed(follower, first.cursor)
+    rest.client.execute_command("CONSISTENCY", "eventual")
+    assert rest.read() == [] and rest.in_snapshot
+    slow.mend()
     until(lambda: events.extend(rest.read("BLOCK", 100)) or not rest.in_snapshot, "the end of the snapshot")
     assert sorted((event["key"].decode(), event["value"]) for event in events) == [(key, b"new") for key in sorted(keys)]
     slow.close()
