@@ -6,11 +6,14 @@
 //! and the snapshot is there.
 //!
 //! In order: the old log and snapshots are renamed to `aside-<number>-<old name>` or removed; the snapshot
-//! gets its name, as a seed; the node adopts the identity of the new history; the file `reseed` goes.
+//! gets its name, as a seed, and so does any older log that came with it; the node adopts the identity of
+//! the new history; the file `reseed` goes.
 //! Archives of earlier repairs and cuts stay.
 
 mod aside;
+mod attachment;
 mod marker;
+mod staging;
 
 use std::io;
 
@@ -18,7 +21,9 @@ use thiserror::Error;
 use trefoil_clock::{Epoch, Lsn};
 
 pub use self::aside::{Aside, list_aside, remove_aside};
+pub use self::attachment::Attachment;
 use self::marker::Marker;
+pub use self::staging::OlderRecords;
 use crate::disk::Disk;
 use crate::position::Identity;
 use crate::segment::digits_between;
@@ -38,7 +43,7 @@ pub enum OldData {
 /// By what a node's data is replaced.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replacement {
-    /// The file of a snapshot that was received whole and synced; `None`: by nothing.
+    /// The file of a snapshot that was received whole, with any [`Attachment`]; `None`: by nothing.
     pub part: Option<String>,
     /// Who the node is from then on.
     pub identity: Identity,
@@ -70,6 +75,7 @@ pub enum ReseedError {
 pub struct Reseed<D: Disk> {
     disk: D,
     marker: Marker,
+    older: OlderRecords,
 }
 
 impl<D: Disk> Reseed<D> {
@@ -78,10 +84,19 @@ impl<D: Disk> Reseed<D> {
     /// # Errors
     /// Nothing has begun, unless the disk failed at the very last step; then a start completes it.
     pub fn begin(disk: &D, with: &Replacement) -> Result<Reseed<D>, ReseedError> {
-        let seed = match &with.part {
-            Some(part) => Some((part.clone(), own(disk, part, with.identity)?.end_lsn)),
-            None => None,
-        };
+        // An earlier attempt may have staged the log of another snapshot.
+        staging::discard(disk)?;
+        let (mut seed, mut older) = (None, OlderRecords::default());
+        if let Some(part) = &with.part {
+            older = staging::detach(disk, part, with.identity)?;
+            match own(disk, part, with.identity) {
+                Ok(snapshot) => seed = Some((part.clone(), snapshot.end_lsn)),
+                Err(error) => {
+                    staging::discard(disk)?;
+                    return Err(error.into());
+                }
+            }
+        }
         let aside = match with.old {
             OldData::Aside => Some(aside::unused_number(disk)?),
             OldData::Remove => None,
@@ -89,7 +104,13 @@ impl<D: Disk> Reseed<D> {
         let Replacement { identity, used_epoch, .. } = *with;
         let marker = Marker { identity, used_epoch, seed, aside };
         marker.write(disk)?;
-        Ok(Reseed { disk: disk.clone(), marker })
+        Ok(Reseed { disk: disk.clone(), marker, older })
+    }
+
+    /// The records from before the snapshot's start that the new log will have.
+    #[must_use]
+    pub fn older_records(&self) -> &OlderRecords {
+        &self.older
     }
 
     /// Does it. `adopt` makes the new identity durable; it may be called again with the same one.
@@ -100,7 +121,7 @@ impl<D: Disk> Reseed<D> {
         self,
         adopt: impl FnOnce(Identity) -> io::Result<()>,
     ) -> Result<Option<SnapshotName>, ReseedError> {
-        let Reseed { disk, marker } = self;
+        let Reseed { disk, marker, .. } = self;
         keep_used_epoch(&disk, marker.used_epoch)?;
         let snapshot = marker.seed.as_ref().map(|(_, end_lsn)| SnapshotName::ending_at(*end_lsn));
         match &marker.seed {
@@ -116,6 +137,7 @@ impl<D: Disk> Reseed<D> {
                 }
             }
         }
+        staging::publish(&disk)?;
         adopt(marker.identity)?;
         Marker::remove(&disk)?;
         Ok(snapshot)
@@ -143,7 +165,8 @@ pub fn resume_if_interrupted<D: Disk>(
 ) -> Result<Option<Reseeded>, ReseedError> {
     let Some(marker) = Marker::read(disk)? else { return Ok(None) };
     let identity = marker.identity;
-    let snapshot = Reseed { disk: disk.clone(), marker }.finish(adopt)?;
+    let older = OlderRecords::default();
+    let snapshot = Reseed { disk: disk.clone(), marker, older }.finish(adopt)?;
     Ok(Some(Reseeded { snapshot, identity }))
 }
 

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{Hlc, Lsn};
 
-pub use self::extent::{StreamFloor, WrittenEnd};
+pub use self::extent::{LogLayout, StreamFloor, WrittenEnd};
 pub use self::retain::Retained;
 use self::rotate::Current;
 pub use self::spares::Prepared;

@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_log::{
-    ArchiveError, Disk, OldData, Replacement, Reseed, WriteError, Writer, is_reseeding,
+    ArchiveError, Disk, OldData, OlderRecords, Replacement, Reseed, WriteError, Writer,
+    is_reseeding,
 };
 use trefoil_store::record::codec::TABLES;
 
@@ -207,7 +208,10 @@ fn replace<D: Disk>(
         archive_own_history(driver, (replica, disk));
     }
     let replaced = match Reseed::begin(disk, with) {
-        Ok(reseed) => reseed.finish(|identity| save_identity(disk, identity)),
+        Ok(reseed) => {
+            log_older_records(reseed.older_records());
+            reseed.finish(|identity| save_identity(disk, identity))
+        }
         // The disk may have failed at the very last step.
         Err(error) if is_reseeding(disk).unwrap_or(true) => Err(error),
         Err(error) => return Ok(Outcome::Failed(error.to_string())),
@@ -218,6 +222,18 @@ fn replace<D: Disk>(
     }
     options.identity = with.identity;
     Ok(reload(driver, (replica, disk), options))
+}
+
+fn log_older_records(older: &OlderRecords) {
+    if let Some(first) = older.first {
+        tracing::info!("the snapshot came with the log from record {first} on, for change slots");
+    }
+    if let Some(error) = &older.error {
+        tracing::warn!(
+            "cannot install all of the log that came with the snapshot: {error}. Change slots that \
+             lag are lost on this node; let them catch up before it becomes the leader"
+        );
+    }
 }
 
 /// Reloads the data from disk and continues with the log found there.

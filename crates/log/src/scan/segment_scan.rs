@@ -17,6 +17,8 @@ const GLANCE_BYTES: usize = 4 << 10;
 /// A part of a file in memory.
 struct Window<F> {
     file: F,
+    /// Where the segment starts in the file. All other offsets count from there.
+    base: u64,
     /// Nothing is read from here on: the file's length when it was opened, or where its writer is.
     end: u64,
     /// Bytes that are read at once.
@@ -29,7 +31,7 @@ struct Window<F> {
 impl<F: DiskFile> Window<F> {
     fn open(file: F) -> io::Result<Window<F>> {
         let end = file.size()?;
-        Ok(Window { file, end, ahead_bytes: WINDOW_BYTES, bytes: Vec::new(), start: 0 })
+        Ok(Window { file, base: 0, end, ahead_bytes: WINDOW_BYTES, bytes: Vec::new(), start: 0 })
     }
 
     /// The range in `bytes` of `count` bytes at `offset`, read if need be; `None` beyond the end.
@@ -45,7 +47,7 @@ impl<F: DiskFile> Window<F> {
                 self.bytes = Vec::new();
             }
             self.bytes.resize(wanted, 0);
-            let filled = read_full_at(&self.file, &mut self.bytes, offset)?;
+            let filled = read_full_at(&self.file, &mut self.bytes, self.base + offset)?;
             self.bytes.truncate(filled);
             self.start = offset;
             if filled < count {
@@ -74,11 +76,21 @@ impl<F: DiskFile> SegmentScan<F> {
         SegmentScan::start(Window::open(file)?)
     }
 
+    /// A scan of a segment that is a part of a larger file.
+    pub(crate) fn within(
+        file: F,
+        place: Range<u64>,
+    ) -> io::Result<Result<SegmentScan<F>, HeaderError>> {
+        let (base, end) = (place.start, place.end - place.start);
+        SegmentScan::start(Window { base, end, ..Window::open(file)? })
+    }
+
     /// A scan of a segment that is being written, or of which not much may be wanted: reads little at
     /// once and nothing from `end` on, until [`SegmentScan::read_to`].
     pub(crate) fn glance(file: F, end: u64) -> io::Result<Result<SegmentScan<F>, HeaderError>> {
         SegmentScan::start(Window {
             file,
+            base: 0,
             end,
             ahead_bytes: GLANCE_BYTES,
             bytes: Vec::new(),

@@ -81,7 +81,7 @@ impl<F: DiskFile> SnapshotReader<F> {
     }
 
     /// A file's header and its bytes.
-    pub(super) fn read_header(file: &F) -> Result<(SnapshotHeader, u64), SnapshotError> {
+    pub(crate) fn read_header(file: &F) -> Result<(SnapshotHeader, u64), SnapshotError> {
         let fixed = read_exactly(file, 0, HEADER_FIXED_BYTES)?.ok_or(SnapshotError::Header)?;
         let rest = SnapshotHeader::rest_len(&fixed).ok_or(SnapshotError::Header)?;
         let header_bytes = HEADER_FIXED_BYTES + rest.map_err(SnapshotError::Version)?;

@@ -92,8 +92,10 @@ impl<D: Disk> Writer<D> {
         let from_first = oldest.map_or(self.appended(stream) == Lsn::ZERO, |r| r.first <= Lsn(1));
         // A seed is not whole before the records up to its end have come.
         let seeded = seeded_until(&self.disk)?;
-        let is_older =
-            |one: &SnapshotName| one.end_lsn <= lsn && seeded.is_none_or(|end| end <= lsn);
+        if seeded.is_some_and(|end| lsn < end) {
+            return Ok(false);
+        }
+        let is_older = |one: &SnapshotName| one.end_lsn <= lsn;
         Ok(from_first || list_snapshots(&self.disk)?.iter().any(is_older))
     }
 

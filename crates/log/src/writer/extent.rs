@@ -6,6 +6,8 @@ use trefoil_clock::Lsn;
 use super::{Waypoints, Writer};
 use crate::disk::Disk;
 use crate::position::{FrameSeq, SegmentNo, Stream};
+use crate::segment::SegmentInfo;
+use crate::voids::{Void, Voids};
 
 /// From where on the records of a stream can be read from the log as one history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -14,6 +16,18 @@ pub struct StreamFloor {
     pub lsn: Lsn,
     /// The newest Truncate note about the stream, 0 if there is none: only later frames count.
     pub cut_by: FrameSeq,
+    /// The oldest record that is in the log and not void. If it precedes a Truncate note, reading it needs
+    /// [`WrittenEnd::branch_after`].
+    pub oldest: Lsn,
+}
+
+/// The segments and truncations of a log at some moment.
+#[derive(Clone, Debug, Default)]
+pub struct LogLayout {
+    /// The segments, oldest first. The last one may still grow.
+    pub segments: Vec<SegmentInfo>,
+    /// The Truncate notes in them.
+    pub voids: Voids,
 }
 
 /// How far the log is written, that is, handed to the operating system: all of it can be read back.
@@ -35,7 +49,36 @@ pub struct WrittenEnd {
     pub(crate) waypoints: Waypoints,
 }
 
+impl WrittenEnd {
+    /// The part of the log that has the valid record following `after`. It lies between two Truncate notes, and
+    /// ends before any record that they void. A reader must seek again when its `floor.cut_by` changes.
+    #[must_use]
+    pub fn branch_after(&self, voids: &Voids, stream: Stream, after: Lsn) -> WrittenEnd {
+        if after.next() >= self.floor.lsn || after.next() < self.floor.oldest {
+            return *self;
+        }
+        let is_written = |void: &&Void| void.stream == stream && void.seq <= self.floor.cut_by;
+        let cuts = || voids.iter().filter(is_written);
+        let before = cuts().filter(|void| void.lsn <= after).max_by_key(|void| void.seq);
+        let (lsn, cut_by) =
+            before.map_or((self.floor.oldest, FrameSeq::default()), |it| (it.lsn.next(), it.seq));
+        let Some(next) = cuts().find(|void| void.seq > cut_by) else { return *self };
+        WrittenEnd {
+            seq: FrameSeq(next.seq.0 - 1),
+            lsn: voids.end_of(stream, cut_by),
+            floor: StreamFloor { lsn, cut_by, ..self.floor },
+            waypoints: Waypoints::default(),
+            ..*self
+        }
+    }
+}
+
 impl<D: Disk> Writer<D> {
+    /// The current segments and truncations.
+    pub fn layout(&self) -> LogLayout {
+        LogLayout { segments: self.segments().cloned().collect(), voids: self.voids.clone() }
+    }
+
     /// How far the log is written, for a [`crate::TailReader`] of `stream`. Ends only grow, except that a
     /// Truncate note takes `lsn` back.
     pub fn written_end(&self, stream: Stream) -> WrittenEnd {
@@ -55,12 +98,17 @@ impl<D: Disk> Writer<D> {
     /// From where on records of `stream` can be streamed: behind the newest cut of its history, and not
     /// before the oldest record that is still there.
     pub fn stream_floor(&self, stream: Stream) -> StreamFloor {
-        if let Some(cut) = self.voids.newest(stream) {
-            return StreamFloor { lsn: cut.lsn.next(), cut_by: cut.seq };
-        }
         let first = self.segments().find_map(|segment| segment.range(stream));
         let end = self.streams.get(stream).appended.next();
-        StreamFloor { lsn: first.map_or(end, |range| range.first), cut_by: FrameSeq::default() }
+        let first = first.map_or(end, |range| range.first);
+        let Some(cut) = self.voids.newest(stream) else {
+            return StreamFloor { lsn: first, cut_by: FrameSeq::default(), oldest: first };
+        };
+        // A note may have left the log with its segment, and not be forgotten yet.
+        let first_seq = self.segments().next().map_or(self.appended.next(), |it| it.first_seq);
+        let kept = self.voids.end_of(stream, FrameSeq(first_seq.0.saturating_sub(1)));
+        let oldest = first.min(Lsn(kept.0.saturating_add(1)));
+        StreamFloor { lsn: cut.lsn.next(), cut_by: cut.seq, oldest }
     }
 
     /// Bytes of all segments, as far as they are used.

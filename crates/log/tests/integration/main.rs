@@ -1,5 +1,6 @@
 //! Tests of the log, snapshot and control log files through the crate's public interface.
 
+mod attachment;
 mod control_crash;
 mod control_decoding;
 mod control_faults;

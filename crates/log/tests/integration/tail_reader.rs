@@ -8,7 +8,7 @@ use std::thread;
 use proptest::prelude::*;
 use trefoil_clock::{Lsn, Origin, ShardId};
 use trefoil_log::{
-    FaultDisk, Note, Positions, SEGMENT_HEADER_BYTES, Stream, TailError, TailRead, TailReader,
+    FaultDisk, Note, Positions, Run, SEGMENT_HEADER_BYTES, Stream, TailError, TailRead, TailReader,
     Writer, recover,
 };
 
@@ -355,6 +355,29 @@ impl Model {
         }
     }
 
+    /// Every valid record in the log can be read, also from before truncations.
+    fn read_all_branches(&self) {
+        let (written, layout) = (self.writer.written_end(stream()), self.writer.layout());
+        let before = written.floor.oldest.0 - 1;
+        assert!(before <= self.retained.get(stream()).0, "retained records are readable");
+        let (mut after, mut out) = (Lsn(before), Records::new());
+        while after < written.lsn {
+            let branch = written.branch_after(&layout.voids, stream(), after);
+            let mut reader = reader(&self.disk);
+            reader.seek(&branch, after).expect("it is in the log");
+            let take = |run: Run<'_>| {
+                out.extend(run.records().flatten().map(|it| (it.lsn, it.effects.to_vec())));
+            };
+            reader.read(&branch, Lsn(u64::MAX), 700, take).expect("readable");
+            assert!(reader.after() > after);
+            after = reader.after();
+        }
+        let valid = self.records.range(before + 1..);
+        let valid: Records =
+            valid.map(|(lsn, bytes)| (Lsn(*lsn), effects(Lsn(*lsn), *bytes))).collect();
+        assert_eq!(out, valid);
+    }
+
     fn seek(&mut self, after: u64) {
         let there = Lsn(after).next() >= self.writer.stream_floor(stream()).lsn;
         let sought = seek(&mut self.reader, &self.writer, after);
@@ -402,6 +425,7 @@ proptest! {
             model.run(step);
         }
         model.writer.write().expect("written");
+        model.read_all_branches();
         model.run(&Step::Seek(40));
         while model.at.is_some_and(|at| at < model.writer.written(stream()).0) {
             model.run(&Step::Read(0, 1000));

@@ -186,7 +186,7 @@ fn last_report_within<D: Disk>(
     shards: Shards,
 ) -> Result<(Lsn, trefoil_clock::Origin, VersionVector), FeedError> {
     let (end, is_divided) = (committed(replica)?, replica.keyspace.holdings().is_some());
-    let floor = Lsn(replica.log.written_end().map_or(0, |it| it.floor.lsn.0.saturating_sub(1)));
+    let floor = Lsn(replica.log.written_end().map_or(0, |it| it.floor.oldest.0.saturating_sub(1)));
     let hint = replica.keyspace.reached_by(known, shards).filter(|lsn| *lsn > floor);
     let empty = Causal::default();
     let mut found =

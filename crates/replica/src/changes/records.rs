@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use trefoil_clock::{EpochTable, Lsn};
-use trefoil_log::{Disk, TailError, TailReader};
+use trefoil_log::{Disk, FrameSeq, TailError, TailReader};
 use trefoil_store::record::Stamp;
 
 use super::FeedError;
@@ -16,6 +16,8 @@ const READ_BYTES: usize = 256 << 10;
 pub(super) struct Records<D: Disk> {
     disk: D,
     reader: Option<TailReader<D>>,
+    /// The truncation of the log after which the reader is.
+    cut_by: FrameSeq,
     /// The history that the reader and the buffer belong to.
     pub(super) epochs: EpochTable,
     bytes: Vec<u8>,
@@ -25,8 +27,8 @@ pub(super) struct Records<D: Disk> {
 
 impl<D: Disk> Records<D> {
     pub(super) fn new(disk: D) -> Records<D> {
-        let (epochs, bytes, unread) = Default::default();
-        Records { disk, reader: None, epochs, bytes, unread }
+        let (cut_by, epochs, bytes, unread) = Default::default();
+        Records { disk, reader: None, cut_by, epochs, bytes, unread }
     }
 
     /// Starts a request, and forgets what was read from another history.
@@ -52,8 +54,12 @@ impl<D: Disk> Records<D> {
     }
 
     fn fill(&mut self, replica: &Replica, after: Lsn, end: Lsn) -> Result<(), FeedError> {
-        let Records { disk, reader, bytes, unread, .. } = self;
+        let Records { disk, reader, cut_by, bytes, unread, .. } = self;
         let written = replica.log.written_end().ok_or_else(unreadable)?;
+        let written =
+            written.branch_after(&replica.log.changes_hold.layout().voids, stream(), after);
+        let is_same_branch =
+            std::mem::replace(cut_by, written.floor.cut_by) == written.floor.cut_by;
         let failed = |error| match error {
             TailError::Gone { .. } => FeedError::Gap(format!(
                 "the log of node {} no longer has the records after {after}",
@@ -65,7 +71,7 @@ impl<D: Disk> Records<D> {
         bytes.clear();
         bytes.shrink_to(2 * READ_BYTES);
         let reader = match reader {
-            Some(reader) if reader.after() == after => reader,
+            Some(reader) if is_same_branch && reader.after() == after => reader,
             _ => {
                 let mut new =
                     TailReader::new(disk.clone(), replica.replication.identity(), stream());

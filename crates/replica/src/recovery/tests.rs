@@ -1,6 +1,7 @@
 //! Recovery with damaged snapshots: lost data must never be mistaken for an empty node.
 
 mod branches;
+mod older_log;
 
 use std::sync::Arc;
 

@@ -91,7 +91,7 @@ impl Replica {
     }
 
     fn need(&self, cursor: &Cursor) -> Need {
-        let floor = self.log.written_end().map_or(0, |it| it.floor.lsn.0.saturating_sub(1));
+        let floor = self.log.written_end().map_or(0, |it| it.floor.oldest.0.saturating_sub(1));
         let (floor, own) = (Lsn(floor), self.log_id());
         let served = self.keyspace.holdings().map_or(Shards::ALL, |it| it.serves.with(it.takes));
         let need = |part: &Part| {

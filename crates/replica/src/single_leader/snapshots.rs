@@ -1,22 +1,58 @@
 //! Snapshot transfer for a full sync.
 //!
 //! The leader reuses a recent enough snapshot or takes a new one. It keeps the file open, so a
-//! later snapshot can unlink it during the transfer.
+//! later snapshot can unlink it during the transfer. If a slot of the changes feed needs records from
+//! before the snapshot's start, their segments are sent as further bytes of the same file.
 
 use std::io;
 
-use trefoil_clock::Lsn;
-use trefoil_log::{Disk, DiskFile, SnapshotReader, list_snapshots, read_full_at, write_all_at};
+use trefoil_clock::{FeatureLevel, Lsn};
+use trefoil_log::{
+    Attachment, Disk, DiskFile, SnapshotReader, list_snapshots, read_full_at, write_all_at,
+};
 use trefoil_replication::single_leader::{LeaderAction, LinkId, SnapshotReady};
 use trefoil_wire::peer::{Chunk, Message, SnapshotId};
 
 use super::Peers;
-use crate::data_dir::INCOMING;
+use crate::data_dir::{INCOMING, stream};
+use crate::replica::Replica;
+use crate::wal::LogPin;
 
 /// A snapshot that followers fetch.
 pub(super) struct HeldSnapshot<D: Disk> {
     id: SnapshotId,
     file: D::File,
+    file_bytes: u64,
+    /// The older log that follows the file, and the pin that retains its segments.
+    attached: Option<(Attachment, LogPin)>,
+}
+
+impl<D: Disk> HeldSnapshot<D> {
+    fn bytes(&self) -> u64 {
+        self.file_bytes + self.attached.as_ref().map_or(0, |(attachment, _)| attachment.bytes())
+    }
+
+    fn read(&self, disk: &D, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        match (&self.attached, offset.checked_sub(self.file_bytes)) {
+            (Some((attachment, _)), Some(offset)) => Ok(attachment.read(disk, buffer, offset)),
+            _ => read_full_at(&self.file, buffer, offset),
+        }
+    }
+}
+
+/// Selects and retains the log that slots need from before a snapshot's start.
+fn log_for_slots(replica: &Replica, start: Lsn) -> Option<(Attachment, LogPin)> {
+    // Release 0.2.0 would take the file for a damaged snapshot.
+    if replica.feature_level.required() < FeatureLevel::V0_3 || replica.change_slots().is_empty() {
+        return None;
+    }
+    // Pin first, because an acknowledgement can release segments at any time.
+    let (pin, hold) = (replica.log.pin(Lsn::ZERO), &replica.log.changes_hold);
+    replica.retain_for_slots();
+    let after = hold.oldest_slot_before(start)?;
+    pin.advance(after);
+    let written = replica.log.written_end()?;
+    Some((Attachment::select(&hold.layout(), &written, stream(), (after, start))?, pin))
 }
 
 impl<D: Disk> Peers<D> {
@@ -82,13 +118,15 @@ impl<D: Disk> Peers<D> {
         let random = (self.options.random)();
         let name: [u8; 16] = std::array::from_fn(|at| random[at]);
         let snapshot = SnapshotId(u128::from_le_bytes(name));
+        let (file_bytes, attached) = (file.size()?, log_for_slots(&self.replica, start_lsn));
+        let held = HeldSnapshot { id: snapshot, file, file_bytes, attached };
         let ready = SnapshotReady {
             snapshot,
             start: epochs.position(start_lsn),
             end: newest.end_lsn,
-            bytes: file.size()?,
+            bytes: held.bytes(),
         };
-        Ok(Some((HeldSnapshot { id: snapshot, file }, ready)))
+        Ok(Some((held, ready)))
     }
 
     pub(super) fn send_chunk(
@@ -104,7 +142,7 @@ impl<D: Disk> Peers<D> {
             return;
         };
         let mut bytes = vec![0; bytes_max as usize];
-        match read_full_at(&held.file, &mut bytes, offset) {
+        match held.read(&self.disk, &mut bytes, offset) {
             Ok(filled) => {
                 bytes.truncate(filled);
                 let chunk = Chunk { snapshot, offset, bytes: &bytes };

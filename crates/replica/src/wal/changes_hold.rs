@@ -3,11 +3,11 @@
 //! The log thread enforces the limit for each position, so an abandoned slot cannot fill the disk,
 //! and does not take the log away from other slots.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use trefoil_clock::Lsn;
-use trefoil_log::SegmentInfo;
+use trefoil_log::{LogLayout, SegmentInfo};
 
 use super::backup_hold::extra_segments;
 use super::pin::{LogPin, Pins};
@@ -20,8 +20,7 @@ pub struct ChangesHold {
     slots: Mutex<Vec<Lsn>>,
     readers: Pins,
     bytes_max: AtomicU64,
-    /// The last record and the size of each segment before the current one, oldest first.
-    sealed: Mutex<Vec<(Lsn, u64)>>,
+    layout: Mutex<Arc<LogLayout>>,
 }
 
 impl ChangesHold {
@@ -30,15 +29,10 @@ impl ChangesHold {
         *lock(&self.slots) = positions;
     }
 
-    /// The oldest position of a slot that is not lost.
-    #[must_use]
-    pub fn oldest_slot(&self) -> Option<Lsn> {
-        lock(&self.slots).iter().copied().min()
-    }
-
-    /// The oldest position of such a slot or of a running reader.
+    /// The oldest position of a running reader, or of a slot that is not lost.
     pub(crate) fn oldest(&self) -> Option<Lsn> {
-        self.oldest_slot().into_iter().chain(self.readers.lowest()).min()
+        let oldest_slot = lock(&self.slots).iter().copied().min();
+        oldest_slot.into_iter().chain(self.readers.lowest()).min()
     }
 
     /// Keeps the records after `lsn` for a running reader.
@@ -57,21 +51,33 @@ impl ChangesHold {
         oldest_within(positions, self.bytes_max.load(Relaxed), needed_after, segments)
     }
 
-    /// Notes the sizes of the log's segments, of which the last is still growing.
-    pub(super) fn set_segments<'s>(&self, segments: impl Iterator<Item = &'s SegmentInfo>) {
-        let last_record = |it: &SegmentInfo| it.ranges.iter().map(|range| range.last).max();
-        let mut all: Vec<_> = segments.map(|it| (last_record(it), it.bytes)).collect();
-        all.pop();
-        *lock(&self.sealed) =
-            all.into_iter().filter_map(|(last, bytes)| Some((last?, bytes))).collect();
+    /// The oldest position before `start` of a slot that fits the limit.
+    pub(crate) fn oldest_slot_before(&self, start: Lsn) -> Option<Lsn> {
+        let (slots, layout) = (lock(&self.slots).clone(), self.layout());
+        let segments = || layout.segments.iter();
+        Some(oldest_within(slots, self.bytes_max.load(Relaxed), start, segments))
+            .filter(|oldest| *oldest < start)
+    }
+
+    /// Set by the log thread before it publishes an extent with other segments or truncations.
+    pub(super) fn set_layout(&self, layout: LogLayout) {
+        *lock(&self.layout) = Arc::new(layout);
+    }
+
+    /// The log's segments and truncations. Read the log's extent first.
+    pub(crate) fn layout(&self) -> Arc<LogLayout> {
+        Arc::clone(&lock(&self.layout))
     }
 
     /// The bytes of log after a record. Within its segment, records count as equally long.
     pub(crate) fn bytes_after(&self, lsn: Lsn, extent: &Extent) -> u64 {
-        let sealed = lock(&self.sealed);
+        let layout = self.layout();
+        let last_record = |it: &SegmentInfo| it.ranges.iter().map(|range| range.last).max();
+        let sealed = layout.segments.iter().filter(|it| it.first_seq < extent.end.segment);
+        let sealed: Vec<_> = sealed.filter_map(|it| Some((last_record(it)?, it.bytes))).collect();
         let sealed_bytes: u64 = sealed.iter().map(|(_, bytes)| bytes).sum();
         let current_bytes = (extent.end_bytes - extent.floor_bytes).saturating_sub(sealed_bytes);
-        let (mut before, mut total) = (extent.end.floor.lsn.0.saturating_sub(1), 0);
+        let (mut before, mut total) = (extent.end.floor.oldest.0.saturating_sub(1), 0);
         for &(last, bytes) in sealed.iter().chain([&(extent.end.lsn, current_bytes)]) {
             let [all, after] = [before, before.max(lsn.0)].map(|it| last.0.saturating_sub(it));
             total += (u128::from(bytes) * u128::from(after) / u128::from(all.max(1))) as u64;

@@ -506,11 +506,12 @@ impl<D: Disk> LogDriver<D> {
     fn tell_extent(&self) {
         let (floor_bytes, kept_bytes) = (self.retired_bytes, self.writer.log_bytes());
         let end = self.writer.written_end(stream());
-        let span = |end: &trefoil_log::WrittenEnd| (end.floor.lsn, end.segment);
-        if self.queue.written_end().as_ref().map(span) != Some(span(&end)) {
-            self.queue.changes_hold.set_segments(self.writer.segments());
+        let extent = Extent { end, end_bytes: floor_bytes + kept_bytes, floor_bytes };
+        let span = |it: Extent| (it.end.floor, it.end.segment, it.floor_bytes);
+        if self.queue.extent().map(span) != Some(span(extent)) {
+            self.queue.changes_hold.set_layout(self.writer.layout());
         }
-        self.queue.set_extent(Extent { end, end_bytes: floor_bytes + kept_bytes, floor_bytes });
+        self.queue.set_extent(extent);
     }
 
     fn tell(&mut self) {

@@ -1,0 +1,53 @@
+//! Recovery from a snapshot that came with the log from before its start.
+
+use trefoil_log::{Attachment, OldData, Replacement, Reseed, write_all_at};
+
+use super::*;
+use crate::data_dir::INCOMING;
+
+#[test]
+fn older_records_stay_in_the_log_and_are_not_applied() {
+    let mut leader = Life::begin(&FaultDisk::new()).expect("an empty disk");
+    let _pin = leader.replica.log.pin(Lsn::ZERO);
+    (0..200_u8).for_each(|value| leader.put(b"a", &[value; 50]));
+    let name = leader.save();
+    leader.put(b"a", b"after the snapshot");
+    let log = &leader.replica.log;
+    let (written, layout) = (log.written_end().expect("a log"), log.changes_hold.layout());
+    let attachment = Attachment::select(&layout, &written, stream(), (Lsn(100), Lsn(200)));
+    let attachment = attachment.expect("older records");
+    let mut bytes = vec![0; attachment.bytes() as usize];
+    let mut filled = 0;
+    while filled < bytes.len() {
+        filled += attachment.read(&leader.disk, &mut bytes[filled..], filled as u64);
+    }
+
+    let disk = FaultDisk::new();
+    let bytes = [leader.disk.contents(&name).expect("the snapshot"), bytes].concat();
+    write_all_at(&disk.create(INCOMING).expect("room"), &bytes, 0).expect("room");
+    let (part, identity) = (Some(INCOMING.into()), options().identity);
+    let with = Replacement { part, identity, used_epoch: Epoch(1), old: OldData::Remove };
+    Reseed::begin(&disk, &with).and_then(|it| it.finish(|_| Ok(()))).expect("a healthy disk");
+    for seed in 0..2 {
+        disk.crash(seed);
+        let life = Life::begin(&disk).expect("a snapshot and an older log");
+        assert_eq!(life.get(b"a"), Some(vec![199; 50]));
+        let log = life.replica.log.state();
+        assert!(Lsn::ZERO < log.floor && log.floor <= Lsn(100) && log.end == Lsn(200), "{log:?}");
+    }
+}
+
+#[test]
+fn only_slots_within_the_limit_get_older_records() {
+    let mut life = Life::begin(&FaultDisk::new()).expect("an empty disk");
+    (0..200_u8).for_each(|value| life.put(b"a", &[value; 50]));
+    let hold = &life.replica.log.changes_hold;
+    let oldest = |slots: &[u64], bytes_max| {
+        hold.set_slots(slots.iter().copied().map(Lsn).collect(), bytes_max);
+        hold.oldest_slot_before(Lsn(200)).map(|lsn| lsn.0)
+    };
+    assert_eq!(oldest(&[190, 3], 1 << 20), Some(3));
+    assert_eq!(oldest(&[190, 3], 8 << 10), Some(190));
+    assert_eq!(oldest(&[3], 8 << 10), None);
+    assert_eq!(oldest(&[200], 1 << 20), None);
+}
