@@ -96,7 +96,8 @@ pub(super) fn check_origin(replica: &Replica, part: &Part) -> Result<(), FeedErr
         part.cluster != 0 && (part.causal.is_none() || part.log == replica.log_id());
     let is_other = is_comparable && part.cluster != fold_id(replica.replication.cluster().0);
     match is_other || part.causal.is_some() != replica.regions.is_some() {
-        true => Err(FeedError::foreign()),
+        // A witness, or a node that has yet to join, has a cluster id of its own.
+        true => committed(replica).and(Err(FeedError::foreign())),
         false => Ok(()),
     }
 }
