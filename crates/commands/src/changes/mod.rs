@@ -4,8 +4,7 @@
 //! that have the record.
 
 mod collections;
-#[cfg(test)]
-mod model;
+pub mod model;
 #[cfg(test)]
 mod tests;
 

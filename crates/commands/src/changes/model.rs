@@ -1,20 +1,26 @@
-//! A consumer for tests: applies feed operations to plain values, as docs/changes.md defines them.
+//! A consumer for unit tests and the simulator: applies feed operations to plain values, as
+//! docs/changes.md defines them.
 
 use std::collections::BTreeMap;
 
+use trefoil_clock::{Hlc, Lsn};
 use trefoil_document::LiveDocument;
 use trefoil_store::hyperloglog::{Sketch, update_for};
+use trefoil_store::txn::{Txn, Writer};
+use trefoil_store::{KeyHasher, Keyspace, Sequencer};
+use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
+use trefoil_wire::{Args, Span};
 
 use super::{Detail, Operation};
-use crate::testing::Server;
+use crate::{Call, Hold, families};
 
 type Bytes = Vec<u8>;
 
 /// The copy of one key.
 #[derive(Clone, PartialEq, Default, Debug)]
-pub(super) struct Replica {
+pub struct KeyCopy {
     /// `None` if the key does not exist.
-    type_name: Option<&'static str>,
+    type_name: Option<String>,
     expires: Option<u64>,
     /// A string or a JSON text.
     text: Bytes,
@@ -39,9 +45,9 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(operation: Operation<'a>) -> Fields<'a> {
+    fn of(details: &[(&str, Detail<'a>)]) -> Fields<'a> {
         let mut fields = Fields::default();
-        for &detail in operation.details {
+        for &detail in details {
             match detail {
                 ("value", Detail::Bytes(it)) => fields.value = it,
                 ("id", Detail::Bytes(it)) => fields.id = it,
@@ -66,28 +72,43 @@ impl<'a> Fields<'a> {
     }
 }
 
-impl Replica {
-    pub(super) fn apply(&mut self, operation: Operation<'_>) {
-        let (op, fields) = (operation.op, Fields::of(operation));
-        match (op, operation.type_name) {
-            ("del", None) => *self = Replica::default(),
+impl KeyCopy {
+    /// Applies an operation.
+    pub fn apply(&mut self, Operation { op, type_name, details }: Operation<'_>) {
+        self.apply_event(op, type_name, details);
+    }
+
+    /// Applies an operation that was decoded from a reply.
+    ///
+    /// # Panics
+    /// If it is undocumented, or does not fit the value.
+    pub fn apply_event(
+        &mut self,
+        op: &str,
+        type_name: Option<&str>,
+        details: &[(&str, Detail<'_>)],
+    ) {
+        let fields = Fields::of(details);
+        match (op, type_name) {
+            ("del", None) => *self = KeyCopy::default(),
             ("expire" | "persist", None) => self.expires = fields.expires,
             ("set" | "replace", Some(name)) => self.replace(name, &fields),
             (_, Some(name)) => {
-                assert_eq!(*self.type_name.get_or_insert(name), name, "{operation:?}");
+                assert_eq!(self.type_name.get_or_insert_with(|| name.into()), name, "{op}");
                 self.edit(op, &fields);
                 // Like Redis, this forgets the expiry if a collection is empty for a moment.
                 let is_collection = ["list", "set", "hash", "zset"].contains(&name);
                 if is_collection && self.items.is_empty() && self.named.is_empty() {
-                    *self = Replica::default();
+                    *self = KeyCopy::default();
                 }
             }
-            _ => panic!("no type: {operation:?}"),
+            _ => panic!("{op} has no type"),
         }
     }
 
-    fn replace(&mut self, name: &'static str, fields: &Fields<'_>) {
-        *self = Replica { type_name: Some(name), expires: fields.expires, ..Replica::default() };
+    fn replace(&mut self, name: &str, fields: &Fields<'_>) {
+        *self =
+            KeyCopy { type_name: Some(name.into()), expires: fields.expires, ..KeyCopy::default() };
         let fields = &Fields { expires: None, ..*fields };
         match name {
             "string" | "ReJSON-RL" => self.text = fields.value.to_vec(),
@@ -145,23 +166,32 @@ impl Replica {
         }
     }
 
-    /// Runs the command of the same name on a server that has only the text.
+    /// Runs the command of the same name on a keyspace that has only the text.
     fn edit_json(&mut self, op: &str, arguments: &[&[u8]]) {
-        let mut server = Server::new();
-        server.run_words(&[b"JSON.SET", b"k", b"$", &self.text]);
-        let reply = server.run_words(&[&[op.as_bytes(), b"k"], arguments].concat());
-        assert!(!reply.starts_with(b"-"), "{op}: {}", reply.escape_ascii());
-        let reply = server.run_words(&[b"JSON.GET", b"k"]);
+        let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc(0));
+        let keyspace = Keyspace::new(KeyHasher::new(0), sequencer, 1);
+        run(&keyspace, "json.set", &[b"$", &self.text]);
+        run(&keyspace, op, arguments);
+        let reply = run(&keyspace, "json.get", &[]);
         let text = reply.splitn(2, |&byte| byte == b'\n').nth(1).expect("a bulk string");
         self.text = text.trim_ascii_end().to_vec();
     }
 
+    /// The values of a list, in order.
+    pub fn values(&self) -> impl Iterator<Item = &[u8]> {
+        self.items.iter().chain(self.named.values().map(|(value, _)| value)).map(Vec::as_slice)
+    }
+
     /// Replaces encodings that can differ for equal contents.
-    pub(super) fn normalized(mut self) -> Replica {
+    ///
+    /// # Panics
+    /// If a document has a malformed update.
+    #[must_use]
+    pub fn normalized(mut self) -> KeyCopy {
         if let Ok(registers) = Sketch::parse(&self.text).and_then(Sketch::registers) {
             self.text = registers.encode_canonical();
         }
-        if self.type_name == Some("document") {
+        if self.type_name.as_deref() == Some("document") {
             let mut live = LiveDocument::new(0);
             self.items.iter().for_each(|update| live.load(update).expect("an update"));
             let texts = ["text", "title"].map(|root| live.text(root).expect("a text"));
@@ -169,6 +199,31 @@ impl Replica {
         }
         self
     }
+}
+
+/// Runs a command on the keyspace's only key, and returns the reply.
+fn run(keyspace: &Keyspace, name: &str, arguments: &[&[u8]]) -> Bytes {
+    let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+    for word in [name.as_bytes(), b"k"].iter().chain(arguments) {
+        spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
+        bytes.extend_from_slice(word);
+    }
+    let command = families::all().find(|it| it.spec.name.eq_ignore_ascii_case(name));
+    let (mut writer, mut reply) = (Writer::new(0, 1), ReplyBuf::new());
+    let mut txn = Txn::single(keyspace, &mut writer, 0, &keyspace.key(b"k"));
+    let result = (command.expect("a command").run)(&mut Call {
+        args: Args::new(&bytes, &spans),
+        txn: &mut txn,
+        out: Reply::new(&mut reply, Protocol::Resp2),
+        db: 0,
+        string_len_max: 512 << 20,
+        hold: Hold::Long,
+        first_key: None,
+        wait: None,
+    });
+    assert!(result.is_ok(), "{name}: {result:?}");
+    txn.commit();
+    reply.into_bytes()
 }
 
 fn id_of(text: &[u8]) -> (u64, u64) {

@@ -13,7 +13,7 @@ use trefoil_store::txn::Foreign;
 use trefoil_store::types::Registered;
 use trefoil_store::walk::piece;
 
-use super::model::Replica;
+use super::model::KeyCopy;
 use super::{Described, Detail, Operation, describe};
 use crate::testing::Server;
 use crate::types::{Draw, spec_of};
@@ -231,7 +231,7 @@ fn random_write(draw: Draw<'_>) -> String {
 /// A server with a consumer of its feed.
 struct Followed {
     server: Server,
-    copies: BTreeMap<Vec<u8>, Replica>,
+    copies: BTreeMap<Vec<u8>, KeyCopy>,
     /// Local records that the other region has not merged.
     unsent: VecDeque<(Dot, VersionVector, Vec<u8>)>,
 }
@@ -260,7 +260,7 @@ impl Followed {
             }
         }
         for (key, needs_value) in needs_values {
-            let mut stored = Replica::default();
+            let mut stored = KeyCopy::default();
             describe_stored(&self.server, key, &mut |operation| stored.apply(operation));
             if needs_value {
                 self.copies.insert(key.into(), stored);

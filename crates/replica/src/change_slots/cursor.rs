@@ -21,6 +21,19 @@ pub struct Cursor {
     pub(crate) parts: Vec<Part>,
 }
 
+/// How far a cursor has read one log.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    /// The shard, region or leaderless node that has the log.
+    pub log: u32,
+    /// The last record that was read.
+    pub position: Position,
+    /// The hash slots whose changes come from this log.
+    pub slots: SlotSet,
+    /// The consumer's values do not match the position yet, because the slots came from another log.
+    pub is_switching: bool,
+}
+
 /// A position in one log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Part {
@@ -64,6 +77,23 @@ impl Cursor {
     #[must_use]
     pub fn is_in_snapshot(&self) -> bool {
         self.copied < SLOTS
+    }
+
+    /// Whether the snapshot, if there is one, has delivered the keys of a hash slot.
+    #[must_use]
+    pub fn has_copied(&self, slot: u16) -> bool {
+        slot < self.copied
+    }
+
+    /// Its place in each log.
+    pub fn places(&self) -> impl Iterator<Item = Place> {
+        self.parts.iter().map(|part| Place {
+            log: part.log,
+            position: part.position,
+            slots: part.slots,
+            is_switching: part.awaits.is_some()
+                || part.causal.as_ref().is_some_and(|causal| causal.is_syncing),
+        })
     }
 
     /// The text that clients get.

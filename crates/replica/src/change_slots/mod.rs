@@ -7,7 +7,7 @@ mod slot;
 #[cfg(test)]
 mod tests;
 
-pub use cursor::Cursor;
 pub(crate) use cursor::{Causal, Part, fold_id};
+pub use cursor::{Cursor, Place};
 pub(crate) use slot::SlotCache;
 pub use slot::{Slot, SlotState, SlotStatus, Target};

@@ -7,6 +7,7 @@
 mod acknowledged_survive;
 mod agreement;
 mod bounded_loss;
+mod changes_feed;
 mod commit_is_final;
 mod conditional;
 mod convergence;
@@ -30,6 +31,7 @@ use std::collections::BTreeSet;
 use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
 use crate::world::{Host, Micros, World};
+pub(crate) use changes_feed::{Mirror, client_keys};
 pub(crate) use conditional::{LOCK, QUEUE, Races};
 pub(crate) use convergence::diverged_key;
 pub(crate) use history::{
@@ -37,6 +39,7 @@ pub(crate) use history::{
 };
 pub(crate) use honest_errors::is_refusal;
 pub(crate) use honest_health::{alerts, status};
+pub(crate) use observe::group_of;
 pub(crate) use sessions::Session;
 pub(crate) use state_is_history::{digest, typed_keys};
 
@@ -98,6 +101,7 @@ pub(crate) struct Checker {
     digests: state_is_history::Digests,
     pub(crate) agreed: agreement::Agreed,
     leaders: one_leader::Leaders,
+    feed: changes_feed::Delivered,
     outages: honest_health::Outages,
     violation: Option<String>,
 }
@@ -136,6 +140,7 @@ impl Checker {
         self.check_freshness(&lists);
         self.check_lock();
         self.check_reported_losses(&survivors);
+        self.check_delivered(&lists, &survivors);
         lost.iter()
             .for_each(|_| world.coverage.note("acknowledged writes lost where that is allowed"));
     }

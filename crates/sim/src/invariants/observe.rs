@@ -82,7 +82,7 @@ pub(super) fn ends(epochs: &EpochTable, end: Lsn) -> impl Iterator<Item = (Epoch
 }
 
 /// A node's group of one leader and its followers: its shard, or else its region.
-pub(super) fn group_of(node: &Node) -> ShardId {
+pub(crate) fn group_of(node: &Node) -> ShardId {
     node.regions.as_ref().map_or(node.sharding.shard(), |regions| ShardId(regions.map().own().0))
 }
 

@@ -2,6 +2,7 @@
 
 mod client;
 mod cluster;
+mod consumer;
 mod nemesis;
 mod operator;
 mod plan;
@@ -20,6 +21,7 @@ use crate::rng::Rng;
 use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, World};
 use client::Client;
 use cluster::Cluster;
+use consumer::Consumer;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
 use plan::Plan;
@@ -89,6 +91,10 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
     let mut world = World::new(rng, keep);
     world.trace(format_args!("{plan:?}"));
     let mut run = Run::new(Cluster::new(plan, world));
+    // Any other defect is meant for another checker, which the consumers could preempt.
+    if defect.is_none_or(|defect| defect == Defect::FeedReadsUncommitted) {
+        run.consumers = Consumer::all(seed, &run.cluster.plan);
+    }
     plant(defect);
     let result = catch_unwind(AssertUnwindSafe(|| run.run()));
     plant(None);
@@ -114,6 +120,7 @@ struct Run {
     nemesis: Nemesis,
     operator: Operator,
     clients: Vec<Client>,
+    consumers: Vec<Consumer>,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -129,6 +136,7 @@ impl Run {
             nemesis,
             operator,
             clients: Vec::new(),
+            consumers: Vec::new(),
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -148,6 +156,9 @@ impl Run {
                     cluster.checker.on_step(&mut cluster.world, host, thread);
                     if cluster.world.machines[host].is_cut_off() {
                         cluster.on_exit(host, &crate::world::Exit::Stopped);
+                    }
+                    if self.stage != Stage::Forming {
+                        self.consumers.iter_mut().for_each(|it| it.read_if_due(cluster));
                     }
                 }
                 Happening::Logged(host, message) => self.on_logged(host, &message),
@@ -348,6 +359,8 @@ impl Run {
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
         let missing =
             missing.or_else(|| Some(format!("the replicas of {} differ", cluster.diverged_key()?)));
+        let missing =
+            missing.or_else(|| self.consumers.iter_mut().find_map(|it| it.catch_up(cluster)));
         if missing.is_none() {
             cluster.checker.finish(&mut cluster.world);
             self.check_at = NEVER;

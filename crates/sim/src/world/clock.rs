@@ -53,6 +53,16 @@ impl Clock {
             .div_ceil(1_000_000u64.saturating_add_signed(self.drift_ppm))
     }
 
+    /// Runs `work` under this clock, and returns to the clock that was entered before.
+    pub(crate) fn during<T>(&self, now: Micros, work: impl FnOnce() -> T) -> T {
+        let (uptime_ms, wall_ms) = (UPTIME_MS.get(), WALL_MS.get());
+        self.enter(now);
+        let result = work();
+        UPTIME_MS.set(uptime_ms);
+        WALL_MS.set(wall_ms);
+        result
+    }
+
     /// Makes this the clock that production code reads.
     pub(crate) fn enter(&self, now: Micros) {
         UPTIME_MS.set(self.uptime_ms(now));

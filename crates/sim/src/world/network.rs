@@ -262,7 +262,7 @@ impl State {
     }
 
     /// Whether datagrams pass in both directions.
-    pub(super) fn are_linked(&self, one: Host, other: Host) -> bool {
+    pub(crate) fn are_linked(&self, one: Host, other: Host) -> bool {
         let passes =
             |from: Host, to: Host| self.routes[from][to].datagrams_blocked_until <= self.now;
         passes(one, other) && passes(other, one)

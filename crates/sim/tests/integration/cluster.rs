@@ -21,6 +21,10 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     panic!("no run had {:?}:\n{coverage}", missing(&coverage));
 }
 
+/// What the consumers of the changes feed must meet in a cluster with several logs.
+const FEED_MOVES: &[&str] =
+    &["feed: snapshots finished", "feed: changes of log", "feed: keys compared"];
+
 /// What the runs of every topology must include.
 const COMMON: &[&str] = &[
     "kill -9",
@@ -55,6 +59,10 @@ const COMMON: &[&str] = &[
     "NOREPLICAS",
     "LOSTBRANCH",
     "acknowledged writes lost where that is allowed",
+    "feed: snapshots finished",
+    "feed: epochs crossed",
+    "feed: restarts after GAP",
+    "feed: restarts after LOSTBRANCH",
 ];
 
 #[test]
@@ -116,7 +124,7 @@ fn a_sharded_cluster_keeps_its_guarantees_while_slots_move() {
         "nodes retired",
         "epochs started",
     ];
-    check_seeds(Topology::Sharded, 12, &[&kinds]);
+    check_seeds(Topology::Sharded, 12, &[&kinds, FEED_MOVES]);
 }
 
 #[test]
@@ -124,7 +132,7 @@ fn regions_converge_through_failovers_and_membership_changes() {
     check_seeds(
         Topology::Regions,
         6,
-        &[&["members added", "members removed", "revocations of silent leaders"]],
+        &[&["members added", "members removed", "revocations of silent leaders"], FEED_MOVES],
     );
 }
 
@@ -133,8 +141,23 @@ fn quorums_hold_through_membership_changes() {
     check_seeds(
         Topology::Leaderless,
         6,
-        &[&["members added", "members removed", "members replaced", "lock changes", "jobs popped"]],
+        &[
+            &[
+                "members added",
+                "members removed",
+                "members replaced",
+                "lock changes",
+                "jobs popped",
+            ],
+            FEED_MOVES,
+        ],
     );
+}
+
+#[test]
+fn a_node_without_data_does_not_reject_a_cursor_as_foreign() {
+    // A consumer asks a witness, which has a cluster id of its own.
+    assert_eq!(run(Topology::Managed, 31, None, Keep::Hash).violation, None);
 }
 
 #[test]
@@ -206,6 +229,7 @@ detects! {
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 2, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 113, ["P5: max-loss"];
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 8, ["honest errors"];
+    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 3, ["P22: lost"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 13, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 11, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
