@@ -39,8 +39,9 @@ def test_a_lagging_follower_does_not_continue_a_snapshot_from_older_values(node)
     slow = SlowLink(1 << 30)
     leader = node(peer_announce=f"127.0.0.1:{slow.port}")
     slow.target = leader.peer_port
-    follower = node(replicaof=f"127.0.0.1 {leader.port}")
+    follower = node(join=f"127.0.0.1:{slow.port}")
     caught_up(leader, follower)
+    leader.alter(failover_timeout=60_000)
     await_feed(leader, follower)
     keys = [f"key:{at}" for at in range(20)]
     leader.one().mset(dict.fromkeys(keys, "old"))

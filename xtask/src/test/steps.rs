@@ -164,6 +164,16 @@ fn lint() -> Result<()> {
     let tests = workspace::root().join("tests");
     let ruff = ["-m", "ruff", "check", "--config", "ruff.toml", ".."];
     workspace::run(Command::new(peers::python()?).args(ruff).current_dir(&tests))?;
+    // Parts of redis-py have no annotations.
+    let mypy = [
+        "-m",
+        "mypy",
+        "--strict",
+        "--allow-untyped-calls",
+        "--cache-dir=target/mypy",
+        "examples/changes",
+    ];
+    workspace::run(Command::new(peers::python()?).args(mypy).current_dir(workspace::root()))?;
     let modules = peers::node_modules()?;
     let mut eslint = Command::new(modules.join(".bin/eslint"));
     eslint.args(["--max-warnings=0", "--config", "tests/eslint.config.js", "tests"]);
