@@ -35,3 +35,8 @@ def suspended(server, name):
         yield
     finally:
         ptrace(PTRACE_DETACH, thread)
+
+
+def thread_names(server):
+    """Raises OSError if a thread ends meanwhile."""
+    return [(task / "comm").read_text().strip() for task in pathlib.Path(f"/proc/{server.process.pid}/task").iterdir()]

@@ -8,7 +8,7 @@
 
 use trefoil_commands::Events;
 use trefoil_config::event_classes::{BY_EVENT, BY_KEY, EVICTED, EXPIRED, GENERIC, NEW, class_of};
-use trefoil_store::once::is_reply_key;
+use trefoil_store::internal_keys::is_internal_key;
 use trefoil_store::record::{Cause, Edit, Edits, Effect, LogBuffer};
 use trefoil_store::types::Registered;
 use trefoil_store::{Keyspace, Kind};
@@ -159,7 +159,7 @@ pub fn messages(
     // The key just deleted, and the event count before that. If the key is recreated next, it counts as overwritten.
     let mut deleted: Option<((u8, &[u8]), usize)> = None;
     while let Some(effect) = (!rest.is_empty()).then(|| Effect::decode(&mut rest).ok()).flatten() {
-        let Some((table, key)) = effect.key().filter(|(_, key)| !is_reply_key(key)) else {
+        let Some((table, key)) = effect.key().filter(|(_, key)| !is_internal_key(key)) else {
             continue;
         };
         let creates = creates(&effect, call);

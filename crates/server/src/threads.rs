@@ -210,6 +210,7 @@ pub(crate) fn start_workers(
 ) -> Result<Vec<JoinHandle<()>>> {
     crate::node_client::install(connector);
     trefoil_node::worker::install_change_readers(crate::changes::start_reader);
+    crate::changes::install_mailboxes(mailboxes);
     let mut workers = Vec::new();
     for (index, poller) in polls.into_iter().enumerate() {
         let thread = WorkerThread {

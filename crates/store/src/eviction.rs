@@ -4,8 +4,8 @@
 //! small pool from one round to the next. Each eviction is a transaction of its own, logged as a
 //! delete, before the command that needs the memory takes its locks.
 
+use crate::internal_keys::is_internal_key;
 use crate::keyspace::Keyspace;
-use crate::once::is_reply_key;
 use crate::record::codec::{TABLES, Table};
 use crate::txn::{Txn, Writer};
 use crate::walk::{Met, Population, sample};
@@ -120,7 +120,7 @@ impl Pool {
                 }
                 let candidates = &mut self.candidates;
                 sample(keyspace, writer, table, policy.population, |key, random| {
-                    if is_reply_key(key.key) {
+                    if is_internal_key(key.key) {
                         met_reply = true;
                         return;
                     }

@@ -21,6 +21,7 @@ pub mod eviction;
 pub mod expiry;
 pub mod hyperloglog;
 pub mod index;
+pub mod internal_keys;
 mod item;
 pub mod key;
 mod keyspace;

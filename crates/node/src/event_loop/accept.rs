@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use trefoil_replica::change_slots::Target;
+
 use super::connection::Connection;
 use super::{Endpoints, EventLoop, ListenerKind, Socket, Token};
 use crate::clients::Mark;
@@ -58,6 +60,30 @@ impl EventLoop {
         connection.is_attached = true;
         self.connections.insert(connection);
         token
+    }
+
+    /// Adds the connection of a changes slot. It does not count toward `maxclients`. Its thread checks
+    /// the user's permissions, and after that user's deletion only removes the slot's checkpoint.
+    pub(super) fn accept_slot(&mut self, mut socket: Box<dyn Socket>, id: u64, target: &Target) {
+        let token = Token(self.connections.vacant_key());
+        if self.environment.register(token, &mut *socket).is_err() {
+            return;
+        }
+        let (nowhere, users) = (SocketAddr::from(([0; 4], 0)), self.worker.node.users());
+        let mut session = self.new_session(token, (nowhere, nowhere));
+        crate::auth::log_in(
+            &mut session,
+            users.get(&target.user).unwrap_or(users.default_account()),
+        );
+        session.login.is_delegated = true;
+        session.change_reads.get_or_insert_default().appending_slot = Some(id);
+        session.select(target.db);
+        session.record.relabel(|labels| labels.lib_name = b"changes".as_slice().into());
+        session.names = Names::Original;
+        session.routes().forwards = Some(true);
+        let mut connection = Connection::new(socket, session, self.timers.now_s);
+        connection.is_attached = true;
+        self.connections.insert(connection);
     }
 
     fn new_session(&self, token: Token, (peer, local): (SocketAddr, SocketAddr)) -> Session {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use trefoil_clock::NodeId;
+use trefoil_replica::change_slots::Target;
 
 use super::environment::LinkId;
 use super::socket::Socket;
@@ -13,6 +14,8 @@ use crate::mail::Mail;
 pub enum Message {
     /// A new client, which `client_counts` has already admitted for this worker.
     Accepted(Box<dyn Socket>, Box<Endpoints>),
+    /// The thread of the changes slot with this id and stream has opened a connection.
+    SlotConnected(Box<dyn Socket>, u64, Box<Target>),
     /// Mail from a worker or from another part of the node.
     Mail(Mail),
     /// The outcome of [`Environment::dial`](super::Environment::dial).

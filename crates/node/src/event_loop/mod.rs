@@ -419,6 +419,7 @@ impl EventLoop {
             self.needs_turn |= !matches!(message, Message::Mail(Mail::Deliver(_)));
             match message {
                 Message::Accepted(socket, endpoints) => self.accept(socket, endpoints),
+                Message::SlotConnected(socket, id, target) => self.accept_slot(socket, id, &target),
                 Message::Stop if self.is_stopping() => {}
                 Message::Stop => self.phase = Phase::StopRequested,
                 Message::Mail(mail) => self.on_mail(mail),

@@ -5,6 +5,7 @@ mod census;
 mod gossip;
 mod host;
 mod proxy;
+mod slot_errors;
 mod taps;
 mod users;
 
@@ -34,6 +35,7 @@ use crate::waiters::{State, Waiters};
 
 pub use broadcast::Relay;
 pub use proxy::{Proxy, ProxyView};
+pub use slot_errors::SlotErrors;
 pub use taps::{Tap, Taps};
 pub use users::load_users;
 
@@ -72,6 +74,8 @@ pub struct Node {
     pub tracking: Arc<Tracking>,
     /// The counters of the WebSocket listener.
     pub editors: crate::editors::EditorCounts,
+    /// The errors of the changes slots that this node appends for.
+    pub slot_errors: SlotErrors,
     /// The background runner of long commands.
     pub long_calls: LongCalls,
     /// The script cache and the running scripts.
@@ -149,6 +153,7 @@ impl Node {
             proxy: std::sync::OnceLock::new(),
             tracking: Arc::default(),
             editors: crate::editors::EditorCounts::default(),
+            slot_errors: SlotErrors::default(),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
             waiters: Waiters::default(),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use trefoil_replica::change_slots::Cursor;
+use trefoil_replica::change_slots::{Cursor, Target};
 use trefoil_replica::changes::feed::{Batch, Start};
 use trefoil_replica::changes::{FeedError, Fetched, Query, Request};
 use trefoil_replica::sync::lock;
@@ -26,6 +26,8 @@ pub enum Work {
     },
     /// A new cursor.
     Start(Start),
+    /// The same for a slot with INTO, whose key must be a stream or not exist.
+    StartInto(Start, Target),
     /// A part of another node's read.
     Fetch(Request),
 }
@@ -68,6 +70,8 @@ pub(crate) struct ChangeReads {
     pub(crate) pending: Option<Arc<Job>>,
     /// The cursor of a CHANGES SLOT CREATE that waits for the exclusive gate, and since when.
     pub(crate) kept: Option<(Cursor, u64)>,
+    /// The id of the slot whose thread uses this connection.
+    pub(crate) appending_slot: Option<u64>,
 }
 
 impl Job {

@@ -12,7 +12,7 @@ use crate::clients::{ClientRecord, DEFAULT_USER, Mark};
 use crate::node::Node;
 use crate::session::Session;
 use crate::session::subscriptions::Topic;
-use crate::table::Entry;
+use crate::table::{Entry, Names, OwnedArgs, TABLE};
 
 /// No catalog has this version.
 const NEVER: u64 = u64::MAX;
@@ -75,6 +75,24 @@ impl Login {
 
     pub(crate) fn internal() -> Login {
         Login { is_internal: true, ..Login::default() }
+    }
+
+    /// A current login of a user, for work that the node does on its behalf. `None` if it is deleted.
+    #[must_use]
+    pub fn named(node: &Node, name: &[u8]) -> Option<Login> {
+        let mut login = Login::of(node.users().get(name)?);
+        login.refresh(node).then_some(login)
+    }
+
+    /// Whether the user, as of the last refresh, may read the changes feed and XADD to a key.
+    #[must_use]
+    pub fn may_feed_stream(&self, key: &[u8]) -> bool {
+        let mut call = OwnedArgs::default();
+        [b"xadd", key, b"*", b"key", b""].into_iter().for_each(|word| call.push(&[word]));
+        let xadd = TABLE.meaning(Names::Original, b"xadd");
+        self.may_run("changes|read")
+            && (self.unrestricted_at != NEVER
+                || xadd.is_some_and(|it| self.allows(it, call.args())))
     }
 
     /// A login of the same user, for work that another thread does for the session.

@@ -95,7 +95,9 @@ fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
         }
         "session|outcome" => session.names.is_stream(),
         "session|routing" => session.is_peer() || session.login.is_delegated,
+        "changes|slot" => session.appending_slot().is_some(),
         "select"
+        | "changes.append"
         | "consistency"
         | "ping"
         | "client|tracking"

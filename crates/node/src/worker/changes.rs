@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::Lsn;
 use trefoil_commands::CommandError;
-use trefoil_replica::change_slots::Cursor;
+use trefoil_replica::change_slots::{Cursor, Target};
 use trefoil_replica::changes::FeedError;
 use trefoil_replica::changes::feed::Start;
 use trefoil_wire::Args;
@@ -41,6 +41,7 @@ impl NodeCall<'_> {
     pub fn store_new_cursor(
         &mut self,
         start: Start,
+        into: Option<&Target>,
         store: impl FnOnce(&mut Self, &Cursor) -> Result<bool, CommandError>,
     ) -> Result<Option<Cursor>, CommandError> {
         let now_ms = self.worker.writer.now_ms;
@@ -48,9 +49,10 @@ impl NodeCall<'_> {
         let is_usable = |(cursor, since_ms): &(Cursor, u64)| {
             cursor.is_in_snapshot() == (start == Start::Snapshot) && now_ms < since_ms + KEPT_MS_MAX
         };
+        let work = into.map_or(Work::Start(start), |it| Work::StartInto(start, it.clone()));
         let cursor = match kept.filter(is_usable) {
             Some((cursor, _)) => cursor,
-            None => match self.read_changes(|_| Ok(Work::Start(start)))? {
+            None => match self.read_changes(|_| Ok(work))? {
                 Some(Done::Read(cursor, _)) => cursor,
                 _ => return Ok(None),
             },
@@ -111,6 +113,12 @@ impl NodeCall<'_> {
 }
 
 impl Session {
+    /// The id of the slot with INTO whose thread uses this connection.
+    #[must_use]
+    pub fn appending_slot(&self) -> Option<u64> {
+        self.change_reads.as_ref()?.appending_slot
+    }
+
     fn pending_change_read(&self) -> Option<&Arc<Job>> {
         self.change_reads.as_ref()?.pending.as_ref()
     }

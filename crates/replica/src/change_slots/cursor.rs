@@ -113,10 +113,32 @@ impl Cursor {
         let (cursor, rest) = postcard::take_from_bytes::<Cursor>(body).ok()?;
         let is_valid = crc_fast::crc32_iscsi(body) == u32::from_le_bytes(*sum)
             && rest.is_empty()
-            && cursor.copied <= SLOTS
-            && (1..=PARTS_MAX).contains(&cursor.parts.len())
-            && cursor.parts.iter().all(Part::is_valid);
+            && cursor.is_valid();
         is_valid.then_some(cursor)
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        self.copied <= SLOTS
+            && (1..=PARTS_MAX).contains(&self.parts.len())
+            && self.parts.iter().all(Part::is_valid)
+    }
+
+    /// The shard, region or leaderless node whose log it is in, if there is only one.
+    #[must_use]
+    pub fn sole_log(&self) -> Option<u32> {
+        let log = self.parts.first()?.log;
+        self.parts.iter().all(|part| part.log == log).then_some(log)
+    }
+
+    /// About how many records were read since an earlier cursor.
+    #[must_use]
+    pub fn records_after(&self, earlier: &Cursor) -> u64 {
+        let distance = |part: &Part| {
+            let same = earlier.parts.iter().filter(|it| it.log == part.log);
+            let from = same.map(|it| it.position.lsn.0).min().unwrap_or(0);
+            part.position.lsn.0.abs_diff(from)
+        };
+        self.parts.iter().map(distance).fold(0, u64::saturating_add)
     }
 
     /// Whether `other` is known to be at least as far in every log.

@@ -2,11 +2,13 @@
 //!
 //! The formats are in docs/formats/changes.md. [`crate::changes`] reads the feed.
 
+mod checkpoint;
 mod cursor;
 mod slot;
 #[cfg(test)]
 mod tests;
 
+pub use checkpoint::Checkpoint;
 pub(crate) use cursor::{Causal, Part, fold_id};
 pub use cursor::{Cursor, Place};
 pub(crate) use slot::SlotCache;

@@ -41,6 +41,8 @@ pub struct Target {
     pub user: Vec<u8>,
     /// The region or leaderless node on which it was created; 0 in single-leader mode.
     pub member: u32,
+    /// The stream is trimmed to this many entries, unless it is 0.
+    pub len_max: u64,
 }
 
 /// Whether a node's log has what a slot needs.

@@ -4,10 +4,11 @@ use proptest::prelude::*;
 use trefoil_clock::{Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position};
 use trefoil_cluster::state::SlotSet;
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::stream::StreamId;
 use trefoil_store::txn::{Writer, change_catalog};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
-use super::{Cursor, Part, Slot, SlotCache};
+use super::{Checkpoint, Cursor, Part, Slot, SlotCache, Target};
 
 /// Version 1 cursors. They must decode in every later release.
 const TWO_SHARDS: &str =
@@ -106,4 +107,21 @@ fn version_1_slots_keep_their_bytes() {
     };
     assert_eq!(slot.creation(), entry("slot/s", b"\x01s\x09\x01\x02a*\x00"));
     assert_eq!(slot.acknowledgement(&slot.cursor), entry("position/s", &[9]));
+}
+
+#[test]
+fn version_1_targets_and_checkpoints_keep_their_bytes() {
+    let target = Target { db: 1, key: b"k".into(), user: b"u".into(), member: 2, len_max: 3 };
+    assert_eq!(postcard::to_allocvec(&target).unwrap(), b"\x01\x01k\x01u\x02\x03");
+
+    let head = [&[7; 8][..], &[1], &[0, 1, 0, 0, 0, 1, 5, 0, 0, 1, 0, 255, 7, 0, 0]].concat();
+    let staged = Some((StreamId { ms: 4, seq: 6 }, b"*0\r\n".to_vec()));
+    for (staged, tail) in [(None, &b"\x00"[..]), (staged, b"\x01\x04\x06*0\r\n")] {
+        let checkpoint = Checkpoint { version: [7; 8], cursor: cursor_at(5), staged };
+        assert_eq!(checkpoint.encode(), [&head, tail].concat());
+        assert_eq!(Checkpoint::decode(&checkpoint.encode()), Some(checkpoint));
+    }
+    for tail in [&b""[..], b"\x00x", b"\x01\x04\x06"] {
+        assert_eq!(Checkpoint::decode(&[&head, tail].concat()), None);
+    }
 }

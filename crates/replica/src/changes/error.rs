@@ -27,6 +27,9 @@ pub enum FeedError {
     /// The reader's permissions have changed during the command.
     #[error("NOPERM this user may no longer read the changes feed")]
     Denied,
+    /// The key after INTO has another type.
+    #[error("WRONGTYPE the key after INTO exists and is not a stream")]
+    NotStream,
 }
 
 impl FeedError {

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
+use std::sync::Arc;
 
 use trefoil_clock::{Lsn, Origin, Shards};
 use trefoil_commands::changes::{Described, Detail, Operation, describe};
 use trefoil_commands::glob_match;
 use trefoil_log::Disk;
 use trefoil_store::catalog::Namespace;
-use trefoil_store::once::is_reply_key;
+use trefoil_store::internal_keys::is_internal_key;
 use trefoil_store::record::codec::Table;
 use trefoil_store::record::{CatalogEntries, Cause, Effect, Note, Stamp};
 use trefoil_store::slot::{SLOTS, slot_of};
@@ -26,7 +27,7 @@ use super::position::{
 use super::records::Records;
 use super::{FeedError, Fetched, Query, Reading, Request, causal};
 use crate::Replica;
-use crate::change_slots::{Part, fold_id};
+use crate::change_slots::{Part, Slot, fold_id};
 use crate::slots::{HOLDINGS, SOURCE, decode_holdings, decode_source};
 use crate::wal::LogPin;
 
@@ -46,6 +47,8 @@ struct Fetch<'f, 'r> {
     replica: &'f Replica,
     reading: &'f mut Reading<'r>,
     query: &'f Query,
+    /// The slots whose streams are left out.
+    skipped: Arc<[Slot]>,
     part: Part,
     within: causal::Within,
     /// The last record that was read.
@@ -132,6 +135,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
             replica,
             reading,
             query,
+            skipped: Arc::default(),
             within: replica.keyspace.holdings().map(|_| part.shards()),
             part,
             lsn,
@@ -195,6 +199,10 @@ impl<'f, 'r> Fetch<'f, 'r> {
         may_pause: bool,
     ) -> Result<(), FeedError> {
         let start = self.lsn;
+        if self.query.skips_targets {
+            // A slot is in the catalog before a record up to `end` can append to its stream.
+            self.skipped = self.replica.change_slots();
+        }
         while self.lsn < end && !self.must_stop && !(may_pause && self.is_full()) {
             let (stamp, effects) = records.next(self.replica, self.lsn, end)?;
             let first =
@@ -289,7 +297,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         let needs_slot = self.copied < SLOTS || self.within.is_some();
         let is_read =
             |slot| slot < self.copied && (self.within.is_none() || self.part.slots.has_slot(slot));
-        if (needs_slot && !is_read(slot_of(key))) || !self.is_wanted(key) {
+        if (needs_slot && !is_read(slot_of(key))) || !self.is_wanted(table, key) {
             return Ok(());
         }
         let is_included = |copies: &BTreeMap<TableKey, Lsn>, lsn| {
@@ -315,8 +323,10 @@ impl<'f, 'r> Fetch<'f, 'r> {
         Ok(())
     }
 
-    fn is_wanted(&self, key: &[u8]) -> bool {
-        !is_reply_key(key)
+    fn is_wanted(&self, table: Table, key: &[u8]) -> bool {
+        let mut targets = self.skipped.iter().flat_map(|slot| &slot.into);
+        !is_internal_key(key)
+            && !targets.any(|it| it.key == key && it.db == self.part.db_of(table))
             && self.query.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key))
             && (self.reading.may_read)(key)
     }
@@ -341,7 +351,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
             |slot| replica.sharding.table().is_none_or(|table| table.owned.has_slot(slot));
         for slot in (self.copied..copy_end).take_while(|slot| is_owned(*slot)) {
             let mut copy = self.in_gate(|| copy_slot(&replica.keyspace, slot))?;
-            copy.keys.retain(|(_, key, _)| self.is_wanted(key));
+            copy.keys.retain(|(table, key, _)| self.is_wanted(*table, key));
             count += copy.keys.len();
             extent += copy.keys.iter().map(|(.., value)| value.extent()).sum::<u64>();
             copies.push(copy);

@@ -1,5 +1,6 @@
 //! Runs the changes feed: one thread for each connection that reads it.
 
+mod into;
 mod logs;
 mod reader;
 
@@ -11,9 +12,10 @@ use std::time::Duration;
 
 use trefoil_node::mail::{Address, Mail};
 use trefoil_node::node::Node;
-use trefoil_node::session::change_reads::JobQueue;
+use trefoil_node::session::change_reads::{JobQueue, Work};
 use trefoil_replica::changes::FeedError;
 
+pub(crate) use into::{Appenders, install_mailboxes};
 use reader::Reader;
 
 const READERS_MAX: usize = 128;
@@ -46,7 +48,12 @@ pub(crate) fn start_reader(
 
 fn serve(node: &Node, mut reader: Reader, queue: &JobQueue, client: Address) {
     while let Some(job) = queue.next(IDLE_TIMEOUT) {
-        let result = catch_unwind(AssertUnwindSafe(|| reader.run(&job)));
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            if let Work::StartInto(_, target) = &job.work {
+                into::check_stream(node, target)?;
+            }
+            reader.run(&job)
+        }));
         let panicked = |_| Err(FeedError::Invalid("internal error; see the server log".into()));
         job.finish(result.unwrap_or_else(panicked));
         node.post.post(client.worker, Mail::Wake);

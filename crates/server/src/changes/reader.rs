@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_node::node::Node;
+use trefoil_node::session::Login;
 use trefoil_node::session::change_reads::{Done, Job, Work};
 use trefoil_replica::change_slots::Cursor;
 use trefoil_replica::changes::feed::{self, Batch, Logs as _, Start};
@@ -31,13 +32,20 @@ impl Reader {
         Ok(Reader { node: Arc::clone(node), logs: ClusterLogs::new(node)? })
     }
 
+    /// Sets the user of the next reads.
+    pub(super) fn log_in(&mut self, login: &Login) {
+        self.logs.log_in(login);
+    }
+
     pub(super) fn run(&mut self, job: &Job) -> Result<Done, FeedError> {
-        self.logs.log_in(&job.login);
+        self.log_in(&job.login);
         match &job.work {
             Work::Fetch(request) => {
                 self.with_permissions(|logs| logs.fetch(None, request)).map(Done::Fetched)
             }
-            Work::Start(start) => Ok(Done::Read(self.start(*start)?, Batch::default())),
+            Work::Start(start) | Work::StartInto(start, _) => {
+                Ok(Done::Read(self.start(*start)?, Batch::default()))
+            }
             Work::Read { from, query, block } => {
                 let mut cursor = from.clone().or_else(|start| self.start(start))?;
                 let batch = self.read(&mut cursor, query, *block, || job.is_cancelled())?;

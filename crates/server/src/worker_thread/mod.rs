@@ -25,6 +25,7 @@ use trefoil_node::session::Session;
 use trefoil_node::worker::Worker;
 use trefoil_transport::Connector;
 
+use crate::changes::Appenders;
 use crate::combiner::Combiner;
 use crate::redis_links;
 use editors::Editors;
@@ -60,6 +61,7 @@ impl WorkerThread {
             started: Instant::now(),
             heap: Heap::default(),
             feeds: Feeds::default(),
+            appenders: Appenders::default(),
         };
         let mut event_loop = EventLoop::new(worker, mailboxes, Box::new(environment));
         let mut events = Vec::new();
@@ -84,6 +86,8 @@ struct SystemEnvironment {
     heap: Heap,
     /// Used by the first worker only.
     feeds: Feeds,
+    /// Used by the first worker only.
+    appenders: Appenders,
 }
 
 impl Environment for SystemEnvironment {
@@ -135,6 +139,7 @@ impl Environment for SystemEnvironment {
     fn on_tick(&mut self, now_s: u32, last_input_s: u32) {
         if self.thread.index == 0 {
             self.feeds.on_tick(&self.thread.node);
+            self.appenders.on_tick(&self.thread.node);
         }
         self.heap.on_tick(&self.thread.node.keyspace, now_s, last_input_s);
     }

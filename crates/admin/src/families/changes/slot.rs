@@ -1,12 +1,14 @@
 //! CHANGES SLOT: creates, moves, drops and lists slots.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_node::acl::random_bytes;
 use trefoil_node::node::Node;
+use trefoil_node::session::Restrictions;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::change_slots::{Slot, SlotStatus};
+use trefoil_replica::change_slots::{Slot, SlotStatus, Target};
 use trefoil_replica::changes::feed::{Start, check_cluster};
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::internal_keys::is_internal_key;
 
 use super::{BASE, find_slot, parse_cursor};
 use crate::families::fields::{Fields, write_all};
@@ -31,6 +33,8 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
                         NAME,
                         Arg::optional("pattern", "MATCH", ArgKind::Pattern),
                         Arg::optional("snapshot", "SNAPSHOT", ArgKind::PureToken),
+                        Arg::optional("stream", "INTO", ArgKind::String),
+                        Arg::optional("entries", "MAXLEN", ArgKind::Integer),
                     ]),
                 ),
                 Arg::behind(
@@ -61,10 +65,13 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let invalid = "ERR a slot's name has 1 to 63 letters, digits, '_', '-' and '.'";
     let name = Slot::check_name(args.get(3)).ok_or(CommandError::Other(invalid))?;
     let (mut start, mut pattern, mut options) = (Start::Now, None, args.iter().skip(4));
+    let (mut stream, mut len_max) = (None, None);
     while let Some(option) = options.next() {
         match &option.to_ascii_uppercase()[..] {
             b"MATCH" => pattern = Some(options.next().ok_or(CommandError::Syntax)?.to_vec()),
             b"SNAPSHOT" => start = Start::Snapshot,
+            b"INTO" => stream = Some(options.next().ok_or(CommandError::Syntax)?),
+            b"MAXLEN" => len_max = Some(options.next().ok_or(CommandError::Syntax)?),
             _ => return Err(CommandError::Syntax),
         }
     }
@@ -73,9 +80,14 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             "ERR a slot's pattern has at most {PATTERN_LEN_MAX} bytes"
         )));
     }
-    let stored = call.store_new_cursor(start, |call, cursor| {
+    let into = match (stream, len_max) {
+        (Some(key), _) => Some(target(call, key, len_max)?),
+        (None, Some(_)) => return Err(CommandError::Other("ERR MAXLEN needs INTO")),
+        (None, None) => None,
+    };
+    let stored = call.store_new_cursor(start, into.clone().as_ref(), |call, cursor| {
         let id = u64::from_le_bytes(random_bytes());
-        let slot = Slot { name: name.into(), id, pattern, into: None, cursor: cursor.clone() };
+        let slot = Slot { name: name.into(), id, pattern, into, cursor: cursor.clone() };
         call.change_catalog(Namespace::Changes, |node| {
             check_room(node, name).map(|()| vec![slot.creation()])
         })
@@ -83,6 +95,26 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let Some(cursor) = stored else { return Ok(Flow::Retry) };
     call.reply().bulk(cursor.encode().as_bytes());
     Ok(Flow::Continue)
+}
+
+fn target(call: &NodeCall<'_>, key: &[u8], len_max: Option<&[u8]>) -> Result<Target, CommandError> {
+    let positive = |text| parse_i64(text).filter(|count| *count > 0).map(i64::unsigned_abs);
+    let len_max = len_max.map_or(Some(0), positive);
+    let len_max = len_max.ok_or(CommandError::Other("ERR MAXLEN must be a positive integer"))?;
+    if key.len() > PATTERN_LEN_MAX || is_internal_key(key) {
+        return Err(CommandError::Detailed(format!(
+            "ERR the key after INTO has at most {PATTERN_LEN_MAX} bytes, and cannot be an internal key"
+        )));
+    }
+    let (login, regions) = (&call.session.login, call.worker.node.regions.as_ref());
+    // A call that is resumed has been checked, and must not fail while its job is pending.
+    if !call.session.restrictions.has(Restrictions::WAITS) && !login.may_feed_stream(key) {
+        return Err(CommandError::Other(
+            "NOPERM INTO needs permission for CHANGES READ, and for XADD on the stream",
+        ));
+    }
+    let member = regions.map_or(0, |regions| regions.map().own().0);
+    Ok(Target { db: call.session.db, key: key.into(), user: login.name().into(), member, len_max })
 }
 
 fn check_room(node: &Node, name: &str) -> Result<(), CommandError> {
@@ -99,8 +131,14 @@ fn check_room(node: &Node, name: &str) -> Result<(), CommandError> {
 
 fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (name, cursor) = (call.args.get(3), parse_cursor(call.args.get(4))?);
+    let appending = call.session.appending_slot();
     change(call, |node| {
         let slot = find_slot(node, name)?;
+        if appending != slot.into.is_some().then_some(slot.id) {
+            return Err(CommandError::Other(
+                "ERR a slot with INTO acknowledges itself; use XACK on its stream",
+            ));
+        }
         check_cluster(node, &cursor).map_err(|error| CommandError::Detailed(error.to_string()))?;
         // A late or repeated acknowledgement must not move the slot back.
         let is_new = !cursor.is_covered_by(&slot.cursor);
@@ -124,11 +162,14 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let mut fields = Fields::default();
         fields.text("name", slot.name);
         fields.text("match", slot.pattern.unwrap_or_else(|| b"*".into()));
-        fields.text("into", slot.into.map(|target| target.key).unwrap_or_default());
+        let (into, len_max) = slot.into.map(|it| (it.key, it.len_max)).unwrap_or_default();
+        fields.text("into", into);
+        fields.number("maxlen", len_max);
         fields.text("cursor", slot.cursor.encode());
         fields.text("state", state.name());
         fields.number("lag-bytes", lag_bytes);
         fields.number("lag-ms", lag_ms);
+        fields.text("error", call.worker.node.slot_errors.get(slot.id).unwrap_or_default());
         fields
     };
     let slots: Vec<_> = call.worker.node.change_slot_statuses().into_iter().map(describe).collect();

@@ -11,7 +11,7 @@ use crate::flag_sets::STORES_FAST;
 use crate::numbers::parse_u64;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
-const EXHAUSTED: CommandError = CommandError::Other(
+pub(super) const EXHAUSTED: CommandError = CommandError::Other(
     "ERR The stream has exhausted the last possible ID, unable to add more items",
 );
 const NOT_ASCENDING: CommandError = CommandError::Other(

@@ -1,6 +1,7 @@
 //! Streams and consumer groups.
 
 mod add;
+mod append_changes;
 mod claim;
 mod describe;
 mod feed;
@@ -47,6 +48,7 @@ const COMMANDS: &[&Command<DataHandler>] = &[
     &claim::XCLAIM,
     &claim::XAUTOCLAIM,
     &info::XINFO,
+    &append_changes::APPEND,
 ];
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));

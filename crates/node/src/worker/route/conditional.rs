@@ -13,7 +13,7 @@ use crate::table::{Entry, TABLE};
 const ALWAYS: &str = "once setnx msetnx getset getdel delifeq hsetnx hgetdel renamenx smove \
     lpop rpop lmpop lmove rpoplpush blpop brpop blmpop blmove brpoplpush \
     spop zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop xreadgroup xclaim xautoclaim \
-    json.arrpop mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim";
+    changes.append json.arrpop mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim";
 
 /// Commands that are conditional with certain options, and the index of their first option. A value
 /// that looks like an option only costs its command a hop.

@@ -191,7 +191,7 @@ impl Consumer {
             FeedError::Invalid(_) if !checker.promises.keeps_commits => {
                 "feed: restarts after a recovery"
             }
-            FeedError::Invalid(_) | FeedError::Denied => {
+            FeedError::Invalid(_) | FeedError::Denied | FeedError::NotStream => {
                 return checker.fail("P22", format!("n{host} refuses a read: {error}"));
             }
             FeedError::Unavailable(_) | FeedError::NoShard(_) => {

@@ -1,0 +1,176 @@
+//! A slot's blocking connection to this node. Its commands are routed and committed like a client's.
+
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use mio::net::TcpStream;
+use trefoil_node::event_loop::{Mailboxes, Message};
+use trefoil_node::node::Node;
+use trefoil_replica::change_slots::Target;
+use trefoil_replica::changes::FeedError;
+use trefoil_store::internal_keys::checkpoint_key;
+use trefoil_store::stream::StreamId;
+use trefoil_transport::socket::Transport;
+use trefoil_wire::resp::client::{Value, decode, encode_command};
+
+use super::owner::uses_quorums;
+
+/// A waiting call checks this often whether the node is stopping.
+const POLL: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const READ_BYTES: usize = 16 << 10;
+/// No checkpoint has this version, so a write that expects it only reads.
+const NO_VERSION: &[u8] = b"?";
+
+static MAILBOXES: OnceLock<Arc<Mailboxes>> = OnceLock::new();
+
+/// The result of CHANGES.APPEND.
+pub(super) enum Appended {
+    /// The write is committed, and this is the stream's last id.
+    Done(StreamId),
+    /// Nothing was written, because this is the stored checkpoint. It is empty if there is none.
+    Differs(Vec<u8>),
+}
+
+/// It connects on demand. An error is the text of an error reply or of a failed connection.
+pub(super) struct SlotClient<'c> {
+    node: &'c Node,
+    id: u64,
+    target: &'c Target,
+    is_stopping: &'c AtomicBool,
+    socket: Option<UnixStream>,
+}
+
+/// Sets the workers that serve these connections, before the node serves clients.
+pub(crate) fn install_mailboxes(mailboxes: &Arc<Mailboxes>) {
+    MAILBOXES.get_or_init(|| Arc::clone(mailboxes));
+}
+
+/// Fails unless the key of a new slot is a stream or does not exist.
+pub(in crate::changes) fn check_stream(node: &Node, target: &Target) -> Result<(), FeedError> {
+    match SlotClient::new(node, 0, target, &AtomicBool::new(false)).load() {
+        Err(error) if error.starts_with("WRONGTYPE") => Err(FeedError::NotStream),
+        // With `follower-writes moved`, a node cannot look at keys that it does not store.
+        Err(error) if !error.starts_with("MOVED") => {
+            Err(FeedError::Unavailable(format!("cannot write to the stream now: {error}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl<'c> SlotClient<'c> {
+    pub(super) fn new(
+        node: &'c Node,
+        id: u64,
+        target: &'c Target,
+        is_stopping: &'c AtomicBool,
+    ) -> SlotClient<'c> {
+        SlotClient { node, id, target, is_stopping, socket: None }
+    }
+
+    /// Returns the stored checkpoint, which is empty if there is none.
+    pub(super) fn load(&mut self) -> Result<Vec<u8>, String> {
+        match self.append(NO_VERSION, NO_VERSION, &[])? {
+            Appended::Differs(stored) => Ok(stored),
+            Appended::Done(_) => Ok(NO_VERSION.into()),
+        }
+    }
+
+    /// Adds entries and stores a checkpoint, if the stored one has the expected version.
+    pub(super) fn append(
+        &mut self,
+        expected: &[u8],
+        checkpoint: &[u8],
+        entries: &[Vec<u8>],
+    ) -> Result<Appended, String> {
+        let parse_id = |id: &Value| {
+            let (ms, seq) = str::from_utf8(id.as_bytes()?).ok()?.split_once('-')?;
+            Some(StreamId { ms: ms.parse().ok()?, seq: seq.parse().ok()? })
+        };
+        match self.call_append(expected, checkpoint, entries)? {
+            Value::Bulk(stored) => Ok(Appended::Differs(stored)),
+            reply => {
+                let id = reply.as_elements().and_then(<[Value]>::first).and_then(parse_id);
+                id.map(Appended::Done).ok_or_else(|| format!("unexpected reply {reply:?}"))
+            }
+        }
+    }
+
+    /// Deletes the checkpoint's key.
+    pub(super) fn delete_checkpoint(&mut self) -> Result<(), String> {
+        // The connection may belong to a deleted user.
+        self.socket = None;
+        self.call_append(b"", b"", &[]).map(drop)
+    }
+
+    fn call_append(
+        &mut self,
+        expected: &[u8],
+        checkpoint: &[u8],
+        entries: &[Vec<u8>],
+    ) -> Result<Value, String> {
+        let Target { key, len_max, .. } = self.target;
+        let (beside, len_max) = (checkpoint_key(key, self.id), len_max.to_string());
+        let mut words: Vec<&[u8]> =
+            vec![b"CHANGES.APPEND", key, &beside, expected, checkpoint, len_max.as_bytes()];
+        words.extend(entries.iter().map(Vec::as_slice));
+        self.call(&words)
+    }
+
+    /// Sends a command and waits for its reply.
+    pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Value, String> {
+        let failed = |error| format!("the slot's connection failed: {error}");
+        let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok).map_err(failed)?;
+        let reply = self.exchange(&mut socket, words).map_err(failed)?;
+        self.socket = Some(socket);
+        match reply {
+            Value::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
+            reply => Ok(reply),
+        }
+    }
+
+    fn connect(&self) -> io::Result<UnixStream> {
+        let mailboxes = MAILBOXES.get().ok_or(ErrorKind::NotConnected)?;
+        let (mut socket, served) = UnixStream::pair()?;
+        socket.set_read_timeout(Some(POLL))?;
+        socket.set_write_timeout(Some(POLL))?;
+        served.set_nonblocking(true)?;
+        let served = Box::new(Transport::Plain(TcpStream::from_std(OwnedFd::from(served).into())));
+        let message = Message::SlotConnected(served, self.id, Box::new(self.target.clone()));
+        mailboxes.of(self.id as usize % self.node.workers).send(message);
+        if uses_quorums(self.node)
+            && let Value::Error(text) = self.exchange(&mut socket, &[b"CONSISTENCY", b"QUORUM"])?
+        {
+            return Err(io::Error::other(text.escape_ascii().to_string()));
+        }
+        Ok(socket)
+    }
+
+    fn exchange(&self, socket: &mut UnixStream, words: &[&[u8]]) -> io::Result<Value> {
+        let (mut request, mut sent, mut input) = (Vec::new(), 0, Vec::new());
+        encode_command(&mut request, words);
+        let (begun, mut scratch) = (Instant::now(), [0; READ_BYTES]);
+        loop {
+            if let Some((reply, _)) = decode(&input).map_err(io::Error::other)? {
+                return Ok(reply);
+            }
+            let moved = match sent < request.len() {
+                true => socket.write(&request[sent..]).inspect(|len| sent += len),
+                false => socket.read(&mut scratch).inspect(|len| input.extend(&scratch[..*len])),
+            };
+            match moved.as_ref().map_err(io::Error::kind) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Err(ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
+                    if self.is_stopping.load(Relaxed) || begun.elapsed() >= TIMEOUT {
+                        return Err(ErrorKind::TimedOut.into());
+                    }
+                }
+                _ => _ = moved?,
+            }
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Slots with INTO: one thread for each slot that this node is responsible for.
+//!
+//! Responsibility only avoids wasted work. The comparison in CHANGES.APPEND is what keeps two
+//! threads from appending the same change.
+
+mod appender;
+mod client;
+mod entries;
+mod owner;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
+
+use trefoil_node::node::Node;
+
+use crate::allocator::spawn_with_empty_heap;
+
+pub(super) use client::check_stream;
+pub(crate) use client::install_mailboxes;
+
+/// The threads of this node, by the id of their slot. Dropping this stops and joins them.
+#[derive(Default)]
+pub(crate) struct Appenders {
+    threads: BTreeMap<u64, JoinHandle<()>>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl Appenders {
+    /// Starts the threads that are needed and not running. Each one ends by itself.
+    pub(crate) fn on_tick(&mut self, node: &Arc<Node>) {
+        self.threads.retain(|_, thread| !thread.is_finished());
+        for slot in node.change_slots().iter() {
+            if self.threads.contains_key(&slot.id) || !owner::is_responsible(node, slot) {
+                continue;
+            }
+            let (shared, owned, stop) =
+                (Arc::clone(node), slot.clone(), Arc::clone(&self.is_stopping));
+            let thread = thread::Builder::new().name("changes-into".into());
+            match spawn_with_empty_heap(thread, move || appender::run(&shared, &owned, &stop)) {
+                Ok(thread) => drop(self.threads.insert(slot.id, thread)),
+                Err(error) => {
+                    node.slot_errors.set(slot.id, Some(format!("cannot start a thread: {error}")));
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Appenders {
+    fn drop(&mut self) {
+        self.is_stopping.store(true, Relaxed);
+        std::mem::take(&mut self.threads).into_values().for_each(|thread| drop(thread.join()));
+    }
+}

@@ -1,0 +1,35 @@
+//! Chooses the node that appends a slot's events to its stream.
+
+use trefoil_clock::RegionId;
+use trefoil_node::node::Node;
+use trefoil_replica::change_slots::Slot;
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::slot::slot_of;
+
+/// Whether the slot has a stream and, as far as this node knows, this node should append to it.
+pub(super) fn is_responsible(node: &Node, slot: &Slot) -> bool {
+    let Some(target) = slot.into.as_ref().filter(|_| node.replication.is_leading()) else {
+        return false;
+    };
+    let hash_slot = slot_of(&target.key);
+    let Some(regions) = &node.regions else {
+        return node.sharding.table().is_none_or(|table| table.owner(hash_slot) == table.own);
+    };
+    let (map, has_quorums) = (regions.map(), uses_quorums(node));
+    let is_divided = node.keyspace.holdings().is_some();
+    let is_up = |member| regions.link(member).is_up && !regions.quorum.is_stalled(member);
+    // Regions cannot fence each other, so an unreachable region keeps its slots.
+    let is_candidate = |&member: &RegionId| {
+        !map.is_gone(member)
+            && (!has_quorums || member == map.own() || is_up(member))
+            && (!is_divided || regions.served_by(member).has(shard_of_slot(hash_slot)))
+    };
+    // Moving a cursor to another replica's log would replace some events with whole values.
+    let preferred = slot.cursor.sole_log().filter(|_| has_quorums).unwrap_or(target.member);
+    std::iter::once(RegionId(preferred)).chain(map.all()).find(is_candidate) == Some(map.own())
+}
+
+/// Whether several nodes can take over a slot, so that its writes need majorities.
+pub(super) fn uses_quorums(node: &Node) -> bool {
+    trefoil_admin::is_leaderless(node) || node.keyspace.holdings().is_some()
+}
