@@ -70,7 +70,7 @@ pub(super) enum Step {
     Tidy,
     /// cargo fmt --check
     Fmt,
-    /// ruff, eslint, and tsc on the web console and the example editor
+    /// ruff and eslint; mypy and tsc on the web console and the examples
     Lint,
     /// cargo clippy, warnings denied
     Clippy,

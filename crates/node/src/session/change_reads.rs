@@ -29,7 +29,7 @@ pub enum Work {
     /// The same for a slot with INTO, whose key must be a stream or not exist.
     StartInto(Start, Target),
     /// A part of another node's read.
-    Fetch(Request),
+    Fetch(Box<Request>),
 }
 
 /// The result of [`Work`].
@@ -37,7 +37,7 @@ pub enum Done {
     /// A cursor, and the events before it.
     Read(Cursor, Batch),
     /// The answer for another node.
-    Fetched(Fetched),
+    Fetched(Box<Fetched>),
 }
 
 /// One command's work, with the permissions of its user.

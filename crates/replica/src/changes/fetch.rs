@@ -249,7 +249,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
                 }
                 Effect::Flush { table } => self.on_flush(table),
                 effect => {
-                    self.on_effect(&effect, deletion_cause(&effect, remote).unwrap_or(cause))?
+                    self.on_effect(&effect, deletion_cause(&effect, remote).unwrap_or(cause))?;
                 }
             }
         }
@@ -286,7 +286,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         match flushed_slots(&self.part) {
             _ if self.part.slots.is_empty() => {}
             Some(slots) => {
-                self.put_keyless(db, "flushdb", &[("slots", Detail::Bytes(slots.as_bytes()))])
+                self.put_keyless(db, "flushdb", &[("slots", Detail::Bytes(slots.as_bytes()))]);
             }
             None => self.put_keyless(db, "flushdb", &[]),
         }
@@ -425,7 +425,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         self.begin_tx();
         let (db, is_merged) = (self.part.db_of(table), self.part.causal.is_some());
         describe(effect, is_merged, &mut |operation| {
-            self.events.put(db, Some(key), cause, operation)
+            self.events.put(db, Some(key), cause, operation);
         })
     }
 
@@ -442,7 +442,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         _ = write!(events.tx, "{log}-{}", lsn.0);
         match self.replica.regions.as_ref().map(|regions| regions.map()) {
             Some(map) => {
-                map.name(origin.map_or(map.own(), Origin::region)).clone_into(&mut events.origin)
+                map.name(origin.map_or(map.own(), Origin::region)).clone_into(&mut events.origin);
             }
             None if events.origin.is_empty() => events.origin = format!("shard-{log}"),
             None => {}

@@ -41,7 +41,7 @@ impl Reader {
         self.log_in(&job.login);
         match &job.work {
             Work::Fetch(request) => {
-                self.with_permissions(|logs| logs.fetch(None, request)).map(Done::Fetched)
+                Ok(Done::Fetched(self.with_permissions(|logs| logs.fetch(None, request))?.into()))
             }
             Work::Start(start) | Work::StartInto(start, _) => {
                 Ok(Done::Read(self.start(*start)?, Batch::default()))

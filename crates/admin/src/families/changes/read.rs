@@ -75,7 +75,8 @@ fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
             Ok(slot.cursor)
         }
         b"PART" if args.len() == 4 && call.session.is_peer() => {
-            return Request::decode(args.get(3)).map(Work::Fetch).ok_or(CommandError::Syntax);
+            let request = Request::decode(args.get(3)).ok_or(CommandError::Syntax)?;
+            return Ok(Work::Fetch(request.into()));
         }
         _ => Ok(parse_cursor(start)?),
     };

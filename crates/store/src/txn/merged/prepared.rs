@@ -12,7 +12,9 @@ const BYTES_MIN: usize = 16 << 10;
 
 /// Large elements of registered types, by key and name.
 #[derive(Default)]
-pub(in crate::txn) struct Prepared(BTreeMap<Box<[u8]>, BTreeMap<Box<[u8]>, Element>>);
+pub(in crate::txn) struct Prepared(ByName<ByName<Element>>);
+
+type ByName<T> = BTreeMap<Box<[u8]>, T>;
 
 struct Element {
     value: Box<[u8]>,
