@@ -7,6 +7,7 @@
 //! or because a later event has the key's whole value. Anything else is an error.
 
 mod causal;
+mod drain;
 mod error;
 mod events;
 pub mod feed;

@@ -5,11 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Lsn, Shards};
 
-use trefoil_cluster::sharding::SlotTable;
-
 use super::Replica;
 use crate::change_slots::{Cursor, Part, Slot, SlotState, SlotStatus, fold_id};
-use crate::slots::has_logged_holdings;
 use crate::sync::lock;
 
 /// The place in this node's log from which a cursor would continue.
@@ -53,22 +50,6 @@ impl Replica {
             SlotStatus { slot: slot.clone(), state, position: after, lag_bytes, lag_ms }
         };
         self.change_slots().iter().map(status).collect()
-    }
-
-    /// Whether removing this shard would take changes away from a slot or a running reader.
-    #[must_use]
-    pub fn has_unread_changes(&self) -> bool {
-        let oldest = self.log.changes_hold.oldest();
-        let table = oldest.and_then(|_| self.sharding.table());
-        let mut drained_at = lock(&self.drained_at);
-        // A follower may know the slot map before it has the record that released the slots.
-        let has_slots =
-            |it: &SlotTable| !it.owned.is_empty() || !has_logged_holdings(&self.keyspace, it);
-        if table.as_deref().is_none_or(|table| has_slots(table) || table.migration.is_some()) {
-            *drained_at = None;
-            return table.is_some();
-        }
-        oldest < Some(*drained_at.get_or_insert_with(|| self.keyspace.sequencer().last_lsn()))
     }
 
     /// Runs `work` inside the exclusive gate, unless that is closed now.

@@ -78,7 +78,7 @@ pub struct Replica {
     /// The decoded slots of the changes feed.
     change_slots: SlotCache,
     /// A record after which this shard has held no slots, if it holds none now.
-    drained_at: Mutex<Option<Lsn>>,
+    pub(crate) drained_at: Mutex<Option<Lsn>>,
     /// The seat at the exclusive gate that the readers of the changes feed take turns in.
     changes_seat: Mutex<GateHandle>,
     /// Searches for the replies to forwarded commands.

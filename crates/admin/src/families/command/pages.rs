@@ -55,8 +55,18 @@ const DIFFERENT: &[&str] = &[
 ];
 
 /// Commands that Redis does not have, besides those that start with `mc.`.
-const OURS: &[&str] =
-    &["conflict", "consistency", "hints", "keyspace", "member", "once", "replication", "session"];
+const OURS: &[&str] = &[
+    "changes",
+    "changes.append",
+    "conflict",
+    "consistency",
+    "hints",
+    "keyspace",
+    "member",
+    "once",
+    "replication",
+    "session",
+];
 
 /// Commands that will not be implemented, and why.
 const NEVER: &str = "PFDEBUG, PFSELFTEST (they test Redis itself)";
