@@ -14,6 +14,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from server_threads import thread_names
 from sharded import forwarding, sharded
+from test_changes import outgrow_the_log
 from test_failover_clients import healing
 from test_once_replicated import upgraded
 from test_quorums import replicas
@@ -21,6 +22,7 @@ from test_quorums import replicas
 __all__ = ["fleet", "healing", "node", "replicas", "sharded"]
 pytestmark = pytest.mark.trefoil
 
+CHECKPOINT = "trefoil:changes:{1}:0123456789abcdef"
 MARKERS = itertools.count()
 NO_RETRY = {"retry": Retry(NoBackoff(), 0), "decode_responses": True}
 
@@ -156,13 +158,13 @@ def test_the_slot_continues_after_a_flush_or_swap(node):
 def test_bad_requests_change_nothing(node):
     (one,) = upgraded([node()])
     ask = Client(one, "SET text 1")
-    checkpoint = "CHANGES.APPEND out trefoil:changes:x '' version1 0"
+    checkpoint = f"CHANGES.APPEND out {CHECKPOINT} '' version1 0"
     for line, error in {
         "CHANGES SLOT CREATE s INTO text": "-WRONGTYPE",
         "CHANGES SLOT CREATE s INTO": "-ERR syntax",
         "CHANGES SLOT CREATE s MAXLEN 5": "-ERR MAXLEN needs INTO",
         "CHANGES SLOT CREATE s INTO out MAXLEN 0": "-ERR MAXLEN must be",
-        "CHANGES SLOT CREATE s INTO trefoil:changes:x": "-ERR the key after INTO",
+        f"CHANGES SLOT CREATE s INTO {CHECKPOINT}": "-ERR the key after INTO",
         "CHANGES.APPEND out text '' version1 0": "-ERR the second key",
         f"{checkpoint} 0-0 1 f v 0-0": "-ERR syntax",
         f"{checkpoint} 0-0 2 f v": "-ERR syntax",
@@ -181,7 +183,7 @@ def test_a_stalled_slot_reports_why_and_skips_nothing(node):
     ann = Client(one, f"ACL SETUSER ann {rules}", "AUTH ann x")
     assert ann("CHANGES SLOT CREATE s INTO k:stream").startswith("-NOPERM")
     assert ann("CHANGES SLOT CREATE s INTO out").startswith("$")
-    assert ann("CHANGES.APPEND out trefoil:changes:x '' version1 0").startswith("-NOPERM")
+    assert ann(f"CHANGES.APPEND out {CHECKPOINT} '' version1 0").startswith("-NOPERM")
     admin = Client(one, "SET secret 1")
     assert caught_up(client) == []
 
@@ -199,6 +201,185 @@ def test_a_stalled_slot_reports_why_and_skips_nothing(node):
         assert admin(repair) == "+OK"
         assert [it["key"] for it in caught_up(client)] == [f"k:{number}" for number in range(at + 1)]
         until(lambda: not slot(one)["error"], "no error")
+
+
+def create_as_ann(one, *words, name="s"):
+    """Creates a slot that `stall` can stop."""
+    one.ask("ACL", "SETUSER", "ann", "on", "nopass", "~*", "+changes", "+xadd")
+    assert Client(one, "AUTH ann x")(f"CHANGES SLOT CREATE {name} {' '.join(words)}").startswith("$")
+
+
+def stall(one, name="s"):
+    one.ask("ACL", "SETUSER", "ann", "-xadd")
+    until(lambda: slot(one, name)["error"].startswith("NOPERM"), "a stalled slot")
+
+
+def resume(one):
+    one.ask("ACL", "SETUSER", "ann", "+xadd")
+
+
+def test_only_the_exact_shape_of_a_checkpoint_key_is_internal(node):
+    (one,) = upgraded([node()])
+    client = one.one(decode_responses=True)
+    create(one, "INTO", "out")
+    similar = ["trefoil:changes:x", CHECKPOINT[:-1], f"{CHECKPOINT}0", f"{CHECKPOINT[:-1]}g"]
+    similar += [CHECKPOINT.replace("{1}", tag) for tag in ("{}", "{a}", "1")]
+    for key in [CHECKPOINT, *similar]:
+        client.set(key, 1)
+    assert [it["key"] for it in caught_up(client)] == similar
+
+
+def test_a_slot_hides_only_its_own_appends_from_a_lagging_one(node):
+    (one,) = upgraded([node()])
+    client = one.one(decode_responses=True)
+    create_as_ann(one, "INTO", "out")
+    stall(one)
+    client.xadd("orders", {"n": 1})
+    for stream in ("orders", "dropped"):
+        create(one, "MATCH", "k:*", "INTO", stream, name=stream)
+    client.set("k:a", 1)
+    for stream in ("orders", "dropped"):
+        caught_up(client, stream)
+    client.execute_command("CHANGES", "SLOT", "DROP", "dropped")
+    client.xdel("orders", client.xadd("orders", {"n": 2}))
+    client.xtrim("orders", 0, approximate=False)
+    client.xdel("out", client.xadd("out", {"key": "own"}))
+    resume(one)
+    found = [(it["op"], it["key"]) for it in caught_up(client)]
+    assert found == [("xadd", "orders"), ("set", "k:a"), ("xadd", "orders")]
+
+    create(one, "SNAPSHOT", "INTO", "copy", name="copy")
+    until(lambda: {"k:a", "dropped"} <= {it["key"] for it in entries(client, "copy")}, "a snapshot")
+    assert not {"out", "orders", "copy"} & {it["key"] for it in caught_up(client, "copy")}
+
+
+def test_slots_of_two_regions_do_not_feed_each_other(fleet):
+    regions = upgraded(fleet.bootstrap(["us", "eu"], mode="multi-leader"))
+    for at, one in enumerate(regions):
+        create(one, "INTO", f"out{at}", "MAXLEN", 100, name=f"s{at}")
+    client = regions[0].one(decode_responses=True)
+    client.set("k:a", 1)
+    for stream in ("out0", "out1") * 2:
+        assert [it["key"] for it in caught_up(client, stream)] == ["k:a"]
+
+
+def test_a_staged_batch_is_appended_once(replicas):
+    client = upgraded(replicas().nodes)[0].one(decode_responses=True)
+    stream = "{1}out"
+
+    def append(ms):
+        # The checkpoint stays as it is, as if the previous write of it had lost a conflict.
+        client.set(CHECKPOINT, "version1")
+        batch = [f"{ms}-0", 1, "n", f"{ms}a", f"{ms}-1000000", 1, "n", f"{ms}b"]
+        client.execute_command("CHANGES.APPEND", stream, CHECKPOINT, "version1", "version2", 0, *batch)
+        assert client.get(CHECKPOINT) == "version2"
+        return [it["n"] for it in entries(client, stream)]
+
+    assert append(5) == append(5) == ["5a", "5b"]
+    client.xtrim(stream, 0, approximate=False)
+    assert append(5) == []
+    assert append(6) == ["6a", "6b"]
+    client.xdel(stream, "6-0", "6-1000000")
+    client.xadd(stream, {"n": "other"})
+    assert append(6) == ["other"]
+    assert append(7) == ["other", "7a", "7b"]
+
+
+@pytest.mark.parametrize("limit", [[], ["MAXLEN", 50]], ids=["unbounded", "maxlen"])
+def test_eviction_spares_the_stream_and_ends(node, limit):
+    (one,) = upgraded([node(maxmemory_policy="allkeys-random")])
+    client = one.one(decode_responses=True)
+    client.xadd("plain", {"n": 1})
+    client.mset({f"old:{at}": at for at in range(20_000)})
+    create(one, "INTO", "out", *limit)
+    caught_up(client)
+    client.config_set("maxmemory", client.info("memory")["used_memory_dataset"])
+    client.set("k:large", "x" * 20_000)
+    for at in range(100):
+        client.set(f"k:{at}", at)
+    if limit:
+        caught_up(client)
+        assert client.info("stats")["evicted_keys"] > 0
+        assert client.dbsize() > 15_000
+
+    client.config_set("maxmemory", 1)
+    until(lambda: all(client.exists("out") for _ in range(100)) and client.dbsize() == 2, "no other keys")
+    until(lambda: slot(one)["error"].startswith("OOM"), "a stalled slot")
+    assert client.xlen("out") > 0
+
+
+def test_a_slot_without_maxlen_evicts_nothing(node):
+    (one,) = upgraded([node(maxmemory_policy="allkeys-lru")])
+    create(one, "INTO", "out")
+    assert "-" not in Client(one)("MULTI", "MSET k:a 1 k:b 1", "CONFIG SET maxmemory 1", "EXEC")
+    until(lambda: slot(one)["error"].startswith("OOM"), "a stalled slot")
+    one.ask("CONFIG", "SET", "maxmemory", 0)
+    assert [(it["op"], it["key"]) for it in caught_up(one.one(decode_responses=True))] == [
+        ("set", "k:a"),
+        ("set", "k:b"),
+    ]
+
+
+@pytest.mark.parametrize("parameter", ["client-query-buffer-limit", "proto-max-bulk-len"])
+def test_a_batch_that_is_too_large_names_the_limit(node, parameter):
+    (one,) = upgraded([node()])
+    client = one.one(decode_responses=True)
+    client.set("k:large", "x" * (2 << 20))
+    client.config_set(parameter, "1mb")
+    create(one, "SNAPSHOT", "INTO", "out")
+    until(lambda: slot(one)["error"].startswith("TOOBIG"), "a stalled slot")
+    assert f"{parameter} is 1048576" in slot(one)["error"]
+    client.config_set(parameter, "4mb")
+    until(lambda: any(it["key"] == "k:large" for it in entries(client)), "the large entry")
+    assert [len(it["value"]) for it in caught_up(client)] == [2 << 20]
+
+
+@pytest.mark.parametrize("options", [{}, {"peer_secret": "0123456789abcdef" * 2}], ids=["open", "secret"])
+def test_a_user_from_aclfile_needs_authenticated_links(sharded, tmp_path, options):
+    users = tmp_path / "users.acl"
+    users.write_text("user ann on >pw ~* +@all")
+    world = sharded(2, 1, aclfile=users, **options)
+    first = upgraded(world.nodes)[0]
+    ann = Client(first, "AUTH ann pw")
+    if options:
+        until(lambda: ann("CHANGES SLOT CREATE s INTO out").startswith("$"), "a new slot")
+        assert caught_up(forwarding(first, decode_responses=True)) == []
+    else:
+        until(lambda: "from aclfile; set peer-secret" in ann("CHANGES SLOT CREATE s INTO out"), "a refusal")
+        assert ann("CHANGES SLOT LIST") == "*0"
+
+
+def test_an_old_checkpoint_is_not_adopted_after_a_restart(node):
+    (one,) = upgraded([node()])
+    client = one.one(decode_responses=True)
+    create_as_ann(one, "INTO", "out")
+    client.set("k:a", 1)
+    caught_up(client)
+    client.swapdb(0, 1)
+    client.set("k:b", 1)
+    caught_up(client)
+    until(lambda: not one.ask("CHANGES", "READ", slot(one)["cursor"], "MATCH", "k:*")[1], "an acknowledgement")
+    stall(one)
+    client.swapdb(0, 1)
+    assert one.terminate() == 0
+    one.restart()
+    resume(one)
+    assert [it["op"] for it in caught_up(one.one(decode_responses=True))] == ["set", "swapdb"]
+
+
+def test_a_slot_stops_at_a_gap(node):
+    (one,) = upgraded([node(max_retained_log="1mb", changes_max_retained_log="1mb")])
+    client = one.one(decode_responses=True)
+    create_as_ann(one, "MATCH", "k:*", "INTO", "out")
+    stall(one)
+    client.set("k:lost", 1)
+    first_segment = one.files("wal-")[0]
+    outgrow_the_log(one)
+    until(lambda: one.ask("SAVE") and first_segment not in one.files("wal-"), "a trimmed log")
+    client.set("k:later", 1)
+    resume(one)
+    until(lambda: slot(one)["error"].startswith("GAP"), "a gap")
+    assert (slot(one)["state"], entries(client)) == ("lost", [])
 
 
 def test_restarts_neither_repeat_nor_skip(node):

@@ -187,6 +187,19 @@ pub fn credential(node: &Node, login: &Login, trust: Trust) -> Credential {
     }
 }
 
+/// Whether other nodes accept this node's login for a user whose client is not connected. It
+/// assumes that all nodes have the same `aclfile`.
+#[must_use]
+pub fn can_log_in_as(node: &Node, name: &[u8], trust: Trust) -> bool {
+    let Some(login) = Login::named(node, name) else { return false };
+    match (&login.account, credential(node, &login, trust)) {
+        (Some(account), Credential::Password(password)) if account.source == Source::File => {
+            account.effective(&node.settings).accepts(&password)
+        }
+        _ => true,
+    }
+}
+
 /// Logs the session of a forwarded stream in. Except with a password, this works for a user who is
 /// off, whose open connections stay.
 pub fn authenticate_stream(

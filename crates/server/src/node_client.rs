@@ -28,6 +28,11 @@ pub(crate) fn install(connector: &Connector) {
     CONNECTOR.get_or_init(|| connector.clone());
 }
 
+/// Whether this node can open sessions for a user without that user's password.
+pub(crate) fn can_connect_as(node: &Node, user: &[u8]) -> bool {
+    CONNECTOR.get().is_some_and(|connector| auth::can_log_in_as(node, user, connector.trust()))
+}
+
 /// An open session.
 pub(crate) struct NodeClient {
     transport: Transport,

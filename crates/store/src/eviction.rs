@@ -6,6 +6,7 @@
 
 use crate::internal_keys::is_internal_key;
 use crate::keyspace::Keyspace;
+use crate::kind::Kind;
 use crate::record::codec::{TABLES, Table};
 use crate::txn::{Txn, Writer};
 use crate::walk::{Met, Population, sample};
@@ -53,13 +54,14 @@ struct Candidate {
 
 impl Pool {
     /// Evicts one key, having looked at about `samples` more. False: there is nothing to evict, or
-    /// that is for the leader to do.
+    /// that is for the leader to do. A stream stays if `keeps_stream` says so for its table and key.
     pub fn evict_one(
         &mut self,
         keyspace: &Keyspace,
         writer: &mut Writer,
         policy: Policy,
         samples: usize,
+        keeps_stream: impl Fn(Table, &[u8]) -> bool,
     ) -> bool {
         if writer.following_ms.is_some() {
             return false;
@@ -82,8 +84,11 @@ impl Pool {
                     continue;
                 }
                 let mut txn = Txn::single_in_table(keyspace, writer, candidate.table, &key);
-                let still_may = policy.population == Population::AllKeys
-                    || txn.peek(&key).is_none_or(|meta| meta.deadline.is_some());
+                let still_may = txn.peek(&key).is_none_or(|meta| {
+                    (policy.population == Population::AllKeys || meta.deadline.is_some())
+                        && !(meta.kind == Kind::STREAM
+                            && keeps_stream(candidate.table, &candidate.key))
+                });
                 // A key that has expired, and was only hidden so far, frees its memory too.
                 let evicted = still_may && (txn.evict(&key) || txn.stamp().is_some());
                 txn.commit();

@@ -16,7 +16,13 @@ pub fn checkpoint_key(stream: &[u8], slot_id: u64) -> Vec<u8> {
 /// Whether a key holds the position of a changes slot.
 #[must_use]
 pub fn is_checkpoint_key(key: &[u8]) -> bool {
-    key.starts_with(CHECKPOINT_PREFIX.as_bytes())
+    let Some([b'{', rest @ ..]) = key.strip_prefix(CHECKPOINT_PREFIX.as_bytes()) else {
+        return false;
+    };
+    let Some(([tag @ .., b'}', b':'], id)) = rest.split_last_chunk::<16>() else { return false };
+    !tag.is_empty()
+        && tag.iter().all(u8::is_ascii_digit)
+        && id.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// Whether a key holds such a position or a stored reply.

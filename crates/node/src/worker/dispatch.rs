@@ -115,7 +115,7 @@ impl Worker {
                 }
                 let limit = self.node.settings.maxmemory.load(Relaxed);
                 if limit != 0 && self.pass.is_inside() {
-                    match self.make_room(limit) {
+                    match self.make_room_for(entry, args, limit) {
                         Room::Enough => {}
                         _ if !entry.spec.flags.has(Flags::DENYOOM) => {}
                         Room::Soon => return Ran::independent(Flow::Retry),

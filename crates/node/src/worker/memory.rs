@@ -9,12 +9,15 @@
 use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_replica::change_slots::Checkpoint;
 use trefoil_replica::regions::Metadata;
 use trefoil_replica::wal::LogHealth;
 use trefoil_telemetry::timing::Event;
+use trefoil_wire::Args;
 
 use super::Worker;
 use super::errors::OUT_OF_MEMORY;
+use crate::table::Entry;
 
 /// Keys evicted before one command at most.
 const EVICTIONS_MAX: usize = 64;
@@ -42,6 +45,28 @@ impl Worker {
         let room = self.free_memory(limit);
         self.node.vitals.set_out_of_memory(room == Room::None);
         room
+    }
+
+    /// [`Worker::make_room`] for a data command.
+    #[inline]
+    pub(super) fn make_room_for(&mut self, entry: &Entry, args: Args<'_>, limit: u64) -> Room {
+        if entry.spec.name == "changes.append" {
+            return self.make_room_for_changes(args, limit);
+        }
+        self.make_room(limit)
+    }
+
+    /// A slot without MAXLEN evicts nothing. Each eviction would add an entry to its stream, which
+    /// would cause further evictions until no other key is left.
+    #[cold]
+    fn make_room_for_changes(&mut self, args: Args<'_>, limit: u64) -> Room {
+        let (checkpoint, len_max, has_entries) = (args.get(4), args.get(5), args.len() > 6);
+        if len_max != b"0" || self.node.settings.eviction_policy().is_none() {
+            return self.make_room(limit);
+        }
+        let is_full = self.memory() + self.node.keyspace.metadata_memory() > limit;
+        let stages = || Checkpoint::decode(checkpoint).is_some_and(|it| it.staged.is_some());
+        if is_full && (has_entries || stages()) { Room::None } else { Room::Enough }
     }
 
     fn free_memory(&mut self, limit: u64) -> Room {
@@ -138,7 +163,8 @@ impl Worker {
         }
         for _ in 0..EVICTIONS_MAX {
             let keyspace = &self.node.keyspace;
-            if !self.pool.evict_one(keyspace, &mut self.writer, policy, samples) {
+            let keeps = |table, key: &[u8]| self.node.is_slot_target(table, key);
+            if !self.pool.evict_one(keyspace, &mut self.writer, policy, samples, keeps) {
                 // Another worker may have made room meanwhile.
                 self.others_bytes = None;
                 return if self.memory() <= limit { Room::Enough } else { Room::None };

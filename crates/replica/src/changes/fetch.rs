@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::sync::Arc;
 
 use trefoil_clock::{Lsn, Origin, Shards};
 use trefoil_commands::changes::{Described, Detail, Operation, describe};
@@ -25,9 +24,10 @@ use super::position::{
     await_commit, check_served, committed, flushed_slots, locate, move_to_end, not_served,
 };
 use super::records::Records;
+use super::targets::{Targets, checkpoint_slot, writes_stream_in};
 use super::{FeedError, Fetched, Query, Reading, Request, causal};
 use crate::Replica;
-use crate::change_slots::{Part, Slot, fold_id};
+use crate::change_slots::{Part, fold_id};
 use crate::slots::{HOLDINGS, SOURCE, decode_holdings, decode_source};
 use crate::wal::LogPin;
 
@@ -47,8 +47,7 @@ struct Fetch<'f, 'r> {
     replica: &'f Replica,
     reading: &'f mut Reading<'r>,
     query: &'f Query,
-    /// The slots whose streams are left out.
-    skipped: Arc<[Slot]>,
+    targets: Targets,
     part: Part,
     within: causal::Within,
     /// The last record that was read.
@@ -135,7 +134,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
             replica,
             reading,
             query,
-            skipped: Arc::default(),
+            targets: Targets::default(),
             within: replica.keyspace.holdings().map(|_| part.shards()),
             part,
             lsn,
@@ -199,9 +198,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
         may_pause: bool,
     ) -> Result<(), FeedError> {
         let start = self.lsn;
-        if self.query.skips_targets {
+        if let Some(own_id) = self.query.appending_slot {
             // A slot is in the catalog before a record up to `end` can append to its stream.
-            self.skipped = self.replica.change_slots();
+            self.targets = Targets { slots: self.replica.change_slots(), own_id };
         }
         while self.lsn < end && !self.must_stop && !(may_pause && self.is_full()) {
             let (stamp, effects) = records.next(self.replica, self.lsn, end)?;
@@ -230,6 +229,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
     fn on_record(&mut self, mut effects: &[u8]) -> Result<(), FeedError> {
         // A merge logs every deletion as a command's, so the remote effects have the cause.
         let (mut cause, mut remote) = ("command", &[][..]);
+        let appended = self.query.appending_slot.and_then(|_| checkpoint_slot(effects));
         while !effects.is_empty() {
             match Effect::decode(&mut effects)? {
                 // Slots have moved, or in the merging modes a repair has corrected a value.
@@ -248,6 +248,10 @@ impl<'f, 'r> Fetch<'f, 'r> {
                     self.put_keyless(a, "swapdb", &[("other", Detail::Number(b.into()))]);
                 }
                 Effect::Flush { table } => self.on_flush(table),
+                // A record with another replica's state can have any keys beside a checkpoint.
+                effect
+                    if appended
+                        .is_some_and(|it| cause != "sync" && writes_stream_in(&effect, it)) => {}
                 effect => {
                     self.on_effect(&effect, deletion_cause(&effect, remote).unwrap_or(cause))?;
                 }
@@ -300,6 +304,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
         if (needs_slot && !is_read(slot_of(key))) || !self.is_wanted(table, key) {
             return Ok(());
         }
+        if (cause == "sync" || self.is_syncing()) && self.is_target(table, key) {
+            return Ok(());
+        }
         let is_included = |copies: &BTreeMap<TableKey, Lsn>, lsn| {
             !copies.is_empty() && copies.get(&(table, key.into())).is_some_and(|copy| *copy >= lsn)
         };
@@ -323,10 +330,14 @@ impl<'f, 'r> Fetch<'f, 'r> {
         Ok(())
     }
 
+    /// Whether a slot with INTO reads, and any such slot appends to this key.
+    fn is_target(&self, table: Table, key: &[u8]) -> bool {
+        !self.targets.slots.is_empty() && self.targets.has(self.part.db_of(table), key)
+    }
+
     fn is_wanted(&self, table: Table, key: &[u8]) -> bool {
-        let mut targets = self.skipped.iter().flat_map(|slot| &slot.into);
         !is_internal_key(key)
-            && !targets.any(|it| it.key == key && it.db == self.part.db_of(table))
+            && (self.targets.slots.is_empty() || !self.targets.is_own(self.part.db_of(table), key))
             && self.query.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key))
             && (self.reading.may_read)(key)
     }
@@ -351,7 +362,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
             |slot| replica.sharding.table().is_none_or(|table| table.owned.has_slot(slot));
         for slot in (self.copied..copy_end).take_while(|slot| is_owned(*slot)) {
             let mut copy = self.in_gate(|| copy_slot(&replica.keyspace, slot))?;
-            copy.keys.retain(|(table, key, _)| self.is_wanted(*table, key));
+            copy.keys.retain(|(table, key, _)| {
+                self.is_wanted(*table, key) && !self.is_target(*table, key)
+            });
             count += copy.keys.len();
             extent += copy.keys.iter().map(|(.., value)| value.extent()).sum::<u64>();
             copies.push(copy);
@@ -424,8 +437,12 @@ impl<'f, 'r> Fetch<'f, 'r> {
         let Some((table, key)) = effect.key() else { return Described::Fully };
         self.begin_tx();
         let (db, is_merged) = (self.part.db_of(table), self.part.causal.is_some());
+        let is_target = self.is_target(table, key);
         describe(effect, is_merged, &mut |operation| {
-            self.events.put(db, Some(key), cause, operation);
+            // Consumers that delete what they read would otherwise keep each other busy.
+            if !(is_target && matches!(operation.op, "xdel" | "xtrim")) {
+                self.events.put(db, Some(key), cause, operation);
+            }
         })
     }
 

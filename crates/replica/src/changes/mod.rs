@@ -15,6 +15,7 @@ mod fetch;
 mod position;
 mod records;
 mod request;
+mod targets;
 
 pub use error::FeedError;
 pub use fetch::LogReader;

@@ -16,8 +16,9 @@ pub struct Query {
     pub bytes: usize,
     /// Events are RESP3 maps instead of flat arrays.
     pub is_resp3: bool,
-    /// The streams of slots with INTO are left out, so that such slots do not feed each other.
-    pub skips_targets: bool,
+    /// The id of the slot with INTO that reads. Events that would let such slots feed themselves
+    /// or each other are left out.
+    pub appending_slot: Option<u64>,
 }
 
 /// Asks a node to advance one part of a cursor.
@@ -56,7 +57,7 @@ pub struct Reading<'r> {
 
 impl Default for Query {
     fn default() -> Query {
-        Query { pattern: None, count: 1_000, bytes: 1 << 20, is_resp3: true, skips_targets: false }
+        Query { pattern: None, count: 1_000, bytes: 1 << 20, is_resp3: true, appending_slot: None }
     }
 }
 

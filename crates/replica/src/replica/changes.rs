@@ -24,6 +24,14 @@ impl Replica {
         self.change_slots.get(self.keyspace.catalog())
     }
 
+    /// Whether an existing slot appends to this key.
+    #[must_use]
+    pub fn is_slot_target(&self, table: u8, key: &[u8]) -> bool {
+        let slots = self.change_slots();
+        let mut targets = slots.iter().flat_map(|slot| &slot.into);
+        targets.any(|it| it.key == key && self.keyspace.table_of(it.db) == table)
+    }
+
     /// Tells the log which records the slots need. Call it periodically, and before log is released.
     pub fn retain_for_slots(&self) {
         let slots = self.change_slots();

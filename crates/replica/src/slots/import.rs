@@ -224,8 +224,9 @@ impl Import {
         writer.hidden = Some(SlotSet::ALL.without(table.owned).bits());
         while limit != 0 && keyspace.used_memory() > limit {
             let policy = replica.settings.eviction_policy();
-            if !policy.is_some_and(|it| self.pool.evict_one(keyspace, writer, it, EVICTION_SAMPLES))
-            {
+            let keeps = |table, key: &[u8]| replica.is_slot_target(table, key);
+            let evict = |it| self.pool.evict_one(keyspace, writer, it, EVICTION_SAMPLES, keeps);
+            if !policy.is_some_and(evict) {
                 return Err(failed("the target has reached maxmemory"));
             }
         }

@@ -275,7 +275,7 @@ fn keys_of_frozen_stripes_are_neither_expired_nor_evicted() {
     for (frozen, left) in [(stripe..stripe + 1, 1), (0..0, 0)] {
         writer.frozen = frozen;
         let policy = Policy { population: walk::Population::AllKeys, ranking: Ranking::Random };
-        Pool::default().evict_one(&keyspace, &mut writer, policy, 5);
+        Pool::default().evict_one(&keyspace, &mut writer, policy, 5, |_, _| false);
         let mut cursor = ExpiryCursor::default();
         while !expire_step(&keyspace, &mut writer, &mut cursor, 0, 1).wrapped {}
         assert_eq!(keyspace.len(0), left);

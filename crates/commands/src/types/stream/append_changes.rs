@@ -51,7 +51,7 @@ fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (key, checkpoint_key, checkpoint) = (call.key(1), call.key(2), call.arg(4));
     let (len_max, entries) = (call.unsigned(5)?, parse_entries(call.args.skip(ENTRIES_AT))?);
     if !is_checkpoint_key(checkpoint_key.bytes()) {
-        return Err(CommandError::Other("ERR the second key must begin with trefoil:changes:"));
+        return Err(CommandError::Other("ERR the second key must be trefoil:changes:{TAG}:ID"));
     }
     if checkpoint.is_empty() {
         call.txn.delete(&checkpoint_key);
@@ -70,7 +70,11 @@ fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     }
     call.txn.check_room(call.args.iter().map(<[u8]>::len))?;
     let mut last_id = last_id.unwrap_or(StreamId::MIN);
-    if !entries.is_empty() {
+    // A failed replica's append of the same staged batch may have been merged, while its
+    // checkpoint lost against a later one. A batch is atomic, so its last id stands for all.
+    let is_repeat = (call.txn.peek_stream(&key)?.zip(entries.last()))
+        .is_some_and(|(stream, (id, _))| stream.has_added(*id));
+    if !entries.is_empty() && !is_repeat {
         let mut stream = call.txn.edit_stream(&key)?;
         for (id, words) in &entries {
             last_id = if *id > last_id { *id } else { stream.next_id().ok_or(EXHAUSTED)? };

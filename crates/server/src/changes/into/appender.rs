@@ -6,7 +6,7 @@
 //!
 //! In leaderless mode, a failed replica's last write can appear after its successor has repeated
 //! it. So a batch is first committed inside the checkpoint, with its ids, and only then appended.
-//! A repeat then has the same ids and fields, and merges with the original.
+//! A repeat then has the same ids and fields, so it is skipped or merges with the original.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use trefoil_replica::change_slots::{Checkpoint, Cursor, Slot, Target};
 use trefoil_replica::changes::Query;
 use trefoil_store::stream::StreamId;
 
-use super::client::{Appended, SlotClient};
+use super::client::{Appended, RequestLimits, SlotClient, TOO_BIG};
 use super::entries;
 use super::owner::{is_responsible, uses_quorums};
 use crate::changes::reader::Reader;
@@ -28,6 +28,10 @@ use crate::clock::wall_ms;
 
 const READ_TIMEOUT: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// A batch that is too large is costly to build, and stays too large until a limit changes.
+const RETRY_TOO_BIG_AFTER: Duration = Duration::from_secs(60);
+/// A batch is read up to this fraction of a command's limit. Entries are larger than their events.
+const BATCHES_PER_COMMAND: u64 = 8;
 /// Shorter failures, such as those of a failover, are not logged.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,6 +71,7 @@ pub(super) fn run(node: &Arc<Node>, slot: &Slot, is_stopping: &AtomicBool) {
     let mut appender = Appender::new(node, slot, target, is_stopping);
     let (name, mut failing_since, mut logged) = (&slot.name, None, None);
     while appender.is_needed() {
+        let limits = RequestLimits::of(node);
         let result = catch_unwind(AssertUnwindSafe(|| appender.step()));
         let result = result.unwrap_or_else(|_| Err("internal error; see the server log".into()));
         node.slot_errors.set(slot.id, result.clone().err());
@@ -78,12 +83,19 @@ pub(super) fn run(node: &Arc<Node>, slot: &Slot, is_stopping: &AtomicBool) {
             continue;
         };
         let code = error.split(' ').next().map(str::to_owned);
-        if failing_since.get_or_insert_with(Instant::now).elapsed() >= LOG_AFTER && logged != code {
+        let is_too_big = code.as_deref() == Some(TOO_BIG);
+        let is_lasting = failing_since.get_or_insert_with(Instant::now).elapsed() >= LOG_AFTER;
+        if (is_lasting || is_too_big) && logged != code {
             tracing::warn!("changes slot {name} cannot append to its stream, retrying: {error}");
             logged = code;
         }
         appender.cursor = appender.stored.clone();
+        let retry_at = Instant::now() + if is_too_big { RETRY_TOO_BIG_AFTER } else { RETRY_AFTER };
         thread::sleep(RETRY_AFTER);
+        while Instant::now() < retry_at && RequestLimits::of(node) == limits && appender.is_needed()
+        {
+            thread::sleep(RETRY_AFTER);
+        }
     }
     node.slot_errors.set(slot.id, None);
     if appender.is_in_same_role()
@@ -190,8 +202,10 @@ impl<'a> Appender<'a> {
 
     /// Advances `cursor`, and returns the events that it has passed, in RESP2.
     fn read(&mut self) -> Result<Vec<u8>, String> {
-        let pattern = self.slot.pattern.clone();
-        let query = Query { pattern, is_resp3: false, skips_targets: true, ..Query::default() };
+        let (pattern, appending_slot) = (self.slot.pattern.clone(), Some(self.slot.id));
+        let mut query = Query { pattern, is_resp3: false, appending_slot, ..Query::default() };
+        let share = RequestLimits::of(self.node).command / BATCHES_PER_COMMAND;
+        query.bytes = query.bytes.min(share as usize);
         let Some(reader) = &mut self.reader else { return Ok(Vec::new()) };
         let is_cancelled = || self.is_stopping.load(Relaxed);
         let batch = reader.read(&mut self.cursor, &query, Some(READ_TIMEOUT), is_cancelled);
@@ -237,9 +251,11 @@ impl<'a> Appender<'a> {
         } else {
             let Checkpoint { version, cursor, staged } =
                 Checkpoint::decode(bytes).ok_or(MALFORMED)?;
-            // SWAPDB can bring back an older checkpoint.
+            // SWAPDB can bring back an older checkpoint. At first, `stored` is the acknowledged
+            // cursor. With shards, that can be ahead of entries which an asynchronous failover
+            // has discarded, and these must be appended again.
             let is_older = self.node.regions.is_none()
-                && self.version.is_some()
+                && (self.version.is_some() || self.node.sharding.table().is_none())
                 && cursor.is_covered_by(&self.stored);
             if !is_older {
                 (self.stored, self.staged) = (cursor, staged);

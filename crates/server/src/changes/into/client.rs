@@ -18,6 +18,7 @@ use trefoil_transport::socket::Transport;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
 use super::owner::uses_quorums;
+use crate::node_client::can_connect_as;
 
 /// A waiting call checks this often whether the node is stopping.
 const POLL: Duration = Duration::from_millis(100);
@@ -25,6 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 16 << 10;
 /// No checkpoint has this version, so a write that expects it only reads.
 const NO_VERSION: &[u8] = b"?";
+/// The code of the error for a batch that exceeds the [`RequestLimits`].
+pub(super) const TOO_BIG: &str = "TOOBIG";
 
 static MAILBOXES: OnceLock<Arc<Mailboxes>> = OnceLock::new();
 
@@ -34,6 +37,41 @@ pub(super) enum Appended {
     Done(StreamId),
     /// Nothing was written, because this is the stored checkpoint. It is empty if there is none.
     Differs(Vec<u8>),
+}
+
+/// The node closes a connection whose request exceeds one of these sizes in bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct RequestLimits {
+    pub(super) command: u64,
+    argument: u64,
+}
+
+impl RequestLimits {
+    pub(super) fn of(node: &Node) -> RequestLimits {
+        RequestLimits {
+            command: node.settings.client_query_buffer_limit.load(Relaxed),
+            argument: node.settings.proto_max_bulk_len.load(Relaxed),
+        }
+    }
+
+    fn check(self, words: &[&[u8]]) -> Result<(), String> {
+        // In RESP, a length is a line of a type byte, its digits and CRLF.
+        let line = |len: u64| u64::from(len.checked_ilog10().unwrap_or(0)) + 4;
+        let lens = words.iter().map(|word| word.len() as u64);
+        let longest = lens.clone().max().unwrap_or(0);
+        let total = line(words.len() as u64) + lens.map(|len| line(len) + len + 2).sum::<u64>();
+        let sizes = [
+            ("client-query-buffer-limit", total, self.command),
+            ("proto-max-bulk-len", longest, self.argument),
+        ];
+        match sizes.into_iter().find(|(_, size, limit)| size > limit) {
+            Some((name, size, limit)) => Err(format!(
+                "{TOO_BIG} the next batch needs {size} bytes, but {name} is {limit}; raise it on \
+                 every node"
+            )),
+            None => Ok(()),
+        }
+    }
 }
 
 /// It connects on demand. An error is the text of an error reply or of a failed connection.
@@ -50,8 +88,17 @@ pub(crate) fn install_mailboxes(mailboxes: &Arc<Mailboxes>) {
     MAILBOXES.get_or_init(|| Arc::clone(mailboxes));
 }
 
-/// Fails unless the key of a new slot is a stream or does not exist.
+/// Fails unless the key of a new slot is a stream or does not exist, and the slot can log in to
+/// the other nodes that it needs.
 pub(in crate::changes) fn check_stream(node: &Node, target: &Target) -> Result<(), FeedError> {
+    let needs_peers = node.sharding.table().is_some() || uses_quorums(node);
+    if needs_peers && !can_connect_as(node, &target.user) {
+        return Err(FeedError::Invalid(format!(
+            "a slot with INTO cannot log in to other nodes as user {} from aclfile; set \
+             peer-secret or peer TLS on every node, or use a user created with ACL SETUSER",
+            target.user.escape_ascii()
+        )));
+    }
     match SlotClient::new(node, 0, target, &AtomicBool::new(false)).load() {
         Err(error) if error.starts_with("WRONGTYPE") => Err(FeedError::NotStream),
         // With `follower-writes moved`, a node cannot look at keys that it does not store.
@@ -118,6 +165,7 @@ impl<'c> SlotClient<'c> {
         let mut words: Vec<&[u8]> =
             vec![b"CHANGES.APPEND", key, &beside, expected, checkpoint, len_max.as_bytes()];
         words.extend(entries.iter().map(Vec::as_slice));
+        RequestLimits::of(self.node).check(&words)?;
         self.call(&words)
     }
 

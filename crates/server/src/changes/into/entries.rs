@@ -6,9 +6,15 @@ use trefoil_wire::resp::client::{Value, decode};
 /// Generated ids name their writer in the last six digits. These ids have zeros there.
 const SEQ_STEP: u64 = 1_000_000;
 
-/// The first id for a batch that is staged now.
+/// A batch begins up to this many steps after the first free id.
+const OFFSET_MAX: u64 = 1 << 24;
+
+/// The first id for a batch that is staged now. CHANGES.APPEND recognizes a repeated batch by its
+/// ids, so a random offset keeps them apart from those of the stream's other writers.
 pub(super) fn first_id(last: StreamId, now_ms: u64) -> StreamId {
-    if now_ms > last.ms { StreamId { ms: now_ms, seq: 0 } } else { id_after(last) }
+    let free = if now_ms > last.ms { StreamId { ms: now_ms, seq: 0 } } else { last };
+    let offset = rand::random::<u64>() % OFFSET_MAX * SEQ_STEP;
+    id_after(StreamId { seq: free.seq.saturating_add(offset), ..free })
 }
 
 fn id_after(id: StreamId) -> StreamId {

@@ -71,6 +71,14 @@ impl Stream {
         })
     }
 
+    /// Whether an entry with this id is known to have been added: it exists, or it is the last one
+    /// that some source has added or deleted.
+    #[must_use]
+    pub fn has_added(&self, id: StreamId) -> bool {
+        let names = |(_, one): &(Source, Counters)| one.last_id == id || one.max_deleted_id == id;
+        id != StreamId::MIN && (self.entry(id).is_some() || self.counters.iter().any(names))
+    }
+
     /// The id of the first entry, or `0-0`.
     #[must_use]
     pub fn first_id(&self) -> StreamId {
