@@ -86,16 +86,19 @@ impl<D: Disk> Reseed<D> {
     pub fn begin(disk: &D, with: &Replacement) -> Result<Reseed<D>, ReseedError> {
         // An earlier attempt may have staged the log of another snapshot.
         staging::discard(disk)?;
+        let begun = Reseed::stage_and_mark(disk, with);
+        if begun.is_err() && !is_reseeding(disk).unwrap_or(true) {
+            // The first error is the one to report. The next start or attempt removes any files that remain.
+            _ = staging::discard(disk);
+        }
+        begun
+    }
+
+    fn stage_and_mark(disk: &D, with: &Replacement) -> Result<Reseed<D>, ReseedError> {
         let (mut seed, mut older) = (None, OlderRecords::default());
         if let Some(part) = &with.part {
             older = staging::detach(disk, part, with.identity)?;
-            match own(disk, part, with.identity) {
-                Ok(snapshot) => seed = Some((part.clone(), snapshot.end_lsn)),
-                Err(error) => {
-                    staging::discard(disk)?;
-                    return Err(error.into());
-                }
-            }
+            seed = Some((part.clone(), own(disk, part, with.identity)?.end_lsn));
         }
         let aside = match with.old {
             OldData::Aside => Some(aside::unused_number(disk)?),
@@ -129,6 +132,11 @@ impl<D: Disk> Reseed<D> {
             Some((part, _)) if !disk.list()?.contains(part) => {
                 let name = snapshot.as_ref().map_or("", |snapshot| &snapshot.name);
                 disk.open(name)?;
+                // The name may not be durable yet. If a crash undid it, the next start would take the published
+                // segments for old data.
+                if staging::has_files(&disk)? {
+                    disk.sync_dir()?;
+                }
             }
             seed => {
                 aside::clear(&disk, marker.aside, seed.as_ref().map(|(part, _)| part.as_str()))?;
@@ -158,12 +166,16 @@ pub fn is_reseeding<D: Disk>(disk: &D) -> io::Result<bool> {
     Marker::is_there(disk)
 }
 
-/// Completes a replacement that was begun: the first thing that a start does. `None`: there was none.
+/// Completes a replacement that was begun: the first thing that a start does. `None`: there was none, and
+/// any log that was staged for one is removed.
 pub fn resume_if_interrupted<D: Disk>(
     disk: &D,
     adopt: impl FnOnce(Identity) -> io::Result<()>,
 ) -> Result<Option<Reseeded>, ReseedError> {
-    let Some(marker) = Marker::read(disk)? else { return Ok(None) };
+    let Some(marker) = Marker::read(disk)? else {
+        staging::discard(disk)?;
+        return Ok(None);
+    };
     let identity = marker.identity;
     let older = OlderRecords::default();
     let snapshot = Reseed { disk: disk.clone(), marker, older }.finish(adopt)?;

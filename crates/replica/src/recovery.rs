@@ -166,7 +166,8 @@ pub fn load_into<D: Disk>(
     }
     // An older snapshot and its log give a past state of the data, but not necessarily the latest.
     let is_newest = rejected.is_empty() && voided.is_empty();
-    let Epochs { table: epochs, next: next_epoch } = Epochs::find(&disk, &snapshot.epochs, &log)?;
+    let Epochs { table: epochs, next: next_epoch } =
+        Epochs::find(&disk, &snapshot.epochs, seed_end, &log)?;
     let cause = match epochs.last() {
         None => EpochCause::FirstStart,
         Some(last) if last.leader != options.identity.node => EpochCause::Grant,

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_log::{
-    ArchiveError, Disk, OldData, OlderRecords, Replacement, Reseed, WriteError, Writer,
-    is_reseeding,
+    ArchiveError, Disk, OldData, OlderRecords, Replacement, Reseed, SnapshotReader, WriteError,
+    Writer, is_reseeding, list_snapshots, seeded_until,
 };
 use trefoil_store::record::codec::TABLES;
 
@@ -110,7 +110,7 @@ fn carry_out<D: Disk>(
     }
 }
 
-fn cut<D: Disk>(
+pub(crate) fn cut<D: Disk>(
     to: Lsn,
     rebuild: bool,
     driver: &mut LogDriver<D>,
@@ -124,7 +124,9 @@ fn cut<D: Disk>(
     if !leaves_something && !rebuild {
         return Ok(Outcome::NeedsRebuild);
     }
-    if let Err(error) = archive(to, driver, (replica, disk)) {
+    // The log that came with an abandoned seed has not diverged. If in doubt, archive it too.
+    let seed_start = incomplete_seed_start(disk, driver.writer_mut().appended(stream()));
+    if let Err(error) = archive(to.max(seed_start.unwrap_or(to)), driver, (replica, disk)) {
         return Ok(Outcome::Failed(error.to_string()));
     }
     if !leaves_something {
@@ -142,6 +144,13 @@ fn cut<D: Disk>(
     }
     driver.continue_after(to);
     Ok(Outcome::Done)
+}
+
+/// The start of the snapshot from another node, if the log, which ends at `end`, has not reached that snapshot's end.
+fn incomplete_seed_start<D: Disk>(disk: &D, end: Lsn) -> Option<Lsn> {
+    let seed_end = seeded_until(disk).ok()?.filter(|seed_end| end < *seed_end)?;
+    let seed = list_snapshots(disk).ok()?.into_iter().find(|it| it.end_lsn == seed_end)?;
+    Some(SnapshotReader::open(disk, &seed.name).ok()?.header().start_lsn)
 }
 
 /// Archives the records after `to`, which are about to be truncated.

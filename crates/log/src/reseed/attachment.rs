@@ -20,6 +20,8 @@ use crate::writer::{LogLayout, WrittenEnd};
 const MAGIC: [u8; 8] = *b"TREFOILA";
 /// The two counts, the CRC and the magic.
 const FIXED_BYTES: u64 = 20;
+/// Limits the memory that damaged counts can claim. Enough for half a million segments.
+const TRAILER_BYTES_MAX: u64 = 4 << 20;
 
 /// The bytes that a sender appends to a snapshot.
 #[derive(Clone, Debug)]
@@ -48,9 +50,14 @@ impl Attachment {
         let first = all
             .iter()
             .position(|it| is_newest(it) || it.range(stream).is_some_and(|it| it.last > after))?;
-        let last = all
-            .iter()
-            .rposition(|it| it.range(stream).map_or(is_newest(it), |range| range.first <= start))?;
+        // A newest segment without a range is needed only if no other one has the record `start`.
+        let is_covered = all.iter().any(|it| {
+            let valid_up_to = layout.voids.end_of(stream, it.first_seq);
+            it.range(stream).is_some_and(|range| range.last.min(valid_up_to) >= start)
+        });
+        let last = all.iter().rposition(|it| {
+            it.range(stream).map_or(is_newest(it) && !is_covered, |range| range.first <= start)
+        })?;
         let bytes = |it: &SegmentInfo| if is_newest(it) { written.bytes } else { it.bytes };
         let segments: Vec<_> =
             all.get(first..=last)?.iter().map(|it| (it.name(), bytes(it))).collect();
@@ -62,7 +69,7 @@ impl Attachment {
         trailer.extend([segments.len() as u32, voids.len() as u32].map(u32::to_le_bytes).concat());
         trailer.extend(crc32c(&trailer).to_le_bytes());
         trailer.extend(MAGIC);
-        Some(Attachment { segments, trailer })
+        (trailer.len() as u64 <= TRAILER_BYTES_MAX).then_some(Attachment { segments, trailer })
     }
 
     /// Its size.
@@ -113,7 +120,8 @@ impl Attached {
         };
         let Some((segments, voids)) = counts(&read_last(FIXED_BYTES)?) else { return Ok(None) };
         let trailer_bytes = 8 * segments + 16 * voids + FIXED_BYTES;
-        let Some(end) = size.checked_sub(trailer_bytes) else { return Ok(None) };
+        let end = size.checked_sub(trailer_bytes).filter(|_| trailer_bytes <= TRAILER_BYTES_MAX);
+        let Some(end) = end else { return Ok(None) };
         Ok(Attached::decode(&read_last(trailer_bytes)?, (segments, voids), end, stream))
     }
 

@@ -76,6 +76,10 @@ pub(super) fn publish<D: Disk>(disk: &D) -> io::Result<()> {
     for_each_staged(disk, |name| disk.rename(&staged(name), name))
 }
 
+pub(super) fn has_files<D: Disk>(disk: &D) -> io::Result<bool> {
+    Ok(!Staged(disk.clone()).list()?.is_empty())
+}
+
 fn for_each_staged<D: Disk>(disk: &D, change: impl Fn(&str) -> io::Result<()>) -> io::Result<()> {
     let names = Staged(disk.clone()).list()?;
     names.iter().try_for_each(|name| change(name))?;
@@ -98,6 +102,13 @@ impl<D: Disk> Stager<'_, D> {
     }
 
     fn run(mut self, part: &str, attached: &Attached) -> io::Result<OlderRecords> {
+        // The margin covers the unused rest of the last segment, and a spare.
+        let bytes: u64 = attached.segments.iter().map(|it| it.end - it.start).sum();
+        let (needed, available) = (bytes + 2 * self.options.segment_bytes, self.disk.available()?);
+        if available < needed {
+            let cause = format!("it needs {needed} bytes of disk space, and {available} are free");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, cause));
+        }
         for segment in &attached.segments {
             if !self.copy(self.disk.open(part)?, segment.clone(), &attached.voids)? {
                 self.older.error = Some(io::Error::other("a segment was missing or damaged"));
@@ -134,15 +145,21 @@ impl<D: Disk> Stager<'_, D> {
     /// Appends a run. After a gap the log starts again, because only the newest records connect to the snapshot.
     fn append(&mut self, run: Run<'_>) -> io::Result<()> {
         let (stream, first, epoch) = (self.stream(), run.header.base_lsn, run.header.epoch);
+        let last = run.header.last_lsn();
+        let entry_of = |lsn| self.header.epochs.iter().rev().find(|entry| entry.first_lsn <= lsn);
+        let entry = entry_of(first).filter(|it| it.epoch == epoch && entry_of(last) == Some(*it));
+        let Some(&entry) = entry else {
+            let cause =
+                format!("the snapshot does not list records {first} to {last} in epoch {epoch}");
+            return Err(io::Error::other(cause));
+        };
         let log = match self.log.take().filter(|(it, _)| it.appended(stream).next() == first) {
             Some(log) => log,
             None => (self.start_at(first)?, None),
         };
         let (writer, noted) = self.log.insert(log);
         if noted.replace(epoch) != Some(epoch) {
-            let entry = self.header.epochs.iter().find(|entry| entry.epoch == epoch);
-            let unknown = || io::Error::other(format!("the snapshot does not list epoch {epoch}"));
-            let (shard, entry) = (self.header.shard, *entry.ok_or_else(unknown)?);
+            let shard = self.header.shard;
             let note = Note::EpochStart { shard, entry, cause: EpochCause::Grant };
             writer.append_note(&note).map_err(io::Error::other)?;
         }

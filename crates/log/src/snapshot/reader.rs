@@ -90,6 +90,24 @@ impl<F: DiskFile> SnapshotReader<F> {
         Ok((header.ok_or(SnapshotError::Header)?, header_bytes as u64))
     }
 
+    /// The size of the snapshot at the start of a file that may have further bytes. Reads the heads of the pieces only.
+    ///
+    /// # Errors
+    /// The file does not reach the snapshot's footer, or is damaged.
+    pub fn measure(file: &F) -> Result<u64, SnapshotError> {
+        let (_, mut offset) = SnapshotReader::read_header(file)?;
+        loop {
+            let footer = read_exactly(file, offset, FOOTER_BYTES)?;
+            if footer.as_deref().and_then(SnapshotFooter::decode).is_some() {
+                return Ok(offset + FOOTER_BYTES as u64);
+            }
+            let head = read_exactly(file, offset, PIECE_HEAD_BYTES)?;
+            let (_, len) =
+                head.as_deref().and_then(PieceHead::decode).ok_or(SnapshotError::Footer)?;
+            offset += PIECE_HEAD_BYTES as u64 + u64::from(len);
+        }
+    }
+
     /// What it says about itself at its start.
     pub fn header(&self) -> &SnapshotHeader {
         &self.header

@@ -121,6 +121,10 @@ fn check_installed(disk: &FaultDisk, first: Option<u64>) {
     assert!(!names.iter().any(|name| name.starts_with("incoming")), "{names:?}");
 }
 
+fn has_staged_files(disk: &FaultDisk) -> bool {
+    disk.list().expect("a listing").iter().any(|name| name.starts_with("incoming-"))
+}
+
 #[test]
 fn the_new_log_has_the_valid_records_from_any_position_to_the_start() {
     let sender = Sender::new();
@@ -214,7 +218,7 @@ fn the_power_may_fail_at_every_step() {
         resume_if_interrupted(&disk, |_| Ok(())).expect("it is completed");
         if list_snapshots(&disk).expect("a listing").is_empty() {
             assert_eq!(recover_all(&disk).0.len(), 10);
-            // The next snapshot does not inherit the staged segments.
+            assert!(!has_staged_files(&disk));
             receive(&disk, &sender.snapshot);
             assert_eq!(install(&disk).expect("installed"), (None, false));
             check_installed(&disk, None);
@@ -235,4 +239,58 @@ fn a_seed_is_not_truncated_before_its_end_even_with_the_whole_log() {
     let writer = Writer::open(disk, follower(), log.end, crate::fixture::options()).expect("open");
     let can_truncate = |lsn| writer.can_truncate(SHARD, Lsn(lsn)).expect("a listing");
     assert_eq!([START, 209, 210].map(can_truncate), [false, false, true]);
+}
+
+#[test]
+fn a_newest_segment_without_records_does_not_extend_the_attachment() {
+    let mut sender = Sender::new();
+    (0..40).for_each(|_| append(&mut sender.writer, 5, RECORD_BYTES).expect("appended"));
+    sender.writer.sync().expect("synced");
+    let before = sender.select(150).expect("older records").bytes();
+    sender.writer = open(&sender.disk, recover_all(&sender.disk).1);
+    let entry = EpochEntry { epoch: Epoch(2), leader: NodeId(7), first_lsn: Lsn(451) };
+    let cause = trefoil_log::EpochCause::DirtyRestart;
+    sender.writer.append_note(&Note::EpochStart { shard: SHARD, entry, cause }).expect("appended");
+    sender.writer.sync().expect("synced");
+    assert!(sender.writer.layout().segments.last().is_some_and(|it| it.ranges.is_empty()));
+    assert_eq!(sender.select(150).expect("older records").bytes(), before);
+}
+
+#[test]
+fn without_room_for_a_second_copy_only_the_snapshot_is_installed() {
+    let disk = receiver(&Sender::new().send(0));
+    let size = |name: &String| disk.open(name).and_then(|file| file.size()).expect("there");
+    let used: u64 = disk.list().expect("a listing").iter().map(size).sum();
+    disk.plan(FaultPlan { capacity_bytes: Some(used + 10_000), ..FaultPlan::default() });
+    assert_eq!(install(&disk).expect("installed"), (None, true));
+    check_installed(&disk, None);
+}
+
+#[test]
+fn a_failure_before_the_marker_leaves_no_staged_files() {
+    let (bytes, mut failed) = (Sender::new().send(0), 0);
+    for sync in 1..60 {
+        let disk = receiver(&bytes);
+        disk.plan(FaultPlan { fail_sync: Some(disk.syncs_done() + sync), ..FaultPlan::default() });
+        if install(&disk).is_err() && !trefoil_log::is_reseeding(&disk).expect("a listing") {
+            assert!(!has_staged_files(&disk), "sync {sync}");
+            failed += 1;
+        }
+    }
+    assert!(failed > 1);
+}
+
+#[test]
+fn records_that_contradict_the_epochs_of_the_snapshot_are_not_installed() {
+    let mut sender = Sender::new();
+    let name = list_snapshots(&sender.disk).expect("a listing").remove(0).name;
+    let reader = trefoil_log::SnapshotReader::open(&sender.disk, &name).expect("valid");
+    let (mut header, disk) = (reader.header().clone(), FaultDisk::new());
+    header.epochs.push(EpochEntry { epoch: Epoch(2), leader: NodeId(7), first_lsn: Lsn(START) });
+    let file = SnapshotWriter::create(disk.clone(), &header).expect("created");
+    let name = file.finish(reader.footer().end).expect("finished");
+    sender.snapshot = disk.contents(&name).expect("there");
+    let disk = receiver(&sender.send(0));
+    assert_eq!(install(&disk).expect("installed"), (None, true));
+    check_installed(&disk, None);
 }

@@ -20,15 +20,24 @@ pub(super) struct Epochs {
 }
 
 impl Epochs {
+    /// `seed_end` is the end of the snapshot if it came from another node, and otherwise zero.
     pub(super) fn find<D: Disk>(
         disk: &D,
         of_snapshot: &[EpochEntry],
+        seed_end: Lsn,
         log: &Recovered,
     ) -> std::io::Result<Epochs> {
         let mut table = EpochTable::default();
         // The log lists every epoch from its first epoch note onward.
         for entry in of_snapshot.iter().chain(log.epochs.get(&SHARD).into_iter().flatten()) {
             continue_with(&mut table, *entry);
+        }
+        // A seed reflects records that the log does not have yet, so the log's notes must not displace their epochs.
+        let end = log.end.positions.get(stream());
+        for entry in of_snapshot.iter().filter(|entry| end < seed_end && end < entry.first_lsn) {
+            if table.last().is_none_or(|last| last.epoch < entry.epoch) {
+                table.push(*entry);
+            }
         }
         let mut highest = log.highest_epoch.max(highest_snapshot_epoch(disk)?);
         highest = highest.max(used_epoch(disk)?);

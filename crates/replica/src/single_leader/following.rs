@@ -330,7 +330,7 @@ impl<D: Disk> Peers<D> {
         else {
             return;
         };
-        let Some(incoming) = &following.incoming else { return };
+        let Some(incoming) = &mut following.incoming else { return };
         match incoming.write(offset, chunk.bytes) {
             Ok(()) => {
                 let written = offset + chunk.bytes.len() as u64;

@@ -172,6 +172,8 @@ impl<D: Disk> Peers<D> {
 /// The file of a snapshot being received.
 pub(super) struct Incoming<D: Disk> {
     file: D::File,
+    /// The attached log could not be stored, so all further bytes are ignored.
+    drops_attachment: bool,
 }
 
 impl<D: Disk> Incoming<D> {
@@ -183,16 +185,67 @@ impl<D: Disk> Incoming<D> {
                 return Err(io::Error::other("the partial snapshot is shorter than expected"));
             }
             file.truncate(keep)?;
-            return Ok(Incoming { file });
+            return Ok(Incoming { file, drops_attachment: false });
         }
         match disk.remove(INCOMING) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        Ok(Incoming { file: disk.create(INCOMING)? })
+        Ok(Incoming { file: disk.create(INCOMING)?, drops_attachment: false })
     }
 
-    pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        write_all_at(&self.file, bytes, offset).map_err(|partial| partial.source)
+    /// Stores a chunk. If a write fails after the snapshot's end, the file is cut back to the plain snapshot and the
+    /// transfer continues, so that a lack of room for the attached log cannot prevent the full sync.
+    pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if self.drops_attachment {
+            return Ok(());
+        }
+        let Err(partial) = write_all_at(&self.file, bytes, offset) else { return Ok(()) };
+        let error = partial.source;
+        let Ok(snapshot_bytes) = SnapshotReader::measure(&self.file) else { return Err(error) };
+        self.file.truncate(snapshot_bytes)?;
+        self.drops_attachment = true;
+        tracing::warn!(
+            "cannot store the log that came with the snapshot: {error}. Change slots that lag are \
+             lost on this node; let them catch up before it becomes the leader"
+        );
+        Ok(())
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use trefoil_clock::{ClusterId, Hlc, Identity, NodeId};
+    use trefoil_log::{
+        FaultDisk, FaultPlan, FormatVersion, SnapshotEnd, SnapshotHeader, SnapshotWriter,
+    };
+
+    use super::*;
+    use crate::data_dir::SHARD;
+
+    #[test]
+    fn a_transfer_needs_room_only_for_the_snapshot() {
+        let header = SnapshotHeader {
+            version: FormatVersion::V3,
+            identity: Identity { node: NodeId(1), cluster: ClusterId(2) },
+            shard: SHARD,
+            start_lsn: Lsn::ZERO,
+            start_hlc: Hlc(0),
+            epochs: Vec::new(),
+        };
+        let sender = FaultDisk::new();
+        let writer = SnapshotWriter::create(sender.clone(), &header).expect("room");
+        let name = writer.finish(SnapshotEnd { lsn: Lsn::ZERO, hlc: Hlc(0) }).expect("room");
+        let snapshot = sender.contents(&name).expect("the snapshot");
+        let sent = [snapshot.clone(), vec![7; 200]].concat();
+        for room in 1..sent.len() {
+            let disk = FaultDisk::new();
+            disk.plan(FaultPlan { capacity_bytes: Some(room as u64), ..FaultPlan::default() });
+            let mut incoming = Incoming::open(&disk, 0).expect("an empty file");
+            let mut chunks = (0..).step_by(50).zip(sent.chunks(50));
+            let received = chunks.try_for_each(|(offset, chunk)| incoming.write(offset, chunk));
+            assert_eq!(received.is_ok(), room >= snapshot.len(), "{room} bytes");
+            assert!(received.is_err() || disk.contents(INCOMING).expect("the file") == snapshot);
+        }
     }
 }

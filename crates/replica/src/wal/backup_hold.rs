@@ -46,7 +46,10 @@ impl BackupHold {
             let extra = extra_segments(*held, needed_after, segments());
             extra.map(|it| it.bytes).sum::<u64>() <= self.bytes_max.load(Relaxed)
         };
-        held.into_iter().filter(fits).fold(needed_after, Lsn::min)
+        held.into_iter()
+            .filter(|held| *held < needed_after)
+            .filter(fits)
+            .fold(needed_after, Lsn::min)
     }
 }
 

@@ -101,7 +101,11 @@ fn oldest_within<'s, I: Iterator<Item = &'s SegmentInfo>>(
         let extra = extra_segments(*held, needed_after, segments()).skip(1);
         extra.map(|it| it.bytes).sum::<u64>() <= bytes_max
     };
-    positions.into_iter().filter(fits).fold(needed_after, Lsn::min)
+    positions
+        .into_iter()
+        .filter(|held| *held < needed_after)
+        .filter(fits)
+        .fold(needed_after, Lsn::min)
 }
 
 #[cfg(test)]
@@ -133,6 +137,14 @@ mod tests {
     fn a_slot_within_the_limit_keeps_its_segment_even_if_that_is_larger() {
         assert_eq!(retained_after(&[39], 50), 39);
         assert_eq!(retained_after(&[29], 150), 29);
+    }
+
+    #[test]
+    fn slots_that_hold_nothing_back_cost_no_walk_of_the_segments() {
+        let hold = ChangesHold::default();
+        hold.set_slots(vec![Lsn(42), Lsn(50)], 100);
+        let segments = || -> std::slice::Iter<'static, SegmentInfo> { panic!("walked") };
+        assert_eq!(hold.apply(Lsn(42), segments), Lsn(42));
     }
 
     #[test]

@@ -1,6 +1,10 @@
 //! Recovery from a snapshot that came with the log from before its start.
 
-use trefoil_log::{Attachment, OldData, Replacement, Reseed, write_all_at};
+use trefoil_clock::EpochEntry;
+use trefoil_log::{
+    Attachment, OldData, Replacement, Reseed, SnapshotEnd, SnapshotReader, SnapshotWriter,
+    list_diverged, write_all_at,
+};
 
 use super::*;
 use crate::data_dir::INCOMING;
@@ -50,4 +54,59 @@ fn only_slots_within_the_limit_get_older_records() {
     assert_eq!(oldest(&[190, 3], 8 << 10), Some(190));
     assert_eq!(oldest(&[3], 8 << 10), None);
     assert_eq!(oldest(&[200], 1 << 20), None);
+}
+
+/// A node with a seed from record 200 to 210 and no later log. A new epoch starts at record 201.
+fn with_incomplete_seed(is_attached: bool) -> FaultDisk {
+    let mut leader = Life::begin(&FaultDisk::new()).expect("an empty disk");
+    let _pin = leader.replica.log.pin(Lsn::ZERO);
+    (0..200_u8).for_each(|value| leader.put(b"a", &[value; 50]));
+    let name = leader.save();
+    let mut header = SnapshotReader::open(&leader.disk, &name).expect("valid").header().clone();
+    header.epochs.push(EpochEntry { epoch: Epoch(5), leader: NodeId(9), first_lsn: Lsn(201) });
+    let (scratch, end) = (FaultDisk::new(), SnapshotEnd { lsn: Lsn(210), hlc: header.start_hlc });
+    let name = SnapshotWriter::create(scratch.clone(), &header).expect("room").finish(end);
+    let mut bytes = scratch.contents(&name.expect("room")).expect("the snapshot");
+    if is_attached {
+        let log = &leader.replica.log;
+        let (written, layout) = (log.written_end().expect("a log"), log.changes_hold.layout());
+        let attachment = Attachment::select(&layout, &written, stream(), (Lsn::ZERO, Lsn(200)));
+        let (attachment, start) = (attachment.expect("older records"), bytes.len());
+        let mut filled = 0;
+        bytes.resize(start + attachment.bytes() as usize, 0);
+        while start + filled < bytes.len() {
+            filled += attachment.read(&leader.disk, &mut bytes[start + filled..], filled as u64);
+        }
+    }
+    let disk = FaultDisk::new();
+    write_all_at(&disk.create(INCOMING).expect("room"), &bytes, 0).expect("room");
+    let (part, identity) = (Some(INCOMING.into()), options().identity);
+    let with = Replacement { part, identity, used_epoch: Epoch(1), old: OldData::Remove };
+    let reseed = Reseed::begin(&disk, &with).expect("a healthy disk");
+    assert_eq!(reseed.older_records().first, is_attached.then_some(Lsn(1)));
+    reseed.finish(|_| Ok(())).expect("a healthy disk");
+    disk
+}
+
+#[test]
+fn older_records_do_not_change_the_epochs_of_an_incomplete_seed() {
+    let [plain, attached] = [false, true].map(|is_attached| {
+        let replica = Replica::for_tests(crate::host::NoHost);
+        let loaded = load_into(&replica.keyspace, with_incomplete_seed(is_attached), &options());
+        loaded.expect("a seed").report.epochs
+    });
+    assert_eq!(plain.entry_of(Lsn(210)).map(|entry| entry.epoch), Some(Epoch(5)));
+    assert_eq!(attached, plain);
+}
+
+#[test]
+fn abandoning_an_incomplete_seed_does_not_archive_the_older_records() {
+    let (disk, replica) = (with_incomplete_seed(true), Replica::for_tests(crate::host::NoHost));
+    let loaded = load_into(&replica.keyspace, disk.clone(), &options()).expect("a seed");
+    let (queue, epoch) = (Arc::clone(&replica.log), loaded.report.epoch);
+    let mut driver = LogDriver::new(queue, loaded.writer, epoch, Box::new(|_| {}));
+    let place = (&*replica, &disk);
+    let outcome = crate::wal_tasks::cut(Lsn::ZERO, true, &mut driver, place, &mut options());
+    assert!(matches!(outcome, Ok(crate::wal::Outcome::Reloaded(_))));
+    assert!(list_diverged(&disk).expect("a listing").is_empty());
 }
