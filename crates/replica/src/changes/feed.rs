@@ -179,7 +179,14 @@ impl Round<'_> {
     ) -> Result<(), FeedError> {
         if let Some((source, end)) = parts[at].awaits {
             match parts.iter().find(|part| part.log == source) {
-                Some(part) if part.position >= end => parts[at].awaits = None,
+                Some(part) if part.position >= end => {
+                    if part.position.epoch > end.epoch
+                        && let Err(error) = self.check_migration(table, &parts[at], source)
+                    {
+                        return self.defer(error);
+                    }
+                    parts[at].awaits = None;
+                }
                 // The source may have advanced in this round, or will report its own error.
                 Some(_) => return Ok(()),
                 None => return self.defer(FeedError::NoShard(source)),
@@ -215,6 +222,26 @@ impl Round<'_> {
             }
             Err(error) if error.is_transient() && !is_needed() => Ok(()),
             Err(error) => self.defer(error),
+        }
+    }
+
+    /// Fails if a failover of `source` has lost records whose writes moved to the part's shard.
+    fn check_migration(
+        &mut self,
+        table: Option<&SlotTable>,
+        part: &Part,
+        source: u32,
+    ) -> Result<(), FeedError> {
+        let request = Request { part: part.clone(), query: None, copied: self.copied, copy_end: 0 };
+        let mut ask = |shard| {
+            let leader = table.and_then(|table| table.leaders.get(&ShardId(shard)));
+            let node = leader.ok_or(FeedError::NoShard(shard))?.node;
+            let is_own = node == self.replica.replication.identity().node;
+            self.logs.fetch((!is_own).then_some(node), &request).map(drop)
+        };
+        match ask(source) {
+            Err(FeedError::LostBranch(_)) => ask(part.log),
+            result => result,
         }
     }
 

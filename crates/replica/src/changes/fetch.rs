@@ -25,7 +25,7 @@ use super::position::{
 };
 use super::records::Records;
 use super::targets::{Targets, checkpoint_slot, writes_stream_in};
-use super::{FeedError, Fetched, Query, Reading, Request, causal};
+use super::{FeedError, Fetched, Query, Reading, Request, causal, migration};
 use crate::Replica;
 use crate::change_slots::{Part, fold_id};
 use crate::slots::{HOLDINGS, SOURCE, decode_holdings, decode_source};
@@ -88,6 +88,12 @@ impl<D: Disk> LogReader<D> {
         committed(replica)?;
         self.records.begin(replication.epochs());
         let (lsn, mut fetched) = match &request.query {
+            None if part.awaits.is_some() => {
+                let check = |awaited| migration::check(replica, &mut self.records, &part, awaited);
+                part.awaits.map(check).transpose()?;
+                let copied = request.copied;
+                return Ok(Fetched { part, copied, has_more: false, count: 0, events: Vec::new() });
+            }
             None => {
                 let end = move_to_end(replica, &mut part, reading.wait)?;
                 part.time_ms = reading.now_ms;

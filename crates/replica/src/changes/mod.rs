@@ -12,6 +12,7 @@ mod error;
 mod events;
 pub mod feed;
 mod fetch;
+mod migration;
 mod position;
 mod records;
 mod request;

@@ -150,6 +150,10 @@ impl Checker {
     /// A node has refused to continue from these places, or from the start of its log if there are none.
     pub(crate) fn on_feed_gap(&mut self, world: &World, host: Host, places: &[Place], cause: &str) {
         let Some(node) = world.machines[host].node() else { return };
+        if cause.starts_with("a failover") {
+            self.feed.reported_loss.get_or_insert_with(|| format!("n{host} said GAP {cause}"));
+            return;
+        }
         let Some(written) = node.log.written_end() else { return };
         // The log publishes its new floor only after it has removed the segments.
         let (disk, identity) = (world.machines[host].disk.clone(), node.replication.identity());

@@ -79,7 +79,7 @@ impl Counter {
 
 impl Script {
     /// Groups of three nodes under `semi-sync:1`, which keep their logs.
-    fn forwarding(topology: Topology, seed: u64) -> Script {
+    pub(super) fn forwarding(topology: Topology, seed: u64) -> Script {
         let mut rng = Rng::new(seed);
         let drawn = Plan::draw(topology, &mut rng);
         let (shards, nodes) = match topology {

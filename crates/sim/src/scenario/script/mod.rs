@@ -1,5 +1,6 @@
 //! Scripted runs: a test decides each fault and command, and the checkers watch as in a random run.
 
+mod changes_feed;
 mod failover;
 mod forwarding;
 mod partial;
