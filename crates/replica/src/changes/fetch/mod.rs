@@ -1,11 +1,8 @@
 //! Answers a [`Request`] from this node's log and data.
-//!
-//! Values are copied from the data for a snapshot, after a change of log, and for edits whose
-//! result the log does not show. A copy is at least as new as the log position, so each use has a
-//! rule that keeps later events from applying twice.
+
+mod copies;
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 
 use trefoil_clock::{Lsn, Origin, Shards};
 use trefoil_commands::changes::{Described, Detail, Operation, describe};
@@ -16,13 +13,9 @@ use trefoil_store::internal_keys::is_internal_key;
 use trefoil_store::record::codec::Table;
 use trefoil_store::record::{CatalogEntries, Cause, Effect, Note, Stamp};
 use trefoil_store::slot::{SLOTS, slot_of};
-use trefoil_store::txn::Carried;
-use trefoil_store::walk::{copy_key, copy_slot};
 
 use super::events::Events;
-use super::position::{
-    await_commit, check_served, committed, flushed_slots, locate, move_to_end, not_served,
-};
+use super::position::{await_commit, committed, flushed_slots, locate, move_to_end, not_served};
 use super::records::Records;
 use super::targets::{Targets, checkpoint_slot, writes_stream_in};
 use super::{FeedError, Fetched, Query, Reading, Request, causal, migration};
@@ -142,10 +135,10 @@ impl<'f, 'r> Fetch<'f, 'r> {
             query,
             targets: Targets::default(),
             within: replica.keyspace.holdings().map(|_| part.shards()),
+            events: Events::new(part.log, query.is_resp3),
             part,
             lsn,
             copied,
-            events: Events::new(query.is_resp3),
             next_tx: None,
             scanned_bytes: 0,
             must_stop: false,
@@ -302,7 +295,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         }
     }
 
-    fn on_effect(&mut self, effect: &Effect<'_>, cause: &str) -> Result<(), FeedError> {
+    fn on_effect(&mut self, effect: &Effect<'_>, cause: &'static str) -> Result<(), FeedError> {
         let Some((table, key)) = effect.key() else { return Ok(()) };
         let needs_slot = self.copied < SLOTS || self.within.is_some();
         let is_read =
@@ -348,98 +341,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
             && (self.reading.may_read)(key)
     }
 
-    /// Returns to ordinary events, once the log has been read past the values of all earlier batches.
-    /// This batch continues until it has passed its own.
-    fn end_sync<D: Disk>(&mut self, records: &mut Records<D>) -> Result<(), FeedError> {
-        await_commit(self.replica, self.newest_copy, self.reading.wait)?;
-        self.part.causal.iter_mut().for_each(|causal| causal.is_syncing = false);
-        self.read(records, self.newest_copy, false)
-    }
-
-    /// Copies further hash slots. Each is sent at the log position where it was copied.
-    fn snapshot<D: Disk>(
-        &mut self,
-        records: &mut Records<D>,
-        copy_end: u16,
-    ) -> Result<(), FeedError> {
-        let replica = self.replica;
-        let (mut copies, mut count, mut extent) = (Vec::new(), self.events.count, 0);
-        let is_owned =
-            |slot| replica.sharding.table().is_none_or(|table| table.owned.has_slot(slot));
-        for slot in (self.copied..copy_end).take_while(|slot| is_owned(*slot)) {
-            let mut copy = self.in_gate(|| copy_slot(&replica.keyspace, slot))?;
-            copy.keys.retain(|(table, key, _)| {
-                self.is_wanted(*table, key) && !self.is_target(*table, key)
-            });
-            count += copy.keys.len();
-            extent += copy.keys.iter().map(|(.., value)| value.extent()).sum::<u64>();
-            copies.push(copy);
-            // An element stands for up to 256 bytes.
-            if count >= self.query.count || extent >= self.query.bytes as u64 / 64 {
-                break;
-            }
-        }
-        check_served(replica, &self.part)?;
-        for copy in copies {
-            await_commit(replica, copy.lsn, self.reading.wait)?;
-            self.read(records, copy.lsn, false)?;
-            if self.must_stop {
-                break;
-            }
-            (self.part.time_ms, self.next_tx) = (self.reading.now_ms, Some((self.lsn, None)));
-            for (table, key, value) in &copy.keys {
-                self.put_value(*table, key, Some(value), "snapshot")?;
-            }
-            self.copied += 1;
-        }
-        Ok(())
-    }
-
-    /// Sends a key's current value, and returns the last record that it includes.
-    fn put_current(&mut self, table: Table, key: &[u8], cause: &str) -> Result<Lsn, FeedError> {
-        let keyspace = &self.replica.keyspace;
-        let (lsn, value) = self.in_gate(|| copy_key(keyspace, table, key))?;
-        check_served(self.replica, &self.part)?;
-        if lsn > self.newest_copy {
-            let shards = self.within.unwrap_or(Shards::ALL);
-            if let Some(causal) = &mut self.part.causal {
-                causal.seen.join(&keyspace.clock_within(shards));
-                causal.seen.join(&keyspace.ahead().within(shards));
-            }
-            // The cursor must not name a write that a failover can still discard.
-            self.newest_copy = keyspace.sequencer().last_lsn();
-        }
-        self.put_value(table, key, value.as_ref(), cause).map(|()| lsn)
-    }
-
-    fn put_value(
-        &mut self,
-        table: Table,
-        key: &[u8],
-        value: Option<&Carried>,
-        cause: &str,
-    ) -> Result<(), FeedError> {
-        let mut bytes = Vec::new();
-        match value {
-            Some(value) => value.encode(table, key, &mut bytes),
-            None => Effect::Delete { table, key, cause: Cause::Command }.encode(&mut bytes),
-        }
-        self.put(&Effect::decode(&mut &bytes[..])?, cause);
-        Ok(())
-    }
-
-    fn in_gate<T>(&mut self, work: impl Fn() -> T) -> Result<T, FeedError> {
-        loop {
-            if let Some(done) = self.replica.in_changes_seat(&work) {
-                return Ok(done);
-            }
-            if !(self.reading.wait)() {
-                return Err(FeedError::Unavailable("a command has locked all keys".into()));
-            }
-        }
-    }
-
-    fn put(&mut self, effect: &Effect<'_>, cause: &str) -> Described {
+    fn put(&mut self, effect: &Effect<'_>, cause: &'static str) -> Described {
         let Some((table, key)) = effect.key() else { return Described::Fully };
         self.begin_tx();
         let (db, is_merged) = (self.part.db_of(table), self.part.causal.is_some());
@@ -459,17 +361,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
 
     fn begin_tx(&mut self) {
         let Some((lsn, origin)) = self.next_tx.take() else { return };
-        let (events, log) = (&mut self.events, self.part.log);
-        events.time_ms = self.part.time_ms;
-        events.tx.clear();
-        _ = write!(events.tx, "{log}-{}", lsn.0);
-        match self.replica.regions.as_ref().map(|regions| regions.map()) {
-            Some(map) => {
-                map.name(origin.map_or(map.own(), Origin::region)).clone_into(&mut events.origin);
-            }
-            None if events.origin.is_empty() => events.origin = format!("shard-{log}"),
-            None => {}
-        }
+        let map = self.replica.regions.as_ref().map(|regions| regions.map());
+        let member = map.map(|map| map.name(origin.map_or(map.own(), Origin::region)));
+        self.events.begin_tx(lsn, member, self.part.time_ms);
     }
 }
 
