@@ -55,7 +55,8 @@ def test_a_lagging_follower_does_not_continue_a_snapshot_from_older_values(node)
     assert rest.read() == [] and rest.in_snapshot
     slow.mend()
     until(lambda: events.extend(rest.read("BLOCK", 100)) or not rest.in_snapshot, "the end of the snapshot")
-    assert sorted((event["key"].decode(), event["value"]) for event in events) == [(key, b"new") for key in sorted(keys)]
+    delivered = sorted((event["key"].decode(), event["value"]) for event in events)
+    assert delivered == [(key, b"new") for key in sorted(keys)]
     slow.close()
 
 
