@@ -152,7 +152,14 @@ def test_a_pipeline_reaches_other_nodes_while_its_first_command_waits(sharded):
 
 
 def test_a_node_that_dies_in_mid_pipeline_costs_only_the_writes_that_it_had(tmp_path):
-    with deploy("sharded", tmp_path) as world, contextlib.ExitStack() as stack:
+    # CLIENT LIST shows a command before it is sent, so the node may die before it has any write.
+    assert any(b"-UNKNOWN" in kill_in_mid_pipeline(tmp_path / str(attempt)) for attempt in range(3))
+
+
+def kill_in_mid_pipeline(folder):
+    """Returns the kinds of replies to the writes on streams that were open."""
+    folder.mkdir()
+    with deploy("sharded", folder) as world, contextlib.ExitStack() as stack:
         keys = [f"k{at}" for at in range(100)]
         world.entry.one().mset({key: key for key in keys})
         reader, writer, fresh = (stack.enter_context(RawConnection(world.entry.port)) for _ in range(3))
@@ -180,10 +187,12 @@ def test_a_node_that_dies_in_mid_pipeline_costs_only_the_writes_that_it_had(tmp_
         )
         victim.kill()
         assert [reader.reply().split()[1].decode() for _ in keys] == keys
-        assert {writer.reply().split()[0] for _ in keys} == {b":1", b"-UNKNOWN"}
+        replies = {writer.reply().split()[0] for _ in keys}
+        assert replies - {b"-UNKNOWN"} == {b":1"}
         assert all(fresh.reply() == b":1\r\n" for _ in keys), "unsent writes run once, on another replica"
         assert all(fresh.reply() in (b":1\r\n", b":2\r\n") for _ in keys)
         until(lambda: victim.port not in [ports[0] for _, ports in placement(world.entry)], "a new slot map")
+        return replies
 
 
 def test_forwarding_needs_neither_the_client_port_nor_its_passwords(tmp_path):
