@@ -66,7 +66,7 @@ def outgrow_the_log(server):
     with server.one() as client:
         for _ in range(70):
             client.set("ballast", random.randbytes(1 << 20))
-    server.ask("SAVE")
+    until(lambda: server.ask("SAVE"), "a snapshot")
 
 
 def test_an_event_has_all_its_fields(lone, protocol):
@@ -449,7 +449,7 @@ def test_a_slot_keeps_the_log_up_to_a_limit_and_a_gap_is_an_error(node):
     until(lambda: slots(server)["slow"]["state"] == b"at-risk", "a slot at risk")
     assert first_segment in server.files("wal-")
     server.ask("CONFIG", "SET", "changes-max-retained-log", "1mb")
-    server.ask("SAVE")
+    until(lambda: server.ask("SAVE"), "a snapshot")
     until(lambda: first_segment not in server.files("wal-"), "a trimmed log")
     until(lambda: slots(server)["slow"]["state"] == b"lost", "a lost slot")
     for start in ([created], ["0"], ["SLOT", "slow"]):
@@ -465,7 +465,7 @@ def test_an_acknowledgement_releases_the_log_on_every_node(cluster):
     caught_up(leader, follower)
     outgrow_the_log(leader)
     caught_up(leader, follower)
-    follower.ask("SAVE")
+    until(lambda: follower.ask("SAVE"), "a snapshot")
     for one in nodes:
         assert summary(Feed(one, created).read("COUNT", 1)) == ["set early"]
     segments = [one.files("wal-")[0] for one in nodes]

@@ -46,6 +46,7 @@ pub struct Job {
     pub work: Work,
     /// The user.
     pub login: Login,
+    has_cursor: AtomicBool,
     is_cancelled: AtomicBool,
     result: Mutex<Option<Result<Done, FeedError>>>,
 }
@@ -78,8 +79,19 @@ impl Job {
     /// Creates a job for a user.
     #[must_use]
     pub fn new(work: Work, login: Login) -> Job {
+        let has_cursor = matches!(work, Work::Read { from: Ok(_), .. }).into();
         let (is_cancelled, result) = Default::default();
-        Job { work, login, is_cancelled, result }
+        Job { work, login, has_cursor, is_cancelled, result }
+    }
+
+    /// Notes that a read has found where it starts.
+    pub fn on_cursor(&self) {
+        self.has_cursor.store(true, SeqCst);
+    }
+
+    /// Whether its client counts as blocked. It then gets every later write.
+    pub(crate) fn is_blocked(&self) -> bool {
+        matches!(self.work, Work::Read { block: Some(_), .. }) && self.has_cursor.load(SeqCst)
     }
 
     /// Whether it should stop waiting for events.

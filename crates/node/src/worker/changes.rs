@@ -79,7 +79,10 @@ impl NodeCall<'_> {
         if self.session.record.is_unblocked() {
             job.cancel();
         }
-        let Some(result) = job.take_result() else { return Ok(None) };
+        let Some(result) = job.take_result() else {
+            self.note_blocked();
+            return Ok(None);
+        };
         let how = self.session.record.end_waiting();
         self.session.waiting = None;
         self.session.restrictions.clear(Restrictions::WAITS);
@@ -92,7 +95,6 @@ impl NodeCall<'_> {
 
     fn submit(&mut self, work: Work) -> Result<(), CommandError> {
         let (node, session) = (&self.worker.node, &mut *self.session);
-        let blocks = matches!(work, Work::Read { block: Some(_), .. });
         let job = Arc::new(Job::new(work, session.login.duplicate()));
         let reads = session.change_reads.get_or_insert_default();
         if !reads.queue.as_ref().is_some_and(|queue| queue.push(&job)) {
@@ -104,11 +106,18 @@ impl NodeCall<'_> {
         }
         reads.pending = Some(job);
         session.restrictions.set(Restrictions::WAITS);
-        if blocks {
+        self.note_blocked();
+        Ok(())
+    }
+
+    fn note_blocked(&mut self) {
+        let (node, session) = (&self.worker.node, &mut *self.session);
+        if session.waiting.is_none()
+            && session.pending_change_read().is_some_and(|job| job.is_blocked())
+        {
             let waiting = Waiting::new(u64::MAX, Lsn::ZERO, &node.counters.waiting);
             session.waiting = Some(Box::new(waiting.told_by(&session.record)));
         }
-        Ok(())
     }
 }
 

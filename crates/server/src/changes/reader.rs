@@ -48,6 +48,7 @@ impl Reader {
             }
             Work::Read { from, query, block } => {
                 let mut cursor = from.clone().or_else(|start| self.start(start))?;
+                job.on_cursor();
                 let batch = self.read(&mut cursor, query, *block, || job.is_cancelled())?;
                 Ok(Done::Read(cursor, batch))
             }
