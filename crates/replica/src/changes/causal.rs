@@ -13,14 +13,15 @@ use crate::change_slots::Causal;
 /// The leaderless shards that are read, or `None` if the data is not divided.
 pub(super) type Within = Option<Shards>;
 
-/// Accounts for a record whose first effect is `first`, and returns the origin of its write.
+/// Accounts for a record that has at least one effect, and returns the origin of its write.
 /// After an error nothing has changed.
 pub(super) fn advance(
     causal: &mut Causal,
     within: Within,
     stamp: Hlc,
-    first: &Effect<'_>,
+    mut effects: &[u8],
 ) -> Result<Origin, FeedError> {
+    let first = &Effect::decode(&mut effects)?;
     let (shards, local) = (within.unwrap_or(Shards::ALL), causal.origin);
     let mut add = |dot: Dot, first: Option<&Effect<'_>>| {
         if shards.has(dot.origin.shard()) {

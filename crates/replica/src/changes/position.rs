@@ -69,14 +69,8 @@ pub(super) fn move_to_end(
     let progress = keyspace.standing();
     let end = keyspace.sequencer().last_lsn();
     part.causal = progress.map(|RegionProgress { origin, clock, .. }| {
-        let mut seen = keyspace.clock();
-        seen.join(&keyspace.ahead());
-        Causal {
-            origin,
-            complete: clock.within(shards),
-            seen: seen.within(shards),
-            is_syncing: false,
-        }
+        let (complete, seen) = (clock.within(shards), keyspace.seen(shards));
+        Causal { origin, complete, seen, is_syncing: false }
     });
     await_commit(replica, keyspace.sequencer().last_lsn(), wait)?;
     check_served(replica, part)?;
@@ -139,8 +133,7 @@ fn check_seen(replica: &Replica, part: &Part) -> Result<(), FeedError> {
     let Some((causal, regions)) = part.causal.as_ref().zip(replica.regions.as_ref()) else {
         return Ok(());
     };
-    let mut clock = replica.keyspace.clock();
-    clock.join(&replica.keyspace.ahead());
+    let clock = replica.keyspace.seen(Shards::ALL);
     let served = replica.keyspace.holdings().map_or(Shards::ALL, |holdings| holdings.serves);
     let seen = causal.seen.ends().filter(|dot| served.has(dot.origin.shard()));
     let missing: Vec<_> = seen.filter(|dot| !clock.covers(*dot)).collect();
@@ -187,7 +180,7 @@ fn last_report_within<D: Disk>(
     shards: Shards,
 ) -> Result<(Lsn, trefoil_clock::Origin, VersionVector), FeedError> {
     let (end, is_divided) = (committed(replica)?, replica.keyspace.holdings().is_some());
-    let floor = Lsn(replica.log.written_end().map_or(0, |it| it.floor.oldest.0.saturating_sub(1)));
+    let floor = replica.changes_floor();
     let hint = replica.keyspace.reached_by(known, shards).filter(|lsn| *lsn > floor);
     let empty = Causal::default();
     let mut found =

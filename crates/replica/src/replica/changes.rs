@@ -79,9 +79,13 @@ impl Replica {
         self.keyspace.holdings().map_or(Shards::ALL, |_| part.shards())
     }
 
+    /// The feed can read this node's log after this record.
+    pub(crate) fn changes_floor(&self) -> Lsn {
+        Lsn(self.log.written_end().map_or(0, |it| it.floor.oldest.0.saturating_sub(1)))
+    }
+
     fn need(&self, cursor: &Cursor) -> Need {
-        let floor = self.log.written_end().map_or(0, |it| it.floor.oldest.0.saturating_sub(1));
-        let (floor, own) = (Lsn(floor), self.log_id());
+        let (floor, own) = (self.changes_floor(), self.log_id());
         let served = self.keyspace.holdings().map_or(Shards::ALL, |it| it.serves.with(it.takes));
         let need = |part: &Part| {
             let time_ms = Some(part.time_ms).filter(|time_ms| *time_ms > 0);

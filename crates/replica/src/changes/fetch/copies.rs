@@ -77,8 +77,7 @@ impl Fetch<'_, '_> {
         if lsn > self.newest_copy {
             let shards = self.within.unwrap_or(Shards::ALL);
             if let Some(causal) = &mut self.part.causal {
-                causal.seen.join(&keyspace.clock_within(shards));
-                causal.seen.join(&keyspace.ahead().within(shards));
+                causal.seen.join(&keyspace.seen(shards));
             }
             // The cursor must not name a write that a failover can still discard.
             self.newest_copy = keyspace.sequencer().last_lsn();

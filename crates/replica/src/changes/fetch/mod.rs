@@ -80,24 +80,25 @@ impl<D: Disk> LogReader<D> {
         let (generation, mut part) = (replication.role_generation(), request.part.clone());
         committed(replica)?;
         self.records.begin(replication.epochs());
+        let copied = request.copied;
+        let without_events =
+            |part| Fetched { part, copied, has_more: false, count: 0, events: Vec::new() };
         let (lsn, mut fetched) = match &request.query {
             None if part.awaits.is_some() => {
                 let check = |awaited| migration::check(replica, &mut self.records, &part, awaited);
                 part.awaits.map(check).transpose()?;
-                let copied = request.copied;
-                return Ok(Fetched { part, copied, has_more: false, count: 0, events: Vec::new() });
+                return Ok(without_events(part));
             }
             None => {
                 let end = move_to_end(replica, &mut part, reading.wait)?;
                 part.time_ms = reading.now_ms;
-                let copied = request.copied;
-                (end, Fetched { part, copied, has_more: false, count: 0, events: Vec::new() })
+                (end, without_events(part))
             }
             Some(query) => {
                 let lsn = locate(replica, &mut self.records, &mut part)?;
                 self.hold(replica, lsn);
                 part.log = replica.log_id();
-                Fetch::new(replica, reading, query, (part, lsn), request.copied)
+                Fetch::new(replica, reading, query, (part, lsn), copied)
                     .run(&mut self.records, request.copy_end)?
             }
         };
@@ -203,11 +204,8 @@ impl<'f, 'r> Fetch<'f, 'r> {
         }
         while self.lsn < end && !self.must_stop && !(may_pause && self.is_full()) {
             let (stamp, effects) = records.next(self.replica, self.lsn, end)?;
-            let first =
-                (!effects.is_empty()).then(|| Effect::decode(&mut &effects[..])).transpose()?;
-            let origin = match (&mut self.part.causal, &first) {
-                (Some(it), Some(first)) => match causal::advance(it, self.within, stamp.hlc, first)
-                {
+            let origin = match self.part.causal.as_mut().filter(|_| !effects.is_empty()) {
+                Some(it) => match causal::advance(it, self.within, stamp.hlc, effects) {
                     // The next replica may have no log before this point.
                     Err(error) if error == not_served() && may_pause && self.lsn > start => {
                         self.must_stop = true;
@@ -215,7 +213,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
                     }
                     origin => Some(origin?),
                 },
-                _ => None,
+                None => None,
             };
             self.scanned_bytes += effects.len() + size_of::<Stamp>();
             (self.lsn, self.part.time_ms) = (stamp.lsn, stamp.hlc.millis());

@@ -43,6 +43,12 @@ impl Keyspace {
         self.crdt().map(|crdt| crdt.clock_within(shards)).unwrap_or_default()
     }
 
+    /// The writes that values of `shards` may include, also during a state transfer.
+    #[must_use]
+    pub fn seen(&self, shards: Shards) -> VersionVector {
+        self.crdt().map(|crdt| crdt.seen(shards)).unwrap_or_default()
+    }
+
     /// The LSNs of the last local writes and of the end of the log.
     #[must_use]
     pub fn written(&self) -> LastWrites {
