@@ -58,10 +58,12 @@ function sharedClient() {
 }
 
 /** @type {express.ErrorRequestHandler} */
-function explain(error, _req, res, next) {
+function explain(error, req, res, next) {
   if (res.headersSent) return next(error);
   if (error.expose) return res.status(error.status).render("page", { notice: "The form is invalid or too large." });
   console.warn(`Request failed: ${JSON.stringify(error.message)}`);
   if (isLost(error)) return res.status(409).render("page", { notice: "Some recent messages were lost. Check yours." });
-  res.status(503).set("Retry-After", "1").render("page", { notice: "The guestbook is unavailable. Try again." });
+  // A write can take effect although its reply is an error, or never arrives.
+  const advice = req.method === "POST" ? "Look for your message before you send it again." : "Try again.";
+  res.status(503).set("Retry-After", "1").render("page", { notice: `The guestbook is unavailable. ${advice}` });
 }

@@ -123,8 +123,16 @@ function beforeEnd(res, task) {
   const end = res.end;
   res.end = (/** @type {unknown[]} */ ...args) => {
     res.end = () => res;
+    const [{ statusCode, statusMessage }, headers] = [res, res.getHeaders()];
     task()
-      .then(() => Reflect.apply(end, res, args))
+      .then(() => {
+        // If the handler has thrown since, an error handler has tried to replace the response.
+        if (!res.headersSent) {
+          for (const name of res.getHeaderNames()) res.removeHeader(name);
+          Object.assign(res, { statusCode, statusMessage }).set(headers);
+        }
+        Reflect.apply(end, res, args);
+      })
       .catch((error) => res.destroy(error));
     return res;
   };

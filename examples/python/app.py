@@ -50,4 +50,6 @@ def explain(error: RedisError) -> ResponseReturnValue:
     app.logger.warning("Trefoil: %r", str(error))
     if is_lost(error):
         return render_template("page.html", notice="Some recent messages were lost. Check yours."), 409
-    return render_template("page.html", notice="The guestbook is unavailable. Try again."), 503, {"Retry-After": "1"}
+    # A write can take effect although its reply is an error, or never arrives.
+    advice = "Look for your message before you send it again." if request.method == "POST" else "Try again."
+    return render_template("page.html", notice=f"The guestbook is unavailable. {advice}"), 503, {"Retry-After": "1"}

@@ -23,7 +23,9 @@ TOKEN_BYTES_MAX = 3000
 
 def is_lost(error: Exception) -> bool:
     """Whether the cluster no longer has writes that the user has made or seen."""
-    return isinstance(error, ResponseError) and "LOSTBRANCH" in str(error)
+    # The error of a pipeline starts with the failed command, whose arguments may be a user's text.
+    reply = str(error).rpartition(" of pipeline caused error: ")[2]
+    return isinstance(error, ResponseError) and "LOSTBRANCH" in reply
 
 
 @dataclass

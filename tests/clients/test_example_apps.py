@@ -17,7 +17,7 @@ from urllib.parse import quote
 import pytest
 from clusters import until
 from conftest import free_port
-from guestbooks import ROOT, SECRET, Browser, Site, command
+from guestbooks import DATABASE, ROOT, SECRET, Browser, Site, command
 from itsdangerous import Signer
 from zones import settled
 
@@ -156,6 +156,8 @@ def test_express_handles_streamed_and_abandoned_responses(tmp_path):
         with site.lagging():
             assert user.request(faulty, "POST", "/stream").status == 200
             assert user.read(site.slow)[0] == "while streaming"
+        late = user.request(faulty, "POST", "/late")
+        assert (late.status, late.text) == (200, "complete")
 
 
 def test_a_new_connection_resumes_the_session(site):
@@ -215,6 +217,15 @@ def test_messages_stay_text_and_bad_forms_are_refused(site):
     page = user.request(site.slow)
     assert page.messages()[0] == message
     assert "<script" not in page.text
+
+
+def test_a_failed_write_is_not_mistaken_for_a_loss_or_for_safe_to_repeat(own_site):
+    node = own_site.node()
+    port = own_site.web(node)
+    with node.one(db=DATABASE) as client:
+        client.set("guestbook", "of the wrong type")
+    reply = Browser().request(port, "POST", message="LOSTBRANCH")
+    assert reply.status == 503 and "before you send it again" in reply.text
 
 
 def test_cookies_are_private_to_the_site_and_the_user(site):

@@ -20,6 +20,10 @@ import("../../../examples/node/trefoil-session.js").then(({ trefoilSessions }) =
     await res.locals.db.lpush("guestbook", "while streaming");
     res.end();
   });
+  app.post("/late", (_req, res) => {
+    res.send("complete");
+    throw new Error("a bug after the response");
+  });
   app.post("/hang", (_req, res) => res.locals.db.lpush("guestbook", "before a hang"));
   app.listen(process.env.PORT, "127.0.0.1");
 });
