@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 import redis
-from clusters import Node, caught_up, node, until  # noqa: F401
+from clusters import Node, caught_up, follows, node, text, until  # noqa: F401
 from conftest import free_port
 from raw_client import Client
 from sharded import start_sharded
@@ -192,6 +192,36 @@ def test_a_session_stays_lost_on_the_followers_of_the_new_leader(node):  # noqa:
         for client in (pooled, reloaded):
             assert client("GET k").startswith("-LOSTBRANCH")
             assert client("GET k", "SET l v") == "$3 old|+OK"
+
+
+def test_a_leader_with_an_older_epoch_reports_the_loss_of_an_abandoned_one(node):  # noqa: F811
+    old, drill = replicaof(node)[:2]
+    other = node(replicaof=f"127.0.0.1 {old.port}")
+    old.ask("SET", "k", "old")
+    caught_up(old, drill, other)
+    until(lambda: drill.info("server")["feature_level"] >= 3, "the current feature level")
+    drill.lead()
+    with Client(drill, "SET k drill") as client:
+        token = token_of(client)
+    cursor = text(drill.ask("CHANGES", "READ", "$")[0])
+
+    def errors(one: Node) -> list[str]:
+        with Client(one) as client:
+            return [client(line).split()[0] for line in (f"SESSION RESUME {token}", f"CHANGES READ {cursor}")]
+
+    # The promoted node may still be the one that the operator keeps.
+    assert errors(old) == ["-MASTERDOWN", "-TRYAGAIN"]
+    with Client(old, "CONSISTENCY session") as writer:
+        drill.follow(old)
+        writes = 0
+        while old.info("everything")["log_epoch"] <= 2 or not follows(drill, old):
+            assert writes < 100_000, "no new epoch"
+            writes += 1
+            assert writer("INCR count") == f":{writes}"
+    caught_up(old, drill, other)
+    for one in (old, drill, other):
+        assert errors(one) == ["-LOSTBRANCH"] * 2
+        assert one.ask("GET", "k") == b"old"
 
 
 def test_a_follower_that_has_not_joined_yet_reports_no_loss(node):  # noqa: F811

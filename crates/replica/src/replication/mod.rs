@@ -203,9 +203,14 @@ impl Replication {
     /// Set by the peer thread, inside the exclusive gate or before anything is served.
     pub fn set_role(&self, role: Role) {
         if self.role.swap(role as u8, Ordering::AcqRel) != role as u8 {
-            self.role_generation.fetch_add(1, Ordering::AcqRel);
+            self.next_role_generation();
         }
         self.on_change();
+    }
+
+    /// Starts a role generation. A leader also does that when it starts another epoch.
+    pub(crate) fn next_role_generation(&self) {
+        self.role_generation.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Increases on every role change. A waiting reply is valid only within its generation, because

@@ -514,6 +514,13 @@ impl<D: Disk> Peers<D> {
         fence: &Fence,
         message: &Message<'_>,
     ) {
+        if let Some(abandoned) = self.abandoned_epoch(fence, message) {
+            tracing::warn!(
+                "node {} abandons epoch {abandoned} to follow this node, which starts a newer one",
+                fence.sender
+            );
+            return self.begin_lead(abandoned.next());
+        }
         let goes_on = self.knows_all_of(link, fence, message);
         self.lead(|core, now_ms, out| core.on_message(now_ms, link, fence, message, out));
         if let Message::Follow(follow) = message {

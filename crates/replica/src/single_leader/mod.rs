@@ -14,6 +14,7 @@ mod leading;
 mod link;
 mod lookups;
 mod pacing;
+mod promotion;
 mod publications;
 mod recovering;
 mod relay;

@@ -5,9 +5,8 @@
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, Identity, Lsn};
-use trefoil_log::{Disk, EpochCause, keep_used_epoch, list_diverged, used_epoch};
+use trefoil_log::{Disk, keep_used_epoch};
 use trefoil_replication::single_leader::{Acks, FollowerAction, Installed};
-use trefoil_store::record::{LogBatch, Run};
 
 use super::{Part, Peers};
 use crate::data_dir::{LeaderAddress, SavedMembers, SavedRole, save_members};
@@ -225,136 +224,8 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Suspends reads, because records applied from now on may be uncommitted. Returns false if it must be retried.
-    fn hide(&mut self) -> bool {
+    pub(super) fn hide(&mut self) -> bool {
         !self.replica.replication.is_ready() || self.alone(Replica::hide)
-    }
-
-    fn go_on_leading(&mut self, next: NextEpoch, stage: Stage) -> Result<(), Transition> {
-        let again = |stage| Err(Transition::Lead { epoch: next, stage });
-        match stage {
-            Stage::Begun => {
-                self.drop_all_links();
-                let waits = matches!(self.part, Part::Following(_) | Part::Recovering(_));
-                if waits && !self.hide() {
-                    return again(Stage::Begun);
-                }
-                // Received, pulled or locally written records may not be in the log yet.
-                let end = match &self.part {
-                    Part::Following(following) => following.core.end().lsn,
-                    Part::Recovering(gathering) => gathering.end(),
-                    _ => self.replica.keyspace.sequencer().last_lsn(),
-                };
-                // A new leader's history includes everything that it has received. Its barrier commits that.
-                self.replica.applier.resume();
-                self.replica.applier.set_commit(end);
-                let Replica { log, applier, .. } = &*self.replica;
-                if log.appended() < end || (waits && applier.applied() < log.appended()) {
-                    return again(Stage::Begun);
-                }
-                let used = match self.newest_epoch() {
-                    Ok(used) => used,
-                    Err(error) => {
-                        tracing::error!("cannot read the highest used epoch: {error}");
-                        self.depose(Epoch::default());
-                        return Ok(());
-                    }
-                };
-                let epoch = match next {
-                    NextEpoch::From(first) => used.next().max(first),
-                    NextEpoch::Granted(epoch) if epoch > used => epoch,
-                    NextEpoch::Granted(epoch) => {
-                        self.refuse_grant(epoch);
-                        self.change = Some(Transition::Depose);
-                        return Ok(());
-                    }
-                };
-                let entry = EpochEntry {
-                    epoch,
-                    leader: self.replica.replication.identity().node,
-                    first_lsn: log.appended().next(),
-                };
-                let task = Task::BeginEpoch { entry, cause: EpochCause::Grant };
-                again(Stage::Asked(self.replica.log.submit_task(task), Some(entry)))
-            }
-            Stage::Asked(ticket, Some(entry)) => match ticket.take() {
-                None => again(Stage::Asked(ticket, Some(entry))),
-                Some(Outcome::Failed(error)) => {
-                    tracing::error!(
-                        "cannot become the leader because starting a new epoch failed: {error}"
-                    );
-                    if let NextEpoch::Granted(epoch) = next {
-                        self.refuse_grant(epoch);
-                    }
-                    self.depose(Epoch::default());
-                    Ok(())
-                }
-                Some(Outcome::Done | Outcome::Reloaded(_) | Outcome::NeedsRebuild) => {
-                    self.on_epoch_logged(entry, next)
-                }
-            },
-            Stage::Asked(_, None) | Stage::Quiet => self.finish_leading(next),
-        }
-    }
-
-    /// Saves the leader role before it is published, because REPLICAOF NO ONE is answered at that moment.
-    fn on_epoch_logged(&mut self, entry: EpochEntry, next: NextEpoch) -> Result<(), Transition> {
-        let mut epochs = self.replica.replication.epochs();
-        epochs.push(entry);
-        self.replica.replication.set_epochs(epochs);
-        let is_saved = self.role == SavedRole::Leader || self.save_role(SavedRole::Leader);
-        // After a restart, a cluster member gets its role from the control plane.
-        if !is_saved && !self.is_managed() {
-            self.depose(Epoch::default());
-            return Ok(());
-        }
-        Err(Transition::Lead { epoch: next, stage: Stage::Quiet })
-    }
-
-    /// The newest epoch known to have been used, even in a discarded history. Reusing one would give two histories the
-    /// same epoch and leader.
-    fn newest_epoch(&self) -> std::io::Result<Epoch> {
-        let archived = list_diverged(&self.disk)?.into_iter().map(|archive| archive.epoch).max();
-        let used = used_epoch(&self.disk)?.max(archived.unwrap_or_default());
-        let regions = self.replica.regions.as_ref();
-        let of_region =
-            regions.map(|regions| regions.newest_epoch(&self.replica)).unwrap_or_default();
-        Ok(used.max(self.replica.replication.epoch()).max(of_region))
-    }
-
-    /// With the epoch logged, takes the leader role and writes the barrier before any command runs.
-    fn finish_leading(&mut self, next: NextEpoch) -> Result<(), Transition> {
-        let wall_ms = (self.options.wall_ms)();
-        let (gated, mut barrier) = (self.replies_wait(), Lsn::ZERO);
-        let led = self.alone(|replica| {
-            // Hold back replies until followers have acknowledged the inherited records.
-            replica.replication.set_remote(gated.then_some(Lsn::ZERO));
-            let stamp = replica.keyspace.sequencer().next(wall_ms);
-            barrier = stamp.lsn;
-            // A record without effects: its length, and a zero time offset from the run's base.
-            let bytes = vec![1, 0];
-            let run = Run { base: stamp, count: 1, start: 0, len: bytes.len() };
-            replica.log.push(LogBatch { runs: vec![run], bytes });
-            if let Some(regions) = &replica.regions {
-                regions.begin_epoch(replica, wall_ms);
-            }
-            if replica.control_plane.is_interim() {
-                replica.replication.set_admission(true, false);
-            }
-            Peers::<D>::publish_role(replica, Role::Leading);
-        });
-        if !led {
-            return Err(Transition::Lead { epoch: next, stage: Stage::Quiet });
-        }
-        let committed = match &self.part {
-            Part::Following(following) => following.core.commit(),
-            _ => Lsn::ZERO,
-        };
-        let epochs = self.replica.replication.epochs();
-        let epoch = self.replica.replication.epoch();
-        tracing::info!("this node leads in epoch {epoch}, starting at record {barrier}");
-        self.begin_leading(epochs, committed, Some(barrier));
-        self.end_pause();
-        Ok(())
     }
 
     /// Whether replies may wait for followers, because of the configured rule, a previous rule that
@@ -547,7 +418,7 @@ impl<D: Disk> Peers<D> {
         self.replica.replication.set_members(Vec::new());
     }
 
-    fn drop_all_links(&mut self) {
+    pub(super) fn drop_all_links(&mut self) {
         self.end_relay();
         let links: Vec<_> = self.inbound.keys().copied().collect();
         for link in links {

@@ -40,8 +40,11 @@ impl Checker {
         let skips = previous.is_some_and(|(_, (previous, _))| {
             history.entries().iter().all(|entry| entry.epoch != *previous)
         });
-        self.promises.has_skipped_epoch |=
-            skips && self.promises.is_managed && !self.promises.is_always_strict;
+        let may_skip = match self.promises.is_managed {
+            true => !self.promises.is_always_strict,
+            false => !self.promises.keeps_commits,
+        };
+        self.promises.has_skipped_epoch |= skips && may_skip;
         let is_async = self.agreed.shard(shard).is_some_and(|it| it.acks == Acks::Async);
         self.promises.may_lose_commits |= is_async && self.promises.has_lost_power;
         let is_new = led.insert((shard, (epoch, leader)));

@@ -6,7 +6,7 @@ use trefoil_sim::{Coverage, Keep, Topology, run, scale};
 use crate::sweep;
 
 /// Seeds that are run first, because they have an event that only one of several hundred has.
-const RARE_SEEDS: [(Topology, u64); 1] = [(Topology::Manual, 439)];
+const RARE_SEEDS: [(Topology, u64); 2] = [(Topology::Manual, 163), (Topology::Manual, 439)];
 
 /// Runs at least `least` seeds, and more until each kind of fault and event has occurred.
 fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
