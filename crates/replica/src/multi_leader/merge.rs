@@ -138,10 +138,7 @@ impl Merger {
                 self.digests.push(digest);
             }
             Note::Handler { dot, name, source } => {
-                let set =
-                    |writer: &mut Writer| set_handler(keyspace, writer, (name, source), Some(dot));
-                let is_newer = keyspace.handler().and_then(|it| it.set_by) < Some(dot);
-                if is_newer && self.exclusively(replica, peer, set).is_none() {
+                if !self.try_set_handler(replica, peer, dot, (name, source)) {
                     return Ok(Delivery::Blocked);
                 }
             }
@@ -151,6 +148,24 @@ impl Merger {
             _ => return Err(DecodeError::NotAPut),
         }
         Ok(Delivery::More)
+    }
+
+    /// Installs a conflict handler, unless a newer one is installed. Returns false to retry later.
+    fn try_set_handler(
+        &mut self,
+        replica: &Replica,
+        from: RegionId,
+        dot: Dot,
+        handler: (&[u8], &[u8]),
+    ) -> bool {
+        let keyspace = &replica.keyspace;
+        let is_newer = || keyspace.handler().and_then(|it| it.set_by) < Some(dot);
+        let set = |writer: &mut Writer| {
+            is_newer().then(|| set_handler(keyspace, writer, handler, Some(dot)))
+        };
+        // A reservation from an earlier attempt must end, or the next note would run outside the gate.
+        let needs_gate = is_newer() || self.reserved_by.is_some();
+        !needs_gate || self.exclusively(replica, from, set).is_some()
     }
 
     /// Asks causal delivery for a verdict. Returns the outcome, or `None` to merge.
