@@ -62,7 +62,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
     record.setup.is_full = options.is_full();
     record.write(&samples)?;
-    write_page(&record, record.setup.is_full && record.failures.is_empty(), &folder)?;
+    write_page(&record, record.setup.is_full && record.for_page().failures.is_empty(), &folder)?;
     if !record.failures.is_empty() {
         bail!(
             "{} samples failed, for the reasons above. `cargo xtask bench --render {}` writes the \

@@ -205,6 +205,11 @@ impl Running {
         process::bytes_in(&format!("/proc/{}/status", self.pid()), "VmRSS:")
     }
 
+    /// The resident memory without the pages of files, such as the executable.
+    pub(super) fn anonymous_bytes(&self) -> Result<f64> {
+        process::bytes_in(&format!("/proc/{}/status", self.pid()), "RssAnon:")
+    }
+
     /// Stores the same keys and value size as `trefoil bench --preload`, over the memcached text
     /// protocol, and checks that the server has kept them all.
     pub(super) fn preload_memcache(&self, keys: u64) -> Result<()> {

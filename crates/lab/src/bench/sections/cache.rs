@@ -7,6 +7,7 @@ use crate::bench::load::Load;
 use crate::bench::round::Round;
 use crate::bench::servers::{Durability, Launch};
 use crate::bench::tools;
+use crate::wait::rest;
 
 pub(super) fn measure(round: &mut Round<'_>) {
     let plan = round.plan;
@@ -16,6 +17,8 @@ pub(super) fn measure(round: &mut Round<'_>) {
         let running = launch.start()?;
         add_memory(turn, "empty", &running)?;
         running.preload_memcache(keys)?;
+        // memcached is still growing its hash table, one doubling at a time.
+        rest(3 * plan.scale.settling_time())?;
         add_memory(turn, &keys_label(keys), &running)?;
         Ok(running)
     });

@@ -9,7 +9,7 @@ use super::{PIPELINES, RESP_SERVERS, TREFOIL_AND_VALKEY, filled, keys_label};
 use crate::bench::figures::Unit;
 use crate::bench::load::{self, Generator, Load, MIX};
 use crate::bench::round::{Round, Turn};
-use crate::bench::servers::{Durability, Launch, Running, Server};
+use crate::bench::servers::{Durability, Launch, Running, Server, split};
 use crate::wait::rest;
 
 /// How often memory and the snapshot's state are polled.
@@ -40,6 +40,10 @@ pub(super) fn growth(round: &mut Round<'_>) {
 fn at_size(turn: &mut Turn<'_>, keys: u64) -> Result<()> {
     let plan = turn.plan;
     let mut launch = Launch::new(plan, turn.server);
+    if !turn.server.is_trefoil() {
+        // The values are random, so compression would only cost time.
+        launch.more = split("--rdbcompression no");
+    }
     let running = filled(&launch, keys)?;
     add_memory(turn, &keys_label(keys), &running)?;
     let load = Load { command: MIX, ..Load::sets(16, keys, plan.scale.seconds) };

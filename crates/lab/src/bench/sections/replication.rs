@@ -88,7 +88,7 @@ impl Topology {
             self.await_connected(&nodes).context("after the load")?;
             let (name, rate) = (command.to_uppercase(), measured.requests_per_second);
             let metric = format!("{name} throughput");
-            turn.add(&metric, Unit::PerSecond, rate);
+            turn.add_throughput(&metric, &measured);
             if self.mode != Mode::Lone {
                 let lone_rate = turn.earlier(lone, &metric).context("the lone node failed")?;
                 turn.add(&format!("{name} share of a lone node"), Unit::Share, rate / lone_rate);

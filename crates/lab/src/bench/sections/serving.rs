@@ -25,8 +25,11 @@ const IDLE_CONNECTIONS: u32 = 5_000;
 pub(super) fn throughput(round: &mut Round<'_>) {
     let plan = round.plan;
     let (keys, seconds) = (plan.scale.keys, plan.scale.seconds);
-    let servers =
-        round.each(RESP_SERVERS, "loading", |turn| filled(&Launch::new(plan, turn.server), keys));
+    let servers = round.each(RESP_SERVERS, "loading", |turn| {
+        let running = filled(&Launch::new(plan, turn.server), keys)?;
+        rest(plan.scale.settling_time())?;
+        Ok(running)
+    });
     // All reads come first, so that none competes with another server's pending fsync.
     for command in ["get", "set"] {
         for pipeline in PIPELINES {
@@ -73,9 +76,15 @@ pub(super) fn memory(round: &mut Round<'_>) {
     let keys = round.plan.scale.keys;
     round.each(RESP_SERVERS, &keys_label(keys), |turn| {
         let running = Launch::new(turn.plan, turn.server).start()?;
-        add_memory(turn, "empty", &running)?;
+        let mut add = |workload: &str| -> Result<()> {
+            add_memory(turn, workload, &running)?;
+            let megabytes = running.anonymous_bytes()? / 1e6;
+            turn.add_for(workload, "Anonymous memory", Unit::Megabytes, megabytes);
+            Ok(())
+        };
+        add("empty")?;
         load::preload(&running, keys)?;
-        add_memory(turn, &keys_label(keys), &running)
+        add(&keys_label(keys))
     });
 }
 
