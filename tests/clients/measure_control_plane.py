@@ -2,7 +2,7 @@
 
     SERVER_UNDER_TEST=target/release/trefoil python tests/clients/measure_control_plane.py --shards 8 16
 
-The machine needs about one core for every 50 nodes. With `--shard-size 1`, a small one can run all 128 shards' leases.
+The machine needs about one core for every 50 nodes. With `--shard-size 1`, two cores just manage 128 shards.
 """
 
 import argparse
@@ -66,7 +66,10 @@ def measure(shards: int, size: int, seconds: float) -> None:
             stack.callback(one.kill)
             return one
 
-        cluster = start_sharded(start, shards, size, threads=1)
+        # Leases and heartbeats don't depend on the slots, and spreading those would overload a small machine.
+        cluster = start_sharded(start, 2, size, threads=1)
+        for _ in range(2, shards):
+            cluster.add_shard()
         time.sleep(SETTLE_SECONDS)
         print(f"{shards} shards of {size}: {report(cluster.nodes, seconds)}", flush=True)
 
