@@ -213,7 +213,7 @@ detects! {
     detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 9, ["P2", "P3:"];
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
-    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 126, ["P3/P4"];
+    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 329, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 48, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 1, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
@@ -246,5 +246,5 @@ detects! {
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 4, ["one owner"];
     detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 39, ["holdings"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
-    detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 22, ["P17"];
+    detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 55, ["P17"];
 }
