@@ -111,7 +111,9 @@ def test_transfers_are_atomic_in_leaderless_mode(node):
     assert [check_ledger(each.one()) for each in nodes] == [moves] * 3
 
 
-RESTARTS = {"whole keyspace": "redis.call('dbsize')", "slow": "while os.clock() < 0.06 do end"}
+# The server checks the time between instructions. A busy machine can skip from before 50 ms to the first loop's end.
+SLOW = "while os.clock() < 0.06 do end for _ = 1, 1e6 do end"
+RESTARTS = {"whole keyspace": "redis.call('dbsize')", "slow": SLOW}
 
 
 @pytest.mark.parametrize("cause", RESTARTS.values(), ids=RESTARTS)
