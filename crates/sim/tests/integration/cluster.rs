@@ -14,11 +14,12 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let missing =
         |coverage: &Coverage| kinds.concat().into_iter().find(|kind| coverage.count(kind) == 0);
     let rare = RARE_SEEDS.into_iter().filter(|(of, _)| *of == topology).map(|(_, seed)| seed);
+    let runs_min = rare.clone().count() as u64 + least;
     for (runs, seed) in (1..).zip(rare.chain(1..least + 1_000)) {
         let outcome = run(topology, seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "{topology:?}, seed {seed}");
         coverage.add(&outcome.coverage);
-        if runs > least && missing(&coverage).is_none() {
+        if runs >= runs_min && missing(&coverage).is_none() {
             return;
         }
     }
