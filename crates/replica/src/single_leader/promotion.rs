@@ -20,7 +20,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn abandoned_epoch(&self, fence: &Fence, message: &Message<'_>) -> Option<Epoch> {
         let Message::Follow(follow) = message else { return None };
         let replication = &self.replica.replication;
-        let epoch = follow.epochs.last().map_or(fence.epoch, |last| last.epoch.max(fence.epoch));
+        let epoch = follow.newest_epoch(fence);
         let is_ahead = fence.cluster == replication.cluster() && epoch > replication.epoch();
         // In a managed cluster, only the control plane starts epochs.
         let may_start = matches!(self.part, Part::Leading(_)) && !self.is_managed();

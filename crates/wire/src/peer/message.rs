@@ -119,6 +119,14 @@ pub struct Follow {
     pub slot_name: String,
 }
 
+impl Follow {
+    /// The newest epoch that the follower knows, from its epoch table or from the message's fence.
+    #[must_use]
+    pub fn newest_epoch(&self, fence: &Fence) -> Epoch {
+        self.epochs.last().map_or(fence.epoch, |last| last.epoch.max(fence.epoch))
+    }
+}
+
 /// PostgreSQL's rule for slot names: 1 to 63 lower-case letters, digits and underscores.
 #[must_use]
 pub fn is_slot_name(name: &[u8]) -> bool {

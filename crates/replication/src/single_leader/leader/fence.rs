@@ -25,8 +25,7 @@ pub(super) fn judge(own: &Fence, peer: NodeId, fence: &Fence, message: &Message<
         _ => None,
     };
     let adopts = follow.is_some_and(|follow| follow.adopts);
-    let told = follow.and_then(|follow| follow.epochs.last()).map(|entry| entry.epoch);
-    let epoch = told.map_or(fence.epoch, |told| told.max(fence.epoch));
+    let epoch = follow.map_or(fence.epoch, |follow| follow.newest_epoch(fence));
     if fence.sender != peer {
         return Verdict::Drop(CloseReason::WrongSender);
     }

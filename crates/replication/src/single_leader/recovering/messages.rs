@@ -63,7 +63,7 @@ impl Recovering {
         else {
             return self.close(now_ms, link, out);
         };
-        let told = theirs.last().map_or(fence.epoch, |last| last.epoch.max(fence.epoch));
+        let told = follow.newest_epoch(fence);
         self.newest = self.newest.max(told);
         let fork = fork(&self.epochs, self.end.lsn, &theirs, follow.end.lsn);
         let parted = fork.at.lsn < self.end.lsn && fork.at.lsn < follow.end.lsn;
