@@ -48,6 +48,6 @@ def test_the_failover_example_runs(installed, request, tmp_path):
 
 
 def test_the_package_has_the_version_of_its_binary(package, from_package):
-    # A Debian version ends with the revision of the packaging, as in 0.3.0-1.
+    # A Debian version ends with the revision of the packaging, as in 0.4.0-1.
     version, _revision = output_of("dpkg-deb", "--field", package, "Version").rsplit("-", 1)
     assert output_of(from_package, "--version") == f"trefoil {version}"
