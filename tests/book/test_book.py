@@ -1,10 +1,10 @@
 """The site that `cargo xtask book` has built is complete, and works in a browser."""
 
 import re
-import shutil
 from pathlib import Path
 
 import pytest
+import tools
 from playwright.sync_api import expect, sync_playwright
 from site_links import broken_links
 
@@ -17,6 +17,7 @@ expect.set_options(timeout=MILLISECONDS)
 
 @pytest.fixture(scope="module")
 def site():
+    tools.require("mdbook")
     site = (ROOT / "target/book/html").resolve()
     assert (site / "index.html").is_file(), "the book is not built: run `cargo xtask book`"
     return site
@@ -24,8 +25,7 @@ def site():
 
 @pytest.fixture
 def page():
-    chromium = shutil.which("chromium")
-    assert chromium, "chromium is not on PATH: run `cargo xtask peers`"
+    chromium = tools.program("chromium")
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu"]).new_page()
         page.set_default_timeout(MILLISECONDS)

@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import tools
 import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -27,7 +28,7 @@ class MissingSource(Exception):
 def helm(*words: object, values: dict | None = None) -> str:
     """Returns Helm's output. With `values`, it also sets the image, for which the chart has no default."""
     given = ["--values", "-", "--set", "image.repository=trefoil"] if values is not None else []
-    command = [TOOLS / "helm", *map(str, words), *given]
+    command = [tools.program("helm"), *map(str, words), *given]
     ran = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
     if ran.returncode:
         raise HelmError(ran.stdout + ran.stderr)

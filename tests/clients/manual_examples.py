@@ -20,6 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import tools
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 
 TIMEOUT_SECONDS = 60
@@ -145,6 +146,7 @@ class Terminal:
     """Runs examples as a reader would, waiting for each background job to start or stop."""
 
     def __init__(self, folder: Path, binary: Path) -> None:
+        tools.require("redis-cli")
         self.folder = folder
         self.network = Network()
         self.jobs: dict[str, subprocess.Popen[bytes]] = {}

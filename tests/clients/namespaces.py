@@ -3,29 +3,19 @@
 The scenario needs no privileges, cannot reach or change the machine's network, and leaves nothing behind.
 """
 
-import os
 import pathlib
 import subprocess
 import sys
 
-import pytest
+import tools
 
 UNSHARE = ["unshare", "--user", "--map-root-user", "--mount", "--net", "--pid", "--fork", "--kill-child"]
 
 
 def run_isolated(script: str, *arguments: object, seconds: int = 240) -> None:
-    environment = os.environ | {"PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"}
-    probe = ["env", *UNSHARE, "ip", "link", "add", "type", "veth"]
-    ran = subprocess.run(probe, env=environment, capture_output=True, text=True)
-    if ran.returncode:
-        pytest.fail(
-            f"cannot create network namespaces: {ran.stderr.strip()}\n"
-            "This test needs util-linux, iproute2 and unprivileged user namespaces. Ubuntu 24.04 restricts them "
-            "with kernel.apparmor_restrict_unprivileged_userns, and Docker with its default seccomp profile. "
-            "To run the other tests, set PYTEST_ADDOPTS='-k \"not test_namespaces\"'."
-        )
+    tools.require("namespaces")
     words = [*UNSHARE, sys.executable, script, *map(str, arguments)]
-    subprocess.run(words, env=environment, check=True, timeout=seconds)
+    subprocess.run(words, check=True, timeout=seconds)
 
 
 def run(*lines: str) -> None:
@@ -39,6 +29,7 @@ def inside(name: str, *lines: str) -> None:
 
 def pretend_cgroup(folder: pathlib.Path, files: dict[str, object], version: int = 2) -> list[str]:
     """Returns a command prefix under which a process sees `folder` as its cgroup. No real cgroup is changed."""
+    tools.require("namespaces")
     folder.mkdir()
     group, kind = ("0::/", "cgroup2 cgroup2 rw") if version == 2 else ("1:cpu,memory:/", "cgroup cgroup rw,cpu,memory")
     common = {"groups": group, "mounts": f"1 0 0:1 / /sys/fs/cgroup rw - {kind}", "cgroup.controllers": "cpu memory"}

@@ -3,6 +3,7 @@
 import pathlib
 import subprocess
 
+import tools
 from clusters import Node, pairs, until
 from conftest import free_port
 
@@ -19,6 +20,7 @@ class Authority:
 
     def request(self, label: str, *more: str) -> tuple[str, str]:
         certificate, key = (str(self.folder / f"{label}.{suffix}") for suffix in ("pem", "key"))
+        tools.require("openssl")
         words = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
         words += ["-subj", f"/CN={self.folder.name}-{label}", "-out", certificate, "-keyout", key]
         subprocess.run([*words, *more], check=True, capture_output=True)

@@ -14,26 +14,22 @@ import pytest
 import random_commands
 import random_streams
 import redis
+import tools
 from clusters import Node, pairs, until
 from conftest import binary
 from raw_resp import RawConnection
 from test_against_valkey import valkey_binary
 from topologies import YEAR_2100_MS, Deployment
 
-REDIS_8 = Path(__file__).parents[2] / "target/peers/conda/bin/redis-server"
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return {} end)"
 DATABASES = (0, 3, 15)
 
 
 def program(kind: str) -> Path:
+    if kind == "valkey":
+        return valkey_binary().resolve()
     # Debian's redis-check-rdb is the server; the program's name selects what it does.
-    found = {
-        "valkey": valkey_binary(),
-        "redis7": shutil.which("redis-check-rdb"),
-        "redis8": shutil.which(REDIS_8) or shutil.which("redis-server"),
-    }[kind]
-    assert found, f"{kind} is not installed: run `cargo xtask peers`"
-    return Path(found).resolve()
+    return Path(tools.program({"redis7": "redis-check-rdb", "redis8": "redis-server"}[kind])).absolute()
 
 
 class Redis(Node):

@@ -5,6 +5,7 @@ import ctypes
 import os
 import pathlib
 
+import tools
 from clusters import until
 
 PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
@@ -27,6 +28,7 @@ def suspended(server, name):
         tasks = pathlib.Path(f"/proc/{server.process.pid}/task").iterdir()
         return [int(task.name) for task in tasks if f"({name}) S " in (task / "stat").read_text()]
 
+    tools.require("ptrace")
     (thread,) = until(sleeping, f"an idle {name} thread")
     ptrace(PTRACE_SEIZE, thread)
     ptrace(PTRACE_INTERRUPT, thread)

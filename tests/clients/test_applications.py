@@ -5,14 +5,12 @@ What applications do with redis-py's plain commands is in test_collections.py.
 
 import json
 import pathlib
-import shutil
 import subprocess
-import sys
 
 import pytest
+import tools
 
 HERE = pathlib.Path(__file__).parent
-NODE_MODULES = pathlib.Path(sys.prefix).parent / "node" / "node_modules"
 SECONDS_MAX = 60
 
 
@@ -24,8 +22,7 @@ def output_of(words, **options):
 
 
 def test_an_application_with_ioredis(start_server):
-    assert (NODE_MODULES / "ioredis").is_dir(), f"ioredis is not in {NODE_MODULES}: run `cargo xtask peers`"
-    environment = {"PATH": "/usr/local/bin:/usr/bin:/bin", "NODE_PATH": str(NODE_MODULES)}
+    environment = tools.node_environment()
     found = json.loads(output_of(["node", HERE / "applications.js", str(start_server().port)], env=environment))
     assert found == {
         "queue": {"done": list(range(200)), "left": []},
@@ -41,7 +38,7 @@ def test_an_application_with_ioredis(start_server):
 @pytest.fixture
 def cli(start_server):
     """Runs redis-cli against a server of its own."""
-    assert shutil.which("redis-cli"), "redis-cli is not installed: run `cargo xtask peers`"
+    tools.require("redis-cli")
     port = start_server().port
     return lambda *words, **options: output_of(["redis-cli", "-p", str(port), *words], **options)
 

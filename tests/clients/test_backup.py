@@ -111,6 +111,7 @@ def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store
     assert first.ask("LRANGE", "log:list", 0, -1) == [b"a", b"b", b"c"]
 
 
+@pytest.mark.needs("openssl")
 def test_the_walk_throughs_in_the_manual_work(tmp_path):
     examples = parse(Path(__file__).parents[2] / "docs/backup.md")
     assert sum("backup undo" in example.command for example in examples) >= 3

@@ -5,7 +5,6 @@ import http.server
 import json
 import os
 import random
-import shutil
 import socket
 import subprocess
 import threading
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import clusters
 import pytest
+import tools
 from backups import archived, archiving, backup, listing, refusal, restored, search
 from clusters import SlowLink, hang_up, until
 from conftest import binary, free_port
@@ -47,8 +47,7 @@ class FailingLink(SlowLink):
 
 
 def start_seaweedfs(folder, ports):
-    weed = shutil.which("weed", path=f"{Path(__file__).parents[2] / 'target/peers/conda/bin'}:{os.environ['PATH']}")
-    assert weed, "SeaweedFS is missing: run `cargo xtask peers`, or put `weed` on the PATH"
+    weed = tools.program("weed")
     identity = {"name": "test", "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
     words = [weed, "-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
@@ -93,6 +92,7 @@ def bucket(monkeypatch):
 @pytest.fixture
 def link(tmp_path, monkeypatch):
     """The link to a new S3 server."""
+    tools.require("seaweedfs")
     folder, link = tmp_path / "seaweedfs", FailingLink(0)
     folder.mkdir()
     use_endpoint(monkeypatch, link.port)

@@ -13,7 +13,7 @@ from live_members import settle, trefoil
 from peer_network import formed
 from status_api import metric
 
-pytestmark = pytest.mark.trefoil
+pytestmark = [pytest.mark.trefoil, pytest.mark.needs("faketime")]
 
 HOUR = 3600
 YEAR = 365 * 24 * HOUR
@@ -26,7 +26,6 @@ numbers = itertools.count()
 def libfaketime():
     patterns = ["lib*/faketime/libfaketimeMT.so.1", "lib/*/faketime/libfaketimeMT.so.1"]
     found = [path for pattern in patterns for path in pathlib.Path("/usr").glob(pattern)]
-    assert found, "libfaketime is not installed: run `cargo xtask peers`"
     return found[0]
 
 

@@ -128,7 +128,7 @@ def test_a_refusal_or_a_failed_save_on_one_node_is_reported(world, tmp_path):
 
     # More clients than file descriptors: only the node with the low limit refuses.
     follower.kill()
-    follower.prefix = ("prlimit", "--nofile=1024")
+    follower.prefix = ("sh", "-c", 'ulimit -n 1024 && exec "$@"', "sh")
     follower.start()
     healthy(leader, 2)
     output = config(follower, "set", "maxclients", 1000, code=1)

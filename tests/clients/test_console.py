@@ -3,9 +3,9 @@
 import contextlib
 import os
 import re
-import shutil
 
 import pytest
+import tools
 from clusters import caught_up, until
 from deployments import Deployment, wait_ready
 from peer_network import formed
@@ -23,8 +23,7 @@ expect.set_options(timeout=SECONDS * 1000)
 
 @pytest.fixture(scope="module")
 def browser():
-    chromium = shutil.which("chromium")
-    assert chromium, "chromium is not on PATH: run `cargo xtask peers`"
+    chromium = tools.program("chromium")
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu", "--disable-quic"])
 

@@ -6,6 +6,7 @@ import re
 import subprocess
 
 import pytest
+import tools
 from clusters import until
 from deployments import deploy, http_get
 
@@ -18,8 +19,7 @@ DASHBOARD = (MONITORING / "grafana-dashboard.json").read_text()
 
 
 def promtool(*words, text=None):
-    program = ROOT / "target/peers/bin/promtool"
-    assert program.exists(), "promtool is not installed: run `cargo xtask peers`"
+    program = tools.program("promtool")
     ran = subprocess.run([program, *words], input=text, capture_output=True, text=True, timeout=120)
     assert ran.returncode == 0, ran.stdout + ran.stderr
 

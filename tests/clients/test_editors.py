@@ -12,13 +12,14 @@ import subprocess
 
 import pycrdt
 import pytest
+import tools
 import websockets
 from clusters import SlowLink, node, until  # noqa: F401
 from conftest import binary
 from deployments import Deployment
 from playwright.sync_api import expect
 from ports import free_base_port, free_port
-from test_applications import HERE, NODE_MODULES
+from test_applications import HERE
 from test_console import SECONDS, browser  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
@@ -58,9 +59,8 @@ def wait_for_documents(*servers):
 
 
 def yjs_clients(scenario, **arguments):
-    assert (NODE_MODULES / "yjs").is_dir(), f"yjs is not in {NODE_MODULES}: run `cargo xtask peers`"
     words = ["node", HERE / "apps" / "yjs_clients.js", scenario, json.dumps({"key": KEY, **arguments})]
-    environment = {"PATH": os.environ["PATH"], "NODE_PATH": str(NODE_MODULES)}
+    environment = tools.node_environment()
     ran = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=5 * SECONDS)
     assert ran.returncode == 0, ran.stderr
     return json.loads(ran.stdout)
@@ -69,7 +69,7 @@ def yjs_clients(scenario, **arguments):
 @contextlib.contextmanager
 def example(folder, *arguments):
     """Runs the example's command, and yields its process and the two URLs that it prints."""
-    assert (EXAMPLE / "node_modules").is_dir(), "the example's packages are missing: run `cargo xtask peers`"
+    tools.require("node")
     log, port = folder / "example.log", free_port()
     with log.open("wb") as output:
         words = ["node", EXAMPLE / "start.js", f"--port={port}", *arguments]

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
+import tools
 from clusters import until
 from conftest import free_port
 from guestbooks import DATABASE, ROOT, SECRET, Browser, Site, command
@@ -29,6 +30,8 @@ TUTORIAL = ROOT / "docs/tutorial/first-application.md"
 
 @pytest.fixture(scope="module", params=["python", "node"])
 def language(request):
+    if request.param == "node":
+        tools.require("node")
     return request.param
 
 

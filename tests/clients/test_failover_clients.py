@@ -6,12 +6,11 @@ leader is killed; what a client does about it, it does by itself: a test only re
 
 import contextlib
 import json
-import pathlib
 import subprocess
-import sys
 
 import pytest
 import redis
+import tools
 from clusters import caught_up, node, pairs, text, until
 from redis.cluster import ClusterNode, RedisCluster
 from redis.sentinel import MasterNotFoundError, Sentinel
@@ -23,7 +22,6 @@ __all__ = ["node"]
 SERVICE = "mymaster"
 HOST = "127.0.0.1"
 SLOTS = 16384
-NODE_MODULES = pathlib.Path(sys.prefix).parent / "node" / "node_modules"
 
 
 class Healing:
@@ -332,12 +330,11 @@ class IoRedis:
         doors = [{"host": host, "port": port} for host, port in doors]
         service = {"sentinels": doors, "name": SERVICE, "role": role, **settings}
         options = json.dumps({"nodes": doors} if role == "cluster" else service)
-        assert (NODE_MODULES / "ioredis").is_dir(), f"ioredis is not in {NODE_MODULES}: run `cargo xtask peers`"
         self.program = subprocess.Popen(
             ["node", "-e", IOREDIS, options],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env={"PATH": "/usr/local/bin:/usr/bin:/bin", "NODE_PATH": str(NODE_MODULES)},
+            env=tools.node_environment(),
             text=True,
         )
 

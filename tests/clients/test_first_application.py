@@ -69,7 +69,8 @@ class Shell(contextlib.ExitStack):
                 assert self.run(command) == expected, command
 
 
-@pytest.mark.parametrize("language", ["python", "node"])
+@pytest.mark.parametrize("language", ["python", pytest.param("node", marks=pytest.mark.needs("node"))])
+@pytest.mark.needs("curl", "openssl")
 def test_the_chapter_runs(tmp_path, language):
     source, copy = (root / "examples" / language for root in (ROOT, tmp_path))
     shutil.copytree(source, copy, ignore=shutil.ignore_patterns("node_modules", ".venv"))

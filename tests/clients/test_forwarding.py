@@ -40,6 +40,7 @@ def ports_of(shards, key):
     return next(ports for slots, ports in shards if redis.crc.key_slot(key.encode()) in slots)
 
 
+@pytest.mark.needs("open-files")
 def test_5000_clients_share_a_few_links_and_do_not_delay_each_other(tmp_path):
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 8192), hard))
@@ -66,7 +67,7 @@ def test_5000_clients_share_a_few_links_and_do_not_delay_each_other(tmp_path):
 
 def test_clients_leave_descriptors_for_the_workers_and_the_log(tmp_path):
     port = free_port()
-    words = ["prlimit", "--nofile=400", *command_line(port, tmp_path, {"threads": 24})]
+    words = ["sh", "-c", 'ulimit -n 400 && exec "$@"', "sh", *command_line(port, tmp_path, {"threads": 24})]
     with subprocess.Popen(words, stdout=subprocess.PIPE) as process, contextlib.ExitStack() as stack:
         stack.callback(process.kill)
         assert process.stdout.readline().startswith(b"ready")

@@ -14,9 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import reqless
 import rq
+import tools
 from clusters import cluster, follows, node, until
 from redis.exceptions import LockNotOwnedError
-from test_failover_clients import NODE_MODULES, healing
+from test_failover_clients import healing
 from test_scripts import forced_exclusive_runs
 
 __all__ = ["cluster", "healing", "node"]
@@ -39,7 +40,7 @@ def launch():
 
     def start(server, *words, **options):
         url = f"redis://127.0.0.1:{server.port}/0"
-        variables = {"REDIS_URL": url, "RQ_REDIS_URL": url, "NODE_PATH": str(NODE_MODULES)}
+        variables = {"REDIS_URL": url, "RQ_REDIS_URL": url, "NODE_PATH": str(tools.NODE_MODULES)}
         words = [str(word) for word in words]
         processes.append(subprocess.Popen(words, cwd=APPS, env=os.environ | variables, text=True, **options))
         return processes[-1]
@@ -129,6 +130,7 @@ def test_rq(endpoint, launch):
     assert queue.failed_job_registry.get_job_ids() == [failing.id]
 
 
+@pytest.mark.needs("node")
 def test_bullmq(endpoint, launch):
     results = json_output(launch(endpoint, "node", "bullmq_features.js", endpoint.port, stdout=subprocess.PIPE))
     assert results == {
@@ -143,6 +145,7 @@ def test_bullmq(endpoint, launch):
 
 
 @pytest.mark.trefoil
+@pytest.mark.needs("node")
 def test_bullmq_does_not_pause_other_workers(start_server, launch):
     server = start_server(threads=4)
     client = server.client()
@@ -152,6 +155,7 @@ def test_bullmq_does_not_pause_other_workers(start_server, launch):
     assert scripts > 2_000 and forced_exclusive_runs(client) <= scripts / 100
 
 
+@pytest.mark.needs("sidekiq")
 def test_sidekiq(endpoint, launch):
     client = endpoint.client()
     launch(endpoint, "sidekiq", "--require", "./sidekiq_app.rb", "--concurrency", 3)
@@ -162,6 +166,7 @@ def test_sidekiq(endpoint, launch):
 
 
 @pytest.mark.trefoil
+@pytest.mark.needs("node")
 def test_bullmq_loses_no_job_when_the_leader_is_killed_twice(healing, launch, request):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     app = launch(healing.leader(), "node", "bullmq_failover.js", FAILOVER_JOBS, *healing.ports(), **pipes)

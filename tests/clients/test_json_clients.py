@@ -2,14 +2,14 @@
 
 import itertools
 import json
-import os
 
 import pytest
 import redis
+import tools
 from conftest import REPLY_SECONDS
 from deployments import Deployment, deploy
 from sharded import start_sharded
-from test_applications import HERE, NODE_MODULES, output_of
+from test_applications import HERE, output_of
 from test_feature_level import reach_new_level
 
 pytestmark = pytest.mark.trefoil
@@ -231,4 +231,4 @@ def test_the_native_shapes_of_resp3(entry):
 def test_node_redis(entry, protocol):
     port, is_cluster = entry
     words = ["node", HERE / "apps" / "node_redis_json.js", json.dumps([port, is_cluster, protocol])]
-    assert output_of(words, env={**os.environ, "NODE_PATH": str(NODE_MODULES)}) == "passed\n"
+    assert output_of(words, env=tools.node_environment()) == "passed\n"

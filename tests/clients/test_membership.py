@@ -4,6 +4,7 @@ import subprocess
 
 import pytest
 import redis
+import tools
 from clusters import until
 from conftest import command_line, free_port
 from live_members import Load, fleet, refusal, settle, table, trefoil  # noqa: F401
@@ -200,6 +201,7 @@ def peer_tls(folder):
     """Flags for a new self-signed certificate, which is its own authority."""
     folder.mkdir()
     cert, key = folder / "cert.pem", folder / "key.pem"
+    tools.require("openssl")
     request = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1"
     words = [*request.split(), "-addext", "basicConstraints=CA:FALSE", "-out", cert, "-keyout", key]
     subprocess.run(words, check=True, capture_output=True)

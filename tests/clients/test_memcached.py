@@ -6,9 +6,9 @@ import subprocess
 import sys
 import time
 
-import pylibmc
 import pymemcache
 import pytest
+import tools
 from certificates import localhost_tls
 from clusters import until
 from conftest import Server, binary
@@ -31,6 +31,7 @@ def port(server):
     return port_of(server)
 
 
+@pytest.mark.needs("libmemcached")
 def test_memccapable(port):
     words = ["memccapable", "-h", "127.0.0.1", "-p", str(port), "-t", "20"]
     ran = subprocess.run(words, capture_output=True, text=True)
@@ -50,6 +51,7 @@ def test_pymemcache(port):
 
 @pytest.mark.parametrize("is_binary", [False, True], ids=["text", "binary"])
 def test_pylibmc(port, is_binary):
+    pylibmc = tools.native_client("pylibmc")
     client = pylibmc.Client([f"127.0.0.1:{port}"], binary=is_binary, behaviors={"cas": True})
     values = {"number": 1, "text": "é", "object": {"a": [1]}, "large": bytes(500_000)}
     assert client.set_multi(values) == []
@@ -64,7 +66,9 @@ def test_pylibmc(port, is_binary):
     assert int(client.get_stats()[0][1]["curr_items"]) == 3
 
 
-@pytest.mark.parametrize("backend", [PyMemcacheCache, PyLibMCCache])
+@pytest.mark.parametrize(
+    "backend", [PyMemcacheCache, pytest.param(PyLibMCCache, marks=pytest.mark.needs("native-clients"))]
+)
 def test_django(port, backend):
     cache = backend(f"127.0.0.1:{port}", {})
     assert cache.get_or_set("user", {"name": "Ada"}, timeout=40 * 24 * 3600) == {"name": "Ada"}
@@ -151,6 +155,13 @@ def test_a_password_is_required_in_every_protocol(start_server):
     for password, status in ((b"wrong", 0x20), (b"secret", 0)):
         responses = packets(packet(0x21, b"PLAIN", value=b"\0default\0" + password) + packet(0, b"k"))
         assert [response.status for response in responses] == [status, status]
+
+
+@pytest.mark.needs("libmemcached")
+def test_libmemcached_logs_in_with_sasl(start_server):
+    server = start_server(memcache=ANY_PORT, requirepass="secret")
+    server.client(password="secret").set("k", "v")
+    port = port_of(server)
     words = ["memccat", f"--servers=127.0.0.1:{port}", "--binary", "--username=default", "--password=secret", "k"]
     assert subprocess.run(words, capture_output=True, timeout=30).stdout.strip() == b"v"
 
@@ -192,6 +203,7 @@ finally:
 """
 
 
+@pytest.mark.needs("namespaces")
 def test_protected_mode_refuses_remote_clients():
     words = ["unshare", "-rn", sys.executable, "-c", REMOTE_CLIENT, binary()]
     ran = subprocess.run(words, capture_output=True, text=True, timeout=60)

@@ -10,6 +10,7 @@ import subprocess
 import time
 
 import pytest
+import tools
 from clusters import until
 from conftest import free_port
 from memcached_client import ANY_PORT, Binary, Text, packet, port_of
@@ -38,6 +39,7 @@ MALFORMED = f"""get; gat; gat 1; gat x a; ; nope; GET a; verbosity; verbosity 1;
 @pytest.fixture
 def ports(start_server):
     port = free_port()
+    tools.require("memcached")
     with subprocess.Popen(["memcached", "-u", "nobody", "-l", "127.0.0.1", "-p", str(port), "-t", "1"]) as peer:
         try:
             until(lambda: Text(port)("version"), "memcached")

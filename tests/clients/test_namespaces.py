@@ -18,6 +18,7 @@ NAMES = ["db-0.test", "db-1.test", "db-2.test"]
 SERVICE = "db.test"
 
 
+@pytest.mark.needs("namespaces", "openssl")
 def test_a_tls_cluster_forms_fails_over_and_moves_across_hosts(tmp_path):
     run_isolated(__file__, tmp_path)
 

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.trefoil
 RELEASES = [{}, {"mode": "leaderless", "zones": {"enabled": True}}, JOINING, EVERYTHING]
 
 
+@pytest.mark.needs("namespaces", "openssl", "helm")
 def test_the_server_accepts_every_rendered_parameter(tmp_path):
     run_isolated(__file__, tmp_path)
 

@@ -23,10 +23,12 @@ ROUND_TRIP = 0.06
 PARTITION_SECONDS = 43
 
 
+@pytest.mark.needs("namespaces")
 def test_a_43_second_partition_moves_no_leader_to_the_far_zone_and_loses_no_write(tmp_path):
     run_isolated(__file__, "partition", tmp_path)
 
 
+@pytest.mark.needs("namespaces")
 def test_three_remote_read_replicas_share_one_stream(tmp_path):
     run_isolated(__file__, "bandwidth", tmp_path)
 

@@ -6,9 +6,9 @@ The Go and .NET libraries are modelled: each function sends a library's commands
 import contextlib
 import subprocess
 
-import glide_sync as glide
 import pytest
 import redis
+import tools
 from clusters import cluster, node, until  # noqa: F401
 from conftest import command_line, free_port
 from raw_client import Client
@@ -76,6 +76,7 @@ def assert_probes_find_a_standalone_server(one):
 
 
 def glide_client(one):
+    glide = tools.native_client("glide_sync")
     addresses = [glide.NodeAddress("127.0.0.1", one.port)]
     advanced = glide.AdvancedGlideClientConfiguration(connection_timeout=20_000)
     options = glide.GlideClientConfiguration(addresses, request_timeout=20_000, advanced_config=advanced)
@@ -150,6 +151,7 @@ def test_the_sentinel_port_has_the_client_and_acl_commands(node):
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_glide_writes_through_every_load_balanced_node(sharded, shards):
+    glide = tools.native_client("glide_sync")
     group = sharded(shards, 2)
     follower = group.follower(0)
     with pytest.raises(glide.GlideError, match="No primary node found"), glide_client(follower):

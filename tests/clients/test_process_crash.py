@@ -257,6 +257,7 @@ def test_a_stuck_fsync_does_not_stall_writes_that_were_promised_no_sync(node):
 
 
 @pytest.mark.parametrize(("free_mb", "written_mb"), [(100, 50), (20, 7), (6, 1)])
+@pytest.mark.needs("namespaces")
 def test_a_full_disk_refuses_writes_before_any_is_left_unwritten(node, free_mb, written_mb):
     # A file system of its own, with room for a second segment or a larger first one only once the filler is gone.
     mount = f'mount -t tmpfs -o size=140m tmpfs data && fallocate -l {140 - free_mb}m data/filler && exec "$@"'

@@ -11,6 +11,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+import tools
 from conftest import binary
 from ports import free_port
 
@@ -78,6 +79,7 @@ class Site:
             os.kill(int((self.folder / "trial/trefoil.pid").read_text()), signal.SIGKILL)
 
 
+@pytest.mark.needs("openssl", "redis-cli")
 def test_the_guide_deploys_a_cluster_that_restores_and_fails_over(tmp_path):
     with contextlib.closing(Site(tmp_path)) as site:
         site.run("".join(blocks(2) + blocks(3)))
@@ -108,4 +110,4 @@ def test_the_guide_deploys_a_cluster_that_restores_and_fails_over(tmp_path):
 def test_prometheus_accepts_the_configuration(tmp_path):
     (tmp_path / "prometheus.yml").write_text(blocks(8, "yaml")[0])
     (tmp_path / "alerts.yml").symlink_to(ROOT / "packaging/monitoring/alerts.yml")
-    subprocess.run([ROOT / "target/peers/bin/promtool", "check", "config", tmp_path / "prometheus.yml"], check=True)
+    subprocess.run([tools.program("promtool"), "check", "config", tmp_path / "prometheus.yml"], check=True)

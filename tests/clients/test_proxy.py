@@ -8,9 +8,9 @@ import subprocess
 import threading
 import time
 
-import glide_sync as glide
 import pytest
 import redis
+import tools
 from clusters import Node, SlowLink, caught_up, cluster, hang_up, node, until  # noqa: F401
 from conftest import binary, command_line, free_port
 from founding import static_flags, wait_linked
@@ -122,6 +122,7 @@ def test_an_application_sees_one_plain_server(sharded, proxy, shards, protocol):
 
 @SHARDS
 def test_it_presents_a_writable_server_and_is_no_member(sharded, proxy, shards):
+    glide = tools.native_client("glide_sync")
     group = sharded(shards, 2, maxmemory_policy="allkeys-lru")
     front = proxy(group.nodes)
     with glide_client(front) as client:

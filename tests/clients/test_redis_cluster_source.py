@@ -267,6 +267,7 @@ def test_a_shard_confirms_only_a_committed_cutover(start_redis, sharded, repeate
     assert_copied(source, leaders)
 
 
+@pytest.mark.needs("openssl")
 def test_a_cluster_is_followed_with_mutual_tls(start_redis, node, tmp_path):
     cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"

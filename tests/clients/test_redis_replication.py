@@ -209,6 +209,7 @@ def test_several_writers_follow_through_one_node(topology, start_redis, tmp_path
         until(lambda: nodes[1].ask("SET", "after", 1))
 
 
+@pytest.mark.needs("openssl")
 def test_both_directions_with_passwords_and_mutual_tls(start_redis, node, tmp_path):
     cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
@@ -233,6 +234,7 @@ def test_both_directions_with_passwords_and_mutual_tls(start_redis, node, tmp_pa
             assert first.recv(2, socket.MSG_WAITALL) == b"\x16\x03", "a TLS handshake, not AUTH in plaintext"
 
 
+@pytest.mark.needs("redis-cli")
 def test_redis_cli_gets_a_point_in_time_rdb(start_redis, node, tmp_path):
     server, keys = node(), [b"key:%d" % at for at in range(40)]
     populate(server)
@@ -346,6 +348,7 @@ def test_a_client_that_has_not_acknowledged_the_rdb_gets_writes(node):
         assert connection.buffer.count(b"x" * 99_990) == 300
 
 
+@pytest.mark.needs("redis-cli")
 def test_redis_cli_gets_an_rdb_of_the_functions(start_redis, node, tmp_path):
     server = node()
     populate(server)

@@ -332,6 +332,7 @@ def test_nodes_without_the_secret_are_turned_away(node):
     assert len(leader.lag()) == 1
 
 
+@pytest.mark.needs("namespaces")
 def test_a_follower_with_a_full_disk_does_not_harm_the_leader(cluster, node):
     # With these timeouts, a write that waited for the full follower would outlast its client.
     leader, good = cluster(2, repl_timeout=600, ack_timeout=600_000)

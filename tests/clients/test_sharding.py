@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 import redis
+import tools
 from clusters import Node, pairs, until
 from conftest import binary
 from memcached_client import ANY_PORT, Text, port_of
 from redis.crc import key_slot
-from redis_servers import LIBRARY, REDIS_8
+from redis_servers import LIBRARY
 from sharded import error_of, forwarding, node, sharded, start_sharded
-from test_applications import NODE_MODULES
 
 __all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil
@@ -54,9 +54,7 @@ def stderr_of(words):
 
 
 def redis_program(name):
-    found = shutil.which(REDIS_8.with_name(name)) or shutil.which(name)
-    assert found, f"{name} is not installed: run `cargo xtask peers`"
-    return found
+    return shutil.which(name, path=tools.search_path("redis-8"))
 
 
 def next_message(subscriber, kind):
@@ -86,11 +84,12 @@ def test_redis_py_cluster(cluster):
 
 
 def test_ioredis_cluster(cluster):
-    environment = {"PATH": "/usr/local/bin:/usr/bin:/bin", "NODE_PATH": str(NODE_MODULES)}
+    environment = tools.node_environment()
     found = run("node", Path(__file__).with_name("cluster_client.js"), cluster.nodes[0].port, env=environment)
     assert json.loads(found) == {"masters": 3, "matches": True, "transaction": [1, 1], "message": "hello"}
 
 
+@pytest.mark.needs("redis-cli")
 def test_redis_cli_and_redis_benchmark(cluster):
     port = cluster.nodes[0].port
     report = run(redis_program("redis-cli"), "--cluster", "check", f"127.0.0.1:{port}")

@@ -9,6 +9,7 @@ import sys
 
 import psycopg
 import pytest
+import tools
 from clusters import caught_up, fill, node, pairs, until  # noqa: F401
 from conftest import binary, command_line, free_port
 from peer_network import Authority
@@ -38,7 +39,7 @@ def conninfo(server, **options):
 
 
 def run_psql(server, *statements, **options):
-    words = ["psql", "-XAtwq", "-v", "ON_ERROR_STOP=1", conninfo(server, **options), "-f", "-"]
+    words = [tools.program("psql"), "-XAtwq", "-v", "ON_ERROR_STOP=1", conninfo(server, **options), "-f", "-"]
     return subprocess.run(words, input=";\n".join(statements), capture_output=True, text=True, timeout=60)
 
 
@@ -259,6 +260,7 @@ finally:
 """
 
 
+@pytest.mark.needs("namespaces", "psql")
 def test_protected_mode_refuses_remote_clients():
     words = ["unshare", "-rn", sys.executable, "-c", REMOTE_CLIENT, binary()]
     ran = subprocess.run(words, capture_output=True, text=True, timeout=60)

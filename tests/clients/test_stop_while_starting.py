@@ -149,6 +149,7 @@ def test_a_proxy_that_waits_for_its_cluster_stops(tmp_path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.needs("namespaces")
 def test_namespaces_pid_1_stops_while_it_waits(new_node, number):
     node = new_node(**MODES["multi-leader"], join=f"127.0.0.1:{free_port()}")
     node.start("unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child")

@@ -2,16 +2,15 @@
 
 import contextlib
 import json
-import os
 
-import glide_sync as glide
 import pytest
 import redis
+import tools
 from clusters import caught_up, cluster, node, until  # noqa: F401
 from deployments import MODES, deploy
 from raw_client import Client
 from sharded import sharded  # noqa: F401
-from test_applications import HERE, NODE_MODULES, output_of
+from test_applications import HERE, output_of
 
 pytestmark = pytest.mark.trefoil
 
@@ -60,13 +59,14 @@ def await_level(nodes):
 
 def assert_socket_io_finds_all(client, adapter, nodes):
     words = ["node", HERE / "apps/socket_io.js", client, adapter, *(str(one.port) for one in nodes)]
-    result = json.loads(output_of(words, env={**os.environ, "NODE_PATH": str(NODE_MODULES)}))
+    result = json.loads(output_of(words, env=tools.node_environment()))
     assert len(result["connected"]) == len(nodes)
     assert result["found"] == [{"servers": len(nodes), "sockets": result["connected"]}] * len(nodes)
     until(lambda: not any(one.info("stats")["pubsub_channels"] for one in nodes), "closed subscriptions")
 
 
 def assert_cluster_clients_count_once(connect, nodes):
+    glide = tools.native_client("glide_sync")
     for client in ("ioredis-cluster", "redis-cluster"):
         assert_socket_io_finds_all(client, "plain", [nodes[0], nodes[-1]])
     subscribe(connect, nodes)
@@ -142,6 +142,7 @@ def test_cluster_clients_count_each_subscriber_once(sharded, connect, shards):
 
 
 def test_standalone_glide_with_all_addresses_counts_each_subscriber_once(cluster, connect):
+    glide = tools.native_client("glide_sync")
     nodes = cluster(3)
     await_level(nodes)
     subscribe(connect, nodes)

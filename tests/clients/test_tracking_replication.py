@@ -1,15 +1,15 @@
 """A client-side cache never keeps a stale value, in any replication mode."""
 
-import os
 import select
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import tools
 from clusters import until
 from deployments import MODES, deploy, send
 from raw_resp import RawConnection
-from test_applications import HERE, NODE_MODULES, output_of
+from test_applications import HERE, output_of
 
 pytestmark = pytest.mark.trefoil
 
@@ -125,7 +125,7 @@ def test_a_blocked_client_receives_invalidations(world, key):
 
 def test_the_client_side_cache_of_node_redis(world, key):
     words = ["node", HERE / "client_cache.js", str(world.entry.port), str(world.origin.port), key]
-    assert output_of(words, env={"PATH": os.environ["PATH"], "NODE_PATH": str(NODE_MODULES)}) == "ok\n"
+    assert output_of(words, env=tools.node_environment()) == "ok\n"
 
 
 def test_an_invalidation_that_overtakes_a_forwarded_reply_is_repeated(tmp_path):

@@ -357,6 +357,7 @@ finally:
 """
 
 
+@pytest.mark.needs("namespaces")
 def test_protected_mode_refuses_remote_editors_unless_tokens_are_required():
     def response(*flags):
         words = ["unshare", "-rn", sys.executable, "-c", REMOTE_CLIENT, binary(), *flags]

@@ -30,7 +30,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let root = workspace::root();
     stage(&root, &root.join(SOURCES))?;
-    let mut mdbook = Command::new(peers::install_mdbook()?);
+    let mut mdbook = peers::mdbook()?;
     mdbook.arg("build").arg(&root).env("MDBOOK_LOG", "warn");
     let output = mdbook.output().context("cannot start mdbook")?;
     if !output.status.success() || !output.stderr.is_empty() {

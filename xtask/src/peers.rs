@@ -1,36 +1,25 @@
 //! `cargo xtask peers`: installs third-party servers, clients and linters for tests and benchmarks.
 //!
 //! Everything but the Debian packages and the examples' npm packages goes into target/peers.
-//! Versions are pinned in tests/requirements*.txt, tests/package.json, tests/conda*.txt and the
+//! Versions are pinned in tests/requirements*.txt, tests/package-lock.json, tests/conda*.txt and the
 //! examples' own files. A second run with the same pins does nothing.
+//!
+//! Only the Python packages are essential. Any other failure disables a [`Group`] of tests.
 
+mod groups;
+
+use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::terminal::table;
+use crate::terminal::warn;
 use crate::workspace::{self, find_program, output_of};
+pub use groups::Group;
 
-/// Program, and the Debian package that has it.
-const DEBIAN_PACKAGES: &[(&str, &str)] = &[
-    ("redis-cli", "redis-tools"),
-    ("redis-benchmark", "redis-tools"),
-    ("memcached", "memcached"),
-    ("memccapable", "libmemcached-tools"),
-    ("memccat", "libsasl2-modules"),
-    ("node", "nodejs"),
-    ("npm", "npm"),
-    ("ip", "iproute2"),
-    ("openssl", "openssl"),
-    ("psql", "postgresql-client"),
-    ("sidekiq", "ruby-sidekiq"),
-    ("chromium", "chromium"),
-    ("faketime", "faketime"),
-];
-
-/// The same, for the container and Kubernetes tests of `release-check`.
+/// Programs for the container and Kubernetes tests of `release-check`, with their Debian packages.
 const KUBERNETES_DEBIAN_PACKAGES: &[(&str, &str)] =
     &[("buildah", "buildah"), ("iptables-restore", "iptables")];
 
@@ -76,6 +65,9 @@ pub const EXAMPLE_GUESTBOOK: &str = "examples/node";
 /// Options of `cargo xtask peers`.
 #[derive(clap::Args, Default)]
 pub struct Options {
+    /// Fail if the tools of any group of tests are still missing afterwards
+    #[arg(long)]
+    all: bool,
     /// Also install what only benchmarks need (Valkey with jemalloc, and valkey-benchmark)
     #[arg(long)]
     bench: bool,
@@ -85,49 +77,68 @@ pub struct Options {
 }
 
 impl Options {
-    /// The default tools, and optionally those of `--kubernetes`.
+    /// Requires every group's tools, and optionally those of `--kubernetes`.
     #[must_use]
     pub fn with_kubernetes(kubernetes: bool) -> Options {
-        Options { kubernetes, ..Options::default() }
+        Options { kubernetes, ..Options::for_tests(true) }
+    }
+
+    /// The tools of `cargo xtask test`. With `all`, a missing group is an error.
+    #[must_use]
+    pub fn for_tests(all: bool) -> Options {
+        Options { all, ..Options::default() }
     }
 }
 
-/// Installs what is missing and prints what is there.
+/// Installs what this user can install, and reports the groups whose tools are still missing.
 pub fn run(options: &Options) -> Result<()> {
-    install_debian_packages(DEBIAN_PACKAGES)?;
+    let groups = Group::all()?;
     install_python_packages()?;
-    install_node_packages()?;
-    [EXAMPLE_EDITOR, EXAMPLE_GUESTBOOK].into_iter().try_for_each(install_example_packages)?;
-    install_conda_packages(&SERVERS)?;
-    install_kubernetes_tools(&HELM)?;
-    install_promtool()?;
-    install_mdbook()?;
+    optional(install_native_clients());
+    if can_use_apt() {
+        install_debian_groups(&groups);
+    }
+    if Group::named("node")?.has_programs() {
+        optional(install_node_packages());
+    }
+    if find_program("micromamba").is_some() {
+        optional(install_conda_packages(&SERVERS));
+        optional(install_conda_packages(&MDBOOK));
+        optional(install_kubernetes_tools(&HELM));
+    }
+    if find_program("apt-get").is_some() && !Group::named("promtool")?.is_available() {
+        optional(install_promtool());
+    }
     if options.kubernetes {
-        install_debian_packages(KUBERNETES_DEBIAN_PACKAGES)?;
+        require_debian_packages(KUBERNETES_DEBIAN_PACKAGES)?;
         install_kubernetes_tools(&KUBERNETES)?;
     }
     if options.bench {
-        install_conda_packages(&VALKEY)?;
+        [SERVERS, VALKEY].iter().try_for_each(install_conda_packages)?;
     }
-    let mut table = table(["peer", "version"]);
-    for (name, version) in versions()? {
-        table.add_row([name, version]);
-    }
-    println!("{table}");
-    Ok(())
+    report_missing(&groups, options.all)
 }
 
-/// What is installed, with versions.
-pub fn versions() -> Result<Vec<(String, String)>> {
-    let mut rows = vec![
-        ("valkey-server".to_owned(), first_version(&valkey_server()?)?),
-        ("redis-benchmark".to_owned(), first_version(&redis_benchmark()?)?),
-        ("memcached".to_owned(), first_version(&memcached()?)?),
-    ];
-    if let Ok(program) = benchmarked_valkey("valkey-benchmark") {
-        rows.push(("valkey-benchmark".to_owned(), first_version(&program)?));
+fn optional(installation: Result<()>) {
+    if let Err(error) = installation {
+        warn(&format!("An optional installation failed: {error:#}"));
     }
-    Ok(rows)
+}
+
+fn report_missing(groups: &[Group], requires_all: bool) -> Result<()> {
+    let missing = groups.iter().filter(|group| !group.is_available());
+    let lines: Vec<_> = missing.map(|it| format!("\n  {}: {}", it.name, it.remedy)).collect();
+    if lines.is_empty() {
+        println!("All {} groups of tests have their tools.", groups.len());
+    } else if requires_all {
+        bail!("every group of tests is required, but these lack their tools:{}", lines.concat());
+    } else {
+        warn(&format!(
+            "These groups of tests lack their tools and will not run:{}",
+            lines.concat()
+        ));
+    }
+    Ok(())
 }
 
 /// The version that a program prints, without the words around it.
@@ -161,10 +172,14 @@ pub fn node_modules() -> Result<PathBuf> {
     existing(folder().join("node/node_modules"), "cargo xtask peers")
 }
 
-/// Installs mdBook if it is missing, and returns its path.
-pub fn install_mdbook() -> Result<PathBuf> {
-    install_conda_packages(&MDBOOK)?;
-    Ok(folder().join(MDBOOK.prefix).join("bin/mdbook"))
+/// The command that runs mdBook. Installs it if it is missing.
+pub fn mdbook() -> Result<Command> {
+    let (group, mut command) = (Group::named("mdbook")?, Command::new("mdbook"));
+    if !group.is_available() {
+        install_conda_packages(&MDBOOK)?;
+    }
+    group.set_path(&mut command);
+    Ok(command)
 }
 
 /// `valkey-server` or `valkey-benchmark`, in the build that the benchmarks use.
@@ -174,7 +189,7 @@ pub fn benchmarked_valkey(program: &str) -> Result<PathBuf> {
 
 /// Redis 8's server.
 pub fn redis_server() -> Result<PathBuf> {
-    existing(folder().join(SERVERS.prefix).join("bin/redis-server"), "cargo xtask peers")
+    existing(folder().join(SERVERS.prefix).join("bin/redis-server"), "cargo xtask peers --bench")
 }
 
 /// libmemcached's load generator.
@@ -213,7 +228,17 @@ fn folder() -> PathBuf {
     workspace::root().join("target/peers")
 }
 
-fn install_debian_packages(packages: &[(&str, &str)]) -> Result<()> {
+/// Installs group by group, so that an unknown package disables only its own group.
+fn install_debian_groups(groups: &[Group]) {
+    let mut missing =
+        groups.iter().filter(|it| !it.debian.is_empty() && !it.has_programs()).peekable();
+    if missing.peek().is_some() {
+        optional(apt_update());
+    }
+    missing.for_each(|group| optional(apt_install(&group.debian)));
+}
+
+fn require_debian_packages(packages: &[(&str, &str)]) -> Result<()> {
     // Only root has /usr/sbin on its PATH.
     let is_installed =
         |program| find_program(program).is_some() || Path::new("/usr/sbin").join(program).exists();
@@ -227,35 +252,37 @@ fn install_debian_packages(packages: &[(&str, &str)]) -> Result<()> {
         return Ok(());
     }
     let install = format!("apt-get install -y {}", missing.join(" "));
-    if find_program("apt-get").is_none() || !is_root()? {
+    if !can_use_apt() {
         bail!("missing programs; install them as root: `{install}` (or your system's equal)");
     }
-    workspace::run(Command::new("apt-get").args(["update", "-qq"]))?;
+    apt_update()?;
+    apt_install(&missing)
+}
+
+fn apt_update() -> Result<()> {
+    workspace::run(Command::new("apt-get").args(["update", "-qq"]))
+}
+
+fn apt_install(packages: &[impl AsRef<OsStr>]) -> Result<()> {
     workspace::run(
         Command::new("apt-get")
             .args(["install", "-y", "-qq", "--no-install-recommends"])
-            .args(missing)
+            .args(packages)
             .env("DEBIAN_FRONTEND", "noninteractive"),
     )
 }
 
-/// The owner of /proc/self is this process's user.
-fn is_root() -> Result<bool> {
-    Ok(std::fs::metadata("/proc/self")?.uid() == 0)
+fn can_use_apt() -> bool {
+    // The owner of /proc/self is this process's user.
+    let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+    is_root && find_program("apt-get").is_some()
 }
 
-/// Puts promtool into target/peers/bin, from PATH or else from a Debian package. The package is
-/// unpacked rather than installed, because installing it would start a Prometheus server.
+/// Puts promtool into target/peers/bin. Its Debian package is only unpacked, which needs no root
+/// and starts no Prometheus server.
 fn install_promtool() -> Result<()> {
     let promtool = folder().join("bin/promtool");
-    if promtool.exists() {
-        return Ok(());
-    }
     std::fs::create_dir_all(folder().join("bin"))?;
-    if let Some(found) = find_program("promtool") {
-        std::fs::copy(found, promtool)?;
-        return Ok(());
-    }
     let scratch = folder().join("promtool-package");
     if scratch.exists() {
         std::fs::remove_dir_all(&scratch)?;
@@ -270,8 +297,8 @@ fn install_promtool() -> Result<()> {
 }
 
 fn unpack_promtool(into: &Path) -> Result<()> {
-    if is_root()? {
-        workspace::run(Command::new("apt-get").args(["update", "-qq"]))?;
+    if can_use_apt() {
+        apt_update()?;
     }
     // Debian 13 has a package for promtool alone; Debian 12 ships it with the server.
     let download = |package: &str| {
@@ -290,10 +317,6 @@ fn install_python_packages() -> Result<()> {
             "no virtual environment without Python: `apt-get install -y python3 python3-venv`",
         )?;
     }
-    let pip = |options: &[&str], pins: &Path| {
-        let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
-        workspace::run(Command::new(python()?).args(install).args(options).arg(pins))
-    };
     install_pinned("requirements.txt", &venv, |pins| pip(&["-r"], pins))?;
     let stamps = venv.join("example");
     std::fs::create_dir_all(&stamps)?;
@@ -303,24 +326,39 @@ fn install_python_packages() -> Result<()> {
     install_pinned("requirements-no-deps.txt", &stamps, |pins| pip(&["--no-deps", "-r"], pins))
 }
 
+fn install_native_clients() -> Result<()> {
+    let stamps = folder().join("venv/native");
+    std::fs::create_dir_all(&stamps)?;
+    install_pinned("requirements-native.txt", &stamps, |pins| pip(&["-r"], pins))
+}
+
+fn pip(options: &[&str], pins: &Path) -> Result<()> {
+    let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
+    workspace::run(Command::new(python()?).args(install).args(options).arg(pins))
+}
+
 fn install_node_packages() -> Result<()> {
     let prefix = folder().join("node");
     std::fs::create_dir_all(&prefix)?;
-    install_pinned("package.json", &prefix, |pins| {
-        std::fs::copy(pins, prefix.join("package.json"))?;
-        let install = ["install", "--loglevel=error", "--no-audit", "--no-fund", "--prefix"];
-        workspace::run(Command::new("npm").args(install).arg(&prefix))
-    })
+    install_pinned("package-lock.json", &prefix, |pins| {
+        for name in ["package.json", "package-lock.json"] {
+            std::fs::copy(pins.with_file_name(name), prefix.join(name))?;
+        }
+        npm_ci(&prefix)
+    })?;
+    [EXAMPLE_EDITOR, EXAMPLE_GUESTBOOK].into_iter().try_for_each(install_example_packages)
 }
 
 /// Installs into the example's own folder, where Node, esbuild and tsc look for its imports.
 fn install_example_packages(example: &str) -> Result<()> {
     let package = workspace::root().join(example);
     let lock_file = format!("../{example}/package-lock.json");
-    install_pinned(&lock_file, &package.join("node_modules"), |_| {
-        let install = ["ci", "--ignore-scripts", "--loglevel=error", "--no-audit", "--no-fund"];
-        workspace::run(Command::new("npm").args(install).current_dir(&package))
-    })
+    install_pinned(&lock_file, &package.join("node_modules"), |_| npm_ci(&package))
+}
+
+fn npm_ci(package: &Path) -> Result<()> {
+    let install = ["ci", "--ignore-scripts", "--loglevel=error", "--no-audit", "--no-fund"];
+    workspace::run(Command::new("npm").args(install).current_dir(package))
 }
 
 /// Installs programs from conda-forge or, without micromamba, links to those on PATH.
@@ -374,6 +412,10 @@ fn install_pinned(name: &str, into: &Path, install: impl Fn(&Path) -> Result<()>
     let stamp = into.join("installed-pins");
     if std::fs::read(&stamp).is_ok_and(|installed| installed == wanted) {
         return Ok(());
+    }
+    // A failed installation must not leave the stamp of an earlier one.
+    if stamp.exists() {
+        std::fs::remove_file(&stamp)?;
     }
     install(&pins)?;
     Ok(std::fs::write(stamp, wanted)?)

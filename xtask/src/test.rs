@@ -1,8 +1,9 @@
 //! `cargo xtask test` runs all checks and tests; `cargo xtask soak` runs the seeded tests with many
 //! more seeds.
 //!
-//! Steps that were left out are reported, and a test step that ran no test has failed.
+//! Steps and groups that were left out are reported, and a test step that ran no test has failed.
 
+mod not_run;
 mod prerequisites;
 mod schedule;
 mod steps;
@@ -25,6 +26,9 @@ pub(crate) struct Options {
     /// Run only the linters, the fast unit tests and a selection of client tests
     #[arg(long)]
     quick: bool,
+    /// Fail if a tool is missing or a test is skipped; the default if CI is set
+    #[arg(long)]
+    all: bool,
     /// Run only these steps
     #[arg(long, value_enum, value_name = "STEP", value_delimiter = ',')]
     only: Vec<Step>,
@@ -34,6 +38,12 @@ pub(crate) struct Options {
     /// Server for the client tests; valkey checks the tests themselves
     #[arg(long, value_enum, default_value = "trefoil")]
     against: steps::Against,
+}
+
+impl Options {
+    fn requires_all(&self) -> bool {
+        self.all || std::env::var_os("CI").is_some_and(|value| !value.is_empty())
+    }
 }
 
 /// Runs the chosen steps. A single step runs in this process and prints its output as it comes.
@@ -60,8 +70,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let has_run = |step: &Step| outcomes.iter().any(|outcome| outcome.step == *step);
     warn_about("after a failure", chosen.into_iter().filter(|step| !has_run(step)));
-    for Outcome { step, tally, .. } in &outcomes {
-        tally.iter().for_each(|tally| println!("{step}: {tally}"));
+    for Outcome { step, output, .. } in &outcomes {
+        if let Some(tally) = tally::Tally::of_step(output, &step.to_string()) {
+            println!("{step}: {tally}");
+        }
+    }
+    for line in not_run::summary(outcomes.iter().map(|outcome| outcome.output.as_str())) {
+        warn(&line);
     }
     let failed = names(outcomes.iter().filter(|it| !it.passed).map(|it| it.step));
     if !failed.is_empty() {

@@ -10,13 +10,16 @@ use crate::workspace::output_of;
 type Prerequisite = (&'static [&'static str], &'static str);
 
 const PREREQUISITES: &[Prerequisite] = &[
-    (&["cc", "--version"], "a C compiler: apt-get install build-essential"),
-    (&["make", "--version"], "make: apt-get install make"),
+    (&["cc", "--version"], "a C compiler (Debian: build-essential)"),
+    (&["make", "--version"], "make"),
+    (&["bash", "--version"], "bash"),
+    (&["tar", "--version"], "tar"),
+    (&["gzip", "--version"], "gzip"),
     (&["cargo", "fmt", "--version"], "rustfmt: rustup component add rustfmt"),
     (&["cargo", "clippy", "--version"], "clippy: rustup component add clippy"),
     (
         &["python3", "-c", "import ensurepip, sys; assert sys.version_info >= (3, 11)"],
-        "Python 3.11 or newer with venv: apt-get install python3 python3-venv",
+        "Python 3.11 or newer with venv (Debian: python3-venv)",
     ),
 ];
 

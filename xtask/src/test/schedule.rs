@@ -13,18 +13,20 @@ use anyhow::{Context, Result};
 
 use super::Options;
 use super::steps::{Against, Step};
-use super::tally::Tally;
 use crate::workspace;
 
-/// Steps that run one after another, up to the first that fails.
+/// Steps that run one after another. A failure ends the lane, except in the last stage, whose
+/// steps are independent.
 type Lane = &'static [Step];
 
 /// The lanes of a stage run at the same time. A stage starts when the previous one has passed.
 ///
 /// Tests on real processes mostly wait for timers, so computation fills the cores meanwhile. All
 /// compiling comes before them, because it holds cargo's lock and its writes delay the nodes' fsyncs.
+/// Missing tools are reported before anything is compiled.
 const STAGES: &[&[Lane]] = &[
-    &[&[Step::Peers, Step::Lint], &[Step::Tidy, Step::Fmt, Step::Clippy, Step::Docs, Step::Build]],
+    &[&[Step::Peers], &[Step::Tidy, Step::Fmt]],
+    &[&[Step::Lint], &[Step::Clippy, Step::Docs, Step::Build]],
     &[
         &[Step::Clients, Step::Realtime, Step::Chaos],
         &[Step::Test],
@@ -43,8 +45,7 @@ pub(super) struct Outcome {
     pub(super) started: Duration,
     pub(super) took: Duration,
     pub(super) passed: bool,
-    /// The counts of a test step that passed.
-    pub(super) tally: Option<Tally>,
+    pub(super) output: String,
 }
 
 /// Runs the chosen steps and returns the outcomes of those that were started.
@@ -58,10 +59,10 @@ fn run_stages(
     chosen: &[Step],
     run_step: impl Fn(Step) -> Result<Outcome> + Sync,
 ) -> Result<Vec<Outcome>> {
-    let run_lane = |lane: Lane| -> Result<Vec<Outcome>> {
+    let run_lane = |lane: Lane, is_last_stage: bool| -> Result<Vec<Outcome>> {
         let mut outcomes: Vec<Outcome> = Vec::new();
         for step in lane.iter().filter(|step| chosen.contains(step)) {
-            if outcomes.iter().all(|outcome| outcome.passed) {
+            if is_last_stage || outcomes.iter().all(|outcome| outcome.passed) {
                 outcomes.push(run_step(*step)?);
             }
         }
@@ -69,8 +70,10 @@ fn run_stages(
     };
     let mut outcomes = Vec::new();
     for stage in STAGES {
+        let is_last = STAGES.last() == Some(stage);
         let lanes: Result<Vec<_>> = thread::scope(|scope| {
-            let lanes: Vec<_> = stage.iter().map(|lane| scope.spawn(|| run_lane(lane))).collect();
+            let lanes: Vec<_> =
+                stage.iter().map(|lane| scope.spawn(|| run_lane(lane, is_last))).collect();
             lanes.into_iter().map(|lane| lane.join().expect("a lane does not panic")).collect()
         });
         outcomes.extend(lanes?.into_iter().flatten());
@@ -90,14 +93,14 @@ fn run_step(step: Step, options: &Options, logs: &Path, start: Instant) -> Resul
     command.args(["-n", if BACKGROUND.contains(&step) { "19" } else { "0" }]);
     // The build replaces target/debug/xtask, but this link still leads to the running program.
     command.arg(format!("/proc/{}/exe", process::id())).args(["test", "--only", &name]);
-    command.args(options.quick.then_some("--quick"));
+    command.args(options.quick.then_some("--quick")).args(options.all.then_some("--all"));
     command.args((options.against == Against::Valkey).then_some("--against=valkey"));
     command.stdout(log.try_clone()?).stderr(log);
     let passed = command.status().context("cannot start `nice`")?.success();
     let took = start.elapsed() - started;
     let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
     println!("{output}{name} {} after {took:.0?}", if passed { "passed" } else { "FAILED" });
-    Ok(Outcome { step, started, took, passed, tally: Tally::of_step(&output, &name) })
+    Ok(Outcome { step, started, took, passed, output })
 }
 
 #[cfg(test)]
@@ -108,8 +111,15 @@ mod tests {
 
     fn steps_run(chosen: &[Step], failing: Option<Step>) -> Vec<Step> {
         let (started, took) = (Duration::ZERO, Duration::ZERO);
-        let run =
-            |step| Ok(Outcome { step, started, took, passed: Some(step) != failing, tally: None });
+        let run = |step| {
+            Ok(Outcome {
+                step,
+                started,
+                took,
+                passed: Some(step) != failing,
+                output: String::new(),
+            })
+        };
         run_stages(chosen, run).unwrap().iter().map(|outcome| outcome.step).collect()
     }
 
@@ -127,7 +137,21 @@ mod tests {
 
     #[test]
     fn a_failure_stops_its_lane_and_later_stages() {
-        let run = steps_run(Step::value_variants(), Some(Step::Fmt));
-        assert_eq!(run, [Step::Peers, Step::Lint, Step::Tidy, Step::Fmt]);
+        let run = steps_run(Step::value_variants(), Some(Step::Clippy));
+        assert_eq!(run, [Step::Peers, Step::Tidy, Step::Fmt, Step::Lint, Step::Clippy]);
+    }
+
+    #[test]
+    fn a_missing_tool_is_found_before_the_build() {
+        assert_eq!(
+            steps_run(&[Step::Peers, Step::Clippy, Step::Build], Some(Step::Peers)),
+            [Step::Peers]
+        );
+    }
+
+    #[test]
+    fn a_failed_test_step_stops_no_other() {
+        let all = Step::value_variants();
+        assert_eq!(steps_run(all, Some(Step::Clients)).len(), all.len());
     }
 }

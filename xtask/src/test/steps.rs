@@ -9,13 +9,28 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 
+use super::not_run::can_run;
 use super::tally::{self, Tally};
 use super::{Options, prerequisites};
+use crate::peers::Group;
 use crate::workspace::{self, cargo};
 use crate::{book, lab, peers, tidy};
 
 /// The client tests mostly wait for timers, so several run on each core.
-const CLIENT_WORKERS: &str = "6";
+const CLIENT_WORKERS_PER_CORE: usize = 3;
+
+/// Each worker runs a whole cluster, and all of them share one disk and the memory.
+const CLIENT_WORKERS_MAX: usize = 16;
+
+/// Name filter for the ignored functions that write a new format's golden files. They test nothing.
+const GOLDEN_WRITERS: &str = "golden::write_golden_file";
+
+/// Name filter for the test of `trefoil-lab` that creates network namespaces.
+const NAMESPACE_TEST: &str = "hosts::tests::links_are_cut";
+
+/// Makes cargo run a test as the root of new user, mount and network namespaces.
+const NAMESPACE_RUNNER: &str = r#"target.'cfg(unix)'.runner = [
+    'unshare', '-rmn', 'sh', '-c', 'mount -t tmpfs tmpfs /run && exec "$@"', 'sh']"#;
 
 /// Packages whose tests use real timers, sockets or processes.
 const REALTIME_PACKAGES: [&str; 7] = [
@@ -124,11 +139,11 @@ impl Step {
         match self {
             Step::Peers => {
                 prerequisites::check()?;
-                peers::run(&peers::Options::default())?;
+                peers::run(&peers::Options::for_tests(options.requires_all()))?;
             }
             Step::Tidy => tidy::run()?,
             Step::Fmt => workspace::run(&mut cargo(&["fmt", "--all", "--check"]))?,
-            Step::Lint => lint()?,
+            Step::Lint => lint(options)?,
             Step::Clippy => {
                 let arguments = ["clippy", "--locked", "--workspace", "--all-targets", "--"];
                 workspace::run(cargo(&arguments).args(["-D", "warnings"]))?;
@@ -143,17 +158,16 @@ impl Step {
                 let others = REALTIME_PACKAGES.map(|name| format!("--exclude={name}"));
                 return rust_tests(cargo_test().arg("--workspace").args(others), options).map(Some);
             }
-            Step::Realtime => {
-                let packages = REALTIME_PACKAGES.map(|name| format!("--package={name}"));
-                return rust_tests(cargo_test().args(packages), options).map(Some);
-            }
-            Step::Shuttle => return shuttle(&[]).map(Some),
+            Step::Realtime => return realtime(options).map(Some),
+            Step::Shuttle => return shuttle(&[])?.check_ignored(options.requires_all()).map(Some),
             Step::Book => {
-                book::run(&book::Options::default())?;
-                return tally::run_pytest(pytest()?.arg("tests/book")).map(Some);
+                if can_run(&Group::named("mdbook")?, 1, options)? {
+                    book::run(&book::Options::default())?;
+                }
+                return tally::run_pytest(pytest_for(options)?.arg("tests/book")).map(Some);
             }
             Step::Clients => return clients(options).map(Some),
-            Step::Chaos => chaos()?,
+            Step::Chaos => chaos(options)?,
         }
         Ok(None)
     }
@@ -167,7 +181,7 @@ fn server() -> Result<PathBuf> {
     Ok(server)
 }
 
-fn lint() -> Result<()> {
+fn lint(options: &Options) -> Result<()> {
     let tests = workspace::root().join("tests");
     let ruff = ["-m", "ruff", "check", "--config", "ruff.toml", ".."];
     workspace::run(Command::new(peers::python()?).args(ruff).current_dir(&tests))?;
@@ -182,6 +196,9 @@ fn lint() -> Result<()> {
         "examples/python",
     ];
     workspace::run(Command::new(peers::python()?).args(mypy).current_dir(workspace::root()))?;
+    if !can_run(&Group::named("node")?, 1 + TYPED_JAVASCRIPT.len(), options)? {
+        return Ok(());
+    }
     let modules = peers::node_modules()?;
     let mut eslint = Command::new(modules.join(".bin/eslint"));
     eslint.args(["--max-warnings=0", "--config", "tests/eslint.config.js", "tests"]);
@@ -202,11 +219,18 @@ fn build(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn chaos() -> Result<()> {
-    let topologies = ["sharded", "leaderless", "multi-leader"].map(|it| format!("--topology={it}"));
-    for cluster in
-        ["--nodes=3", "--by-hand"].into_iter().chain(topologies.iter().map(String::as_str))
-    {
+fn chaos(options: &Options) -> Result<()> {
+    let clusters = [
+        "--nodes=3",
+        "--by-hand",
+        "--topology=sharded",
+        "--topology=leaderless",
+        "--topology=multi-leader",
+    ];
+    if !can_run(&Group::named("faketime")?, clusters.len(), options)? {
+        return Ok(());
+    }
+    for cluster in clusters {
         let mut chaos = lab::command();
         chaos.args(["chaos", "--seed=1", "--minutes=0.3", "--binary"]).arg(server()?);
         workspace::run(chaos.arg(cluster))?;
@@ -224,9 +248,23 @@ fn rust_tests(command: &mut Command, options: &Options) -> Result<Tally> {
         command.args(SLOW_UNIT_TESTS.iter().flat_map(|name| ["--skip", name]));
     } else {
         // The workspace has no documentation tests, and looking for them takes a minute.
-        command.arg("--tests");
+        command.args(["--tests", "--"]);
     }
-    tally::run_cargo_test(command)
+    command.args(["--skip", GOLDEN_WRITERS, "--skip", NAMESPACE_TEST]);
+    tally::run_cargo_test(command)?.check_ignored(options.requires_all())
+}
+
+fn realtime(options: &Options) -> Result<Tally> {
+    let packages = REALTIME_PACKAGES.map(|name| format!("--package={name}"));
+    let tally = rust_tests(cargo_test().args(packages), options)?;
+    let namespaces = Group::named("namespaces")?;
+    if !can_run(&namespaces, 1, options)? {
+        return Ok(tally);
+    }
+    let mut command = cargo_test();
+    command.args(["--config", NAMESPACE_RUNNER, "--package=trefoil-lab", "--tests"]);
+    command.args(["--", "--include-ignored", NAMESPACE_TEST]);
+    Ok(tally.and(&tally::run_cargo_test(namespaces.set_path(&mut command))?))
 }
 
 /// Runs the interleaving tests with these environment variables.
@@ -250,7 +288,7 @@ fn shuttle_tests(package: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// The command that runs pytest in the repository's root.
+/// The command that runs pytest in the repository's root. A missing tool fails its tests.
 pub(crate) fn pytest() -> Result<Command> {
     let mut command = Command::new(peers::python()?);
     command
@@ -261,9 +299,27 @@ pub(crate) fn pytest() -> Result<Command> {
     Ok(command)
 }
 
-fn clients(options: &Options) -> Result<Tally> {
+fn pytest_for(options: &Options) -> Result<Command> {
     let mut command = pytest()?;
-    command.args(["-n", CLIENT_WORKERS, "--dist", "loadfile"]);
+    command.args((!options.requires_all()).then_some("--skip-missing-tools"));
+    Ok(command)
+}
+
+/// Tests with the marker `timing` get a second pass with less load, even if the first one fails.
+fn clients(options: &Options) -> Result<Tally> {
+    let most = tally::run_pytest(&mut client_pass("not timing", CLIENT_WORKERS_PER_CORE, options)?);
+    let timing = tally::run_pytest_if_any(&mut client_pass("timing", 1, options)?);
+    match (most, timing) {
+        (Err(first), Err(second)) => bail!("{first:#}\n{second:#}"),
+        (most, timing) => Ok(most?.and(&timing?)),
+    }
+}
+
+fn client_pass(markers: &str, workers_per_core: usize, options: &Options) -> Result<Command> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let workers = (cores * workers_per_core).min(CLIENT_WORKERS_MAX);
+    let mut command = pytest_for(options)?;
+    command.args(["-m", markers, "-n", &workers.to_string(), "--dist", "loadfile"]);
     if options.quick {
         command.args(QUICK_CLIENT_TESTS.iter().map(|name| format!("tests/clients/test_{name}.py")));
     } else {
@@ -276,5 +332,6 @@ fn clients(options: &Options) -> Result<Tally> {
             ("valkey", peers::valkey_server()?)
         }
     };
-    tally::run_pytest(command.env("SERVER_UNDER_TEST", server).env("SERVER_KIND", kind))
+    command.env("SERVER_UNDER_TEST", server).env("SERVER_KIND", kind);
+    Ok(command)
 }

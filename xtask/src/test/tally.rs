@@ -2,11 +2,14 @@
 
 use std::fmt;
 use std::io::{Read, Write};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, bail};
 
 use crate::workspace::show;
+
+/// The exit code of pytest when it selects no test.
+const PYTEST_NO_TESTS: i32 = 5;
 
 /// What a runner counted.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -50,6 +53,14 @@ impl Tally {
         }
     }
 
+    /// Fails if a Rust test was ignored although all must run.
+    pub(super) fn check_ignored(self, requires_all: bool) -> Result<Tally> {
+        if requires_all && self.skipped > 0 {
+            bail!("every test must run, but some are marked #[ignore]: {self}");
+        }
+        Ok(self)
+    }
+
     /// Whether no test ran.
     fn is_empty(&self) -> bool {
         self.passed + self.failed == 0
@@ -83,11 +94,21 @@ pub(crate) fn run_pytest(command: &mut Command) -> Result<Tally> {
     run_tests(command, Tally::of_pytest)
 }
 
+/// Runs pytest on a selection that may be empty.
+pub(super) fn run_pytest_if_any(command: &mut Command) -> Result<Tally> {
+    let (status, output) = run_and_read(command)?;
+    let tally = Tally::of_pytest(&output);
+    if !matches!(status.code(), Some(0 | PYTEST_NO_TESTS)) {
+        bail!("`{}` failed: {tally}", show(command));
+    }
+    Ok(tally)
+}
+
 /// Runs a test runner. It is an error if the runner fails or runs no test.
 fn run_tests(command: &mut Command, count: fn(&str) -> Tally) -> Result<Tally> {
-    let (succeeded, output) = run_and_read(command)?;
+    let (status, output) = run_and_read(command)?;
     let (shown, tally) = (show(command), count(&output));
-    if !succeeded {
+    if !status.success() {
         bail!("`{shown}` failed: {tally}");
     }
     if tally.is_empty() {
@@ -96,8 +117,8 @@ fn run_tests(command: &mut Command, count: fn(&str) -> Tally) -> Result<Tally> {
     Ok(tally)
 }
 
-/// Runs a command, copies its output to ours as it comes, and returns success and all of it.
-fn run_and_read(command: &mut Command) -> Result<(bool, String)> {
+/// Runs a command, copies its output to ours as it comes, and returns its status and all of it.
+fn run_and_read(command: &mut Command) -> Result<(ExitStatus, String)> {
     let shown = show(command);
     let mut child = command
         .stdout(Stdio::piped())
@@ -117,7 +138,7 @@ fn run_and_read(command: &mut Command) -> Result<(bool, String)> {
         all.extend_from_slice(&chunk[..length]);
     }
     let status = child.wait().with_context(|| format!("waiting for `{shown}`"))?;
-    Ok((status.success(), String::from_utf8_lossy(&all).into_owned()))
+    Ok((status, String::from_utf8_lossy(&all).into_owned()))
 }
 
 #[cfg(test)]
@@ -146,6 +167,19 @@ mod tests {
         let tally = Tally { passed: 5, failed: 0, skipped: 1 };
         assert_eq!(Tally::of_step(&format!("ok\nclients: {tally}\n"), "clients"), Some(tally));
         assert_eq!(Tally::of_step("tidy: 12 files\n", "tidy"), None);
+    }
+
+    #[test]
+    fn an_ignored_test_fails_only_if_all_are_required() {
+        let tally = |skipped| Tally { passed: 1, failed: 0, skipped };
+        assert!(tally(1).check_ignored(true).is_err());
+        assert!(tally(1).check_ignored(false).is_ok() && tally(0).check_ignored(true).is_ok());
+    }
+
+    #[test]
+    fn an_optional_selection_may_be_empty_but_may_not_fail() {
+        let run = |script| run_pytest_if_any(Command::new("sh").args(["-c", script]));
+        assert!(run("exit 5").is_ok() && run("exit 1").is_err());
     }
 
     #[test]
