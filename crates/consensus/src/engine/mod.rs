@@ -168,16 +168,17 @@ impl Engine {
     }
 }
 
-/// openraft's ticker is off: it would wake an idle node 100 times a second, and it ties the heartbeat
-/// timeout to the heartbeat interval. Without it, the three times below only serve as the leader
-/// stickiness period, the vote timeout and the heartbeat timeout. They have to be strictly ordered.
+/// openraft's timers are off, because they tie the heartbeat timeout to the heartbeat interval.
+/// Without them, the three times below only serve as the leader stickiness period, the vote timeout
+/// and the heartbeat timeout. They have to be strictly ordered.
 fn settings(options: &Options) -> openraft::Config {
     let config = openraft::Config {
         enable_tick: false,
+        enable_elect: false,
         election_timeout_max: options.election_min_ms - 1,
         election_timeout_min: options.election_min_ms - 2,
         heartbeat_interval: options.election_min_ms - 3,
-        backoff: format!("{}ms", options.heartbeat_ms),
+        backoff: Some(format!("{}ms", options.heartbeat_ms)),
         max_payload_entries: APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: options.tail_entries,

@@ -6,10 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, RaftNetworkFactory, RaftNetworkV2};
@@ -92,6 +93,17 @@ impl Client {
         None
     }
 
+    /// Stops retransmitting when openraft stops waiting. It would ignore a later response, and it
+    /// sends no further heartbeat until this one returns.
+    async fn call_within(
+        &self,
+        option: &RPCOption,
+        vote: &Vote,
+        request: Request,
+    ) -> Option<Response> {
+        Runtime::timeout(option.hard_ttl(), self.call(vote, request)).await.ok()?
+    }
+
     fn register(&self, vote: &Vote, sender: oneshot::Sender<Response>) -> CallId {
         let mut calls = self.calls.borrow_mut();
         calls.last_seq = calls.last_seq.wrapping_add(1);
@@ -101,8 +113,13 @@ impl Client {
         call
     }
 
-    async fn request_vote(&self, vote: &Vote, request: Request) -> RpcResult<VoteResponse<Types>> {
-        match self.call(vote, request).await {
+    async fn request_vote(
+        &self,
+        option: &RPCOption,
+        vote: &Vote,
+        request: Request,
+    ) -> RpcResult<VoteResponse<Types>> {
+        match self.call_within(option, vote, request).await {
             Some(Response::Voted { vote, last, granted }) => {
                 Ok(VoteResponse::new(types::pending_vote(vote), last.map(types::log_id), granted))
             }
@@ -123,19 +140,28 @@ impl RaftNetworkV2<Types> for Client {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
+        option: RPCOption,
+    ) -> RpcResult<AppendResult<Types>> {
         if self.is_left_out() {
             return Err(no_response().into());
         }
+        let last = rpc.last_log_id();
         let prev = rpc.prev_log_id.map(types::position);
         let entries = rpc.entries.into_iter().map(types::entry).collect();
         let commit = rpc.leader_commit.map(types::position);
-        match self.call(&rpc.vote, Request::Append { prev, entries, commit }).await {
-            Some(Response::Done) => Ok(AppendEntriesResponse::Success),
-            Some(Response::Conflict) if prev.is_some() => Ok(AppendEntriesResponse::Conflict),
-            Some(Response::HigherVote(vote)) => {
-                Ok(AppendEntriesResponse::HigherVote(types::pending_vote(vote)))
+        let request = Request::Append { prev, entries, commit };
+        let response = if self.sends_heartbeats {
+            self.call_within(&option, &rpc.vote, request).await
+        } else {
+            self.call(&rpc.vote, request).await
+        };
+        match (response, rpc.prev_log_id) {
+            (Some(Response::Done), _) => Ok(Ok(last)),
+            (Some(Response::Conflict), Some(log_id)) => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            (Some(Response::HigherVote(vote)), _) => {
+                Ok(Err(AppendError::HigherVote(types::pending_vote(vote))))
             }
             _ => Err(no_response().into()),
         }
@@ -144,20 +170,20 @@ impl RaftNetworkV2<Types> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
         let last = rpc.last_log_id.map(types::position);
-        self.request_vote(&rpc.vote, Request::Vote { last, transfer: rpc.leadership_transfer })
-            .await
+        let transfer = rpc.leadership_transfer_from.is_some();
+        self.request_vote(&option, &rpc.vote, Request::Vote { last, transfer }).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
         let last = rpc.last_log_id.map(types::position);
-        self.request_vote(&rpc.vote, Request::PreVote { last }).await
+        self.request_vote(&option, &rpc.vote, Request::PreVote { last }).await
     }
 
     async fn full_snapshot(
@@ -185,11 +211,11 @@ impl RaftNetworkV2<Types> for Client {
     async fn transfer_leader(
         &mut self,
         rpc: TransferLeaderRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
         let last = rpc.last_log_id().copied().map(types::position);
         let request = Request::Transfer { to: NodeId(*rpc.to_node_id()), last };
-        self.call(rpc.from_leader(), request)
+        self.call_within(&option, rpc.from_leader(), request)
             .await
             .map(|_| Ok(()))
             .ok_or_else(|| no_response().into())
@@ -214,7 +240,12 @@ pub(super) async fn serve(
     match request {
         Request::PreVote { last } => raft.pre_vote(candidacy(last)).await.ok().map(voted),
         Request::Vote { last, transfer } => {
-            let rpc = VoteRequest { leadership_transfer: transfer, ..candidacy(last) };
+            // The message does not name the leader that asked for the election. It is the only
+            // leader of the previous term.
+            let followed = raft.metrics().borrow_watched().vote;
+            let is_successor = types::ballot(&followed).term.0.checked_add(1) == Some(call.term.0);
+            let leadership_transfer_from = (transfer && is_successor).then_some(followed);
+            let rpc = VoteRequest { leadership_transfer_from, ..candidacy(last) };
             raft.vote(rpc).await.ok().map(voted)
         }
         Request::Append { prev, entries, commit } => {
@@ -224,15 +255,11 @@ pub(super) async fn serve(
                 entries: entries.into_iter().map(types::raft_entry).collect(),
                 leader_commit: commit.map(types::log_id),
             };
-            match raft.append_entries(rpc).await.ok()? {
-                AppendEntriesResponse::Success => Some(Response::Done),
-                AppendEntriesResponse::Conflict => Some(Response::Conflict),
-                AppendEntriesResponse::HigherVote(vote) => {
-                    Some(Response::HigherVote(types::ballot(&vote)))
-                }
-                // Only a transport that splits requests produces this.
-                AppendEntriesResponse::PartialSuccess(_) => None,
-            }
+            Some(match raft.append_entries(rpc).await.ok()? {
+                Ok(_) => Response::Done,
+                Err(AppendError::Conflict { .. }) => Response::Conflict,
+                Err(AppendError::HigherVote(vote)) => Response::HigherVote(types::ballot(&vote)),
+            })
         }
         Request::Snapshot(snapshot) => {
             // If the log conflicts with the snapshot, openraft truncates back to its commit index,
@@ -244,7 +271,7 @@ pub(super) async fn serve(
                 entries: Vec::new(),
                 leader_commit: None,
             };
-            raft.append_entries(probe).await.ok()?;
+            let _conflict = raft.append_entries(probe).await.ok()?;
             let install = raft.install_full_snapshot(leader, types::raft_snapshot(*snapshot));
             let vote = Box::pin(install).await.ok()?.vote;
             Some(if vote == leader {

@@ -22,6 +22,14 @@ impl openraft::Instant for Instant {
     fn now() -> Instant {
         Instant(executor::now_ms())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Instant> {
+        self.0.checked_add(millis(duration)).map(Instant)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Instant> {
+        self.0.checked_sub(millis(duration)).map(Instant)
+    }
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -28,7 +28,7 @@ pub(super) type LogId = alias::LogIdOf<Types>;
 pub(super) type Vote = openraft::Vote<LeaderId<u64, u128>>;
 pub(super) type Membership = openraft::Membership<u128, ()>;
 pub(super) type RaftEntry =
-    openraft::Entry<alias::CommittedLeaderIdOf<Types>, EntryPayload<Command, u128, ()>>;
+    openraft::Entry<alias::CommittedLeaderIdOf<Types>, EntryPayload<Command, Membership>>;
 pub(super) type RaftSnapshot = alias::SnapshotOf<Types, Vec<u8>>;
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ fn config(membership: &Membership) -> Config {
     Config {
         voters: sets.next().unwrap_or_default(),
         outgoing: sets.next().unwrap_or_default(),
-        learners: membership.learner_ids().map(NodeId).collect(),
+        learners: membership.non_write_voter_ids().map(NodeId).collect(),
     }
 }
 
