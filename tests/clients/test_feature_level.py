@@ -22,7 +22,7 @@ from topologies import Deployment, cli
 
 pytestmark = pytest.mark.trefoil
 
-OLD, NEW = 2, 3
+OLD, NEW = 2, 4
 REPLICATION, FORWARD, STATUS, LEVEL = (bytes([kind]) for kind in (0, 3, 4, 6))
 
 
@@ -101,9 +101,10 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         absent.start()
         assert level(absent) == NEW
         absent.peer_port = int(absent.options["peer"].rpartition(":")[2])
-        for kind in (REPLICATION, FORWARD):
-            assert b"(release 0.2.0); the cluster is at feature level 3" in exchange(absent, hello(OLD, OLD, kind))
-        logs(absent, "upgrade the older node to release 0.3.0")
+        for kind, version in [(REPLICATION, 2), (REPLICATION, 3), (FORWARD, 2)]:
+            refusal = exchange(absent, hello(OLD, version, kind + b"\0" * (version > OLD)))
+            assert b"(release 0.%d.0); the cluster is at feature level" % version in refusal
+        logs(absent, "upgrade the older node to release 0.4.0")
     finally:
         deployment.kill()
 
@@ -225,9 +226,9 @@ def test_an_old_member_is_named_and_is_sent_nothing_new(node):
 def test_a_directory_of_a_later_level_is_refused(node):
     one = node()
     assert one.terminate() == 0
-    assert (one.data / "manifest").read_text().startswith("trefoil-manifest 2\nfeature-level 3 3\n")
+    assert (one.data / "manifest").read_text().startswith(f"trefoil-manifest 2\nfeature-level {NEW} {NEW}\n")
     set_manifest_head(one, "trefoil-manifest 2", "feature-level 90 90")
     words = command_line(free_port(), one.data, {"peer": "off"})
     ran = subprocess.run(words, capture_output=True, text=True, timeout=30)
     assert ran.returncode == 1
-    assert "requires feature level 90, but this release supports only level 3" in ran.stderr
+    assert f"requires feature level 90, but this release supports only level {NEW}" in ran.stderr

@@ -10,9 +10,6 @@ pytestmark = pytest.mark.trefoil
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# Examples of code that a contributor would add.
-HYPOTHETICAL_PATHS = {"FeatureLevel::V0_4"}
-
 
 def pages():
     return [path for path in walk(ROOT) if path.suffix == ".md"]
@@ -55,12 +52,7 @@ def test_the_index_lists_every_page(folder):
 
 def test_cited_code_paths_exist():
     repository = Repository(ROOT)
-    missing = [
-        f"{page.relative_to(ROOT)}: {path}"
-        for page in pages()
-        for path in repository.missing(page.read_text())
-        if path not in HYPOTHETICAL_PATHS
-    ]
+    missing = [f"{page.relative_to(ROOT)}: {path}" for page in pages() for path in repository.missing(page.read_text())]
     assert not missing, "\n".join(missing)
 
 

@@ -208,9 +208,9 @@ def peer_port(node):
 
 
 def probe_peer_port(node):
-    until(lambda: node.info("server")["feature_level_required"] == 3, "the end of the bootstrap")
+    until(lambda: node.info("server")["feature_level_required"] >= 3, "the end of the bootstrap")
     # Without a member table, a node closes membership links.
-    for kind, newest in itertools.product(set(KINDS) - {"membership"}, (2, 3)):
+    for kind, newest in itertools.product(set(KINDS) - {"membership"}, (2, 3, 4)):
         reason = refusal(peer_port(node), kind, newest)
         assert re.search("no credential|has a cluster secret|no common protocol", reason or ""), (kind, newest)
 

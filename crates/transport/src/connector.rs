@@ -98,12 +98,13 @@ impl Connector {
             LinkKind::Status | LinkKind::Level | LinkKind::Control | LinkKind::Membership => {
                 PEER_VERSIONS
             }
-            LinkKind::Replication
-            | LinkKind::Forward
-            | LinkKind::Shard
-            | LinkKind::Clock
-            | LinkKind::History
-            | LinkKind::Proxy => VersionRange::since(self.required_level()),
+            // A proxy is no member, so the level rises without it. Its links carry no log records.
+            LinkKind::Forward | LinkKind::Proxy => {
+                VersionRange::since(self.required_level().min(FeatureLevel::V0_3))
+            }
+            LinkKind::Replication | LinkKind::Shard | LinkKind::Clock | LinkKind::History => {
+                VersionRange::since(self.required_level())
+            }
         }
     }
 

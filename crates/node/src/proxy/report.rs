@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, Epoch, EpochEntry, Lsn, NodeId, RegionId};
+use trefoil_clock::{ClusterId, Epoch, EpochEntry, FeatureLevel, Lsn, NodeId, RegionId};
 use trefoil_cluster::control::encode_state;
 use trefoil_cluster::feature_level::Levels;
 use trefoil_store::catalog::Namespace;
@@ -83,15 +83,16 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// Encodes the next report.
-    pub fn report(&mut self, node: &Node) -> Vec<u8> {
+    /// Encodes the next report. The proxy adopts its levels, so they are capped at `link_level`.
+    pub fn report(&mut self, node: &Node, link_level: FeatureLevel) -> Vec<u8> {
+        let Levels { required, agreed } = node.feature_level.report().levels;
         let report = Report {
             node: node.id,
             cluster: node.replication.cluster(),
             control_cluster: node.control_plane.view().map(|view| view.state.cluster),
             region: node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own()),
             zone: read(&node.settings.replication.zone),
-            levels: node.feature_level.report().levels,
+            levels: Levels { required: required.min(link_level), agreed: agreed.min(link_level) },
             is_leaderless: node.is_leaderless(),
             has_renames: TABLE.has_renames(),
             databases: node.keyspace.databases,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use trefoil_clock::FeatureLevel;
 use trefoil_node::node::{Node, Tap};
 use trefoil_node::proxy::{Reporter, feed};
 use trefoil_replica::outbox::Outbox;
@@ -32,9 +33,10 @@ pub(crate) fn answer_proxies(node: &Arc<Node>, connector: &Connector) {
 
 fn serve(node: &Node, stream: &mut PeerStream) -> io::Result<()> {
     let mut reporter = Reporter::default();
+    let link_level = FeatureLevel(stream.peer.version);
     loop {
         match &receive(stream)?[..] {
-            POLL => send(stream, &reporter.report(node))?,
+            POLL => send(stream, &reporter.report(node, link_level))?,
             MESSAGES => break,
             _ => return Err(io::Error::other("its request is unknown")),
         }
