@@ -77,12 +77,14 @@ impl Regions {
         self.drive_quorum(replica, |core, out| core.on_merged(&clock, merged, steady_ms, out));
     }
 
+    /// Starts a round of messages. All their receivers support `link_level`.
     pub(crate) fn begin_round(
         &self,
         replica: &Replica,
         hedges: &mut Hedges,
         commit: Lsn,
         now_ms: u64,
+        link_level: FeatureLevel,
     ) -> Round {
         let input = RoundInput {
             now_ms,
@@ -96,6 +98,8 @@ impl Regions {
         let is_stalled = replica.vitals.is_stalled()
             || replica.vitals.drain().is_some()
             || replica.log.health() != LogHealth::Writing;
+        // This must not wait for the cluster's level, which cannot rise while a member's disk hangs.
+        let is_stalled = is_stalled && link_level >= FeatureLevel::V0_3;
         let mut core = self.quorum_core();
         core.primaries.set_condition(replica.feature_level.allows(FeatureLevel::V0_3), is_stalled);
         Round::begin(&mut core, hedges, input)

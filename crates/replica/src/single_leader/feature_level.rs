@@ -86,6 +86,15 @@ impl<D: Disk> Peers<D> {
         }
     }
 
+    /// The newest level that the peers on all of these links support.
+    pub(super) fn lowest_level<'l>(&self, links: impl Iterator<Item = &'l LinkId>) -> FeatureLevel {
+        let version = |link| self.inbound.get(link).and_then(|inbound| inbound.version);
+        let required = self.replica.feature_level.required();
+        links
+            .map(|link| version(link).map_or(required, FeatureLevel))
+            .fold(FeatureLevel::SUPPORTED, Ord::min)
+    }
+
     /// Whether the required level has risen above a link's version since its handshake.
     pub(super) fn is_too_old(&self, link: LinkId) -> bool {
         let version = self.inbound.get(&link).and_then(|inbound| inbound.version);

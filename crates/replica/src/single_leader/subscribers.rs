@@ -118,6 +118,7 @@ impl<D: Disk> Peers<D> {
             self.replica.log.set_urgent(true);
         }
         let settings = &self.replica.settings.replication;
+        let link_level = self.lowest_level(self.subscribers.links.keys());
         let mut context = SendContext {
             replica: &self.replica,
             regions,
@@ -126,6 +127,7 @@ impl<D: Disk> Peers<D> {
                 &mut self.subscribers.hedges,
                 commit,
                 self.now_ms,
+                link_level,
             ),
             bounds: LogBounds { written: &written, up_to, durable },
             bandwidth: settings.region_bandwidth.load(Relaxed),

@@ -131,10 +131,10 @@ impl Primaries {
         self.version
     }
 
-    /// Takes this node's condition. `is_supported` says that all members understand it, and send
-    /// frequent heartbeats as claimants.
-    pub fn set_condition(&mut self, is_supported: bool, is_stalled: bool) {
-        (self.has_fast_heartbeats, self.is_stalled) = (is_supported, is_supported && is_stalled);
+    /// Takes this node's condition. `has_fast_heartbeats` says that all members send frequent
+    /// heartbeats as claimants.
+    pub fn set_condition(&mut self, has_fast_heartbeats: bool, is_stalled: bool) {
+        (self.has_fast_heartbeats, self.is_stalled) = (has_fast_heartbeats, is_stalled);
     }
 
     /// Whether `node` has to send frequent heartbeats.
