@@ -65,11 +65,13 @@ impl LevelPoller {
         if replica.feature_level.allows(FeatureLevel::SUPPORTED) && !owes_reports {
             self.deadline_ms = now_ms + IDLE_TICK_MS;
             self.polls.clear();
+            replica.feature_level.update_outlook(now_ms, &[]);
             return Vec::new();
         }
         self.deadline_ms = now_ms + TICK_MS;
         let mut addresses = replica.member_peer_addresses();
         addresses.extend(leader_address.filter(|_| follows_manually));
+        replica.feature_level.update_outlook(now_ms, &addresses);
         self.start_due(now_ms, addresses)
     }
 
@@ -90,10 +92,7 @@ impl LevelPoller {
     /// Takes a member's report, or `None` if it could not be reached.
     pub fn on_result(&mut self, replica: &Replica, poll: &LevelPoll, report: Option<Report>) {
         let LevelPoll { address, asked_ms } = poll;
-        match report {
-            Some(report) => replica.feature_level.on_report(*asked_ms, Some(address), report),
-            None => replica.feature_level.on_unreachable(address),
-        }
+        replica.feature_level.on_poll(address, *asked_ms, report);
         if let Some(latest) = self.polls.get_mut(address).filter(|it| it.asked_ms == *asked_ms) {
             latest.is_running = false;
         }

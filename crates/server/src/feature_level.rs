@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use trefoil_clock::NodeId;
-use trefoil_cluster::feature_level::Report;
+use trefoil_cluster::feature_level::{Outlook, Report};
 use trefoil_node::node::Node;
 use trefoil_replica::level_poller::LevelPoller;
 use trefoil_status::Answer;
@@ -18,6 +18,8 @@ use crate::spawn::{join, spawn};
 
 /// Further level links are closed while this many are being answered.
 const ANSWERING_MAX: usize = 64;
+/// How often a starting node checks whether it has its cluster's level.
+const START_POLL: Duration = Duration::from_millis(5);
 
 /// The thread that raises the feature level.
 pub(crate) struct LevelThread {
@@ -60,6 +62,17 @@ impl LevelThread {
     pub(crate) fn stop(self) -> Result<()> {
         drop(self.stop);
         join(self.thread)
+    }
+}
+
+/// Blocks while a new multi-leader or leaderless node is about to get its cluster's level. In those
+/// modes, the level also decides how ordinary writes expire and fail over.
+pub(crate) fn await_first_level(node: &Node) {
+    while node.regions.is_some()
+        && node.feature_level.outlook(uptime_ms()) == Outlook::Rising
+        && !crate::stop::is_requested()
+    {
+        std::thread::sleep(START_POLL);
     }
 }
 

@@ -29,7 +29,7 @@ use trefoil_transport::{Connector, PeerListener, announce, text};
 use crate::allocator::spawn_with_empty_heap;
 use crate::clock::{uptime_ms, wall_ms};
 use crate::clock_sync::ClockThread;
-use crate::feature_level::LevelThread;
+use crate::feature_level::{LevelThread, await_first_level};
 use crate::front::{self, Acceptor, Listener, ListenerKind};
 use crate::http::Http;
 use crate::membership::{Admitted, admit};
@@ -217,6 +217,7 @@ fn run(
     crate::proxy::answer_proxies(&node, &connector);
     let archiver = Archiver::start(&node.replica, spawn_with_empty_heap)?;
     clock.await_first_check();
+    await_first_level(&node);
     let accepting = (!stop::is_requested()).then(|| open(&node, clients, &http, &mailboxes));
     let accepting = accepting.transpose()?;
     serve(&node, &mailboxes);

@@ -11,7 +11,7 @@ use std::io::ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof
 
 use mio::{Registry, Token};
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::state::{MEMBERS_MAX, PeerAddress};
 use trefoil_replica::control::network::{Introduction, Members, Received, Rejection};
 use trefoil_wire::peer::Peer;
@@ -158,6 +158,11 @@ impl Links {
     /// Whether the other end is too old for the feature level, which can rise at any time.
     pub(super) fn is_outdated(&self, token: Token) -> bool {
         self.links.get(&token).is_some_and(|link| self.connector.refusal(&link.peer).is_some())
+    }
+
+    /// The protocol version that the handshake has chosen.
+    pub(super) fn level_of(&self, token: Token) -> Option<FeatureLevel> {
+        self.links.get(&token).map(|link| FeatureLevel(link.peer.version))
     }
 
     /// The node at the other end, if the link is active.

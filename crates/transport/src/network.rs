@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mio::{Events, Registry, Token};
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::control::network::{ControlNetwork, Members};
 
@@ -140,6 +140,10 @@ impl ControlNetwork for Network {
         self.links.to_node(node).is_some()
     }
 
+    fn common_level(&self, node: NodeId) -> Option<FeatureLevel> {
+        self.links.level_of(self.links.to_node(node)?)
+    }
+
     fn send(&mut self, channel: u8, node: Option<NodeId>, address: &PeerAddress, body: &[u8]) {
         let now_ms = uptime_ms();
         let is_sent = self.deliver(channel, node, address, body);
@@ -203,7 +207,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use mio::Poll;
-    use trefoil_clock::{ClusterId, FeatureLevel, Identity};
+    use trefoil_clock::{ClusterId, Identity};
     use trefoil_config::settings::Settings;
 
     use super::super::PeerListener;

@@ -11,6 +11,7 @@
 //! can then restart with an older release, or pass data on to a node that runs one.
 
 mod report;
+mod settling;
 #[cfg(test)]
 mod tests;
 
@@ -20,9 +21,11 @@ use std::fmt;
 use trefoil_clock::{FeatureLevel, NodeId};
 
 pub use report::{GroupMember, Levels, Report, Sighting};
+pub use settling::{Outlook, Settling};
 
-/// A report counts for this long.
-const FRESH_MS: u64 = 5_000;
+/// A report counts for this long, unless a poll of its sender fails. Its age runs from the start of
+/// its poll, so this must cover two of the slowest polls that the transport's timeouts allow.
+const FRESH_MS: u64 = 60_000;
 /// All members must report again this long after they first all looked new. Otherwise a member
 /// that has been rolled back since its last report would count as upgraded.
 const CONFIRM_MS: u64 = 500;

@@ -32,6 +32,8 @@ struct World {
     nodes: Vec<Process>,
     /// Reports in flight: the receiver, the time at which the report was made, and the report.
     network: Vec<(usize, u64, Report)>,
+    /// How long a poll takes. The next one starts when it ends.
+    poll_ms: u64,
     now_ms: u64,
     rng: Xoshiro256PlusPlus,
 }
@@ -44,7 +46,7 @@ impl World {
     fn new(kind: Kind, seed: u64) -> World {
         let stopped = |_| Process { supported: OLD, levels: Levels::default(), survey: None };
         let (nodes, rng) = ((0..6).map(stopped).collect(), Xoshiro256PlusPlus::seed_from_u64(seed));
-        let mut world = World { kind, nodes, network: Vec::new(), now_ms: 0, rng };
+        let mut world = World { kind, nodes, network: Vec::new(), poll_ms: 0, now_ms: 0, rng };
         (0..6).for_each(|index| world.start(index, OLD));
         world
     }
@@ -105,13 +107,14 @@ impl World {
                 let is_linked = self.kind == Kind::Managed
                     || [(index, to), (to, index)].iter().any(|(a, b)| self.leader_of(*a) == *b)
                     || (self.leader_of(index) == index && self.leader_of(to) == to);
-                if is_linked && !self.rng.random_bool(loss) {
+                let is_due = self.now_ms.is_multiple_of(self.poll_ms.max(TICK_MS));
+                if is_linked && is_due && !self.rng.random_bool(loss) {
                     self.network.push((to, self.now_ms, report.clone()));
                 }
             }
         }
         for (to, at_ms, report) in std::mem::take(&mut self.network) {
-            if self.rng.random_bool(loss) {
+            if self.now_ms < at_ms + self.poll_ms || self.rng.random_bool(loss) {
                 self.network.push((to, at_ms, report));
             } else if let Some(survey) = &mut self.nodes[to].survey {
                 survey.on_report(at_ms, None, Report::decode(&report.encode()).expect("valid"));
@@ -170,6 +173,17 @@ fn any_one_old_or_stopped_member_keeps_all_others_free_to_roll_back() {
         world.start(last, NEW);
         world.run(2_000);
         assert!(world.is_at(NEW), "{kind:?} with node {last}");
+    }
+}
+
+#[test]
+fn the_level_rises_over_slow_links() {
+    for (kind, poll_ms) in KINDS.into_iter().flat_map(|it| [(it, 3_000), (it, 8_000), (it, 12_000)])
+    {
+        let mut world = World { poll_ms, ..World::new(kind, 1) };
+        (0..6).for_each(|index| world.start(index, NEW));
+        world.run(20 * poll_ms);
+        assert!(world.is_at(NEW), "{kind:?} with polls of {poll_ms} ms");
     }
 }
 

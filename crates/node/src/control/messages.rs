@@ -70,6 +70,12 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if !self.discovery.step(self.now_ms, &mut self.network) {
             return Ok(());
         }
+        // A new region shares its level with the other regions, which may be older.
+        if self.node.regions.is_none() {
+            let nodes = self.discovery.seed_nodes(&self.network);
+            let level = Discovery::founding_level(self.own.node, &nodes, &self.network);
+            self.node.set_founding_level(level)?;
+        }
         let start = setup::founding_state(&self.node, self.own.clone());
         // This node has not led since it started, so it needs an epoch that it has never used.
         let start = ControlStart { epoch: start.epoch.next(), ..start };

@@ -55,7 +55,7 @@ pub enum ControlError {
     /// Raft cannot start from the stored state.
     #[error("cannot use the control log: {0}")]
     Start(StartError),
-    /// The manifest cannot be written before the node rejoins its cluster.
+    /// The manifest cannot be written before the node founds or rejoins a cluster.
     #[error(transparent)]
     Manifest(#[from] io::Error),
 }

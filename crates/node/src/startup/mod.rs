@@ -124,7 +124,7 @@ impl<D: Disk + 'static> Opened<D> {
     /// # Errors
     /// The node is fenced, its files are damaged, or the settings do not fit their contents.
     pub fn recover(self, endpoints: Endpoints) -> Result<Recovered<D>, StartupError> {
-        let Opened { settings, disk, identity, manifest, mut environment, .. } = self;
+        let Opened { settings, disk, identity, manifest, is_new, mut environment } = self;
         let (control, control_storage) =
             control::open(&settings, &disk, identity.node, endpoints, (environment.wall_ms)())?;
         let (members, role) = match control.is_managed() {
@@ -162,6 +162,7 @@ impl<D: Disk + 'static> Opened<D> {
             control,
             control_storage,
             needs_epoch,
+            is_new,
         })
     }
 }
@@ -181,6 +182,7 @@ pub struct Recovered<D: Disk> {
     control_storage: ControlStorage<D>,
     /// The node leads on its own authority, and has not started or resumed its epoch yet.
     needs_epoch: bool,
+    is_new: bool,
 }
 
 impl<D: Disk + 'static> Recovered<D> {
@@ -216,6 +218,8 @@ impl<D: Disk + 'static> Recovered<D> {
         // A node that is about to join a cluster takes that cluster's feature level.
         if control.is_joining() {
             node.reset_feature_level().map_err(StartupError::SaveManifest)?;
+        } else if self.is_new {
+            node.feature_level.mark_new();
         }
         if node.settings.replication.is_witness() {
             trefoil_replica::witness_users::load(&self.disk, node.keyspace.catalog())?;

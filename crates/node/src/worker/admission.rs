@@ -60,6 +60,9 @@ impl Worker {
         if let Some(ran) = self.authorize(session, entry, args, out) {
             return Some(ran);
         }
+        if self.awaits_level(entry, args) {
+            return Some(Ran::independent(Flow::Retry));
+        }
         if let Some(text) = self.refusal_of_once(entry, args) {
             return Some(self.turn_down_or_abort(session, entry, &text, out));
         }

@@ -90,6 +90,7 @@ impl Worker {
             || self.node.is_special()
             || !self.has_checked(session)
             || self.needs_routing(prepared)
+            || self.may_lack_level(entry, args)
             || !session.login.admits(&self.node, entry, args))
             && let Some(ran) = self.admit(session, entry, prepared, args, out)
         {
@@ -213,6 +214,7 @@ impl Worker {
         };
         let string_len_max = node.settings.proto_max_bulk_len.load(Relaxed) as usize;
         let result = catch_unwind(AssertUnwindSafe(|| {
+            assert!(!is_planted(Defect::HandlerPanics) || entry.spec.name != "hset", "planted");
             if locks == Locks::First {
                 check_words(hold, entry, args)?;
             }

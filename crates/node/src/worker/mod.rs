@@ -14,6 +14,7 @@ mod changes;
 mod dispatch;
 mod errors;
 pub mod exec;
+mod feature_level;
 pub mod follower_read;
 mod handler;
 mod history;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::bootstrap::{Bootstrap, Rank, Status, Waiting};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
@@ -61,6 +61,17 @@ impl Discovery {
     /// The nodes at the seed addresses. Empty if a seed is unreachable.
     pub fn seed_nodes(&self, network: &impl ControlNetwork) -> BTreeSet<NodeId> {
         survey(&self.seeds, network).unwrap_or_default()
+    }
+
+    /// The feature level of a cluster that the node `own` founds now: the newest that all its initial
+    /// `nodes` support. A node whose link is down counts as old.
+    pub fn founding_level(
+        own: NodeId,
+        nodes: &BTreeSet<NodeId>,
+        network: &impl ControlNetwork,
+    ) -> FeatureLevel {
+        let others = nodes.iter().copied().filter(|node| *node != own);
+        others.map(|node| network.common_level(node)).min().flatten().unwrap_or(FeatureLevel::BASE)
     }
 
     /// Why no cluster has admitted this node yet.

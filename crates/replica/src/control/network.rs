@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::state::{Member, PeerAddress};
 
 /// The sending side of a best-effort network. No method blocks. Channel 0 is reserved.
@@ -29,6 +29,12 @@ pub trait ControlNetwork {
 
     /// Whether there is an active link to a node.
     fn is_linked(&self, node: NodeId) -> bool;
+
+    /// The newest feature level that both ends of the active link to a node support. The default
+    /// suits a network on which all nodes run this release.
+    fn common_level(&self, node: NodeId) -> Option<FeatureLevel> {
+        self.is_linked(node).then_some(FeatureLevel::SUPPORTED)
+    }
 
     /// The nodes at an address that has been sent to, possibly including this one. Returns `None`
     /// while the address is unreachable.

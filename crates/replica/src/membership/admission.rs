@@ -7,6 +7,7 @@ use std::sync::{PoisonError, RwLock};
 
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_cluster::bootstrap::Rank;
+use trefoil_cluster::feature_level::Levels;
 use trefoil_cluster::state::{Addresses, NodeName, PeerAddress, next_generation};
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
@@ -203,7 +204,9 @@ impl<D: Disk> Admission<D> {
         let stored = match self.stored.take() {
             Some(stored) => stored,
             None => {
-                let Some(stored) = self.enter(now_ms, network, input)? else { return Ok(None) };
+                let Some(stored) = self.enter(now_ms, manifest, network, input)? else {
+                    return Ok(None);
+                };
                 write_members(&self.disk, &stored.encode()).map_err(MembershipError::Write)?;
                 stored
             }
@@ -217,6 +220,7 @@ impl<D: Disk> Admission<D> {
     fn enter(
         &mut self,
         now_ms: u64,
+        manifest: &mut Manifest,
         network: &mut impl ControlNetwork,
         input: MembershipInput,
     ) -> Result<Option<Stored>, MembershipError> {
@@ -257,6 +261,10 @@ impl<D: Disk> Admission<D> {
             && (self.initial.has_all(nodes, self.request.candidate.node) || *until_ms <= now_ms)
         {
             let table = self.founding.take().ok_or(MembershipError::NoMode)?.table;
+            let level = Discovery::founding_level(self.request.candidate.node, nodes, network);
+            if level > manifest.levels.required {
+                manifest.levels = Levels::at(level);
+            }
             return Ok(Some(Stored::of_founder(self.initial.extend(table, nodes, &self.seeds))));
         }
         if self.ask_at_ms <= now_ms {

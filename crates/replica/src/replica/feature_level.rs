@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 
 use trefoil_clock::{FeatureLevel, NodeId};
-use trefoil_cluster::feature_level::{Holdout, Levels, Report, Survey};
+use trefoil_cluster::feature_level::{Holdout, Levels, Outlook, Report, Settling, Survey};
 use trefoil_log::FormatVersion;
 
 use super::Replica;
@@ -27,6 +27,8 @@ pub struct FeatureLevels {
     is_leaving: AtomicBool,
     /// The REPLICAOF leader may need this node's reports, which it cannot ask for.
     leader_is_waiting: AtomicBool,
+    /// Set while a new node finds out its cluster's level. It is locked before `survey`.
+    settling: Mutex<Option<Settling>>,
     survey: Mutex<Survey>,
     /// The stored [`Survey::former`]. It is locked before `survey`, and while levels are stored.
     stored_former: Mutex<BTreeMap<NodeId, String>>,
@@ -40,6 +42,7 @@ impl FeatureLevels {
             agreed: AtomicU16::new(FeatureLevel::SUPPORTED.0),
             is_leaving: AtomicBool::new(false),
             leader_is_waiting: AtomicBool::new(false),
+            settling: Mutex::default(),
             survey: Mutex::new(Survey::new(node, FeatureLevel::SUPPORTED, BTreeMap::new())),
             stored_former: Mutex::default(),
         }
@@ -62,6 +65,23 @@ impl FeatureLevels {
     #[must_use]
     pub fn required(&self) -> FeatureLevel {
         FeatureLevel(self.required.load(SeqCst))
+    }
+
+    /// Whether the level is about to rise because this node is new. `now_ms` is monotonic.
+    #[must_use]
+    pub fn outlook(&self, now_ms: u64) -> Outlook {
+        lock(&self.settling)
+            .as_ref()
+            .map_or(Outlook::Steady, |it| it.outlook(now_ms, self.levels()))
+    }
+
+    /// See [`Settling::step`].
+    pub(crate) fn update_outlook(&self, now_ms: u64, addresses: &[String]) {
+        lock(&self.settling).take_if(|settling| {
+            let newest = FeatureLevel::SUPPORTED;
+            self.allows(newest)
+                || !settling.step(now_ms, self.levels(), addresses, &self.holdouts(newest))
+        });
     }
 
     /// The members that are not known to support `level`.
@@ -120,15 +140,26 @@ impl FeatureLevels {
         lock(&self.survey).former().contains_key(&node)
     }
 
-    /// Notes that the node at a peer address did not respond.
-    pub fn on_unreachable(&self, address: &str) {
-        lock(&self.survey).on_unreachable(address);
+    /// Takes the report of the node at a peer address, or `None` if it did not respond.
+    pub(crate) fn on_poll(&self, address: &str, asked_ms: u64, report: Option<Report>) {
+        if let Some(settling) = &mut *lock(&self.settling) {
+            settling.on_poll(address, asked_ms, report.is_some());
+        }
+        match report {
+            Some(report) => self.on_report(asked_ms, Some(address), report),
+            None => lock(&self.survey).on_unreachable(address),
+        }
     }
 
     /// This node's report as of the last [`Replica::update_feature_level`].
     #[must_use]
     pub fn report(&self) -> Report {
         lock(&self.survey).report(self.levels())
+    }
+
+    /// Notes that this node is new to its cluster, whose level may be above the stored one.
+    pub fn mark_new(&self) {
+        *lock(&self.settling) = Some(Settling::default());
     }
 
     /// Sets the levels without storing them, for a start and for tests.
@@ -182,6 +213,17 @@ impl Replica {
         self.change_levels(|_, own| Levels { required: own.required.max(level), ..own })
     }
 
+    /// Sets the level of a cluster that this node is about to found, and that has no other member yet.
+    ///
+    /// # Errors
+    /// The levels cannot be stored, and are unchanged.
+    pub fn set_founding_level(&self, level: FeatureLevel) -> io::Result<()> {
+        self.change_levels(|_, own| Levels {
+            required: own.required.max(level),
+            agreed: own.agreed.max(level),
+        })
+    }
+
     /// Gives up the level, because another cluster's data is about to replace this node's.
     ///
     /// # Errors
@@ -190,7 +232,9 @@ impl Replica {
         self.change_levels(|survey, _| {
             survey.reset();
             Levels::default()
-        })
+        })?;
+        self.feature_level.mark_new();
+        Ok(())
     }
 
     /// Like [`Replica::reset_feature_level`], for a node that leads alone and must now rejoin.

@@ -1,0 +1,67 @@
+//! Delays the commands that depend on the feature level while a new node finds out that level.
+
+use trefoil_clock::FeatureLevel;
+use trefoil_cluster::feature_level::Outlook;
+use trefoil_wire::Args;
+
+use super::Worker;
+use crate::table::Entry;
+
+impl Worker {
+    /// Whether a command might need more than the level that this worker last read.
+    #[inline]
+    pub(super) fn may_lack_level(&self, entry: &Entry, args: Args<'_>) -> bool {
+        let level = self.writer.feature_level;
+        level < FeatureLevel::SUPPORTED && level < highest_level(entry, args)
+    }
+
+    /// Whether a command must be retried, because the level that it may need is about to arrive.
+    pub(super) fn awaits_level(&mut self, entry: &Entry, args: Args<'_>) -> bool {
+        if !self.may_lack_level(entry, args) || self.is_in_exec() {
+            return false;
+        }
+        // The level is read last, because its rise is what ends the wait.
+        let outlook = self.node.feature_level.outlook(self.node.control_plane.lease.now_ms());
+        self.writer.feature_level = self.node.feature_level.agreed();
+        let waits = match outlook {
+            _ if !self.may_lack_level(entry, args) => false,
+            Outlook::Rising => true,
+            Outlook::Unjoined => self.expects_leader(),
+            Outlook::Steady => false,
+        };
+        if waits {
+            self.put_off();
+        }
+        waits
+    }
+
+    /// Whether a node that knows no member yet may be about to reach its leader.
+    fn expects_leader(&mut self) -> bool {
+        if self.node.control_plane.is_managed() {
+            return !self.node.replication.is_leading() && self.may_wait_for_leader();
+        }
+        // A REPLICAOF follower waits until an attempt to connect fails.
+        self.node.replication.leader().is_some_and(|link| link.trouble.is_none())
+    }
+}
+
+/// The highest level that a command can ask for, including the checks in its handler.
+#[cold]
+fn highest_level(entry: &Entry, args: Args<'_>) -> FeatureLevel {
+    let has_any = |words: &[&str]| {
+        args.iter().any(|arg| words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes())))
+    };
+    let is_checked_by_handler = match entry.full_name.as_str() {
+        "xadd" => has_any(&["idmp", "idmpauto"]),
+        "keyspace|alter" => has_any(&["failover-timeout", "leader-zones", "cross-zone"]),
+        "once"
+        | "restore"
+        | "acl|setuser"
+        | "acl|load"
+        | "cluster|rebalance"
+        | "replication|drain"
+        | "replication|accept-clock" => true,
+        name => name.starts_with("pubsub|") || entry.runs_script(),
+    };
+    if is_checked_by_handler { FeatureLevel::SUPPORTED } else { entry.spec.level }
+}

@@ -1,0 +1,113 @@
+"""A new cluster serves at its nodes' feature level from its first command. No test here waits for that level."""
+
+import pytest
+from clusters import node, until
+from conftest import free_port
+from founding import live_flags, start_together, static_flags
+from ports import CLUSTER_PORT_OFFSETS, free_base_port
+from raw_resp import RawConnection, encode
+from test_feature_level import NEW, OLD, level
+from test_local_cluster import client, local_cluster
+from test_process_crash import fault, library, preloaded
+
+__all__ = ["library", "node", "preloaded"]
+
+pytestmark = pytest.mark.trefoil
+
+QUORUMS = {"r": 2, "w": 2}
+# Each of these reaches the check of the level by another path.
+FIRST_COMMANDS = [
+    [["JSON.SET", "j", "$", "1"]],
+    [["JSON.GET", "j"]],
+    [["MULTI"], ["JSON.SET", "j", "$", "2"], ["EXEC"]],
+    [["EVAL", "return redis.call('JSON.SET', KEYS[1], '$', '3')", "1", "j"]],
+    [["EVAL_RO", "return redis.call('JSON.GET', KEYS[1])", "1", "j"]],
+    [["ONCE", "id", "INCR", "n"]],
+    [["XADD", "s", "IDMPAUTO", "p", "*", "f", "v"]],
+    [["ACL", "SETUSER", "app", "+@json"]],
+]
+
+
+def two_static_regions(peers):
+    flags = static_flags(["us", "eu"] * 3, peers, {})
+    return [{**own, "join": " ".join(peers[at % 2 :: 2])} for at, own in enumerate(flags)]
+
+
+def around_a_founder(peers, first, others):
+    return [first, *({"join": peers[0], **own} for own in others)]
+
+
+# The flags of each node, given six peer addresses.
+FOUNDINGS = {
+    "founder": lambda peers: around_a_founder(peers, {}, [{}, {"member_kind": "read-replica"}]),
+    "common-seeds": lambda peers: [{"join": " ".join(peers[:3])}] * 3,
+    "shards": lambda peers: (
+        [{"join": " ".join(peers[:2]), "shards": 2, "shard_size": 1, "shard_routing": "forward"}] * 2
+    ),
+    "first-region": lambda peers: around_a_founder(
+        peers, {"mode": "multi-leader", "region": "us"}, [{"mode": "multi-leader", "region": "eu"}]
+    ),
+    "regions": lambda peers: live_flags(["us", "eu"], peers[:2], {}),
+    "regions-of-three": lambda peers: live_flags(["us", "eu"] * 3, peers, {}),
+    "leaderless": lambda peers: live_flags("abc", peers[:3], {"n": 2, **QUORUMS}),
+    "static-regions": lambda peers: static_flags(["us", "eu"], peers[:2], {}),
+    "static-regions-of-three": two_static_regions,
+    "static-leaderless": lambda peers: static_flags("abc", peers[:3], QUORUMS),
+}
+
+
+def start_all(node, flags_for):
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(6)]
+    shared = {"threads": 1, "leader_wait": 60_000}
+    return start_together(node, [{"peer": peers[at], **shared, **own} for at, own in enumerate(flags_for(peers))])
+
+
+def assert_never_refused_for_the_level(ports):
+    """Sends all first commands to all nodes at once. Like any others, they may fail while there is no quorum."""
+
+    def succeeds(port, commands):
+        with RawConnection(port) as connection:
+            connection.socket.sendall(b"".join(encode([word.encode() for word in words]) for words in commands))
+            replies = [connection.reply() for _ in commands]
+        assert not any(b"feature level" in reply for reply in replies), replies
+        return not any(reply.startswith(b"-") for reply in replies)
+
+    def run(port, commands):
+        until(lambda: succeeds(port, commands), f"a reply to {commands}")
+
+    start_together(run, [{"port": port, "commands": commands} for port in ports for commands in FIRST_COMMANDS])
+
+
+@pytest.mark.parametrize("founding", FOUNDINGS)
+def test_nodes_that_are_started_by_hand(node, founding):
+    nodes = start_all(node, FOUNDINGS[founding])
+    assert_never_refused_for_the_level([one.port for one in nodes])
+    assert [level(one) for one in nodes] == [NEW] * len(nodes)
+
+
+def test_replicaof_followers(node):
+    leader, by_command = node(threads=1), node(threads=1)
+    by_flag = node(threads=1, replicaof=f"127.0.0.1 {leader.port}")
+    by_command.follow(leader)
+    assert_never_refused_for_the_level([by_flag.port, by_command.port])
+
+
+@pytest.mark.parametrize("round_trip", ["0", "2000"])
+def test_local_regions(tmp_path, round_trip):
+    base = free_base_port(CLUSTER_PORT_OFFSETS)
+    with local_cluster(tmp_path, base, "--regions", "us,eu", "--round-trip", round_trip):
+        for port in (base, base + 1):
+            assert client(port).info("server")["feature_level"] == NEW
+            assert client(port).execute_command("JSON.SET", "j", "$", "1")
+
+
+@pytest.mark.usefixtures("preloaded")
+def test_locks_leave_a_primary_whose_disk_hangs_before_the_level_has_risen(node):
+    # The fifth member never starts, so the level stays where a new cluster's begins.
+    primary, *others = start_all(node, lambda peers: static_flags("abcde", peers[:5], {"r": 3, "w": 3})[:4])
+    keys = (f"lock:{attempt}" for attempt in range(10_000))
+    until(lambda: primary.ask("SET", next(keys), "first", "NX"), "a lock")
+    with fault("stuck-writes", primary):
+        for one in others:
+            until(lambda one=one: one.ask("SET", next(keys), "mine", "NX"), "a lock")
+            assert level(one) == OLD
