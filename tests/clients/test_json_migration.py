@@ -9,10 +9,10 @@ import clusters
 import pytest
 import redis
 from clusters import until
+from conftest import free_port
 from fake_redis import dump_payload, fake_replica, fake_source, rdb_file, rdb_length, rdb_string
 from raw_resp import encode
 from redis_servers import trefoil
-from test_feature_level import reach_new_level
 from test_type_conformance import attempt, plain, samples
 from topologies import YEAR_2100_MS
 
@@ -154,7 +154,6 @@ def test_an_aof(node, tmp_path):
 @pytest.mark.parametrize("options", [{}, {"mode": "multi-leader", "region": "us"}], ids=["alone", "multi-leader"])
 def test_following_a_source(node, options):
     one = node(**options)
-    reach_new_level([one])
     with fake_source(BASE, STREAM) as port:
         assert one.ask("REPLICAOF", "127.0.0.1", port)
         until(lambda: one.info().get("source_offset") == len(STREAM), "the end of the stream")
@@ -163,6 +162,15 @@ def test_following_a_source(node, options):
             one.ask("JSON.DEL", "j")
         one.lead()
     assert one.ask("JSON.ARRAPPEND", "j", ".new", 1) == 1
+
+
+@pytest.mark.parametrize("rdb", [BASE, rdb_file({})], ids=["key", "command"])
+def test_a_source_cannot_write_json_while_a_member_may_be_too_old(node, rdb):
+    us, absent = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    one = node(peer=us, region="us", regions=f"us={us},eu={absent}")
+    with fake_source(rdb, encode([b"JSON.SET", b"j", b"$", b"1"])) as port:
+        assert one.ask("REPLICAOF", "127.0.0.1", port)
+        until(lambda: one.says("until all nodes are upgraded"), "the refusal")
 
 
 def test_an_edit_that_would_differ_from_the_source_stops_the_import(node, tmp_path):

@@ -259,6 +259,9 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
         // Redis propagates PFCOUNT, which updates its cached estimate.
         return Ok(());
     }
+    if handler.spec.level > txn.feature_level() {
+        return Err(CommandError::Other("the command cannot run until all nodes are upgraded"));
+    }
     if handler.spec.name == "swapdb" && txn.keyspace().standing().is_some() {
         return Err(CommandError::Other("databases can be swapped only in single-leader mode"));
     }

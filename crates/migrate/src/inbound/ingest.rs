@@ -94,6 +94,7 @@ impl<'c> Ingest<'c> {
             let gate = self.context.exclusive()?;
             self.check_current()?;
             self.replayer.writer.now_ms = wall_ms();
+            self.replayer.writer.feature_level = self.context.replica.feature_level.agreed();
             if may_write(&self.context.replica, self.replayer.writer.now_ms) {
                 self.gate = Some(gate);
             } else {
