@@ -11,7 +11,7 @@ use trefoil_cluster::sharding::{Holdings, SlotTable};
 use trefoil_cluster::state::{GROUP_SLOTS, SlotSet};
 use trefoil_store::slot::SLOTS;
 
-use super::position::check_origin;
+use super::position::{check_origin, lagging};
 use super::{FeedError, Fetched, Query, Request};
 use crate::Replica;
 use crate::change_slots::{Causal, Cursor, Part};
@@ -207,7 +207,9 @@ impl Round<'_> {
         };
         // A follower can have less log than its leader.
         let leader = self.replica.replication.leader().and_then(|link| link.node);
-        if is_local && leader.is_some() && matches!(result, Err(FeedError::Gap(_))) {
+        let lacks_log =
+            |error: &FeedError| matches!(error, FeedError::Gap(_)) || *error == lagging();
+        if is_local && leader.is_some() && result.as_ref().is_err_and(lacks_log) {
             result = self.fetch(leader, part.clone(), sole);
         }
         let is_needed = || {

@@ -2,7 +2,7 @@
 //! another region or replica can continue.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Lsn, Shards, VersionVector};
+use trefoil_clock::{Dot, Lsn, Shards, VersionVector};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_cluster::state::SlotSet;
 use trefoil_log::Disk;
@@ -54,6 +54,11 @@ pub(super) fn not_served() -> FeedError {
     FeedError::Gap("no replica has the log of these keys from the cursor on".into())
 }
 
+/// The time of a cursor at the end of the log. It never precedes a record that the cursor covers.
+pub(super) fn time_at_end(replica: &Replica, now_ms: u64) -> u64 {
+    now_ms.max(replica.keyspace.sequencer().last().hlc.millis())
+}
+
 /// Moves a part to the last record.
 pub(super) fn move_to_end(
     replica: &Replica,
@@ -101,6 +106,7 @@ pub(super) fn locate<D: Disk>(
     replica: &Replica,
     records: &mut Records<D>,
     part: &mut Part,
+    wait: &mut dyn FnMut() -> bool,
 ) -> Result<Lsn, FeedError> {
     let (lsn, is_own) = (part.position.lsn, part.log == replica.log_id());
     check_origin(replica, part)?;
@@ -119,12 +125,30 @@ pub(super) fn locate<D: Disk>(
         }
         _ if !is_own => switch(replica, records, part),
         true if !is_beyond => check_seen(replica, part).map(|()| lsn),
-        false if !part.is_cut_from(&records.epochs) => {
-            Err(FeedError::Unavailable("this node has not reached the cursor's epoch yet".into()))
+        false if !part.is_cut_from(&records.epochs) && !has_superseded(replica, part, wait)? => {
+            Err(lagging())
         }
         _ if part.causal.is_none() => Err(lost()),
         _ => check_seen(replica, part).and_then(|()| switch(replica, records, part)),
     }
+}
+
+/// Whether this node leads a history that has continued without a cursor of a newer epoch.
+///
+/// After a manual failover, a leader in an older epoch is either the successor or a former leader
+/// that is unaware of its replacement. It counts as the successor once it has committed a record
+/// that is newer than the cursor.
+fn has_superseded(
+    replica: &Replica,
+    part: &Part,
+    wait: &mut dyn FnMut() -> bool,
+) -> Result<bool, FeedError> {
+    let last = replica.keyspace.sequencer().last();
+    let is_manual = replica.replication.is_leading() && !replica.control_plane.is_managed();
+    if !is_manual || last.hlc.millis() <= part.time_ms {
+        return Ok(false);
+    }
+    await_commit(replica, last.lsn, wait).map(|()| true)
 }
 
 /// Fails unless this log has all that the consumer got from it. That includes copies that were
@@ -146,11 +170,31 @@ fn check_seen(replica: &Replica, part: &Part) -> Result<(), FeedError> {
         false if is_lost => {
             Err(FeedError::LostBranch("delivered writes were lost in a failover or a crash".into()))
         }
-        false => Err(incomplete()),
+        false => Err(incomplete(replica, missing.into_iter())),
     }
 }
 
-fn incomplete() -> FeedError {
+/// The error for a cursor that covers the writes up to `ends`, some of which this replica lacks. It
+/// is final if one of them can no longer arrive.
+fn incomplete(replica: &Replica, mut ends: impl Iterator<Item = Dot>) -> FeedError {
+    let Some(regions) = replica.regions.as_ref().filter(|_| replica.replication.is_leading())
+    else {
+        return lagging();
+    };
+    // The lock keeps merges and membership changes out.
+    let merger = regions.merger();
+    let (map, seen) = (regions.map(), replica.keyspace.seen(Shards::ALL));
+    match ends.find(|dot| !seen.covers(*dot) && merger.orphans.is_unobtainable(map, *dot)) {
+        Some(dot) => FeedError::LostBranch(format!(
+            "member {} was removed with delivered writes that it had not replicated",
+            map.name(dot.origin.region())
+        )),
+        None => lagging(),
+    }
+}
+
+/// The cursor is ahead of this node. Only a leader can tell whether that will last.
+pub(super) fn lagging() -> FeedError {
     FeedError::Unavailable(
         "this replica has not received all changes that the cursor covers".into(),
     )
@@ -165,7 +209,7 @@ fn switch<D: Disk>(
     let (shards, old) = (replica.shards_of(part), part.causal.take().unwrap_or_default());
     check_served(replica, part)?;
     if !replica.keyspace.clock().includes(&old.seen) {
-        return Err(incomplete());
+        return Err(incomplete(replica, old.seen.ends()));
     }
     let (lsn, origin, complete) = last_report_within(replica, records, &old.complete, shards)?;
     let is_syncing = !complete.includes(&old.seen);

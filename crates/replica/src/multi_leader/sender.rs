@@ -77,6 +77,7 @@ impl<D: Disk> WalSender<D> {
         let theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
         let regions = replica.regions.as_ref().expect("a node of several regions");
         let (map, peer) = (regions.map(), listen.region);
+        regions.merger().orphans.on_subscriber_clock(peer, theirs.clone());
         regions.compare_members(&mut regions.merger(), peer, listen.origin, listen.names.into());
         let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.acquiring));
         let view = SenderView {

@@ -55,7 +55,8 @@ impl Fetch<'_, '_> {
             if self.must_stop {
                 break;
             }
-            (self.part.time_ms, self.next_tx) = (self.reading.now_ms, Some((self.lsn, None)));
+            self.part.time_ms = self.part.time_ms.max(self.reading.now_ms);
+            self.next_tx = Some((self.lsn, None));
             for (table, key, value) in &copy.keys {
                 self.put_value(*table, key, Some(value), "snapshot")?;
             }

@@ -15,7 +15,9 @@ use trefoil_store::record::{CatalogEntries, Cause, Effect, Note, Stamp};
 use trefoil_store::slot::{SLOTS, slot_of};
 
 use super::events::Events;
-use super::position::{await_commit, committed, flushed_slots, locate, move_to_end, not_served};
+use super::position::{
+    await_commit, committed, flushed_slots, locate, move_to_end, not_served, time_at_end,
+};
 use super::records::Records;
 use super::targets::{Targets, checkpoint_slot, writes_stream_in};
 use super::{FeedError, Fetched, Query, Reading, Request, causal, migration};
@@ -91,11 +93,11 @@ impl<D: Disk> LogReader<D> {
             }
             None => {
                 let end = move_to_end(replica, &mut part, reading.wait)?;
-                part.time_ms = reading.now_ms;
+                part.time_ms = time_at_end(replica, reading.now_ms);
                 (end, without_events(part))
             }
             Some(query) => {
-                let lsn = locate(replica, &mut self.records, &mut part)?;
+                let lsn = locate(replica, &mut self.records, &mut part, reading.wait)?;
                 self.hold(replica, lsn);
                 part.log = replica.log_id();
                 Fetch::new(replica, reading, query, (part, lsn), copied)
