@@ -47,7 +47,8 @@ impl Node {
 
     /// The leader that this follower receives messages from, if it can take part in a census.
     pub(crate) fn census_leader(&self) -> Option<NodeId> {
-        if self.replication.is_leading() || !self.feature_level.allows(FeatureLevel::V0_3) {
+        // A new follower requires its leader's level before it learns that the level is in force.
+        if self.replication.is_leading() || self.feature_level.required() < FeatureLevel::V0_3 {
             return None;
         }
         self.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node
