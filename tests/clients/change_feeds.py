@@ -26,9 +26,8 @@ def named(fields: dict[bytes, Any] | list[Any]) -> Event:
 
 
 def await_feed(*nodes: Node) -> None:
-    """Waits for the feature level that the feed needs."""
+    """Waits until the nodes serve the feed."""
     for node in nodes:
-        until(lambda node=node: node.info("server")["feature_level"] >= 3, "feature level 3")
         until(lambda node=node: node.ask("CHANGES", "READ", "$"), "a node that serves the feed")
 
 

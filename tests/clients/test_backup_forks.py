@@ -336,7 +336,6 @@ def test_a_lossless_election_explains_no_lost_record(sharded):
     group = sharded(1, 3, acks="semi-sync:1")
     old = group.leader(0)
     until(lambda: "3 voters" in status(old), "three voters")
-    until(lambda: old.info("server")["feature_level"] >= 3, "the feature level")
     epoch, future_hlc = old.info()["epoch"], 1 << 62
     old.kill()
     reply = group.leader(0).ask("REPLICATION", "BACKUP", "LOST", epoch, 1_000, future_hlc, 0)

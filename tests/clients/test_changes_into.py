@@ -16,7 +16,6 @@ from server_threads import thread_names
 from sharded import forwarding, sharded
 from test_changes import outgrow_the_log
 from test_failover_clients import healing
-from test_once_replicated import upgraded
 from test_quorums import replicas
 
 __all__ = ["fleet", "healing", "node", "replicas", "sharded"]
@@ -94,7 +93,7 @@ class Load:
 
 
 def test_a_consumer_group_gets_each_change(node):
-    (one,) = upgraded([node()])
+    one = node()
     client = one.one(decode_responses=True)
     client.set("k:old", "before")
     create(one, "MATCH", "k:*", "SNAPSHOT", "INTO", "out")
@@ -126,7 +125,7 @@ def test_a_consumer_group_gets_each_change(node):
 
 
 def test_slots_do_not_feed_each_other(node):
-    (one,) = upgraded([node()])
+    one = node()
     client, other_db = one.one(decode_responses=True), one.one(decode_responses=True, db=1)
     start = client.execute_command("CHANGES", "READ", "$")[0]
     create(one, "INTO", "out")
@@ -142,7 +141,7 @@ def test_slots_do_not_feed_each_other(node):
 
 
 def test_the_slot_continues_after_a_flush_or_swap(node):
-    (one,) = upgraded([node()])
+    one = node()
     client = one.one(decode_responses=True)
     create(one, "INTO", "out")
     client.set("k:a", 1)
@@ -157,7 +156,7 @@ def test_the_slot_continues_after_a_flush_or_swap(node):
 
 
 def test_bad_requests_change_nothing(node):
-    (one,) = upgraded([node()])
+    one = node()
     ask = Client(one, "SET text 1")
     checkpoint = f"CHANGES.APPEND out {CHECKPOINT} '' version1 0"
     for line, error in {
@@ -178,7 +177,7 @@ def test_bad_requests_change_nothing(node):
 
 
 def test_a_stalled_slot_reports_why_and_skips_nothing(node):
-    (one,) = upgraded([node()])
+    one = node()
     client = one.one(decode_responses=True)
     rules = "on nopass %R~k:* %W~out +changes +xadd"
     ann = Client(one, f"ACL SETUSER ann {rules}", "AUTH ann x")
@@ -220,7 +219,7 @@ def resume(one):
 
 
 def test_only_the_exact_shape_of_a_checkpoint_key_is_internal(node):
-    (one,) = upgraded([node()])
+    one = node()
     client = one.one(decode_responses=True)
     create(one, "INTO", "out")
     similar = ["trefoil:changes:x", CHECKPOINT[:-1], f"{CHECKPOINT}0", f"{CHECKPOINT[:-1]}g"]
@@ -231,7 +230,7 @@ def test_only_the_exact_shape_of_a_checkpoint_key_is_internal(node):
 
 
 def test_a_slot_hides_only_its_own_appends_from_a_lagging_one(node):
-    (one,) = upgraded([node()])
+    one = node()
     client = one.one(decode_responses=True)
     create_as_ann(one, "INTO", "out")
     stall(one)
@@ -255,7 +254,7 @@ def test_a_slot_hides_only_its_own_appends_from_a_lagging_one(node):
 
 
 def test_slots_of_two_regions_do_not_feed_each_other(fleet):
-    regions = upgraded(fleet.bootstrap(["us", "eu"], mode="multi-leader"))
+    regions = fleet.bootstrap(["us", "eu"], mode="multi-leader")
     for at, one in enumerate(regions):
         create(one, "INTO", f"out{at}", "MAXLEN", 100, name=f"s{at}")
     client = regions[0].one(decode_responses=True)
@@ -265,7 +264,7 @@ def test_slots_of_two_regions_do_not_feed_each_other(fleet):
 
 
 def test_a_staged_batch_is_appended_once(replicas):
-    client = upgraded(replicas().nodes)[0].one(decode_responses=True)
+    client = replicas().nodes[0].one(decode_responses=True)
     stream = "{1}out"
 
     def append(ms):
@@ -288,7 +287,7 @@ def test_a_staged_batch_is_appended_once(replicas):
 
 @pytest.mark.parametrize("limit", [[], ["MAXLEN", 50]], ids=["unbounded", "maxlen"])
 def test_eviction_spares_the_stream_and_ends(node, limit):
-    (one,) = upgraded([node(maxmemory_policy="allkeys-random")])
+    one = node(maxmemory_policy="allkeys-random")
     client = one.one(decode_responses=True)
     client.xadd("plain", {"n": 1})
     client.mset({f"old:{at}": at for at in range(20_000)})
@@ -310,7 +309,7 @@ def test_eviction_spares_the_stream_and_ends(node, limit):
 
 
 def test_a_slot_without_maxlen_evicts_nothing(node):
-    (one,) = upgraded([node(maxmemory_policy="allkeys-lru")])
+    one = node(maxmemory_policy="allkeys-lru")
     create(one, "INTO", "out")
     assert "-" not in Client(one)("MULTI", "MSET k:a 1 k:b 1", "CONFIG SET maxmemory 1", "EXEC")
     until(lambda: slot(one)["error"].startswith("OOM"), "a stalled slot")
@@ -323,7 +322,7 @@ def test_a_slot_without_maxlen_evicts_nothing(node):
 
 @pytest.mark.parametrize("parameter", ["client-query-buffer-limit", "proto-max-bulk-len"])
 def test_a_batch_that_is_too_large_names_the_limit(node, parameter):
-    (one,) = upgraded([node()])
+    one = node()
     client = one.one(decode_responses=True)
     client.set("k:large", "x" * (2 << 20))
     client.config_set(parameter, "1mb")
@@ -340,7 +339,7 @@ def test_a_user_from_aclfile_needs_authenticated_links(sharded, tmp_path, option
     users = tmp_path / "users.acl"
     users.write_text("user ann on >pw ~* +@all")
     world = sharded(2, 1, aclfile=users, **options)
-    first = upgraded(world.nodes)[0]
+    first = world.nodes[0]
     ann = Client(first, "AUTH ann pw")
     if options:
         until(lambda: ann("CHANGES SLOT CREATE s INTO out").startswith("$"), "a new slot")
@@ -351,7 +350,7 @@ def test_a_user_from_aclfile_needs_authenticated_links(sharded, tmp_path, option
 
 
 def test_an_old_checkpoint_is_not_adopted_after_a_restart(node):
-    (one,) = upgraded([node()])
+    one = node()
     client = one.one(decode_responses=True)
     create_as_ann(one, "INTO", "out")
     client.set("k:a", 1)
@@ -369,7 +368,7 @@ def test_an_old_checkpoint_is_not_adopted_after_a_restart(node):
 
 
 def test_a_slot_stops_at_a_gap(node):
-    (one,) = upgraded([node(max_retained_log="1mb", changes_max_retained_log="1mb")])
+    one = node(max_retained_log="1mb", changes_max_retained_log="1mb")
     client = one.one(decode_responses=True)
     create_as_ann(one, "MATCH", "k:*", "INTO", "out")
     stall(one)
@@ -384,7 +383,7 @@ def test_a_slot_stops_at_a_gap(node):
 
 
 def test_restarts_neither_repeat_nor_skip(node):
-    (one,) = upgraded([node()])
+    one = node()
     create(one, "INTO", "out")
     with Load(one.client(**NO_RETRY)) as load:
         for _ in range(3):
@@ -398,8 +397,7 @@ def test_restarts_neither_repeat_nor_skip(node):
 
 
 def test_failovers_neither_repeat_nor_skip(healing):
-    create(upgraded(healing.followers())[0], "INTO", "out")
-    upgraded(healing.nodes)
+    create(healing.followers()[0], "INTO", "out")
     loads = [Load(one.client(**NO_RETRY), f"k:{at}:") for at, one in enumerate(healing.nodes)]
     with loads[0], loads[1], loads[2]:
         for _ in range(2):
@@ -414,7 +412,7 @@ def test_failovers_neither_repeat_nor_skip(healing):
 
 def test_the_stream_moves_with_its_hash_slot(sharded):
     world = sharded(2, 1)
-    first = upgraded(world.nodes)[0]
+    first = world.nodes[0]
     client = forwarding(first, decode_responses=True)
     streams = [f"out{at}" for at in range(8)]
     for stream in streams:
@@ -432,7 +430,7 @@ def test_the_stream_moves_with_its_hash_slot(sharded):
 
 
 def test_one_region_appends_until_it_is_removed(fleet):
-    us, eu, ap = upgraded(fleet.bootstrap(["us", "eu", "ap"], mode="multi-leader"))
+    us, eu, ap = fleet.bootstrap(["us", "eu", "ap"], mode="multi-leader")
     create(ap, "INTO", "out")
     client = us.one(decode_responses=True)
     with Load(us.client(**NO_RETRY), "k:us:") as here, Load(eu.client(**NO_RETRY), "k:eu:") as there:
@@ -453,7 +451,7 @@ def test_one_region_appends_until_it_is_removed(fleet):
 
 @pytest.mark.parametrize("shape", [{"count": 3}, {"count": 4, "n": 3}], ids=["all", "some"])
 def test_another_replica_takes_over(replicas, shape):
-    nodes = upgraded(replicas(**shape).nodes)
+    nodes = replicas(**shape).nodes
     # A restricted user, because the appends may be forwarded to the stream's primary.
     nodes[-1].ask("ACL", "SETUSER", "ann", "on", "nopass", "%R~k:*", "%W~out", "+changes", "+xadd")
     ann = Client(nodes[-1], "AUTH ann x")

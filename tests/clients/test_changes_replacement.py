@@ -6,7 +6,6 @@ from clusters import follows, node, pairs, until
 from live_members import fleet, trefoil
 from peer_network import formed
 from sharded import sharded
-from test_feature_level import reach_new_level
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["fleet", "node", "sharded"]
@@ -45,7 +44,6 @@ def increment(one, times, key="count"):
 def read_slot(one, name, last):
     """The values of a counter's events in this node's log, from the slot's position up to the value `last`."""
     start, values = ["SLOT", name], []
-    reach_new_level([one])
 
     def has_all():
         try:
@@ -70,7 +68,6 @@ def remove(old, via):
 def replace_each(nodes, join):
     """Replaces the nodes in turn while a slot lags, and checks that each new node has all its changes."""
     leader = formed(nodes)
-    reach_new_level(nodes)
     trim_log(leader, nodes)
     create_slot(leader, "lagging")
     written = []
@@ -111,7 +108,6 @@ def test_a_lagging_slot_survives_the_replacement_of_every_node_of_a_region(fleet
 
 def test_a_new_node_of_a_shard_gets_the_log_of_its_shard(sharded):
     cluster = sharded(2, 2)
-    reach_new_level(cluster.nodes)
     leader, follower = cluster.leader(1), cluster.follower(1)
     key = f"{{{cluster.key_in(1)}}}count"
     trim_log(leader, [follower], cluster.key_in(1))
@@ -155,7 +151,6 @@ def test_a_slot_survives_the_truncation_of_a_diverged_tail(node):
     written += increment(new, 20)
     old.follow(new)
     until(lambda: follows(old, new) and old.diverged(), "a truncated tail")
-    reach_new_level([old, new])
     for one in (old, new):
         assert read_slot(one, "lagging", written[-1]) == written
 

@@ -59,7 +59,6 @@ def increment_locked(client):
 @pytest.mark.parametrize("shape", [{"count": 3}, {"count": 4, "n": 3}], ids=["whole", "sharded"])
 def test_races_have_one_winner(replicas, shape):
     clients = replicas(**shape).clients()
-    until(lambda: all(it.info("server")["feature_level"] >= 3 for it in clients), "the level that JSON needs")
     contests = {
         "set": (["DEL", "k"], lambda it: it.set("k", 1, nx=True)),
         "hsetnx": (["DEL", "k"], lambda it: it.hsetnx("k", "f", 1)),

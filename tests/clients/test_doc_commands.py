@@ -11,7 +11,6 @@ import test_regions
 from clusters import pairs, until
 from deployments import MODES, deploy
 from peer_network import formed
-from test_feature_level import reach_new_level
 
 pytestmark = pytest.mark.trefoil
 node, sharded, regions = clusters.node, sharding.sharded, test_regions.regions
@@ -47,9 +46,7 @@ def barrier(world):
 
 @pytest.fixture
 def world(regions, quorums):
-    started = regions(**quorums)
-    reach_new_level(started.nodes)
-    return started
+    return regions(**quorums)
 
 
 def test_text_is_edited_by_code_points(client):
@@ -203,7 +200,6 @@ def test_memory_stays_bounded_over_many_edits(start_server):
 @pytest.mark.parametrize("mode", MODES)
 def test_any_node_edits_reads_and_waits(mode, tmp_path):
     with deploy(mode, tmp_path) as deployment, concurrent.futures.ThreadPoolExecutor() as pool:
-        reach_new_level(deployment.nodes)
         key, entry, origin = deployment.remote("d"), deployment.entry.one(), deployment.origin.one()
         assert doc(entry, "APPLY", key, YJS_HI) == 1
         assert doc(entry, "APPEND", key, " there") == 8
@@ -228,7 +224,6 @@ def test_any_node_edits_reads_and_waits(mode, tmp_path):
 def test_a_new_leader_continues_a_document(sharded):
     nodes = sharded(1, 3, acks="sync").nodes
     leader = formed(nodes)
-    reach_new_level(nodes)
     client = next(one for one in nodes if one is not leader).one()
     doc(client, "APPEND", "d", "before")
     cursor = doc(client, "READ", "d", 0)[0]
@@ -242,7 +237,6 @@ def test_a_new_leader_continues_a_document(sharded):
 
 def test_edits_continue_while_their_slots_move(sharded):
     shards = sharded(2, 1)
-    reach_new_level(shards.nodes)
     client, keys, rounds = sharding.forwarding(shards.nodes[0]), [f"d{at}" for at in range(12)], 0
     for key in keys:
         doc(client, "SET", key, "")

@@ -52,12 +52,6 @@ def wait_stored(servers, text):
         until(lambda server=server: stored(server) == text, f"{text!r} on port {server.port}")
 
 
-def wait_for_documents(*servers):
-    """A new cluster refuses documents until it has raised its feature level."""
-    for server in servers:
-        until(lambda server=server: server.ask("DOC.SET", "probe", "ready"), "support for documents")
-
-
 def yjs_clients(scenario, **arguments):
     words = ["node", HERE / "apps" / "yjs_clients.js", scenario, json.dumps({"key": KEY, **arguments})]
     environment = tools.node_environment()
@@ -130,7 +124,6 @@ def regions(node):
 
     *us, eu = (start(at) for at in range(len(names)))
     until(lambda: all(server.info("cluster").get("cluster_voters") == 3 for server in us), "three voters")
-    wait_for_documents(*us, eu)
     yield us, eu, links
     for link in links:
         link.close()
@@ -223,7 +216,6 @@ def world(tmp_path):
 
 def test_both_providers_edit_together_across_regions_with_tokens(world):
     world.start("region-follower")
-    wait_for_documents(*world.nodes)
     places = dict(zip(("leader", "remote", "follower"), world.nodes, strict=True))
     tokens = {access: world.origin.ask("DOC.TOKEN", KEY, access, "EX", 3600).decode() for access in ("READ", "WRITE")}
 
@@ -242,7 +234,6 @@ def test_both_providers_edit_together_across_regions_with_tokens(world):
 @pytest.mark.parametrize(("writer", "reader"), [PROVIDERS, PROVIDERS[::-1]])
 def test_rich_text_survives_compaction_and_restarts(node, writer, reader):
     server = node(**listener())
-    wait_for_documents(server)
     clients = [{"kind": kind, "url": url_of(server)} for kind in (writer, reader)]
     written = yjs_clients("writeRich", writer=clients[0], reader=clients[1])
     assert {"insert": {"image": "diagram.png"}, "attributes": {"width": 120}} in written["delta"]
@@ -280,7 +271,6 @@ class Channel:
 
 def test_pycrdt_edits_and_sees_commands(node):
     server = node(**listener())
-    wait_for_documents(server)
     server.ask("DOC.SET", KEY, "from a command")
 
     async def edit():

@@ -54,12 +54,6 @@ def run(client, line, key):
     return client.execute_command(*line.format(key).split())
 
 
-def upgraded(world):
-    """Waits until a new cluster has found that all its members can restore keys. Release 0.2.0 has no level."""
-    until(lambda: all(one.info("server").get("feature_level", 3) >= 3 for one in world.nodes), "the feature level")
-    return world
-
-
 def have_keys(world, count):
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(contextlib.closing(one.local(**BRIEF))) for one in world.nodes]
@@ -103,7 +97,7 @@ def test_a_paused_node_expires_only_the_keys_that_nobody_renewed(regions):  # no
 
 @pytest.mark.parametrize("isolated", ["renewing region", "stale region"])
 def test_every_kind_of_renewal_keeps_every_type_whole(regions, isolated):  # noqa: F811
-    world = upgraded(regions(memcache=ANY_PORT))
+    world = regions(memcache=ANY_PORT)
     client, memcached = world.nodes[0].one(), Text(port_of(world.nodes[0]))
     cases = [*itertools.product(VALUES, RENEWALS), *itertools.product(["string", "counter"], STRING_RENEWALS)]
     cases = {f"{kind}:{at}": (VALUES[kind], renewal) for at, (kind, renewal) in enumerate(cases)}
@@ -144,7 +138,7 @@ def test_every_kind_of_renewal_keeps_every_type_whole(regions, isolated):  # noq
 
 
 def test_writes_in_a_stale_region_apply_to_the_restored_value(regions):  # noqa: F811
-    world = upgraded(regions())
+    world = regions()
     us, eu, ap = [one.one(decode_responses=True) for one in world.nodes]
     keys, deadline = ["cart", "hits", "token", "logout"], now_ms() + TTL_MS
     us.sadd("cart", "tea", "milk")
@@ -168,7 +162,7 @@ def test_writes_in_a_stale_region_apply_to_the_restored_value(regions):  # noqa:
 
 @pytest.mark.parametrize("writer", [0, 2], ids=["majority", "minority"])
 def test_expired_values_are_freed_while_a_replica_is_away(regions, writer):  # noqa: F811
-    world = upgraded(regions())
+    world = regions()
     world.sever(2)
     one = world.nodes[writer]
     until(lambda: one.info()["replicas_reachable"] == (1 if writer else 2), "a partition")
@@ -254,7 +248,7 @@ class LockClients:
 
 
 def test_a_renewed_lock_keeps_one_owner_through_pauses_and_partitions(regions):  # noqa: F811
-    world = upgraded(regions(**QUORUMS))
+    world = regions(**QUORUMS)
     clients, dice, end = LockClients(world), random.Random(1), time.monotonic() + SECONDS
     try:
         for is_pause in itertools.takewhile(lambda _: time.monotonic() < end, itertools.cycle([True, False])):

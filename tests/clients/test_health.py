@@ -36,7 +36,6 @@ def crowd(port, count):
 def test_a_leader_that_is_out_of_memory_is_down_and_stays_ready(world):
     world.start("follower")
     leader = formed(world.nodes)
-    until(lambda: leader.info("server")["feature_level"] >= 3, "feature level 3")
     leader.ask("SET", "large", "v" * (2 << 20))
     leader.ask("CONFIG", "SET", "maxmemory", 1 << 20)
     with RawConnection(leader.port) as client:

@@ -10,7 +10,6 @@ from conftest import REPLY_SECONDS
 from deployments import Deployment, deploy
 from sharded import start_sharded
 from test_applications import HERE, output_of
-from test_feature_level import reach_new_level
 
 pytestmark = pytest.mark.trefoil
 
@@ -32,12 +31,11 @@ def entry(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("world")
     if request.param != "shards":
         with deploy(request.param, folder) as world:
-            reach_new_level(world.nodes)
             yield world.entry.port, False
         return
     world = Deployment(folder, {})
     try:
-        reach_new_level(start_sharded(world.add, 2, 1).nodes)
+        start_sharded(world.add, 2, 1)
         yield world.entry.port, True
     finally:
         for one in world.nodes:

@@ -8,7 +8,6 @@ import pytest
 import redis
 import test_regions
 from clusters import pairs, until
-from test_feature_level import reach_new_level
 from test_type_conformance import events_until_marker, listening
 
 pytestmark = pytest.mark.trefoil
@@ -19,9 +18,7 @@ START = '{"n":1,"s":"a","list":[1,2],"map":{"x":1}}'
 
 @pytest.fixture(params=[{}, {"r": 1, "w": 1}], ids=["multi-leader", "leaderless"])
 def world(request, regions):
-    started = regions(**request.param)
-    reach_new_level(started.nodes)
-    return started
+    return regions(**request.param)
 
 
 def run(one, lines):

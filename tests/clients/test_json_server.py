@@ -11,7 +11,6 @@ import test_regions
 from clusters import caught_up, pairs, until
 from raw_resp import RawConnection, encode
 from server_threads import suspended
-from test_feature_level import reach_new_level
 from test_type_conformance import attempt, events_until_marker, listening
 
 pytestmark = pytest.mark.trefoil
@@ -40,7 +39,6 @@ def test_deleting_the_last_child_deletes_the_key(ask):
 
 def test_mset_and_mget_span_shards(sharded):
     shards = sharded(2, 1)
-    reach_new_level(shards.nodes)
     first, second = (shards.key_in(shard) for shard in range(2))
     ask = sharding.forwarding(shards.nodes[0]).execute_command
     assert ask("JSON.MSET", second, "$", '{"a":2}', first, "$", '{"a":1}') == b"OK"
@@ -123,7 +121,6 @@ EVENTS = {
 
 def test_each_write_raises_its_event_on_the_leader_and_a_follower(cluster):
     nodes = cluster(2)
-    reach_new_level(nodes)
     writer = nodes[0].one()
     for one in nodes:
         writer.delete("j")
@@ -167,7 +164,6 @@ def one_worker(request, start_server, regions):
     if request.param == "single-leader":
         return start_server(threads=1)
     world = regions(threads=1, **({"r": 2, "w": 2, "ack_timeout": 60_000} if request.param == "leaderless" else {}))
-    reach_new_level(world.nodes)
     return world.nodes[0]
 
 

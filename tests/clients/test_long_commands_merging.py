@@ -10,7 +10,6 @@ import test_regions
 from clusters import until
 from raw_resp import RawConnection, encode
 from server_threads import suspended
-from test_feature_level import reach_new_level
 
 pytestmark = pytest.mark.trefoil
 node, regions = clusters.node, test_regions.regions
@@ -21,7 +20,6 @@ MODES = {"multi-leader": {}, "leaderless": {"r": 2, "w": 2}}
 
 def start(regions, **options):
     world = regions(threads=1, **options)
-    reach_new_level(world.nodes)
     world.nodes[0].ask("JSON.SET", "j", "$", '{"n":0,"list":[]}')
     world.agree()
     return world

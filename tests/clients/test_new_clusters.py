@@ -101,7 +101,6 @@ def test_local_regions(tmp_path, round_trip):
             assert client(port).execute_command("JSON.SET", "j", "$", "1")
 
 
-@pytest.mark.usefixtures("preloaded")
 def test_locks_leave_a_primary_whose_disk_hangs_before_the_level_has_risen(node):
     # The fifth member never starts, so the level stays where a new cluster's begins.
     primary, *others = start_all(node, lambda peers: static_flags("abcde", peers[:5], {"r": 3, "w": 3})[:4])

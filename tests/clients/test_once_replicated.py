@@ -22,14 +22,8 @@ def incr(client, number, key="n"):
     return client.execute_command("ONCE", f"id{number}", "INCR", key)
 
 
-def upgraded(nodes):
-    """The nodes, once their feature level allows ONCE."""
-    until(lambda: all(it.info("server")["feature_level"] >= 3 for it in nodes), "feature level 3")
-    return nodes
-
-
 def test_any_node_recognizes_a_repeat(cluster):
-    leader, follower = upgraded(cluster(2))
+    leader, follower = cluster(2)
     ask = Client(follower)
     sha = ask(f'SCRIPT LOAD "{SCRIPTS[1]}"').split()[-1]
     transaction = ["MULTI", "ONCE c INCR n", f"ONCE d EVALSHA {sha} 1 n", "EXEC"]
@@ -48,7 +42,7 @@ def test_any_node_recognizes_a_repeat(cluster):
 
 
 def test_a_repeat_is_not_acknowledged_before_the_first_run_commits(cluster):
-    leader, follower = upgraded(cluster(2))
+    leader, follower = cluster(2)
     leader.alter(acks="semi-sync:1")
     leader.ask("CONFIG", "SET", "ack-timeout", 200)
     with follower.frozen():
@@ -64,7 +58,6 @@ def test_a_disabled_command_does_not_run_through_once(node):
     config = node.new_folder() / "trefoil.conf"
     config.write_text('rename-command DEL ""\n')
     follower = node(replicaof=f"127.0.0.1 {leader.port}", include=config)
-    upgraded([leader, follower])
     assert "unknown command 'DEL'" in Client(follower)("ONCE id DEL k")
 
 
@@ -82,7 +75,7 @@ def test_retries_through_a_failover_count_once(healing):
             if len(healing.running()) == 2 and number >= 300:
                 return replies
 
-    clients = [follower.one() for follower in upgraded(healing.followers()) for _ in range(3)]
+    clients = [follower.one() for follower in healing.followers() for _ in range(3)]
     keys = [f"n{at}" for at in range(len(clients))]
     with ThreadPoolExecutor(len(clients)) as pool:
         results = pool.map(count, clients, keys)
@@ -95,7 +88,6 @@ def test_retries_through_a_failover_count_once(healing):
 
 def test_replies_move_with_their_slots(sharded):
     world = sharded(2, 1)
-    upgraded(world.nodes)
     keys = [f"key:{at}" for at in range(60)] + ["", "a}b", "{}x", "{tag}x"]
     assert [incr(world.client(), 0, key) for key in keys[:3]] == [1] * 3
     plain = forwarding(world.nodes[0])
@@ -105,14 +97,13 @@ def test_replies_move_with_their_slots(sharded):
 
     shard = world.add_shard()
     world.rebalance()
-    upgraded(world.nodes)
     assert any(world.shard_of(key) == shard for key in keys)
     for client in (world.client(), plain):
         assert [(incr(client, 0, key), client.get(key)) for key in keys] == [(1, b"1")] * len(keys)
 
 
 def test_regions_recognize_a_repeat_once_it_has_replicated(regions):
-    us, eu = (it.one() for it in upgraded(regions(2).nodes))
+    us, eu = (it.one() for it in regions(2).nodes)
     assert [incr(us, 0), incr(us, 0)] == [1, 1]
     until(lambda: eu.get("n"), "replication")
     assert [incr(eu, 0), incr(eu, 1)] == [1, 2]
@@ -124,7 +115,7 @@ def test_regions_recognize_a_repeat_once_it_has_replicated(regions):
 
 @pytest.mark.parametrize("shape", [{"count": 3}, {"count": 3, "n": 3}, {"count": 4, "n": 3}], ids=["all", "n", "some"])
 def test_leaderless_nodes_agree_on_one_run(replicas, shape):
-    clients = [it.one(decode_responses=True) for it in upgraded(replicas(**shape).nodes)]
+    clients = [it.one(decode_responses=True) for it in replicas(**shape).nodes]
     for number in range(20):
         key = f"n{number}"
         assert race(clients, lambda it, key=key: incr(it, 0, key)) == [1] * len(clients)
@@ -136,7 +127,7 @@ def test_leaderless_nodes_agree_on_one_run(replicas, shape):
 
 
 def test_a_new_primary_recognizes_a_repeat(replicas):
-    nodes = upgraded(replicas().nodes)
+    nodes = replicas().nodes
     assert incr(nodes[0].one(), 0) == 1
     primary = primary_of(nodes)
     primary.kill()

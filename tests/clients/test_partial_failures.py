@@ -26,13 +26,8 @@ STUCK_COMMANDS = {
 }
 
 
-def await_level(world):
-    until(lambda: all(one.info("server")["feature_level"] >= 3 for one in world.nodes), "feature level 3")
-
-
 def start_cluster(world):
     world.start("follower")
-    await_level(world)
     leader = formed(world.nodes)
     return leader, [one for one in world.nodes if one is not leader]
 
@@ -171,7 +166,6 @@ def test_a_leader_with_a_hung_disk_gives_way(world, hang):
 @pytest.mark.parametrize("hang", ["stuck-syncs", "stuck-writes", "pause"])
 def test_locks_work_while_their_leaderless_primary_hangs(world, hang):
     world.start("leaderless")
-    await_level(world)
     primary, *others = world.nodes
     assert primary.ask("SET", "taken", "first", "NX")
     with primary.frozen() if hang == "pause" else fault(hang, primary):

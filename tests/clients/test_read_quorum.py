@@ -9,7 +9,6 @@ import redis
 import test_regions
 from clusters import BRIEF, SlowLink, hang_up, node, until
 from sharded import error_of
-from test_feature_level import reach_new_level
 from test_quorums import Replicas
 from test_regions import regions
 
@@ -93,7 +92,6 @@ def data_commands(client):
 
 def test_every_data_command_waits_for_the_read_quorum(node):
     world = Replicas(node, 2, {"r": 2, "w": 1, "ack_timeout": 1})
-    reach_new_level(world.nodes)
     client = world.clients()[0]
     calls = [*data_commands(client), ["CONFLICT", "SIBLINGS", "k"], ["EVAL", "return 1", 0], ["FCALL", "f", 0]]
     assert len(calls) > 200

@@ -20,7 +20,6 @@ from conftest import free_port
 from founding import live_flags, start_together, wait_linked
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from test_feature_level import reach_new_level
 
 pytestmark = pytest.mark.trefoil
 
@@ -209,7 +208,6 @@ def said(reply):
 
 def test_writing_at_the_same_time_means_what_the_documentation_says(regions):
     world = regions()
-    reach_new_level(world.nodes)
     clients = [node.one(decode_responses=True) for node in world.nodes]
     wrong = []
     for (before, first, second, question, answer), swapped in itertools.product(rows(), (False, True)):

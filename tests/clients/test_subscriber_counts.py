@@ -53,10 +53,6 @@ def assert_all_count_all(connect, nodes, *setup):
     return clients
 
 
-def await_level(nodes):
-    until(lambda: all(one.info("server")["feature_level"] >= 3 for one in nodes), "the feature level")
-
-
 def assert_socket_io_finds_all(client, adapter, nodes):
     words = ["node", HERE / "apps/socket_io.js", client, adapter, *(str(one.port) for one in nodes)]
     result = json.loads(output_of(words, env=tools.node_environment()))
@@ -83,7 +79,6 @@ def assert_cluster_clients_count_once(connect, nodes):
 def test_every_node_counts_all_subscribers(mode, tmp_path, connect):
     with deploy(mode, tmp_path, publish_across_regions="yes", threads=2) as deployment:
         nodes = deployment.nodes
-        await_level(nodes)
         clients = assert_all_count_all(connect, nodes)
         for one in nodes:
             connect(one)("SSUBSCRIBE part")
@@ -95,27 +90,23 @@ def test_every_node_counts_all_subscribers(mode, tmp_path, connect):
 @pytest.mark.parametrize("mode", ["follower", "leaderless"])
 def test_socket_io_servers_on_different_nodes_find_each_others_sockets(mode, tmp_path):
     with deploy(mode, tmp_path) as deployment:
-        await_level(deployment.nodes)
         for client, adapter in (("ioredis", "plain"), ("redis", "plain"), ("redis", "sharded")):
             assert_socket_io_finds_all(client, adapter, deployment.nodes[1:])
 
 
 def test_regions_count_their_own_subscribers_unless_messages_cross(tmp_path, connect):
     with deploy("region-follower", tmp_path) as deployment:
-        await_level(deployment.nodes)
         subscribe(connect, deployment.nodes)
         assert [numsub(connect(one)) for one in deployment.nodes] == [2, 1, 2]
 
 
 def test_replicaof_followers_with_a_password(cluster, connect):
     nodes = cluster(3, requirepass="secret", masterauth="secret", threads=2)
-    await_level(nodes)
     assert_all_count_all(lambda one: connect(one, "AUTH secret"), nodes)
 
 
 def test_nodes_count_for_each_other_when_the_default_user_has_no_permissions(cluster, connect):
     nodes = cluster(2)
-    await_level(nodes)
     admin = connect(nodes[0], "ACL SETUSER app on >secret ~* &* +@all", "AUTH app secret")
     assert admin("ACL SETUSER default off -@all resetchannels") == "+OK"
     until(lambda: connect(nodes[1])("PING").startswith("-NOAUTH"), "the users on the follower")
@@ -126,7 +117,6 @@ def test_shards_and_read_replicas(sharded, connect):
     shards = sharded(2, 2, shard_routing="forward")
     replica = shards.join(member_kind="read-replica")
     until(lambda: replica.info()["master_link_status"] == "up", "a linked read replica")
-    await_level(shards.nodes)
     clients = assert_all_count_all(connect, shards.nodes)
     owners = shards.members(shards.shard_of("part"))
     for one in owners:
@@ -137,14 +127,12 @@ def test_shards_and_read_replicas(sharded, connect):
 @pytest.mark.parametrize("shards", [1, 2])
 def test_cluster_clients_count_each_subscriber_once(sharded, connect, shards):
     nodes = sharded(shards, 2).nodes
-    await_level(nodes)
     assert_cluster_clients_count_once(connect, nodes)
 
 
 def test_standalone_glide_with_all_addresses_counts_each_subscriber_once(cluster, connect):
     glide = tools.native_client("glide_sync")
     nodes = cluster(3)
-    await_level(nodes)
     subscribe(connect, nodes)
     addresses = [glide.NodeAddress("127.0.0.1", one.port) for one in nodes]
     options = glide.GlideClientConfiguration(addresses, request_timeout=20_000)
@@ -154,7 +142,6 @@ def test_standalone_glide_with_all_addresses_counts_each_subscriber_once(cluster
 
 def test_cluster_clients_of_a_partitioned_cluster(tmp_path, connect):
     with deploy("sharded", tmp_path) as deployment:
-        await_level(deployment.nodes)
         for one in deployment.nodes:
             one.ask("CONFIG", "SET", "follower-writes", "moved")
         assert_cluster_clients_count_once(connect, deployment.nodes)
@@ -163,7 +150,6 @@ def test_cluster_clients_of_a_partitioned_cluster(tmp_path, connect):
 def test_unreachable_nodes_are_left_out_and_counted_again_after_a_failover(sharded, connect):
     three = sharded(1, 3)
     until(lambda: all(one.info("cluster")["cluster_voters"] == 3 for one in three.nodes), "three voters")
-    await_level(three.nodes)
     leader = three.leader(0)
     first, second = (one for one in three.nodes if one is not leader)
     subscribe(connect, three.nodes)
@@ -180,7 +166,6 @@ def test_unreachable_nodes_are_left_out_and_counted_again_after_a_failover(shard
 
 def test_long_answers_and_commands_that_cannot_wait(cluster, connect):
     leader, follower = cluster(2)
-    await_level([leader, follower])
     names = [f"{at:05}{'x' * 200}" for at in range(3_000)]
     connect(follower)(*(f"SUBSCRIBE {name}" for name in [*names, "news"]))
     assert leader.one(decode_responses=True).pubsub_channels("0*") == names

@@ -14,7 +14,6 @@ import test_regions
 from backups import archived, archiving, backup, restored
 from clusters import caught_up, follows, pairs, until
 from redis_servers import trefoil
-from test_feature_level import reach_new_level
 from test_replication import fill_until_the_log_is_gone
 
 pytestmark = pytest.mark.trefoil
@@ -119,7 +118,6 @@ def test_recovery(node, source):
 
 def test_a_follower_gets_values_by_log_and_by_full_sync(cluster):
     leader, follower = cluster(2, max_retained_log="1mb")
-    reach_new_level([leader, follower])
     keys = populate(leader)
     converged([leader, follower], keys)
     follower.kill()
@@ -138,7 +136,6 @@ def test_a_follower_gets_values_by_log_and_by_full_sync(cluster):
 def test_slot_moves(sharded):
     shards = sharded(1, 1)
     first = shards.nodes[0]
-    reach_new_level([first])
     keys = populate(first)
     before = stored(first.one(), keys)
     shards.add_shard()
@@ -276,7 +273,6 @@ def listening(one, classes):
 
 def test_keyspace_notifications_on_the_leader_and_a_follower(cluster):
     nodes = cluster(2)
-    reach_new_level(nodes)
     writer = nodes[0].one()
     for name, letter in event_classes(nodes[0]).items():
         key = f"{name}:0"
@@ -294,7 +290,6 @@ def test_keyspace_notifications_on_the_leader_and_a_follower(cluster):
 def test_convergence_after_a_partition(regions, quorums, tmp_path):
     location = tmp_path / "backups"
     world = regions(**quorums)
-    reach_new_level(world.nodes)
     keys = keys_of(world.nodes[0])
     # The other half is created concurrently.
     write(world.nodes[0].one(), keys[::2])
