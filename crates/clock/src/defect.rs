@@ -101,6 +101,8 @@ defects! {
     OrphansKept,
     /// The changes feed delivers records that are written but not committed.
     FeedReadsUncommitted,
+    /// The handler of HSET panics. The worker catches the panic and replies with an error.
+    HandlerPanics,
 }
 
 thread_local! {
