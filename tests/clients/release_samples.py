@@ -1,7 +1,7 @@
 """A sample of everything that release 0.2.0 can store, for the tests of old data directories and of upgrades.
 
-All names in a sample start with its `part`, so a cluster can hold several. The archives in tests/fixtures/0.2.0 contain
-these samples: add to them only for a later release.
+All names in a sample start with its `part`, so a cluster can hold several. The archives in tests/fixtures contain
+these samples, so their contents must not change.
 """
 
 import contextlib

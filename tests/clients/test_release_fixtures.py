@@ -1,9 +1,11 @@
-"""The data directories that release 0.2.0 wrote open with all their contents. See tests/release/write_fixtures.py."""
+"""The data directories and backups of earlier releases open whole. See tests/release/write_fixtures.py."""
 
 import json
 import subprocess
 
+import level3_samples
 import pytest
+from backups import FIXTURE_KEY, backup, refusal
 from clusters import pairs, until
 from conftest import free_port
 from live_members import fleet, settle, table  # noqa: F401
@@ -14,6 +16,7 @@ from topologies import FIXTURES
 
 pytestmark = pytest.mark.trefoil
 
+KINDS = ["sharded", "leaderless", "multi-leader"]
 MEMBERS = {"leaderless": ["a", "b", "c", "d"], "multi-leader": ["eu", "us", "us"]}
 
 
@@ -70,21 +73,45 @@ def assert_clients_continue(node, part, cas_values):
             assert client.get(key) == ("third", 0)
 
 
-@pytest.mark.parametrize("kind", ["sharded", "leaderless", "multi-leader"])
-def test_a_cluster_of_release_0_2_0_opens_whole_and_takes_new_writes(fleet, kind):
-    subprocess.run(["tar", "-xzf", FIXTURES / "0.2.0" / f"{kind}.tar.gz", "-C", fleet.folder], check=True)
-    expected = json.loads((fleet.folder / "expected.json").read_text())
-    samples = expected["samples"]
+def assert_level3(nodes, samples):
+    level3_samples.assert_samples(nodes, samples)
+    for node in nodes:
+        for part, issued in samples.items():
+            level3_samples.assert_feed(node, part, issued)
+
+
+def assert_slot_appends(node, parts):
+    """The old release's slot with INTO continues from its position, without a gap or a repeat."""
+    keys = [key for part in parts for key in level3_samples.feed_keys(part, "first", "second")]
+    with connect(node) as client:
+        level3_samples.write_feed_keys(client, "appended", "later")
+        keys += level3_samples.feed_keys("appended", "later")
+        retry(lambda: level3_samples.assert_each_once([fields for _, fields in client.xrange("changes")], keys))
+
+
+def unpack(release, kind, folder):
+    subprocess.run(["tar", "-xzf", FIXTURES / release / f"{kind}.tar.gz", "-C", folder], check=True)
+    return json.loads((folder / "expected.json").read_text())
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet, release, kind):
+    expected = unpack(release, kind, fleet.folder)
+    samples, level3 = expected["samples"], {} if release == "0.2.0" else expected["level3"]
     assert set(samples) == {"snapshot", "both", "log"}
     nodes = start_moved(fleet)
     assert_topology(kind, nodes)
     assert_samples(nodes, samples)
+    assert_level3(nodes, level3)
     for node in nodes:
         retry(lambda node=node: assert_sessions_resume(node, expected["tokens"]))
 
     until(lambda: all(map(has_own_level, nodes)), "the feature level of this release")
     samples["new"] = write_sample(nodes[-1], "new")
     assert_samples(nodes, {"new": samples["new"]})
+    if level3:
+        assert_slot_appends(nodes[0], level3)
     # One node restarts from a snapshot of its own, and the others from the old snapshot and a log of both versions.
     assert nodes[0].ask("SAVE")
     for node in nodes:
@@ -92,4 +119,20 @@ def test_a_cluster_of_release_0_2_0_opens_whole_and_takes_new_writes(fleet, kind
     assert [node.process.wait(timeout=60) for node in nodes] == [0] * len(nodes)
     nodes = start_moved(fleet)
     assert_samples(nodes, samples)
+    assert_level3(nodes, level3)
     retry(lambda: assert_clients_continue(nodes[-1], "both", samples["both"]))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_encrypted_archive_of_release_0_3_0_is_restored(fleet, kind):
+    """The last samples are only in the chain of log segments that follows the base backups."""
+    expected = unpack("0.3.0", kind, fleet.folder)
+    keys, folder = fleet.folder / "backup.keys", fleet.folder / "restored"
+    keys.write_text(FIXTURE_KEY)
+    source = ["--from", fleet.folder / "backups"]
+    assert "encrypted" in refusal("verify", *source)
+    backup("verify", *source, "--backup-key-file", keys)
+    backup("restore", *source, "--backup-key-file", keys, "--data-dir", folder / "data")
+    node = fleet.start(folder=folder, memcache=ANY_PORT)
+    assert_samples([node], expected["samples"])
+    level3_samples.assert_samples([node], expected["level3"])

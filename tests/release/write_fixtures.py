@@ -1,4 +1,4 @@
-"""Writes the data directories that tests/clients/test_release_fixtures.py opens, with the binary of a release:
+"""Writes the files that tests/clients/test_release_fixtures.py opens, with the binary of release 0.3.0 or later:
 
 PYTHONPATH=tests/clients target/peers/venv/bin/python tests/release/write_fixtures.py BINARY tests/fixtures/VERSION
 """
@@ -11,6 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+import level3_samples
+from backups import FIXTURE_KEY, archived, backup
+from change_feeds import await_feed
 from conftest import free_port
 from live_members import Fleet, settle
 from memcached_client import ANY_PORT
@@ -19,9 +22,12 @@ from sharded import Sharded
 
 # A node that opens a fixture dials the stored addresses, so they are on a host that no test listens on.
 HOST = "127.0.0.200"
+# Relative to a node's folder, so that no file records a path of this machine.
+BACKUPS = {"backup_to": "../backups", "backup_key_file": "../backup.keys", "backup_log_interval": 2_000}
 
 
 def start(fleet, **options):
+    options |= BACKUPS | level3_samples.OPTIONS | {"bind": f"127.0.0.1 {HOST}"}
     return fleet.start(peer=f"{HOST}:{free_port()}", client_announce=HOST, memcache=ANY_PORT, **options)
 
 
@@ -47,17 +53,34 @@ def multi_leader(fleet):
     settle([first, *(start(fleet, via=first, region=name) for name in ("us", "eu"))])
 
 
-def fill(nodes):
-    """Writes one sample before the snapshots, one around them and one after. Returns their CAS values."""
-    create(nodes[0], "both")
-    samples = {"snapshot": write_sample(nodes[0], "snapshot")}
+def fill(nodes, folder):
+    """Writes one sample before the snapshots and a base backup, one around them and one after.
+
+    Returns the CAS values, cursors and ids that the clients keep.
+    """
+    first, last = nodes[0], nodes[-1]
+    await_feed(*nodes)
+    archived(*nodes)
+    with connect(first) as client:
+        client.execute_command("CHANGES", "SLOT", "CREATE", "appender", "MATCH", "*:feed:*:*", "INTO", "changes")
+    create(first, "both")
+    begun = level3_samples.create(first, "both")
+    samples = {"snapshot": write_sample(first, "snapshot")}
+    level3 = {"snapshot": level3_samples.write_sample(first, "snapshot")}
     assert_samples(nodes, samples)
+    level3_samples.assert_samples(nodes, level3)
     for node in nodes:
         assert node.ask("SAVE")
-    samples["both"] = change(nodes[-1], "both")
-    samples["log"] = write_sample(nodes[-1], "log")
+    backup("create", "-p", first.port, "--to", folder / "backups", "--backup-key-file", folder / "backup.keys")
+    samples |= {"both": change(last, "both"), "log": write_sample(last, "log")}
+    level3 |= {"both": level3_samples.change(last, "both", begun), "log": level3_samples.write_sample(last, "log")}
     assert_samples(nodes, samples)
-    return samples
+    level3_samples.assert_samples(nodes, level3)
+    for node in nodes:
+        for part, issued in level3.items():
+            level3_samples.assert_feed(node, part, issued)
+    archived(*nodes)
+    return {"samples": samples, "level3": level3}
 
 
 def session_token(node):
@@ -68,9 +91,10 @@ def session_token(node):
 
 def write_fixture(form, folder, archive):
     fleet = Fleet(folder)
+    (folder / "backup.keys").write_text(FIXTURE_KEY)
     try:
         form(fleet)
-        expected = {"samples": fill(fleet.nodes), "tokens": [session_token(node) for node in fleet.nodes]}
+        expected = {**fill(fleet.nodes, folder), "tokens": [session_token(node) for node in fleet.nodes]}
         snapshots = [node.files("snap-") for node in fleet.nodes]
         for node in fleet.nodes:
             node.process.terminate()
@@ -87,13 +111,14 @@ def write_fixture(form, folder, archive):
     for log in sorted(folder.rglob("data/*.log")):
         subprocess.run(["cp", "--sparse=always", log, f"{log}.sparse"], check=True)
         Path(f"{log}.sparse").replace(log)
-    members = ["expected.json", *(node.data.relative_to(folder) for node in fleet.nodes)]
+    members = ["expected.json", "backups", *(node.data.relative_to(folder) for node in fleet.nodes)]
     tar = ["tar", "--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", archive]
     subprocess.run([*tar, "-C", folder, *members], check=True)
 
 
 def main(binary, into):
     os.environ["SERVER_UNDER_TEST"] = str(binary.resolve(strict=True))
+    into.mkdir(exist_ok=True)
     for name, form in {"sharded": sharded, "leaderless": leaderless, "multi-leader": multi_leader}.items():
         with tempfile.TemporaryDirectory() as folder:
             write_fixture(form, Path(folder), into / f"{name}.tar.gz")
