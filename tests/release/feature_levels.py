@@ -1,5 +1,6 @@
 """Checks of the feature level during and after a rolling upgrade."""
 
+import contextlib
 import subprocess
 import time
 
@@ -8,16 +9,12 @@ from conftest import command_line, free_port
 from live_members import refusal
 from peer_network import node_id
 from release_samples import retry
+from releases import old_level, old_version, version_of
 from topologies import fingerprint
 from upgrades import binary_of, status_of, using
 
-OLD_VERSION, OLD_LEVEL = "0.2.0", 2
 # The level rises about a second after the last member is upgraded, so a wrong rise would happen within this time.
 WATCH_SECONDS = 4
-
-
-def version_of(binary):
-    return subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout.split()[1]
 
 
 def level_of(node):
@@ -29,7 +26,7 @@ def assert_level_stays(upgrade, new):
     deadline = time.monotonic() + WATCH_SECONDS
     while time.monotonic() < deadline:
         time.sleep(0.25)
-        assert {level_of(node) for node in upgraded} == {OLD_LEVEL}
+        assert {level_of(node) for node in upgraded} == {old_level()}
 
 
 def assert_unfinished(upgrade, new):
@@ -38,25 +35,42 @@ def assert_unfinished(upgrade, new):
     old_ids = {node_id(node) for node in upgrade.nodes if binary_of(node) != new}
     new_version = version_of(new)
     versions = {
-        f"127.0.0.1:{node.port}": new_version if node in upgraded else OLD_VERSION for node in upgrade.running()
+        f"127.0.0.1:{node.port}": new_version if node in upgraded else old_version() for node in upgrade.running()
     }
 
     def check(node):
         status = status_of(node)
         assert {row["address"]: row["version"] for row in status["nodes"] if row["version"]} == versions
-        assert (status["upgrade"]["feature-level"], status["upgrade"]["finished"]) == (OLD_LEVEL, False)
+        assert (status["upgrade"]["feature-level"], status["upgrade"]["finished"]) == (old_level(), False)
         assert {row["node"] for row in status["upgrade"]["waiting-for"]} == old_ids
-        assert all(row["display-name"] == row["name"] for row in status["nodes"] if row["node"] in old_ids)
+        if old_level() < 3:
+            assert all(row["display-name"] == row["name"] for row in status["nodes"] if row["node"] in old_ids)
         assert any(alert["text"].startswith("the upgrade is unfinished") for alert in status["alerts"])
 
     for node in upgraded:
         retry(lambda node=node: check(node))
-        assert level_of(node) == OLD_LEVEL
-        assert_counts_own_subscribers(node)
+        assert level_of(node) == old_level()
+        if old_level() < 3:
+            assert_counts_own_subscribers(node)
+    if old_level() >= 3:
+        retry(lambda: assert_counts_all_subscribers([node for node in upgrade.running() if node in upgrade.group]))
+
+
+def assert_counts_all_subscribers(nodes):
+    """Nodes of both releases count each other's subscribers."""
+    channel = f"all:{time.monotonic_ns()}"
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(node.one()) for node in nodes]
+        for client in clients:
+            listener = stack.enter_context(client.pubsub())
+            listener.subscribe(channel)
+            assert listener.get_message(timeout=30)["type"] == "subscribe"
+        counts = [client.pubsub_numsub(channel)[0][1] for client in clients]
+        assert counts == [len(nodes)] * len(nodes), counts
 
 
 def assert_counts_own_subscribers(node):
-    """Old nodes know no census streams, so PUBSUB counts one node, even for a cluster client of a follower."""
+    """Level 2 has no census streams, so PUBSUB counts one node, even for a cluster client of a follower."""
     channel = f"own:{node.port}:{time.monotonic_ns()}"
     with node.one() as client, client.pubsub() as listener:
         listener.subscribe(channel)
@@ -69,7 +83,7 @@ def assert_counts_own_subscribers(node):
 def assert_finished(upgrade, new):
     """The level rises on every node, and the status says so. Returns the level."""
     level, version = upgrade.nodes[0].info("server")["feature_level_supported"], version_of(new)
-    assert level > OLD_LEVEL
+    assert level > old_level()
 
     def check(node):
         assert level_of(node) == level, node.log_tail()
@@ -95,7 +109,7 @@ def assert_no_rollback(node, old):
 def assert_old_newcomer_is_refused(upgrade, old, folder):
     def refusals():
         lines = [line for node in upgrade.nodes for line in node.log.read_text().splitlines()]
-        return sum("no common protocol version" in line and f"release {OLD_VERSION}" in line for line in lines)
+        return sum("no common protocol version" in line and f"release {old_version()}" in line for line in lines)
 
     before = refusals()
     with using(old):

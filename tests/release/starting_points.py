@@ -3,17 +3,19 @@
 Each function returns the nodes that fail over among themselves. The other nodes are only in `fleet.nodes`.
 """
 
+import level3_samples
 from clusters import caught_up
 from live_members import settle
 from memcached_client import ANY_PORT
 from peer_network import free_addresses
+from releases import old_level
 from sharded import Sharded
 
 COMMON = {"memcache": ANY_PORT, "failover_per_minute_max": 0}
 
 
 def start(fleet, **options):
-    return fleet.start(**COMMON, **options)
+    return fleet.start(**COMMON, **(level3_samples.OPTIONS if old_level() >= 3 else {}), **options)
 
 
 def single_leader(fleet):

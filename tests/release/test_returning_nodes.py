@@ -6,10 +6,10 @@ import subprocess
 import starting_points
 from clusters import until
 from conftest import command_line
-from feature_levels import OLD_LEVEL, level_of
+from feature_levels import level_of
 from live_members import fleet, trefoil  # noqa: F401
 from release_samples import retry
-from test_rolling_upgrade import old  # noqa: F401
+from releases import old, old_level  # noqa: F401
 from upgrades import LeaderlessUpgrade, Upgrade, using
 
 
@@ -25,7 +25,7 @@ def launched(node):
         process.wait()
 
 
-def test_old_members_are_fenced_after_a_recovery(fleet, old):  # noqa: F811
+def test_old_members_are_fenced_after_a_recovery(fleet, old):
     with using(old):
         survivor, *others = nodes = starting_points.single_leader(fleet)
     Upgrade(nodes, nodes).await_health()
@@ -34,13 +34,13 @@ def test_old_members_are_fenced_after_a_recovery(fleet, old):  # noqa: F811
         node.kill()
     trefoil("cluster", "recover", "--data-dir", survivor.data, "--force")
     survivor.restart()
-    until(lambda: level_of(survivor) > OLD_LEVEL, "a higher level")
+    until(lambda: level_of(survivor) > old_level(), "a higher level")
     for node in others:
         with using(old), launched(node):
             until((node.data / "node.fenced").exists, "a fenced node")
 
 
-def test_a_removed_old_node_learns_of_its_removal(fleet, old):  # noqa: F811
+def test_a_removed_old_node_learns_of_its_removal(fleet, old):
     with using(old):
         *others, removed = nodes = starting_points.leaderless_live(fleet)
     upgrade = LeaderlessUpgrade(nodes, nodes)
@@ -50,6 +50,6 @@ def test_a_removed_old_node_learns_of_its_removal(fleet, old):  # noqa: F811
         upgrade.await_health()
     removed.kill()
     retry(lambda: others[0].ask("MEMBER", "REMOVE", removed.options["region"], "FORCE"))
-    until(lambda: all(level_of(node) > OLD_LEVEL for node in others), "a higher level")
+    until(lambda: all(level_of(node) > old_level() for node in others), "a higher level")
     with using(old), launched(removed):
         until(lambda: "was removed from the cluster" in removed.log.read_text(), "a notice of the removal")

@@ -1,18 +1,17 @@
-"""A cluster of each kind is upgraded from the previous release, one node at a time and under writes.
+"""A cluster of each kind is upgraded from an earlier release, one node at a time and under writes.
 
 `cargo xtask release-check` sets PREVIOUS_RELEASE and SERVER_UNDER_TEST to the two binaries.
 """
 
 import contextlib
 import functools
-import os
-from pathlib import Path
 
 import feature_levels as levels
 import pytest
 import starting_points
 from clusters import until
 from live_members import fleet, table  # noqa: F401
+from releases import new, old, old_level  # noqa: F401
 from upgrades import LeaderlessUpgrade, ReplicaofUpgrade, Upgrade, WitnessUpgrade, binary_of, using
 
 KINDS = {
@@ -27,22 +26,8 @@ KINDS = {
 }
 
 
-def binary_in(variable):
-    return str(Path(os.environ[variable]).resolve(strict=True))
-
-
-@pytest.fixture
-def old():
-    return binary_in("PREVIOUS_RELEASE")
-
-
-@pytest.fixture
-def new():
-    return binary_in("SERVER_UNDER_TEST")
-
-
 @pytest.fixture(params=KINDS)
-def upgrade(request, fleet, old):  # noqa: F811
+def upgrade(request, fleet, old):
     start, procedure = KINDS[request.param]
     with using(old):
         group = start(fleet)
@@ -120,7 +105,7 @@ def restart_all_and_refuse_rollback(upgrade, level, old, new):
 
 @pytest.mark.parametrize("kind", ["witness", "multi-leader-live", "leaderless-static"])
 @pytest.mark.parametrize("way", ["requirepass", "stored password"])
-def test_a_local_cluster_with_only_a_password_is_upgraded_node_by_node(fleet, old, new, kind, way):  # noqa: F811
+def test_a_local_cluster_with_only_a_password_is_upgraded_node_by_node(fleet, old, new, kind, way):
     with using(old):
         KINDS[kind][0](fleet)
     nodes = list(fleet.nodes)
@@ -145,4 +130,4 @@ def test_a_local_cluster_with_only_a_password_is_upgraded_node_by_node(fleet, ol
         with using(new):
             node.restart()
         assert_replicates(b"%d" % at)
-    until(lambda: all(node.info("server")["feature_level"] == 3 for node in nodes), "the end of the upgrade")
+    until(lambda: all(levels.level_of(node) > old_level() for node in nodes), "the end of the upgrade")

@@ -2,14 +2,15 @@
 
 from backups import archived, archiving, backup, listing, restored
 from clusters import caught_up, cluster, node, until  # noqa: F401
-from test_rolling_upgrade import new, old  # noqa: F401
+from releases import new, old  # noqa: F401
 from upgrades import using
 
 
-def test_both_releases_continue_and_restore_one_archive(tmp_path, cluster, old, new):  # noqa: F811
+def test_both_releases_continue_and_restore_one_archive(tmp_path, cluster, old, new):
     store, expected = tmp_path / "backups", b""
     with using(old):
-        leader, follower = cluster(2, **archiving(store))
+        # The third node keeps the old release, so the feature level stays and the others can roll back.
+        leader, follower, third = cluster(3, **archiving(store))
     archived(leader)
     for turn, binary in enumerate([new, old, new, new, old]):
         assert follower.terminate() == 0
@@ -18,8 +19,9 @@ def test_both_releases_continue_and_restore_one_archive(tmp_path, cluster, old, 
         caught_up(leader, follower)
         follower.lead()
         leader.follow(follower)
+        third.follow(follower)
         leader, follower = follower, leader
-        caught_up(leader, follower)
+        caught_up(leader, follower, third)
         until(lambda leader=leader: leader.ask("EXISTS", "text") >= 0, "a leader that serves")
         for tool in (old, new):
             leader.ask("APPEND", "text", turn)

@@ -4,12 +4,12 @@ import pytest
 from clusters import until
 from live_members import fleet  # noqa: F401
 from redis_servers import assert_same_data, populate, start_redis, writing  # noqa: F401
-from test_rolling_upgrade import new, old  # noqa: F401
+from releases import new, old  # noqa: F401
 from upgrades import using
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_the_link_resumes_and_a_dead_source_allows_the_cutover(size, fleet, start_redis, old, new):  # noqa: F811
+def test_the_link_resumes_and_a_dead_source_allows_the_cutover(size, fleet, start_redis, old, new):
     source = start_redis(repl_backlog_size="64mb")
     populate(source)
     with using(old):

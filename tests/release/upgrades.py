@@ -5,16 +5,16 @@ import json
 import os
 from unittest import mock
 
+import level3_samples
 from clusters import caught_up, until
 from live_members import Load
 from peer_network import node_id
 from release_samples import assert_samples, connect_to_replica, retry, write_sample
+from releases import old_level
 from topologies import cli
 
 WRITES_PER_STEP = 5
 WRITE_PAUSE_SECONDS = 0.04
-# A deposed leader truncates its log and reloads its data, which is slow in release 0.2.0 on a busy machine.
-HEALTH_SECONDS = 240
 
 
 def using(binary):
@@ -31,6 +31,11 @@ def status_of(node):
     text = cli(node, "status", "--json")
     assert text, f"trefoil status printed nothing\n{node.log_tail()}"
     return json.loads(text)
+
+
+def await_old_level(nodes):
+    """Waits until a new cluster of the old release has that release's level. Release 0.2.0 reports none."""
+    until(lambda: all(node.info("server").get("feature_level", 2) == old_level() for node in nodes), "the old level")
 
 
 def leads(node):
@@ -50,11 +55,12 @@ class Upgrade:
             node: Load([node], reads_back=False, prefix=node.folder.name, pause=WRITE_PAUSE_SECONDS)
             for node in self.data_nodes
         }
-        self.samples = {}
+        self.samples, self.level3_samples, self.sample_writers = {}, {}, {}
         self.writers = contextlib.ExitStack()
 
     def begin(self):
         self.await_health()
+        await_old_level(self.nodes)
         for load in self.loads.values():
             self.writers.enter_context(load)
         self.await_writes()
@@ -72,7 +78,7 @@ class Upgrade:
             assert all(link["up"] for link in status["links"]), status["links"]
             assert {alert["kind"] for alert in status["alerts"]} <= {"versions", "diverged"}, status["alerts"]
 
-        retry(check, HEALTH_SECONDS)
+        retry(check)
 
     def await_writes(self):
         """Waits until every running data node has acknowledged further writes."""
@@ -143,9 +149,12 @@ class Upgrade:
         until(lambda: any(map(leads, survivors)), "a new leader")
 
     def write_sample(self, node):
-        """Writes every type, a function and a user through the node."""
+        """Writes everything that the old release can store through the node."""
         part = f"step{len(self.samples)}"
         self.samples[part] = write_sample(node, part)
+        if old_level() >= 3:
+            self.level3_samples[part] = level3_samples.write_sample(node, part)
+            self.sample_writers[part] = node
 
     def assert_nothing_lost(self, nodes):
         """Checks the copy that each of these nodes has of all samples and of all writes acknowledged so far."""
@@ -159,6 +168,10 @@ class Upgrade:
         for node in nodes:
             retry(lambda node=node: check(node))
         assert_samples(nodes, self.samples)
+        level3_samples.assert_samples(nodes, self.level3_samples)
+        # Another region or replica may have caught up by state transfer, and then has no log for the cursor.
+        for part, issued in self.level3_samples.items():
+            level3_samples.assert_feed(self.sample_writers[part], part, issued)
 
 
 class WitnessUpgrade(Upgrade):
