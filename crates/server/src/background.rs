@@ -34,3 +34,17 @@ pub(crate) fn make_room_for_others() {
         tracing::warn!("cannot lower the priority of thread {name}: {error}");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_background_thread_has_a_lower_priority() {
+        let thread = std::thread::spawn(|| {
+            make_room_for_others();
+            rustix::process::getpriority_process(None).unwrap()
+        });
+        assert!(thread.join().unwrap() >= NICE);
+    }
+}

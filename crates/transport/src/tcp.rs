@@ -46,3 +46,18 @@ pub(crate) fn is_local(ip: IpAddr) -> bool {
     let has_it = |all: Vec<if_addrs::Interface>| all.iter().any(|it| it.ip() == ip);
     ip.is_loopback() || ip.is_unspecified() || if_addrs::get_if_addrs().is_ok_and(has_it)
 }
+
+#[cfg(test)]
+mod tests {
+    use socket2::{Domain, Socket, Type};
+
+    use super::*;
+
+    #[test]
+    fn a_tuned_socket_has_no_delay_and_a_long_timeout() {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        tune(&socket);
+        assert!(socket.tcp_nodelay().unwrap());
+        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(GIVE_UP_AFTER));
+    }
+}
