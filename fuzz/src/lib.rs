@@ -1,7 +1,8 @@
 //! The entry point of the fuzz targets.
 //!
-//! Under `cargo fuzz` it is libFuzzer's. In any other build, a target is a program that replays the
-//! files named on its command line, so CI compiles the targets without a fuzzer.
+//! Under `cargo xtask release-check` and `cargo fuzz` it is libFuzzer's. In any other build, a
+//! target is a program that replays the files named on its command line, so CI compiles the targets
+//! without a fuzzer.
 
 #[cfg(fuzzing)]
 pub use libfuzzer_sys::fuzz_target;

@@ -25,7 +25,7 @@ use xtask::{peers, terminal, workspace};
 enum Task {
     /// Run all checks and tests, as CI does
     Test(test::Options),
-    /// Run the slow checks: rolling upgrades, installation, Kubernetes, licenses and fault injection
+    /// Run the slow checks: upgrades, packages, Kubernetes, dependencies, Valgrind, fuzzing, new seeds
     ReleaseCheck(release_check::Options),
     /// Run the simulations and property tests with many more seeds
     Soak,

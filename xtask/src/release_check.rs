@@ -1,21 +1,23 @@
 //! `cargo xtask release-check`: the checks that need other builds or long runs, and so are not in CI.
 //!
-//! Run it before a release, with `--upgrades-only` after a change to a file format or protocol, and
-//! with `--containers-only` after a change to the image, the Helm chart or membership.
+//! Run it before a release, with `--only upgrades` after a change to a file format or protocol, and
+//! with `--only containers` after a change to the image, the Helm chart or membership.
 
-use std::fs;
+mod builds;
+mod fuzz;
+mod memcheck;
+
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use clap::{ValueEnum, value_parser};
 
 use crate::terminal::heading;
 use crate::test::{pytest, run_pytest};
-use crate::workspace::{self, cargo, output_of};
-use crate::{dist, lab, peers, tools};
+use crate::{dist, lab, peers, sim, tools, workspace};
 
-/// The release from which a rolling upgrade must work, and its commit.
-const PREVIOUS_RELEASE: (&str, &str) = ("0.2.0", "2f5ffcc5");
+/// The releases from which a rolling upgrade must work, and their commits.
+const EARLIER_RELEASES: [(&str, &str); 2] = [("0.3.0", "b224bbb1"), ("0.2.0", "2f5ffcc5")];
 
 /// The tests of installed binaries, which a debug build cannot run.
 const INSTALLATION_TESTS: &str = "tests/release/test_installed.py";
@@ -27,103 +29,160 @@ const CONTAINER_TESTS: [&str; 2] =
 /// A longer chaos run than those of CI, with another size and policy.
 const CHAOS: [&str; 5] = ["chaos", "--seed=2", "--minutes=1", "--nodes=5", "--acks=sync"];
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum Step {
+    /// Licenses and banned crates
+    Licenses,
+    /// Security advisories for dependencies; downloads the RustSec database
+    Advisories,
+    /// The tests of unsafe code, under Valgrind
+    Memcheck,
+    /// Every fuzz target, under libFuzzer
+    Fuzz,
+    /// New simulator seeds in every mode
+    Sweep,
+    /// The packages and `cargo install --git`, each with the README's example
+    Packages,
+    /// Rolling upgrades from each earlier release
+    Upgrades,
+    /// The container image and the Helm chart
+    Containers,
+    /// A longer fault injection run
+    Chaos,
+}
+
 /// Options of `cargo xtask release-check`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Only test rolling upgrades, with a debug build of the working tree
-    #[arg(long)]
+    /// Run only these steps. Without `packages`, they test a debug build of the working tree
+    #[arg(long, value_name = "STEP,...", value_delimiter = ',', group = "steps")]
+    only: Vec<Step>,
+    /// The same as --only upgrades
+    #[arg(long, group = "steps")]
     upgrades_only: bool,
-    /// Only test the image and the Helm chart, with a debug build of the working tree
-    #[arg(long, conflicts_with = "upgrades_only")]
+    /// The same as --only containers
+    #[arg(long, group = "steps")]
     containers_only: bool,
+    /// Minutes of new seeds in each simulator mode
+    #[arg(long, value_name = "N", default_value_t = 2)]
+    sweep_minutes: u64,
+    /// Seconds for each fuzz target
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = value_parser!(u32).range(1..))]
+    fuzz_seconds: u32,
+    /// Cases of each property test under Valgrind
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = value_parser!(u32).range(1..))]
+    memcheck_cases: u32,
 }
 
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let is_partial = options.upgrades_only || options.containers_only;
-    let commit = if is_partial { None } else { Some(committed_head()?) };
-    peers::run(&peers::Options::with_kubernetes(!options.upgrades_only))?;
-    if options.containers_only {
-        return test_containers(&build_working_tree()?);
+impl Options {
+    fn includes(&self, step: Step) -> bool {
+        match (self.upgrades_only, self.containers_only) {
+            (true, _) => step == Step::Upgrades,
+            (_, true) => step == Step::Containers,
+            _ => self.only.is_empty() || self.only.contains(&step),
+        }
     }
+
+    /// Builds the server under test. Later calls find nothing to rebuild.
+    fn server(&self) -> Result<PathBuf> {
+        if self.includes(Step::Packages) { dist::build() } else { builds::build_working_tree() }
+    }
+}
+
+/// Runs the selected steps. A failed step does not keep the others from running.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    if options.includes(Step::Packages) {
+        builds::committed_head()?;
+    }
+    if [Step::Packages, Step::Upgrades, Step::Containers].iter().any(|it| options.includes(*it)) {
+        peers::run(&peers::Options::with_kubernetes(options.includes(Step::Containers)))?;
+    }
+    let (mut summary, mut failed) = (Vec::new(), Vec::new());
+    for &step in Step::value_variants().iter().filter(|it| options.includes(**it)) {
+        let name = step.to_possible_value().expect("no step is hidden").get_name().to_owned();
+        heading(&name);
+        match run_step(step, options) {
+            Ok(()) => summary.push(format!("{name:<12}passed")),
+            Err(error) => {
+                summary.push(format!("{name:<12}FAILED: {error:#}"));
+                failed.push(name);
+            }
+        }
+    }
+    heading("release-check");
+    println!("{}", summary.join("\n"));
+    ensure!(failed.is_empty(), "to repeat the failed steps, pass --only {}", failed.join(","));
+    Ok(())
+}
+
+fn run_step(step: Step, options: &Options) -> Result<()> {
+    match step {
+        Step::Licenses => tools::deny(),
+        Step::Advisories => tools::advisories(),
+        Step::Memcheck => memcheck::run(options.memcheck_cases),
+        Step::Fuzz => fuzz::run(options.fuzz_seconds),
+        Step::Sweep => sim::sweep_new_seeds(options.sweep_minutes),
+        Step::Packages => test_packages(&options.server()?),
+        Step::Upgrades => test_upgrades(&options.server()?),
+        Step::Containers => test_containers(&options.server()?),
+        Step::Chaos => {
+            workspace::run(lab::command().args(CHAOS).arg("--binary").arg(options.server()?))
+        }
+    }
+}
+
+fn test_packages(binary: &Path) -> Result<()> {
+    let debian = dist::package(binary, dist::Formats::TarballAndDebian)?.pop();
     let mut tests = pytest()?;
-    tests.arg("tests/release").args(CONTAINER_TESTS.map(|file| format!("--ignore={file}")));
-    tests.env("PREVIOUS_RELEASE", build_previous_release()?);
-    let Some(commit) = commit else {
-        tests.env("SERVER_UNDER_TEST", build_working_tree()?);
-        println!("upgrades: {}", run_pytest(tests.args(["--ignore", INSTALLATION_TESTS]))?);
-        return Ok(());
-    };
-    heading("licenses and banned crates");
-    tools::deny()?;
-    let binary = install_from_git(&commit)?;
-    heading("packages");
-    let debian = dist::package(&binary, dist::Formats::TarballAndDebian)?.pop();
     tests.env("DEBIAN_PACKAGE", debian.context("cargo-deb built no package")?);
-    tests.env("SERVER_UNDER_TEST", &binary).env("INSTALLED_FROM_GIT", &binary);
-    heading("rolling upgrades, and the README's example with each installation");
-    let tally = run_pytest(&mut tests)?;
-    test_containers(&binary)?;
-    workspace::run(lab::command().args(CHAOS).arg("--binary").arg(&binary))?;
-    println!("release-check: {tally}");
+    tests.env("INSTALLED_FROM_GIT", builds::install_from_git(&builds::committed_head()?)?);
+    run_pytest(tests.arg(INSTALLATION_TESTS).env("SERVER_UNDER_TEST", binary)).map(drop)
+}
+
+fn test_upgrades(binary: &Path) -> Result<()> {
+    for (version, commit) in EARLIER_RELEASES {
+        let mut tests = pytest()?;
+        let others = CONTAINER_TESTS.into_iter().chain([INSTALLATION_TESTS]);
+        tests.arg("tests/release").args(others.map(|file| format!("--ignore={file}")));
+        tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
+        run_pytest(tests.env("SERVER_UNDER_TEST", binary))
+            .with_context(|| format!("from release {version}"))?;
+    }
     Ok(())
 }
 
 /// Runs one test at a time, because each Kubernetes test starts a control plane of its own.
 fn test_containers(binary: &Path) -> Result<()> {
-    heading("the container image and the Helm chart");
     let mut tests = pytest()?;
-    tests.args(["-n", "0"]).args(CONTAINER_TESTS).env("SERVER_UNDER_TEST", binary);
-    println!("containers: {}", run_pytest(&mut tests)?);
-    Ok(())
+    run_pytest(tests.args(["-n", "0"]).args(CONTAINER_TESTS).env("SERVER_UNDER_TEST", binary))
+        .map(drop)
 }
 
-fn build_working_tree() -> Result<PathBuf> {
-    workspace::run(&mut cargo(&["build", "--locked"]))?;
-    Ok(workspace::root().join("target/debug/trefoil"))
-}
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
 
-fn folder() -> PathBuf {
-    workspace::root().join("target/release-check")
-}
+    use super::*;
 
-fn git(arguments: &[&str]) -> Command {
-    let mut git = Command::new("git");
-    git.args(arguments).current_dir(workspace::root());
-    git
-}
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        options: Options,
+    }
 
-/// The commit to install. The package's other files come from the working tree, which must match.
-fn committed_head() -> Result<String> {
-    let changes = output_of(&mut git(&["status", "--short", "--untracked-files=no"]))?;
-    ensure!(
-        changes.is_empty(),
-        "commit these changes first, or pass --upgrades-only or --containers-only:\n{changes}"
-    );
-    output_of(&mut git(&["rev-parse", "HEAD"]))
-}
+    fn steps(flags: &str) -> Option<Vec<Step>> {
+        let words = std::iter::once("release-check").chain(flags.split_whitespace());
+        let options = CommandLine::try_parse_from(words).ok()?.options;
+        Some(Step::value_variants().iter().copied().filter(|it| options.includes(*it)).collect())
+    }
 
-/// Builds the previous release in its dev profile. A second call finds nothing to rebuild.
-fn build_previous_release() -> Result<PathBuf> {
-    let (version, commit) = PREVIOUS_RELEASE;
-    heading(&format!("building release {version} ({commit})"));
-    let source = folder().join(version);
-    let (archive, target) = (source.join("source.tar"), source.join("target"));
-    fs::create_dir_all(&source)?;
-    workspace::run(git(&["archive", commit, "--output"]).arg(&archive))
-        .context("a shallow clone lacks the previous release: run `git fetch --unshallow`")?;
-    workspace::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
-    let mut build = cargo(&["build", "--locked", "--target-dir"]);
-    workspace::run(build.arg(&target).env("CARGO_INCREMENTAL", "0").current_dir(&source))?;
-    Ok(target.join("debug/trefoil"))
-}
-
-/// Installs a commit as docs/install.md describes, from this repository's URL.
-fn install_from_git(commit: &str) -> Result<PathBuf> {
-    heading("cargo install --git");
-    let root = folder().join("installed");
-    let url = format!("file://{}", workspace::root().display());
-    let mut install = cargo(&["install", "--locked", "--git", &url, "--rev", commit, "trefoil"]);
-    install.arg("--root").arg(&root).arg("--target-dir").arg(folder().join("target"));
-    workspace::run(&mut install)?;
-    Ok(root.join("bin/trefoil"))
+    #[test]
+    fn flags_select_steps() {
+        assert_eq!(steps("").unwrap(), Step::value_variants());
+        assert_eq!(steps("--only sweep,fuzz").unwrap(), [Step::Fuzz, Step::Sweep]);
+        assert_eq!(steps("--upgrades-only").unwrap(), [Step::Upgrades]);
+        assert_eq!(steps("--containers-only").unwrap(), [Step::Containers]);
+        assert_eq!(steps("--upgrades-only --only fuzz"), None);
+        assert_eq!(steps("--fuzz-seconds 0"), None, "libFuzzer would run for ever");
+    }
 }

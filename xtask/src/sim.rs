@@ -1,8 +1,10 @@
 //! `cargo xtask sim`: runs seeds of a simulation in an optimized build with assertions.
 
+use std::path::PathBuf;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 
 use crate::terminal::heading;
 use crate::workspace;
@@ -28,15 +30,49 @@ pub(crate) struct Options {
 
 /// Builds the simulator and runs it.
 pub(crate) fn run(options: &Options) -> Result<()> {
+    workspace::run(
+        Command::new(build()?).args(arguments_of(options)).current_dir(workspace::root()),
+    )
+}
+
+/// Runs each mode for `minutes`, from a seed that no earlier sweep has used.
+pub(crate) fn sweep_new_seeds(minutes: u64) -> Result<()> {
+    let simulator = build()?;
+    let help = workspace::output_of(Command::new(&simulator).arg("-h"))?;
+    let seed = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
+    let mut failed = Vec::new();
+    for mode in modes_in(&help).context("the simulator's help lists no modes")? {
+        let options =
+            Options { mode: mode.into(), seed: Some(seed), seeds: None, minutes: Some(minutes) };
+        let arguments = arguments_of(&options);
+        heading(&format!("cargo xtask sim {}", arguments.join(" ")));
+        if !Command::new(&simulator)
+            .args(arguments)
+            .current_dir(workspace::root())
+            .status()?
+            .success()
+        {
+            failed.push(mode);
+        }
+    }
+    ensure!(failed.is_empty(), "seeds from {seed} on failed in these modes: {}", failed.join(", "));
+    Ok(())
+}
+
+/// The values of `--mode` in the simulator's short help, so that a sweep cannot miss a new mode.
+fn modes_in(help: &str) -> Option<Vec<&str>> {
+    let (_, values) = help.split_once("--mode ")?.1.split_once("values:")?;
+    Some(values.split_once(']')?.0.split(',').map(str::trim).collect())
+}
+
+fn build() -> Result<PathBuf> {
     heading("building the simulator");
     let arguments =
         ["build", "--profile", "sweep", "--locked", "-p", "trefoil-sim", "--bin", "trefoil-sim"];
     workspace::run(&mut workspace::cargo(&arguments))?;
     let target = std::env::var_os("CARGO_TARGET_DIR").map(Into::into);
     let target = target.unwrap_or_else(|| workspace::root().join("target"));
-    let mut command = Command::new(target.join("sweep").join("trefoil-sim"));
-    command.args(arguments_of(options)).current_dir(workspace::root());
-    workspace::run(&mut command)
+    Ok(target.join("sweep/trefoil-sim"))
 }
 
 /// What the simulator is told.
@@ -68,6 +104,13 @@ mod tests {
 
     fn told(seed: Option<u64>, seeds: Option<u64>, minutes: Option<u64>) -> String {
         arguments_of(&Options { mode: "cluster".into(), seed, seeds, minutes }).join(" ")
+    }
+
+    #[test]
+    fn the_modes_are_read_from_the_help() {
+        let help =
+            "--mode <MODE>  The system [default: a] [possible values: a,\n    b]\n--seed <SEED>";
+        assert_eq!(modes_in(help), Some(vec!["a", "b"]));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Cargo subcommands that are not part of Rust, and the license check that uses one.
+//! Cargo subcommands that are not part of Rust, and the dependency checks that use one.
 
 use std::process::Command;
 
@@ -22,4 +22,9 @@ pub(crate) fn cargo_subcommand(name: &str) -> Result<Command> {
 /// `cargo xtask deny`.
 pub(crate) fn deny() -> Result<()> {
     workspace::run(cargo_subcommand("deny")?.args(["--locked", "check", "bans", "licenses"]))
+}
+
+/// Checks the dependencies against the RustSec database, which cargo-deny downloads.
+pub(crate) fn advisories() -> Result<()> {
+    workspace::run(cargo_subcommand("deny")?.args(["--locked", "check", "advisories"]))
 }

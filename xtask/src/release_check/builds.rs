@@ -1,0 +1,73 @@
+//! Builds the executables that the release checks test.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::terminal::heading;
+use crate::workspace::{self, cargo, output_of};
+
+/// Runs a cargo command and returns the executables that it has built, at least one.
+pub(super) fn executables(build: &mut Command) -> Result<Vec<PathBuf>> {
+    build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
+    let executable = |line: &str| {
+        let message: serde_json::Value = serde_json::from_str(line).ok()?;
+        message["executable"].as_str().map(PathBuf::from)
+    };
+    let mut paths: Vec<_> = output_of(build)?.lines().filter_map(executable).collect();
+    ensure!(!paths.is_empty(), "`{}` built no executable", workspace::show(build));
+    paths.sort();
+    Ok(paths)
+}
+
+pub(super) fn build_working_tree() -> Result<PathBuf> {
+    workspace::run(&mut cargo(&["build", "--locked"]))?;
+    Ok(workspace::root().join("target/debug/trefoil"))
+}
+
+pub(super) fn folder() -> PathBuf {
+    workspace::root().join("target/release-check")
+}
+
+fn git(arguments: &[&str]) -> Command {
+    let mut git = Command::new("git");
+    git.args(arguments).current_dir(workspace::root());
+    git
+}
+
+/// The commit to install. The package's other files come from the working tree, which must match.
+pub(super) fn committed_head() -> Result<String> {
+    let changes = output_of(&mut git(&["status", "--short", "--untracked-files=no"]))?;
+    ensure!(
+        changes.is_empty(),
+        "commit these changes first, or leave out `packages` with --only:\n{changes}"
+    );
+    output_of(&mut git(&["rev-parse", "HEAD"]))
+}
+
+/// Builds an earlier release in its dev profile. A second call finds nothing to rebuild.
+pub(super) fn build_release(version: &str, commit: &str) -> Result<PathBuf> {
+    heading(&format!("building release {version} ({commit})"));
+    let source = folder().join(version);
+    let (archive, target) = (source.join("source.tar"), source.join("target"));
+    fs::create_dir_all(&source)?;
+    workspace::run(git(&["archive", commit, "--output"]).arg(&archive))
+        .context("a shallow clone lacks earlier releases: run `git fetch --unshallow`")?;
+    workspace::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
+    let mut build = cargo(&["build", "--locked", "--target-dir"]);
+    workspace::run(build.arg(&target).env("CARGO_INCREMENTAL", "0").current_dir(&source))?;
+    Ok(target.join("debug/trefoil"))
+}
+
+/// Installs a commit as docs/install.md describes, from this repository's URL.
+pub(super) fn install_from_git(commit: &str) -> Result<PathBuf> {
+    heading("cargo install --git");
+    let root = folder().join("installed");
+    let url = format!("file://{}", workspace::root().display());
+    let mut install = cargo(&["install", "--locked", "--git", &url, "--rev", commit, "trefoil"]);
+    install.arg("--root").arg(&root).arg("--target-dir").arg(folder().join("target"));
+    workspace::run(&mut install)?;
+    Ok(root.join("bin/trefoil"))
+}
