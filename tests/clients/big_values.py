@@ -1,6 +1,6 @@
 """How long others wait while one client works on a collection of millions.
 
-    SERVER_UNDER_TEST=target/release/trefoil python tests/clients/big_values.py --elements 10000000 --only set
+    SERVER_UNDER_TEST=target/dist/trefoil python tests/clients/big_values.py --elements 10000000 --only set
 
 For each command a collection is made, then the command runs while other connections read and write keys of their own,
 half of them beside the collection (in its stripe), half elsewhere. Connections are spread over the workers, so of each

@@ -1,6 +1,6 @@
 """Measures the CPU that the nodes of an idle sharded cluster use, with real processes on this machine.
 
-    SERVER_UNDER_TEST=target/release/trefoil python tests/clients/measure_control_plane.py --shards 8 16
+    SERVER_UNDER_TEST=target/dist/trefoil python tests/clients/measure_control_plane.py --shards 8 16
 
 The machine needs about one core for every 50 nodes. With `--shard-size 1`, two cores just manage 128 shards.
 """

@@ -20,7 +20,7 @@ An edit is one transaction of the trace. Each measurement starts a new server on
 The clients are @hocuspocus/provider for both servers, and run on the last core.
 Trefoil logs every edit with its default settings. Hocuspocus stores nothing.
 
-  --binary PATH       Trefoil's executable [default: target/release/trefoil]
+  --binary PATH       Trefoil's executable [default: target/dist/trefoil]
   --edits N           CPU: replay only the first N edits [default: all]
   --in-flight N       CPU: edits that the writer may have unacknowledged [default: 1]
   --observers N       Delay: clients that watch the writer [default: 100]
@@ -52,7 +52,7 @@ function readOptions() {
     values[name] = Number(values[name] ?? fallback);
     assert(values[name] >= 1, `--${name} must be a positive number`);
   }
-  return { binary: "target/release/trefoil", trace: positionals[0], ...values };
+  return { binary: "target/dist/trefoil", trace: positionals[0], ...values };
 }
 
 /** Reads a trace, and converts its offsets from code points to the UTF-16 units that Yjs counts. */

@@ -1,6 +1,6 @@
 """What upkeep costs where no node leads: a node that comes, one that was away, keys that are deleted.
 
-    SERVER_UNDER_TEST=target/release/trefoil python tests/clients/measure_leaderless.py join --keys 500000
+    SERVER_UNDER_TEST=target/dist/trefoil python tests/clients/measure_leaderless.py join --keys 500000
 
 `join`: a sixth node comes to five under load; p99 before and meanwhile, and how much moves. `repair`: a replica misses 1% of the keys; bytes over
 all links to mend that, and at rest. `deletes`: memory before keys are there, and after they are gone. Ends with 0 if nothing was lost.

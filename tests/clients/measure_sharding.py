@@ -1,6 +1,6 @@
 """Measures slot migration beside Valkey, and the CPU cost of routing by slot.
 
-    SERVER_UNDER_TEST=target/release/trefoil python tests/clients/measure_sharding.py --keys 1000000
+    SERVER_UNDER_TEST=target/dist/trefoil python tests/clients/measure_sharding.py --keys 1000000
 """
 
 import argparse

@@ -50,7 +50,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let binary = match &options.binary {
         Some(path) => std::path::absolute(path)?,
-        None => build()?,
+        None => workspace::build_dist()?,
     };
     package(&binary, if options.no_deb { Formats::Tarball } else { Formats::TarballAndDebian })?
         .iter()
@@ -85,19 +85,6 @@ pub(crate) fn package(binary: &Path, formats: Formats) -> Result<Vec<PathBuf>> {
     }
     fs::remove_dir_all(stage)?;
     Ok(files)
-}
-
-fn build() -> Result<PathBuf> {
-    let target = workspace::root().join("target");
-    let mut build = workspace::cargo(&["build", "--release", "--locked", "-p", "trefoil"]);
-    let mut git = Command::new("git");
-    git.args(["describe", "--always", "--dirty", "--abbrev=8", "--exclude=*"]);
-    // INFO reports the commit. A source archive has none.
-    if let Ok(commit) = workspace::output_of(git.current_dir(workspace::root())) {
-        build.env("TREFOIL_GIT_COMMIT", commit);
-    }
-    workspace::run(build.arg("--target-dir").arg(&target))?;
-    Ok(target.join("release/trefoil"))
 }
 
 fn fill_stage(binary: &Path, stage: &Path) -> Result<()> {

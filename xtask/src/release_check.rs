@@ -85,7 +85,11 @@ impl Options {
 
     /// Builds the server under test. Later calls find nothing to rebuild.
     fn server(&self) -> Result<PathBuf> {
-        if self.includes(Step::Packages) { dist::build() } else { builds::build_working_tree() }
+        if self.includes(Step::Packages) {
+            workspace::build_dist()
+        } else {
+            builds::build_working_tree()
+        }
     }
 }
 

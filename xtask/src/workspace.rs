@@ -31,6 +31,20 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
+/// Builds the fully optimized server, for packages and measurements, and returns its path.
+pub fn build_dist() -> Result<PathBuf> {
+    let target = root().join("target");
+    let mut build = cargo(&["build", "--profile=dist", "--locked", "-p", "trefoil"]);
+    let mut git = Command::new("git");
+    git.args(["describe", "--always", "--dirty", "--abbrev=8", "--exclude=*"]);
+    // INFO reports the commit. A source archive has none.
+    if let Ok(commit) = output_of(git.current_dir(root())) {
+        build.env("TREFOIL_GIT_COMMIT", commit);
+    }
+    run(build.arg("--target-dir").arg(&target))?;
+    Ok(target.join("dist/trefoil"))
+}
+
 /// Runs a command with our terminal; an error names the command.
 pub fn run(command: &mut Command) -> Result<()> {
     let shown = show(command);

@@ -148,8 +148,7 @@ pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
     if let Some(binary) = given {
         return std::path::absolute(binary).context("the executable has no path");
     }
-    workspace::run(&mut workspace::cargo(&["build", "--release", "-p", "trefoil"]))?;
-    Ok(workspace::root().join("target/release/trefoil"))
+    workspace::build_dist()
 }
 
 /// Node 0 founds the cluster, the others join; returns when it is whole.

@@ -113,11 +113,9 @@ pub(crate) struct Programs {
 }
 
 fn build() -> Result<(PathBuf, PathBuf)> {
-    let generator = ["build", "--release", "-p", "trefoil-bench", "--example", "bench"];
+    let generator = ["build", "--profile=dist", "-p", "trefoil-bench", "--example", "bench"];
     workspace::run(&mut workspace::cargo(&generator))?;
-    workspace::run(&mut workspace::cargo(&["build", "--release", "--bin", "trefoil"]))?;
-    let release = workspace::root().join("target/release");
-    Ok((release.join("trefoil"), release.join("examples/bench")))
+    Ok((workspace::build_dist()?, workspace::root().join("target/dist/examples/bench")))
 }
 
 /// Starts three nodes on empty folders, loads them, and stops them.

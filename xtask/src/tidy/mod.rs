@@ -10,6 +10,7 @@ mod features;
 mod layers;
 mod lengths;
 mod mask;
+mod profiles;
 mod source;
 mod words;
 
@@ -48,6 +49,7 @@ pub(crate) fn run() -> Result<()> {
     let manifests = arrows::load(&root)?;
     let mut violations = arrows::check(&manifests);
     violations.extend(features::check(&manifests)?);
+    violations.extend(profiles::check(&std::fs::read_to_string(root.join("Cargo.toml"))?)?);
     violations.extend(check(&sources));
     violations.sort();
 

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::{ValueEnum, value_parser};
 use serde::{Deserialize, Serialize};
 use xtask::peers;
-use xtask::workspace::{self, cargo, find_program};
+use xtask::workspace::{self, find_program};
 
 use super::cores::{Cores, Sweep};
 use super::sections::Section;
@@ -181,9 +181,7 @@ impl Plan {
             binaries.extend(options.binary_of(server)?.map(|path| (server, path)));
         }
         if options.binary.is_none() {
-            workspace::run(&mut cargo(&["build", "--release", "--bin", "trefoil"]))?;
-            let built = existing(&workspace::root().join("target/release/trefoil"))?;
-            binaries.insert(Server::Trefoil, built);
+            binaries.insert(Server::Trefoil, workspace::build_dist()?);
         }
         let rounds = options.rounds.or(options.short.then_some(2));
         Ok(Plan { sections, binaries, scale: options.scale(), cores, sweep, scratch, rounds })

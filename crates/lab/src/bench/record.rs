@@ -123,7 +123,7 @@ fn source(options: &Options) -> String {
     let git = |words: &[&str]| {
         workspace::output_of(Command::new("git").args(words).current_dir(workspace::root()))
     };
-    let built = if options.binary.is_some() { "a prebuilt binary" } else { "a release build" };
+    let built = if options.binary.is_some() { "a prebuilt binary" } else { "a `dist` build" };
     let Ok(commit) = git(&["rev-parse", "--short", "HEAD"]) else { return built.to_owned() };
     let changes = git(&["status", "--porcelain", "--", "*.rs", "Cargo.*"]).unwrap_or_default();
     let note = if changes.is_empty() { "" } else { " with uncommitted changes" };
