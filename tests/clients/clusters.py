@@ -10,13 +10,12 @@ import math
 import pathlib
 import signal
 import socket
-import subprocess
 import threading
 import time
 
 import pytest
 import redis
-from conftest import ATTEMPTS, REPLY_SECONDS, Server, command_line, free_port, pause_between_polls
+from conftest import REPLY_SECONDS, Server, command_line, free_port, pause_between_polls
 from redis.maint_notifications import MaintNotificationsConfig
 
 DEADLINE_SECONDS = 60
@@ -27,16 +26,18 @@ BRIEF = {"driver_info": None, "maint_notifications_config": MaintNotificationsCo
 
 def until(condition, what="it", seconds=DEADLINE_SECONDS):
     """What `condition` returns as soon as that is true."""
-    begun = time.monotonic()
+    begun, last_error = time.monotonic(), None
     while True:
         try:
             found = condition()
-        except (redis.RedisError, OSError):
-            found = None
+        except (redis.RedisError, OSError) as error:
+            if "internal error" in str(error):
+                raise
+            found, last_error = None, error
         if found:
             return found
         waited = time.monotonic() - begun
-        assert waited < seconds, f"{what} does not come to be"
+        assert waited < seconds, f"{what} does not come to be; last error: {last_error}"
         pause_between_polls(waited)
 
 
@@ -50,17 +51,13 @@ class Node(Server):
         super().__init__(folder, options)
 
     def start(self):
-        for attempt in range(ATTEMPTS):
-            if not self.has_been_ready:
-                self.port, self.peer_port = free_port(), free_port()
-            options = {"peer": f"127.0.0.1:{self.peer_port}", **self.options}
-            words = [*self.prefix, *self.words(options)]
-            with self.log.open("ab") as log:
-                self.process = subprocess.Popen(words, cwd=self.folder, stdout=log, stderr=log)
-            if self.becomes_ready():
-                self.has_been_ready = True
-                return
-        pytest.fail(f"the server does not start: {' '.join(words)}\n{self.log_tail()}")
+        super().start()
+        self.has_been_ready = True
+
+    def next_command(self):
+        if not self.has_been_ready:
+            self.port, self.peer_port = free_port(), free_port()
+        return [*self.prefix, *self.words({"peer": f"127.0.0.1:{self.peer_port}", **self.options})]
 
     def words(self, options):
         return command_line(self.port, self.data, options)

@@ -7,10 +7,13 @@ Fixtures:
 * `start_server(**options)` starts one more server; all are killed when the test ends.
 * `server` is one server with default options for all tests of a file.
 * `client` is an empty `server` seen through redis-py, once in RESP2 and once in RESP3.
+
+A panic or an unexpected exit of any server fails the test (crashes.py), and clients do not retry.
 """
 
 import collections
 import functools
+import inspect
 import os
 import pathlib
 import random
@@ -19,15 +22,23 @@ import socket
 import subprocess
 import time
 
+import crashes
 import pytest
 import redis
 from ports import free_port
 
 KIND = os.environ.get("SERVER_KIND", "trefoil")
 READY_SECONDS = 60
-# redis-py gives up after 5 seconds and sends the command again, which a loaded machine turns into failures.
+# redis-py gives up after 5 seconds, which a loaded machine turns into failures.
 REPLY_SECONDS = 60
-ATTEMPTS = 5
+PORT_ATTEMPTS = 5
+CRASH_LOG = pytest.StashKey()
+
+crashes.watch_processes()
+
+# A retry hides a dropped connection and can repeat a write. A test of redis-py's own recovery asks for this value.
+LIBRARY_RETRY = inspect.signature(redis.Redis.__init__).parameters["retry"].default
+redis.Redis.__init__ = functools.partialmethod(redis.Redis.__init__, retry=None)
 
 # The limits of the container that runs the tests must not change the servers' settings or alerts.
 os.environ["TREFOIL_CGROUP_LIMITS"] = "no"
@@ -78,15 +89,21 @@ class Server:
         self.start()
 
     def start(self):
-        # Another program may take the port between our look and the server's bind: then try another.
-        for attempt in range(ATTEMPTS):
-            self.port = free_port()
+        for _ in range(PORT_ATTEMPTS):
+            words = self.next_command()
             with self.log.open("ab") as log:
-                words = command_line(self.port, self.data, self.options)
                 self.process = subprocess.Popen(words, cwd=self.folder, stdout=log, stderr=log)
             if self.becomes_ready():
                 return
+            self.process.wait()
+            # Another program may take the port between our look and the server's bind: then try another.
+            if b"Address already in use" not in self.process.output():
+                break
         pytest.fail(f"the server does not start: {' '.join(words)}\n{self.log_tail()}")
+
+    def next_command(self):
+        self.port = free_port()
+        return command_line(self.port, self.data, self.options)
 
     def becomes_ready(self):
         begun = time.monotonic()
@@ -188,6 +205,20 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "trefoil: of Trefoil's own, Valkey has no equal")
     # Makes xdist hand out files in the order of collection, not by their number of tests.
     config.option.loadscopereorder = False
+    config.stash[CRASH_LOG] = crashes.CrashLog()
+    config.add_cleanup(config.stash[CRASH_LOG].close)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item):
+    try:
+        return (yield)
+    finally:
+        if reports := item.config.stash[CRASH_LOG].new_reports():
+            pytest.fail(f"a server crashed:\n{reports}")
+
+
+pytest_runtest_teardown = pytest_runtest_call
 
 
 @pytest.hookimpl(wrapper=True)

@@ -22,6 +22,7 @@ import time
 
 import redis
 from clusters import Node, caught_up
+from conftest import LIBRARY_RETRY
 
 THREADS = 8
 KEYS = 5
@@ -143,7 +144,7 @@ def soak(folder, seconds, seed, say=print):
             place.mkdir()
             nodes.append(Node(place, {"replicaof": f"127.0.0.1 {nodes[0].port}"} if nodes else {}))
         caught_up(*nodes)
-        client = redis.Redis(port=nodes[1].port)
+        client = redis.Redis(port=nodes[1].port, retry=LIBRARY_RETRY)
         seen, over = Seen(), threading.Event()
         workers = [Worker(client, seen, number, seed, over) for number in range(THREADS)]
         for worker in workers:

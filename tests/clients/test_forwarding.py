@@ -231,29 +231,23 @@ def test_the_pipelines_of_all_clients_use_the_same_replica_of_a_shard(sharded):
 
 
 def test_a_node_that_dies_in_mid_pipeline_costs_only_the_writes_that_it_had(tmp_path):
-    # CLIENT LIST shows a command before it is sent, so the node may die before it has any write.
-    assert any(b"-UNKNOWN" in kill_in_mid_pipeline(tmp_path / str(attempt)) for attempt in range(3))
-
-
-def kill_in_mid_pipeline(folder):
-    """Returns the kinds of replies to the writes on streams that were open."""
-    folder.mkdir()
-    with deploy("sharded", folder) as world, contextlib.ExitStack() as stack:
+    with deploy("sharded", tmp_path) as world, contextlib.ExitStack() as stack:
         keys = [f"k{at}" for at in range(100)]
         world.entry.one().mset({key: key for key in keys})
         reader, writer, fresh = (stack.enter_context(RawConnection(world.entry.port)) for _ in range(3))
         for client in (reader, writer, fresh):
             assert call(client, "CONSISTENCY R 1 W 1") == OK
-        # Opens the writer's streams, so that its commands are sent to the frozen node.
+        # Opens the writer's streams, so that its commands are sent to the victim.
         for _ in range(2):
             before = [node.info("stats")["keyspace_hits"] for node in world.nodes[:-1]]
             writer.ask([[b"GET", key.encode()] for key in keys], at_once=100)
         hits = [node.info("stats")["keyspace_hits"] - old for node, old in zip(world.nodes, before, strict=False)]
         victim = world.nodes[hits.index(max(hits))]
-        victim.freeze()
-        until(victim.stands_still)
-        send(reader, *[f"GET {key}" for key in keys])
+        victim.ask("CLIENT", "PAUSE", 60_000, "WRITE")
         send(writer, *[f"INCR w{{{key}}}" for key in keys])
+        until(lambda: any(it["cmd"] == "incr" for it in victim.one().client_list()), "a write at the victim")
+        victim.freeze()
+        send(reader, *[f"GET {key}" for key in keys])
         send(fresh, *[f"INCR f{{{key}}}" for key in keys * 2])
         until(
             lambda: (
@@ -266,12 +260,10 @@ def kill_in_mid_pipeline(folder):
         )
         victim.kill()
         assert [reader.reply().split()[1].decode() for _ in keys] == keys
-        replies = {writer.reply().split()[0] for _ in keys}
-        assert replies - {b"-UNKNOWN"} == {b":1"}
+        assert {writer.reply().split()[0] for _ in keys} == {b"-UNKNOWN", b":1"}
         assert all(fresh.reply() == b":1\r\n" for _ in keys), "unsent writes run once, on another replica"
         assert all(fresh.reply() in (b":1\r\n", b":2\r\n") for _ in keys)
         until(lambda: victim.port not in [ports[0] for _, ports in placement(world.entry)], "a new slot map")
-        return replies
 
 
 def test_forwarding_needs_neither_the_client_port_nor_its_passwords(tmp_path):

@@ -7,31 +7,17 @@ import pathlib
 import random
 import signal
 import threading
-import time
 
 import pytest
 import redis
+from clusters import until
 from random_commands import FAMILIES, sequence
 from raw_resp import RawConnection
 from test_against_valkey import first_difference
 
 pytestmark = pytest.mark.trefoil
 
-DEADLINE_SECONDS = 20
 SEEDS = range(2)
-
-
-def until(condition):
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while True:
-        try:
-            found = condition()
-        except redis.RedisError:
-            found = None
-        if found:
-            return found
-        assert time.monotonic() < deadline, "it does not come to be"
-        time.sleep(0.01)
 
 
 def node(start, **options):

@@ -75,7 +75,8 @@ class Site:
     def close(self):
         for host in self.services:
             self.kill(host)
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        # A daemon that stops cleanly removes this file, so a missing process has crashed.
+        with contextlib.suppress(FileNotFoundError):
             os.kill(int((self.folder / "trial/trefoil.pid").read_text()), signal.SIGKILL)
 
 

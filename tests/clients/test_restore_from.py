@@ -125,7 +125,7 @@ def restorers(nodes):
 
 def failed(nodes):
     pod = until(lambda: next((pod for pod in nodes if pod.process.poll() is not None), None), "a failed restore")
-    assert pod.process.returncode == 1
+    assert pod.process.wait() == 1
     assert not any(other.is_ready() for other in nodes)
     assert not pod.files("restore") + pod.files("snap-") + pod.files("wal-")
     return pod

@@ -94,7 +94,7 @@ def test_a_leader_with_an_unkillable_script_can_be_shut_down(nodes):
         send(runner, "EVAL", "redis.call('set', 'k', 'during') while true do end", 0)
         until(lambda: ask(other, "PING").startswith(b"-BUSY"))
         send(other, "SHUTDOWN", "NOSAVE")
-        leader.process.wait(timeout=60)
+        assert leader.process.wait(timeout=60) == 0
     assert leader_of(nodes).one().get("k") == b"before"
 
 

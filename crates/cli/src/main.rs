@@ -12,6 +12,7 @@ mod config;
 mod configuration;
 mod connection;
 mod convert;
+mod crash_log;
 mod diverged;
 mod failover;
 mod generate;
@@ -49,6 +50,7 @@ use configuration::{HelpRequested, ServerOptions};
 use options::{Command, CommandLine};
 
 fn main() -> ExitCode {
+    crash_log::record_panics();
     trefoil_admin::install_commands();
     let result = match run(CommandLine::parse_or_exit().command) {
         Err(error) if error.is::<HelpRequested>() => options::print_server_help(),

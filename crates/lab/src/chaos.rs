@@ -101,7 +101,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let seed = options.seed.unwrap_or_else(rand::random);
     let binary = match &options.binary {
         Some(binary) => binary.clone(),
-        None => build()?,
+        None => workspace::build_dist()?,
     };
     heading(&format!("chaos: {}, seed {seed}", options.cluster_flags()));
     let dir = workspace::root().join("target/chaos").join(seed.to_string());
@@ -135,11 +135,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         options.minutes,
         options.cluster_flags()
     );
-}
-
-fn build() -> Result<PathBuf> {
-    workspace::run(&mut workspace::cargo(&["build", "--release", "-p", "trefoil"]))?;
-    Ok(workspace::root().join("target/release/trefoil"))
 }
 
 /// Starts the cluster, plagues it, mends it, keeps the history beside the nodes' folders, and judges.
@@ -197,6 +192,9 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
         }
         let stopped = (0..nodes.count()).map(|node| nodes.stop(node));
         broken.extend(stopped.filter_map(Result::err).map(|error| format!("{error:#}")));
+    }
+    if broken.is_empty() {
+        broken.extend(nodes.deaths());
     }
     broken.extend(forbidden_errors(&arena, options.topology));
     Ok(Outcome { findings, broken })

@@ -240,15 +240,9 @@ mod tests {
     }
 
     #[test]
-    fn links_are_cut_in_silence_each_way_or_it_is_said_what_is_missing() {
-        let mut hosts = match Hosts::build(2) {
-            Ok(hosts) => hosts,
-            Err(error) => {
-                let error = format!("{error:#}");
-                let told = ["iproute2", "root", "CONFIG_NET_NS"].iter().any(|w| error.contains(w));
-                return assert!(told, "{error}");
-            }
-        };
+    #[ignore = "cargo xtask test runs it in a user namespace"]
+    fn links_are_cut_in_silence_each_way() {
+        let mut hosts = Hosts::build(2).expect("namespaces can be created");
         let (zero, one) = (socket(&hosts, 0), socket(&hosts, 1));
         assert!(arrives(&zero, &one) && arrives(&one, &zero));
         hosts.cut(one_way(&[0], &[1])).expect("cut");

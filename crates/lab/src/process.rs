@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use xtask::workspace;
 
@@ -43,23 +43,50 @@ impl Process {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// Sends SIGTERM, and waits for the process to end.
+    /// Sends SIGTERM, and waits for the process to end cleanly.
     pub(crate) fn stop(mut self) -> Result<()> {
+        self.check_alive()?;
         self.signal(Signal::TERM)?;
-        wait_until("the server stops at SIGTERM", STOP_TIMEOUT, || Ok(self.child.try_wait()?))?;
-        Ok(())
+        let status = wait_until("the server stops at SIGTERM", STOP_TIMEOUT, || {
+            Ok(self.child.try_wait()?)
+        })?;
+        ensure!(
+            status.success(),
+            "the server did not stop cleanly ({status}); {}",
+            self.last_lines()
+        );
+        self.check_no_panic()
     }
 
-    /// Fails with the last lines of output if the process has ended.
+    /// Sends SIGKILL. Fails if the process had already ended or panicked.
+    pub(crate) fn kill(mut self) -> Result<()> {
+        self.check_alive()
+    }
+
+    /// Fails if the process has ended, or has survived a panic.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
-        let Some(status) = self.child.try_wait()? else { return Ok(()) };
-        let output = fs::read_to_string(&self.output).unwrap_or_default();
+        if let Some(status) = self.child.try_wait()? {
+            bail!("the server ended by itself ({status}); {}", self.last_lines());
+        }
+        self.check_no_panic()
+    }
+
+    fn check_no_panic(&self) -> Result<()> {
+        match self.read_output().lines().find(|line| line.contains("panicked at")) {
+            Some(panic) => bail!("{}: {panic}", self.output.display()),
+            None => Ok(()),
+        }
+    }
+
+    fn read_output(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.output).unwrap_or_default()).into_owned()
+    }
+
+    fn last_lines(&self) -> String {
+        let output = self.read_output();
         let lines: Vec<&str> = output.lines().collect();
         let last = lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n    ");
-        bail!(
-            "the server ended by itself ({status}); {} ends with:\n    {last}",
-            self.output.display()
-        )
+        format!("{} ends with:\n    {last}", self.output.display())
     }
 }
 
@@ -68,5 +95,24 @@ impl Drop for Process {
         // The process may have ended already.
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kill_hides_neither_an_exit_nor_a_panic() {
+        for (script, report) in
+            [("exit 0", "ended by itself"), ("echo panicked at; exec sleep 600", "panicked at")]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let mut process =
+                Process::start(Command::new("sh").args(["-c", script]), dir.path()).unwrap();
+            wait_until("the script fails", STOP_TIMEOUT, || Ok(process.check_alive().err()))
+                .unwrap();
+            assert!(process.kill().unwrap_err().to_string().contains(report));
+        }
     }
 }

@@ -4,11 +4,13 @@
 //! `trefoil cluster start` starts it again: people who kill a node want to see what happens without it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use signal_hook::iterator::Signals;
 use trefoil_server::terminal::{print_error, print_line};
 
@@ -46,6 +48,21 @@ struct Watched {
     reported: bool,
     /// It ended in `trefoil cluster kill` or `start`, so the user may want to start it again.
     is_killed: bool,
+}
+
+impl Watched {
+    /// Marks the node's exit as reported. It is a crash unless it was clean or an operator's signal.
+    fn record_end(&mut self, status: ExitStatus) {
+        self.reported = true;
+        if !status.success() && !matches!(status.signal(), Some(SIGKILL | SIGTERM)) {
+            let lines = self.process.last_lines().join("\n");
+            crate::crash_log::record(&format!(
+                "node {} {}\n{lines}",
+                self.number,
+                describe(status)
+            ));
+        }
+    }
 }
 
 impl Watched {
@@ -229,7 +246,7 @@ impl<'a> Supervisor<'a> {
     fn report_ends(&mut self) {
         for node in self.nodes.iter_mut().filter(|node| !node.reported) {
             let Some(status) = node.process.ended() else { continue };
-            node.reported = true;
+            node.record_end(status);
             let lines = node.process.last_lines().join("\n");
             let (number, end) = (node.number, describe(status));
             print_error(&format!("node {number} {end}; its last lines:\n{lines}"));
@@ -257,7 +274,7 @@ impl<'a> Supervisor<'a> {
             match self.nodes[left].process.ended() {
                 Some(status) => {
                     unclean += u32::from(!status.success());
-                    self.nodes[left].reported = true;
+                    self.nodes[left].record_end(status);
                     print_line(&format!("node {} {}", self.nodes[left].number, describe(status)));
                 }
                 None => thread::sleep(PACE),

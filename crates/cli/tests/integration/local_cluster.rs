@@ -7,29 +7,32 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 /// A cluster that is told to stop when the test ends, however it ends.
 struct Cluster {
     process: Child,
     output: BufReader<ChildStdout>,
+    crash_log: NamedTempFile,
 }
 
 impl Cluster {
     fn start(base_port: u16, dir: &Path, options: &[&str]) -> Cluster {
+        let crash_log = NamedTempFile::new().expect("a file");
         let mut process = Command::new(env!("CARGO_BIN_EXE_trefoil"))
             .args(["cluster", "--nodes", "2", "--base-port", &base_port.to_string()])
             .arg("--data-dir")
             .arg(dir)
             .args(options)
             .args(["--", "--threads", "1"])
+            .env("TEST_TREFOIL_CRASH_LOG", crash_log.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .expect("the executable starts");
         let output = BufReader::new(process.stdout.take().expect("it is a pipe"));
-        Cluster { process, output }
+        Cluster { process, output, crash_log }
     }
 
     /// Reads what it prints up to a line that contains a text.
@@ -59,6 +62,8 @@ impl Drop for Cluster {
         // It may have ended.
         let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
         let _ = self.process.wait();
+        let crashes = std::fs::read_to_string(&self.crash_log).expect("it is text");
+        assert!(crashes.is_empty() || std::thread::panicking(), "a node crashed:\n{crashes}");
     }
 }
 

@@ -1,11 +1,14 @@
 //! A running node in a folder of its own, on a free port; ended when dropped.
 
+use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use signal_hook::consts::SIGKILL;
 use tempfile::TempDir;
 
 /// Nothing takes this long unless it hangs.
@@ -17,6 +20,8 @@ pub(crate) struct Node {
     /// The words of its `ready` line.
     pub(crate) ready: Vec<String>,
     pub(crate) dir: TempDir,
+    /// Stays readable when a test takes the folder away.
+    stderr: File,
 }
 
 /// The binary, with these words behind `server`.
@@ -34,7 +39,7 @@ impl Node {
 
     /// Starts one in a folder that may hold data.
     pub(crate) fn start_in(dir: TempDir, words: &[&str]) -> Node {
-        let log = std::fs::File::create(dir.path().join("stderr")).expect("a file");
+        let log = File::create(dir.path().join("stderr")).expect("a file");
         let data = dir.path().join("data");
         let mut child = server(&["--threads", "2", "--http", "off", "--data-dir"])
             .arg(&data)
@@ -47,7 +52,8 @@ impl Node {
         let stdout = child.stdout.take().expect("it is piped");
         BufReader::new(stdout).read_line(&mut line).expect("it says something");
         let ready: Vec<String> = line.split_whitespace().map(str::to_string).collect();
-        let node = Node { child, ready, dir };
+        let stderr = File::open(dir.path().join("stderr")).expect("it was created");
+        let node = Node { child, ready, dir, stderr };
         assert_eq!(node.ready.first().map(String::as_str), Some("ready"), "{}", node.log());
         node
     }
@@ -89,9 +95,17 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The test may have stopped it already.
         let _ = self.child.kill();
-        let _ = self.child.wait();
+        let status = self.child.wait().expect("it is a child");
+        if !std::thread::panicking() {
+            let log = std::io::read_to_string(&self.stderr).expect("it is text");
+            let was_stopped = status.success() || status.signal() == Some(SIGKILL);
+            assert!(
+                was_stopped && !log.contains("panicked at"),
+                "the node crashed ({status}):\n{log}"
+            );
+        }
     }
 }
 

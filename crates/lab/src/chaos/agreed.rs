@@ -48,7 +48,7 @@ impl Nemesis {
             _ => {
                 match fault {
                     Fault::RestartLeader => self.nodes.stop(leader)?,
-                    _ => self.nodes.kill(leader),
+                    _ => self.nodes.kill(leader)?,
                 }
                 self.wait(0..2_000);
                 self.nodes.start(leader, None)?;

@@ -138,7 +138,7 @@ pub(super) fn follow(
 ) -> Result<()> {
     for node in (0..nodes.count()).filter(|node| !except.contains(node)) {
         if through_proxy {
-            nodes.kill(node);
+            nodes.kill(node)?;
             nodes.start(node, Some(new))?;
         } else {
             nodes.ask(node, &["REPLICAOF", "127.0.0.1", &nodes.client_port(new).to_string()])?;

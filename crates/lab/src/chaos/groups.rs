@@ -46,7 +46,7 @@ impl Nemesis {
             Fault::Kill | Fault::Restart => {
                 match fault {
                     Fault::Restart => self.nodes.stop(node)?,
-                    _ => self.nodes.kill(node),
+                    _ => self.nodes.kill(node)?,
                 }
                 self.wait(0..3_000);
                 self.nodes.start(node, None)?;

@@ -207,7 +207,7 @@ impl Nemesis {
         let follower = self.a_follower();
         match fault {
             Fault::RestartFollower => self.nodes.stop(follower)?,
-            _ => self.nodes.kill(follower),
+            _ => self.nodes.kill(follower)?,
         }
         self.wait(0..1_500);
         self.nodes.start(follower, None)?;
@@ -220,7 +220,7 @@ impl Nemesis {
         self.terms.end(&self.nodes, false);
         match fault {
             Fault::RestartLeader => self.nodes.stop(leader)?,
-            _ => self.nodes.kill(leader),
+            _ => self.nodes.kill(leader)?,
         }
         self.wait(0..500);
         self.nodes.start(leader, None)?;
@@ -264,8 +264,8 @@ impl Nemesis {
         let (members, followers) = (failover::members(&self.nodes)?, self.nodes.followers());
         let plan = Plan::draw(self.acks, &followers, &members, &mut self.rng);
         self.terms.end(&self.nodes, true);
-        self.nodes.kill(old);
-        plan.lost.iter().for_each(|lost| self.nodes.kill(*lost));
+        self.nodes.kill(old)?;
+        plan.lost.iter().try_for_each(|lost| self.nodes.kill(*lost))?;
         self.wait(0..300);
         let new = failover::promote_best(&self.nodes, &plan.candidates)?;
         let through_proxy = self.rng.random_bool(0.5);

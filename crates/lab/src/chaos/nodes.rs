@@ -167,8 +167,9 @@ impl Nodes {
     }
 
     /// Kills a node with no warning.
-    pub(super) fn kill(&self, node: usize) {
-        *self.process(node) = None;
+    pub(super) fn kill(&self, node: usize) -> Result<()> {
+        let process = self.process(node).take();
+        process.map_or(Ok(()), Process::kill).with_context(|| format!("node {node}"))
     }
 
     /// Asks a node to stop and waits for it.
@@ -185,7 +186,7 @@ impl Nodes {
         }
     }
 
-    /// The nodes that have ended by themselves, with their last lines of output.
+    /// The nodes that have panicked or ended by themselves, with their last lines of output.
     pub(super) fn deaths(&self) -> Vec<String> {
         let death = |node| self.process(node).as_mut()?.check_alive().err();
         (0..self.count()).filter_map(death).map(|error| error.to_string()).collect()

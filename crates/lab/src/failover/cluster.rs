@@ -163,8 +163,8 @@ impl Cluster {
     }
 
     /// Kills a node with no warning.
-    pub(crate) fn kill(&mut self, node: usize) {
-        self.processes[node] = None;
+    pub(crate) fn kill(&mut self, node: usize) -> Result<()> {
+        self.processes[node].take().map_or(Ok(()), Process::kill)
     }
 
     /// Asks a node to stop and waits until it has.
@@ -172,7 +172,7 @@ impl Cluster {
         self.processes[node].take().with_context(|| not_running(node))?.stop()
     }
 
-    /// Fails if a node has ended by itself.
+    /// Fails if a node has panicked or ended by itself.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
         self.processes.iter_mut().flatten().try_for_each(Process::check_alive)
     }

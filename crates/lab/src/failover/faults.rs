@@ -75,7 +75,7 @@ pub(crate) fn strike(cluster: &mut Cluster, fault: Fault, victim: usize) -> Resu
     let count = cluster.count();
     let others: Vec<usize> = (0..count).filter(|node| *node != victim).collect();
     match fault {
-        Fault::Kill => cluster.kill(victim),
+        Fault::Kill => cluster.kill(victim)?,
         Fault::Pause | Fault::PauseFollower => cluster.signal(victim, Signal::STOP)?,
         Fault::Isolate | Fault::IsolateFollower => {
             cluster.hosts()?.cut(isolating(victim, count))?;

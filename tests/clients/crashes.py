@@ -1,0 +1,117 @@
+"""Collects the panics and unexpected exits of Trefoil's processes, however a test starts them.
+
+`subprocess.Popen` is replaced, so a test has nothing to register. An exit is expected if the test signals the process
+while it runs, or waits for it. A panic or a fatal signal such as SIGSEGV is never expected.
+
+Reports go to the file that TEST_TREFOIL_CRASH_LOG names. The executable appends its own panics there, and a scenario
+that runs in another Python process appends what it sees.
+"""
+
+import atexit
+import os
+import re
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import Any
+
+VARIABLE = "TEST_TREFOIL_CRASH_LOG"
+RUST_PANIC_STATUS = 101
+FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV, signal.SIGTRAP)
+CRASH_STATUSES = {RUST_PANIC_STATUS, *(-number for number in FATAL_SIGNALS)}
+STOP_SIGNALS = (signal.SIGINT, signal.SIGKILL, signal.SIGTERM)
+# These must stop cleanly. A tool that is interrupted may report an error.
+SERVING_COMMANDS = {"server", "proxy", "witness", "memcached"}
+PANIC = re.compile(r".*panicked at .*\n?.*")
+QUOTED_LINES = 20
+
+_watched: set["WatchedProcess"] = set()
+
+
+def runs_trefoil(words: list[str]) -> bool:
+    programs = (word for word in words if word == os.environ.get("SERVER_UNDER_TEST") or word.endswith("/trefoil"))
+    return words[0] == "trefoil" or any(map(os.path.isfile, programs))
+
+
+class WatchedProcess(subprocess.Popen):
+    def __init__(self, args: Any, *more: Any, **options: Any) -> None:
+        self.words = [str(word) for word in args] if isinstance(args, list | tuple) else [str(args)]
+        self.is_exit_expected = self.is_stopping = self.has_died = False
+        name = getattr(options.get("stderr"), "name", None)
+        self.log = Path(name).absolute() if isinstance(name, str) and os.path.isfile(name) else None
+        self.log_start = self.log_checked = self.log.stat().st_size if self.log else 0
+        if options.get("env") is not None and VARIABLE in os.environ:
+            options["env"] = {**options["env"], VARIABLE: os.environ[VARIABLE]}
+        super().__init__(args, *more, **options)
+        if runs_trefoil(self.words):
+            _watched.add(self)
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is not None:
+            self.has_died |= not self.is_exit_expected
+        elif number in STOP_SIGNALS:
+            self.is_exit_expected = True
+            self.is_stopping |= not SERVING_COMMANDS.isdisjoint(self.words)
+        super().send_signal(number)
+
+    def wait(self, timeout: float | None = None) -> int:
+        status = super().wait(timeout)
+        self.is_exit_expected = True
+        return status
+
+    def output(self, start: int | None = None) -> bytes:
+        """What the process has written to standard error, if that is a file that still exists."""
+        if not (self.log and self.log.is_file()):
+            return b""
+        with self.log.open("rb") as log:
+            log.seek(self.log_start if start is None else start)
+            return log.read()
+
+    def has_failed(self) -> bool:
+        stopped_badly = self.is_stopping and self.returncode > 0
+        return self.returncode in CRASH_STATUSES or self.has_died or stopped_badly or not self.is_exit_expected
+
+    def check(self) -> None:
+        has_ended, command = self.poll() is not None, " ".join(self.words)
+        # Earlier releases report a panic only on standard error.
+        unread = self.output(self.log_checked)
+        self.log_checked += len(unread)
+        if panic := PANIC.search(unread.decode(errors="replace")):
+            record(f"`{command}`: {panic[0]}")
+        if has_ended:
+            _watched.discard(self)
+            if self.has_failed():
+                tail = self.output().decode(errors="replace").splitlines()[-QUOTED_LINES:]
+                record("\n".join([f"`{command}` exited unexpectedly with status {self.returncode}", *tail]))
+
+
+def record(report: str) -> None:
+    with open(os.environ.get(VARIABLE, "/dev/stderr"), "a") as log:
+        log.write(report + "\n")
+
+
+def check_processes() -> None:
+    for process in list(_watched):
+        process.check()
+
+
+def watch_processes() -> None:
+    subprocess.Popen = WatchedProcess
+    atexit.register(check_processes)
+
+
+class CrashLog:
+    """The reports of one pytest process and all its descendants."""
+
+    def __init__(self) -> None:
+        self.file = tempfile.NamedTemporaryFile(prefix="trefoil-crashes-", buffering=0)
+        os.environ[VARIABLE] = self.file.name
+
+    def new_reports(self) -> str:
+        check_processes()
+        return self.file.read().decode(errors="replace")
+
+    def close(self) -> None:
+        del os.environ[VARIABLE]
+        self.file.close()
