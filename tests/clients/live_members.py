@@ -38,7 +38,11 @@ class Fleet:
         """Starts nodes that all have the same --join list."""
         peers = [f"127.0.0.1:{free_port()}" for _ in names]
         each = [{"region": name, "peer": peer} for name, peer in zip(names, peers, strict=True)]
-        return settle(self.start_together(*({**own, **options, "join": " ".join(peers)} for own in each)))
+        nodes = settle(self.start_together(*({**own, **options, "join": " ".join(peers)} for own in each)))
+        if options.get("mode") == "leaderless":
+            # The member table can be complete before the links that a quorum needs are up.
+            wait_linked(nodes)
+        return nodes
 
 
 @pytest.fixture
