@@ -1,8 +1,12 @@
 //! P19: a forwarded write ends in `-UNKNOWN` only within the guarantee's limits. [`super::honest_errors`] checks that
 //! none runs twice.
 
+use trefoil_clock::Lsn;
+use trefoil_log::verify;
+use trefoil_replica::data_dir::stream;
+
 use super::Checker;
-use crate::world::{Host, Micros, SECOND};
+use crate::world::{Host, Machine, Micros, SECOND, World};
 
 /// The default `leader-wait`, less the drift of a clock.
 const LEADER_WAIT: Micros = 4_800_000;
@@ -12,29 +16,58 @@ const FIRST_MARK: Micros = 2 * SECOND;
 const CLOCK_SETTLES: Micros = 10 * SECOND;
 
 impl Checker {
-    /// Checks the error for a write that has waited from `sent_at` until `now`.
+    /// Checks the error for a write that has waited from `sent_at` until now.
     pub(crate) fn check_unknown(
         &mut self,
+        world: &World,
         host: Host,
-        (sent_at, now): (Micros, Micros),
+        sent_at: Micros,
         error: &str,
     ) {
-        let promises = &self.promises;
+        let (promises, now) = (&self.promises, world.now);
         if !error.contains("forwarded command") || !promises.is_managed || promises.has_quorums {
             return;
         }
+        self.coverage.note("forwarded UNKNOWN: checked");
         let has_stepped = promises.clock_stepped_at.is_some_and(|at| now < at + CLOCK_SETTLES);
         let is_excused = (error.contains("leader-wait")
             && (now >= sent_at + LEADER_WAIT || has_stepped))
             || sent_at < promises.below_level_at + FIRST_MARK
-            || error.contains("left the log")
-            || error.contains("not in the log")
             || (error.contains("another region or shard")
                 && (promises.is_merging || promises.is_sharded)
                 && !promises.is_always_strict)
             || (error.contains("another cluster") && promises.is_forced);
-        if !is_excused {
+        if missing_record(error).is_some_and(|lsn| self.is_trimmed(world, host, sent_at, lsn)) {
+            self.coverage.note("forwarded UNKNOWN: excused, the log was trimmed");
+        } else if is_excused {
+            self.coverage.note("forwarded UNKNOWN: excused by another limit of P19");
+        } else {
             self.fail("P19", format!("n{host} answers: {error}"));
         }
     }
+
+    /// Whether a leader that `host` can have asked since `sent_at` no longer has a record.
+    fn is_trimmed(&self, world: &World, host: Host, sent_at: Micros, lsn: Lsn) -> bool {
+        self.nodes.iter().zip(&world.machines).any(|(node, machine)| {
+            (self.promises.is_sharded || node.group == self.nodes[host].group)
+                && node.led_at >= Some(sent_at)
+                && log_starts_after(machine, lsn)
+        })
+    }
+}
+
+/// The first record that an error claims to be missing from the log.
+fn missing_record(error: &str) -> Option<Lsn> {
+    let (after, _) = error.split_once("the records after ")?.1.split_once(' ')?;
+    Some(Lsn(after.parse().ok()?).next())
+}
+
+fn log_starts_after(machine: &Machine, lsn: Lsn) -> bool {
+    // The log gives up a segment before the sync thread removes its file.
+    let written = machine.node().and_then(|node| node.log.written_end());
+    written.is_some_and(|written| written.floor.oldest > lsn)
+        || verify(&machine.disk, None).is_ok_and(|report| {
+            let mut ranges = report.tally.segments.iter().filter_map(|it| it.range(stream()));
+            ranges.all(|range| range.first > lsn)
+        })
 }

@@ -26,6 +26,8 @@ pub(super) struct Write {
     pub(super) record: Option<(EpochId, Lsn)>,
     /// An upper bound of its LSN.
     pub(super) lsn_max: Lsn,
+    /// The epoch and `lsn_max` of each earlier run. A forwarded write runs again if its record was lost.
+    pub(super) earlier_records: Vec<(EpochId, Lsn)>,
     pub(super) outcome: Outcome,
     /// It was counted against `max-loss`.
     pub(super) is_written_off: bool,
@@ -50,6 +52,7 @@ pub(crate) struct Read {
     pub(crate) key: usize,
     /// It must show the writes that were acknowledged before this time.
     pub(crate) fresh_as_of: Option<Micros>,
+    pub(crate) ended_at: Micros,
     pub(crate) is_bounded: bool,
     /// The name of the guarantee that a stale reply breaks.
     pub(crate) guarantee: &'static str,
@@ -72,6 +75,7 @@ impl History {
             keys,
             record: None,
             lsn_max: Lsn::ZERO,
+            earlier_records: Vec::new(),
             outcome: Outcome::Unknown,
             is_written_off: false,
         });

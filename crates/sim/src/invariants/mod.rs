@@ -16,6 +16,7 @@ mod fresh_reads;
 mod history;
 mod honest_errors;
 mod honest_health;
+mod losses;
 mod lost_is_archived;
 mod no_uncommitted_reads;
 mod observe;
@@ -30,7 +31,7 @@ use std::collections::BTreeSet;
 
 use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
-use crate::world::{Host, Micros, World};
+use crate::world::{Coverage, Host, Micros, World};
 pub(crate) use changes_feed::{Mirror, client_keys};
 pub(crate) use conditional::{LOCK, QUEUE, Races};
 pub(crate) use convergence::diverged_key;
@@ -96,8 +97,11 @@ pub(crate) struct Checker {
     pub(crate) promises: Promises,
     pub(crate) history: History,
     pub(crate) races: Races,
+    /// How many operations the checkers have checked, and how many of those they have excused.
+    pub(crate) coverage: Coverage,
     nodes: Vec<observe::Observed>,
     epochs: observe::Epochs,
+    promotions: Vec<losses::Promotion>,
     digests: state_is_history::Digests,
     pub(crate) agreed: agreement::Agreed,
     leaders: one_leader::Leaders,

@@ -8,7 +8,7 @@ use trefoil_replication::single_leader::AckPolicy;
 
 use super::Checker;
 use super::history::{KEYS, WriteId, walk_back};
-use crate::world::{Host, Thread, World};
+use crate::world::{Host, Micros, Thread, World};
 
 /// An epoch and its leader. Under REPLICAOF, two nodes can lead in epochs of the same number.
 pub(super) type EpochId = (Epoch, NodeId);
@@ -49,6 +49,9 @@ pub(super) struct Observed {
     version: Option<u64>,
     pub(super) epochs: EpochTable,
     pub(super) leading: Option<Leading>,
+    /// The machine's shard or region, and when it last led. Both are kept across restarts.
+    pub(super) group: Option<ShardId>,
+    pub(super) led_at: Option<Micros>,
     logged: (Lsn, Lsn),
     /// The record at which the data was last compared.
     pub(super) compared: Option<Lsn>,
@@ -94,7 +97,9 @@ impl Checker {
         self.nodes.resize_with(world.machines.len(), Observed::default);
         if self.nodes[host].starts != machine.starts {
             self.check_recovered(host, &node);
-            self.nodes[host] = Observed { starts: machine.starts, ..Observed::default() };
+            let Observed { group, led_at, .. } = self.nodes[host];
+            self.nodes[host] =
+                Observed { starts: machine.starts, group, led_at, ..Observed::default() };
         }
         if !node.feature_level.allows(FeatureLevel::SUPPORTED) {
             self.promises.below_level_at = world.now;
@@ -130,6 +135,8 @@ impl Checker {
         }
         let last = observed.epochs.last().filter(|_| replication.is_leading());
         let epoch = last.map(|entry| (entry.epoch, entry.leader));
+        observed.group = Some(group_of(node));
+        observed.led_at = epoch.map(|_| world.now).or(observed.led_at);
         if epoch == observed.leading.map(|leading| leading.epoch) {
             return;
         }
@@ -144,6 +151,7 @@ impl Checker {
         });
         if let Some(epoch) = epoch {
             self.epochs.entry(epoch).or_default().shard = Some(group_of(node));
+            self.on_promotion(world.now, node, epoch);
             self.check_new_leader(world, host, epoch);
             self.check_loss(world, host, node);
             self.observe_commit(host, &world.machines[host], node);
@@ -171,6 +179,8 @@ impl Checker {
                     other.0 > epoch.0 && self.epochs[&other].shard == Some(group_of(node))
                 });
                 if write.record.is_none() || (has_just_run && !is_superseded) {
+                    let earlier = write.record.map(|(epoch, _)| (epoch, write.lsn_max));
+                    write.earlier_records.extend(earlier);
                     (write.record, write.lsn_max) = (Some((epoch, before.next())), last);
                 }
                 // New writes can precede a superseded one.

@@ -212,7 +212,7 @@ impl Client {
                 );
             }
             Request::Append { .. } if code == Some("UNKNOWN") => {
-                checker.check_unknown(host, (self.sent_at, world.now), error);
+                checker.check_unknown(world, host, self.sent_at, error);
             }
             Request::Resume => self.session = Session::default(),
             _ => {}
@@ -260,6 +260,7 @@ impl Client {
                 self.session = self.token.as_ref().map(|(_, session)| *session).unwrap_or_default();
             }
             Request::Token => {
+                checker.on_session_served(&mut self.session, self.connection.as_ref()?.host);
                 self.token =
                     Some((String::from_utf8(reply.as_bytes()?.to_vec()).ok()?, self.session));
             }
@@ -323,6 +324,7 @@ impl Client {
             Level::Linearizable => "P6",
             Level::Quorum => "P14",
         };
-        checker.on_read(Read { host, key, fresh_as_of, is_bounded, guarantee, elements });
+        let ended_at = world.now;
+        checker.on_read(Read { host, key, fresh_as_of, ended_at, is_bounded, guarantee, elements });
     }
 }
