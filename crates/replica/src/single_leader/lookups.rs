@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use trefoil_clock::Lsn;
-use trefoil_log::{Disk, TailReader, WrittenEnd};
+use trefoil_log::{Disk, FrameSeq, TailReader, WrittenEnd};
 
 use crate::Replica;
 use crate::completions::{Lookup, Outcome, for_each_completion};
@@ -18,8 +18,8 @@ const STEP_BYTES: u64 = 4 << 20;
 
 /// One pass over the log.
 pub(super) struct Pass<D: Disk> {
-    /// Created once the log has all the records.
-    reader: Option<TailReader<D>>,
+    /// Created once the log has all the records, and again after each truncation in them, whose frame it is paired with.
+    reader: Option<(TailReader<D>, FrameSeq)>,
     end: Lsn,
     /// By stream, each with its first command of interest.
     lookups: BTreeMap<u64, (Weak<Lookup>, u64, Outcome)>,
@@ -60,17 +60,20 @@ impl<D: Disk> Pass<D> {
         let Some(written) = replica.log.written_end().filter(|it| it.lsn >= self.end) else {
             return Ok(false);
         };
+        let after = self.reader.as_ref().map_or_else(|| self.start(&written), |it| it.0.after());
+        if after == self.end {
+            return Ok(true);
+        }
+        // This node may have truncated its log as a follower, after it logged the commands.
+        let written =
+            written.branch_after(&replica.log.changes_hold.layout().voids, stream(), after);
         let reader = match &mut self.reader {
-            Some(reader) => reader,
-            None => {
-                let after = self.start(&written);
-                if after == self.end {
-                    return Ok(true);
-                }
+            Some((reader, cut_by)) if *cut_by == written.floor.cut_by => reader,
+            _ => {
                 let mut reader =
                     TailReader::new(disk.clone(), replica.replication.identity(), stream());
                 reader.seek(&written, after).map_err(|error| error.to_string())?;
-                self.reader.insert(reader)
+                &mut self.reader.insert((reader, written.floor.cut_by)).0
             }
         };
         let mut is_intact = true;
@@ -93,7 +96,7 @@ impl<D: Disk> Pass<D> {
             if lookup.after >= lookup.end {
                 continue;
             }
-            if lookup.after.next() < written.floor.lsn {
+            if lookup.after.next() < written.floor.oldest {
                 let gone = format!("the records after {} have left the log", lookup.after);
                 _ = lookup.result.set(Err(gone));
             } else {

@@ -12,7 +12,7 @@ use super::Script;
 use crate::rng::Rng;
 use crate::scenario::Topology;
 use crate::scenario::plan::Plan;
-use crate::world::{Connection, Host, MS, words};
+use crate::world::{Connection, Host, MS, Thread, words};
 
 /// The second one computes its key, so it runs behind the exclusive gate.
 const SCRIPTS: [&str; 2] =
@@ -189,4 +189,49 @@ fn counters_notice_a_leader_that_does_not_log_replies() {
         error.contains("got Integer") || error.contains("got Array") || error.contains("got Bulk"),
         "{error}"
     );
+}
+
+#[test]
+fn a_leader_finds_a_reply_that_precedes_a_truncation_of_its_log() {
+    let mut script = Script::new(1);
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks semi-sync:1"), "OK");
+    script.run(1_000);
+    let mut client = script.send(2, "INCR count");
+    assert_eq!(script.reply(1_000, &mut client), "Integer(1)");
+    // The second INCR reaches n1, but its reply does not reach n2. The SET stays on n0.
+    let until = script.cluster.world.now + 200 * MS;
+    script.cluster.world.network.lock().routes[0][2].streams_blocked_until = until;
+    client.send(&[words("INCR count")]);
+    script.run(50);
+    script.stall(2, &Thread::WORKERS, 3_000);
+    script.cluster.world.network.lock().routes[0][1].streams_blocked_until = until;
+    let _writer = script.send(0, "SET diverged 1");
+    script.run(50);
+    (0..100).for_each(|_| _ = script.cluster.world.network.lock().reset_any());
+    script.kill(0);
+    assert_eq!(script.wait_for_successor(1_000, 0), 1);
+    script.start(0);
+    script.wait_for_log(1_000, 0, "archived diverged records");
+    script.run(500);
+    script.call(1, &format!("FAILOVER NOW NODE {}", script.id(0)));
+    assert_eq!(script.wait_for_successor(500, 1), 0);
+    assert_eq!(script.reply(5_000, &mut client), "Integer(2)");
+    let node = script.cluster.world.machines[2].node().expect("it runs");
+    assert_eq!(node.replication.recovered.load(Relaxed), 1);
+}
+
+#[test]
+fn unknown_for_a_missing_log_is_excused_only_if_the_leader_has_trimmed_it() {
+    for (trims, is_excused) in [(0, true), (1, false)] {
+        let mut script = Script::new(1);
+        for _ in 0..4 {
+            assert_eq!(script.call(0, &format!("SET key {}", "x".repeat(100_000))), "OK");
+            script.call(trims, "BGSAVE");
+            script.run(2_000);
+        }
+        let (world, checker) = (&script.cluster.world, &mut script.cluster.checker);
+        let error = "UNKNOWN ... forwarded command ... (the records after 0 have left the log)";
+        checker.check_unknown(world, 2, world.now - 500 * MS, error);
+        assert_eq!(checker.violation().is_none(), is_excused, "n{trims} has trimmed its log");
+    }
 }

@@ -11,7 +11,7 @@ impl Script {
         alerts(&self.cluster.world, asked).into_iter().filter_map(|alert| alert.cause).collect()
     }
 
-    fn stall(&mut self, host: Host, threads: &[Thread], ms: u64) {
+    pub(super) fn stall(&mut self, host: Host, threads: &[Thread], ms: u64) {
         let until = self.cluster.world.now + ms * MS;
         self.cluster.world.machines[host].stall(threads, until);
     }
