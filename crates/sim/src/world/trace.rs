@@ -8,7 +8,7 @@ use super::Micros;
 /// Whether a run keeps the text of its trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
-    /// Only a hash.
+    /// Only a hash of the steps. No line is formatted.
     Hash,
     /// The text as well.
     Text,
@@ -26,20 +26,14 @@ impl Trace {
     }
 
     pub(super) fn add(&mut self, now: Micros, what: fmt::Arguments<'_>) {
-        _ = writeln!(self, "{:>3}.{:06} {what}", now / 1_000_000, now % 1_000_000);
+        if let Some(text) = &mut self.text {
+            _ = writeln!(text, "{:>3}.{:06} {what}", now / 1_000_000, now % 1_000_000);
+        }
     }
 
-    /// Adds a number to the hash alone.
+    /// Adds a number to the hash.
     pub(super) fn mix(&mut self, number: u64) {
         self.hash = (self.hash ^ number).wrapping_mul(0x0000_0100_0000_01b3);
-    }
-}
-
-impl Write for Trace {
-    fn write_str(&mut self, piece: &str) -> fmt::Result {
-        piece.bytes().for_each(|byte| self.mix(byte.into()));
-        self.text.iter_mut().for_each(|text| text.push_str(piece));
-        Ok(())
     }
 }
 
