@@ -10,6 +10,7 @@ use trefoil_replica::recovery::{Report, StartError};
 
 use crate::life::{Life, Setting, WORKERS};
 use crate::model::{Model, State, Transaction};
+use crate::panics;
 use crate::rng::Rng;
 
 /// A defect that is built in, to see that the checkers find it.
@@ -112,6 +113,14 @@ struct Bounds {
 /// # Errors
 /// A promise was broken.
 pub fn run(seed: u64, sabotage: Sabotage) -> Result<Coverage, Failure> {
+    panics::catch(|| simulate(seed, sabotage)).map_err(|what| Failure {
+        seed,
+        mode: "durability",
+        what,
+    })?
+}
+
+fn simulate(seed: u64, sabotage: Sabotage) -> Result<Coverage, Failure> {
     let mut rng = Rng::new(seed);
     let fsync = [Fsync::Always, Fsync::Everysec, Fsync::No][rng.below(3) as usize];
     let mut world = World {

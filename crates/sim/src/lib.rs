@@ -14,10 +14,15 @@ pub mod durability;
 mod invariants;
 mod life;
 mod model;
+mod panics;
 pub mod regions;
 mod rng;
 mod scenario;
 mod world;
+
+// Declared here so that the tests use the server's allocator too. It is much faster than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub use rng::Rng;
 pub use scenario::{Outcome, Topology, run, scale};

@@ -15,9 +15,6 @@ use trefoil_clock::defect::Defect;
 use trefoil_sim::durability::{self, Failure, Sabotage};
 use trefoil_sim::{Coverage, Keep, Topology, regions, scale};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// The simulated time that `--scale` measures. It includes one of the Raft leader's periodic commits.
 const SCALE_SECONDS: u32 = 10;
 

@@ -24,6 +24,7 @@ use trefoil_replica::multi_leader::Delivery;
 use crate::data::Line;
 use crate::durability::Failure;
 use crate::life::{Place, line};
+use crate::panics;
 use crate::rng::Rng;
 use checks::Ledger;
 use documents::Editors;
@@ -124,7 +125,7 @@ struct World {
 pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
     defect.plant();
     let mut world = draw_world(seed, defect);
-    world.go()?;
+    panics::catch(|| world.go()).map_err(|what| Failure { seed, mode: "merges", what })??;
     Ok(world.met)
 }
 

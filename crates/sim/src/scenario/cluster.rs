@@ -1,6 +1,7 @@
 //! The cluster of a run: the world, the checker that watches it, and the supervisor that restarts its processes.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::Ipv4Addr;
 
 use trefoil_clock::{NodeId, ShardId};
@@ -175,16 +176,20 @@ impl Cluster {
         });
     }
 
-    /// Handles a process that has ended by itself. It needs a reason to fail.
+    /// Handles a process that has ended by itself. An injected fault must explain its error.
     pub(super) fn on_exit(&mut self, host: Host, exit: &Exit) {
         let machine = &self.world.machines[host];
         let has_failed_sync =
             machine.disk_faults.fail_sync.is_some_and(|at| at <= machine.disk.syncs_done());
-        let is_disk_faulty = machine.is_cut_off() || machine.disk_faults.capacity_bytes.is_some();
+        let disk_full = io::Error::from(io::ErrorKind::StorageFull).to_string();
         match exit {
             _ if has_failed_sync => self.power_off(host),
             Exit::Stopped => self.kill(host),
-            Exit::Failed(_) if is_disk_faulty => self.kill(host),
+            Exit::Failed(_) if machine.is_cut_off() => self.kill(host),
+            Exit::Failed(error) if error.contains(&disk_full) => {
+                self.note("exits on a full disk", host);
+                self.kill(host);
+            }
             Exit::Failed(error) if error.contains("removed") && host + 1 == self.plan.nodes => {
                 self.kill(host);
             }
@@ -192,10 +197,11 @@ impl Cluster {
                 self.note("old members fenced", host);
                 self.replace_disk(host, FaultDisk::new());
             }
-            Exit::Failed(_)
-                if self
-                    .node_id(host)
-                    .is_some_and(|it| self.checker.promises.restored.contains(&it)) =>
+            Exit::Failed(error)
+                if error.contains("with an empty directory")
+                    && self
+                        .node_id(host)
+                        .is_some_and(|it| self.checker.promises.restored.contains(&it)) =>
             {
                 self.replace_disk(host, FaultDisk::new());
             }

@@ -12,11 +12,10 @@ pub mod scale;
 mod script;
 mod workload;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use trefoil_clock::defect::{Defect, plant};
 
 use crate::invariants::status;
+use crate::panics;
 use crate::rng::Rng;
 use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, World};
 use client::Client;
@@ -98,16 +97,13 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
         run.consumers = Consumer::all(seed, &run.cluster.plan);
     }
     plant(defect);
-    let result = catch_unwind(AssertUnwindSafe(|| run.run()));
+    let result = panics::catch(|| run.run());
     plant(None);
-    let Cluster { world, mut checker, .. } = run.cluster;
-    if let Err(panic) = result {
-        let text = panic
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or(panic.downcast_ref::<&str>().copied());
-        checker.fail("assertion", text.unwrap_or_default());
+    let Cluster { mut world, mut checker, .. } = run.cluster;
+    if let Err(text) = result {
+        checker.fail("panic", text);
     }
+    world.coverage.add(&checker.coverage);
     let violation = checker.violation().map(|text| format!("{text} (at {} µs)", world.now));
     Outcome {
         violation,

@@ -78,6 +78,7 @@ fn run_for(cluster: &mut Cluster, duration: Micros) -> Duration {
         match cluster.world.step(end) {
             Happening::Ran(host, Thread::Control) => busy[host] += begun.elapsed(),
             Happening::Timeout => return busy.into_iter().max().unwrap_or_default(),
+            Happening::Exited(host, exit) => panic!("n{host} exits: {exit:?}"),
             _ => {}
         }
     }

@@ -36,7 +36,7 @@ impl Connection {
     /// The next reply, if it has arrived.
     ///
     /// # Panics
-    /// If the node has sent malformed RESP.
+    /// If the node has sent malformed RESP or reports an internal error.
     pub(crate) fn receive(&mut self) -> Result<Option<Value>, Closed> {
         let mut room = [0; 4_096];
         let has_ended = loop {
@@ -48,12 +48,23 @@ impl Connection {
         };
         match decode(&self.input).expect("a node sends valid RESP") {
             Some((reply, length)) => {
+                assert_no_internal_error(self.host, &reply);
                 self.input.drain(..length);
                 Ok(Some(reply))
             }
             None if has_ended => Err(Closed),
             None => Ok(None),
         }
+    }
+}
+
+fn assert_no_internal_error(host: Host, reply: &Value) {
+    if let Value::Error(text) = reply {
+        let text = String::from_utf8_lossy(text);
+        assert!(!text.contains("internal error"), "n{host} answers: {text}");
+    }
+    for element in reply.as_elements().unwrap_or_default() {
+        assert_no_internal_error(host, element);
     }
 }
 

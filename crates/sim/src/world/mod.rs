@@ -28,6 +28,7 @@ use std::sync::Arc;
 use trefoil_config::settings::Fsync;
 use trefoil_replica::control::storage::StorageJob;
 
+use crate::panics;
 use crate::rng::Rng;
 pub(crate) use address::{CLIENT_PORT, ip_of, peer_address};
 pub(crate) use agenda::{MS, Micros, NEVER, SECOND};
@@ -79,6 +80,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(mut rng: Rng, keep: Keep) -> World {
         logs::install();
+        panics::watch();
         World {
             now: 0,
             network: Network::new(rng.roll()),
@@ -144,6 +146,7 @@ impl World {
     /// Schedules what follows a step of a thread.
     fn finish_step(&mut self, host: Host, thread: Thread, result: Result<Option<u64>, Exit>) {
         self.collect_logs(host);
+        panics::assert_none();
         let (now, clock) = (self.now, self.machines[host].clock);
         match result {
             Ok(next_ms) => {
@@ -218,6 +221,11 @@ impl World {
     fn collect_logs(&mut self, host: Host) {
         for line in logs::take() {
             self.trace(format_args!("n{host}: {line}"));
+            if line.starts_with("stopping;")
+                && let Some(process) = &mut self.machines[host].process
+            {
+                process.exit = Some(Exit::Failed(line.clone()));
+            }
             self.happened.push_back(Happening::Logged(host, line));
         }
     }
@@ -310,7 +318,8 @@ impl World {
 
     /// Sends SIGTERM.
     pub(crate) fn terminate(&mut self, host: Host) {
-        if self.machines[host].process.is_some() {
+        if let Some(process) = &mut self.machines[host].process {
+            process.exit.get_or_insert(Exit::Stopped);
             self.wake(host, Thread::Main);
         }
     }

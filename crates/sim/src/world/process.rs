@@ -48,6 +48,7 @@ const PIECES_PER_STEP: usize = 256;
 /// Why a process has ended by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Exit {
+    /// It has shut down after SIGTERM.
     Stopped,
     Failed(String),
 }
@@ -71,6 +72,8 @@ pub(super) struct Process {
     mailboxes: Arc<Mailboxes>,
     pub(super) wakeups: Wakeups,
     phase: Phase,
+    /// The reason for the shutdown in progress.
+    pub(super) exit: Option<Exit>,
     workers: Vec<WorkerThread>,
     pub(super) writes_inline: Rc<Cell<bool>>,
     log: Rc<RefCell<LogWriter>>,
@@ -114,7 +117,7 @@ impl Process {
             Thread::Main => self.run_shutdown(now_ms),
             _ if is_stopping => None,
             Thread::Applier => self.applier.step().map(|_| None).map_err(failed)?,
-            Thread::Peers => self.run_peers(now_ms),
+            Thread::Peers => self.run_peers(now_ms)?,
             Thread::Control => Some(self.run_control(now_ms)?),
             Thread::FeatureLevel => Some(self.run_level_poller(now_ms)),
             Thread::Slots => self.run_slots(),
@@ -138,7 +141,7 @@ impl Process {
             return Err(failed(failure));
         }
         if log.is_stopped {
-            return Err(Exit::Stopped);
+            return Err(self.exit.take().unwrap_or_else(|| failed("it stopped without SIGTERM")));
         }
         let wake_if = |is_due: bool, thread| is_due.then(|| self.wakeups.wake(thread));
         wake_if(self.node.log.has_work(), Thread::Log);
@@ -165,7 +168,7 @@ impl Process {
         self.worker(thread).filter(|_| has_started)?.step(now_ms)
     }
 
-    fn run_peers(&mut self, now_ms: u64) -> Option<u64> {
+    fn run_peers(&mut self, now_ms: u64) -> Result<Option<u64>, Exit> {
         if self.links.is_none()
             && let Phase::Starting(create) = std::mem::replace(&mut self.phase, Phase::Serving)
         {
@@ -176,10 +179,10 @@ impl Process {
             }
             if let Some(merging) = &mut self.merging {
                 // Clients need the member table.
-                _ = merging.run_membership(&self.node, now_ms);
+                merging.run_membership(&self.node, now_ms)?;
             }
         }
-        self.links.as_mut()?.step(now_ms, &self.network, self.host)
+        Ok(self.links.as_mut().and_then(|links| links.step(now_ms, &self.network, self.host)))
     }
 
     fn run_control(&mut self, now_ms: u64) -> Result<u64, Exit> {

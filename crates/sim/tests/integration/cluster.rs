@@ -5,22 +5,17 @@ use trefoil_sim::{Coverage, Keep, Topology, run, scale};
 
 use crate::sweep;
 
-/// Seeds that are run first, because they have an event that only one of several hundred has.
-const RARE_SEEDS: [(Topology, u64); 2] = [(Topology::Manual, 163), (Topology::Manual, 439)];
-
 /// Runs at least `least` seeds, and more until each kind of fault and event has occurred.
 fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let (mut coverage, least) = (Coverage::default(), sweep::seeds(least));
     let missing =
         |coverage: &Coverage| kinds.concat().into_iter().find(|kind| coverage.count(kind) == 0);
-    let rare = RARE_SEEDS.into_iter().filter(|(of, _)| *of == topology).map(|(_, seed)| seed);
-    let runs_min = rare.clone().count() as u64 + least;
-    for (runs, seed) in (1..).zip(rare.chain(1..least + 1_000)) {
+    for seed in 1..least + 1_000 {
         let outcome = run(topology, seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "{topology:?}, seed {seed}");
         coverage.add(&outcome.coverage);
-        if runs >= runs_min && missing(&coverage).is_none() {
-            return;
+        if seed >= least && missing(&coverage).is_none() {
+            return println!("{topology:?}, {seed} seeds:\n{coverage}");
         }
     }
     panic!("no run had {:?}:\n{coverage}", missing(&coverage));
@@ -79,7 +74,6 @@ fn a_replicaof_group_keeps_its_guarantees() {
         "recoveries of crashed leaders",
         "followers lost",
         "kill -9 during a full sync",
-        "kill -9 during a truncation",
     ];
     check_seeds(Topology::Manual, 60, &[COMMON, &kinds]);
 }
@@ -157,12 +151,6 @@ fn quorums_hold_through_membership_changes() {
             FEED_MOVES,
         ],
     );
-}
-
-#[test]
-fn a_node_without_data_does_not_reject_a_cursor_as_foreign() {
-    // A consumer asks a witness, which has a cluster id of its own.
-    assert_eq!(run(Topology::Managed, 31, None, Keep::Hash).violation, None);
 }
 
 #[test]

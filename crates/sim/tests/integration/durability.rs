@@ -20,7 +20,8 @@ fn every_seed_keeps_what_each_fsync_policy_promises() {
 }
 
 fn finds(sabotage: Sabotage) -> bool {
-    (0..100).any(|seed| run(seed, sabotage).is_err())
+    let failure = (0..100).find_map(|seed| run(seed, sabotage).err());
+    failure.is_some_and(|failure| !failure.what.starts_with("panicked"))
 }
 
 #[test]

@@ -59,7 +59,8 @@ fn every_defect_is_found() {
         let searches = Defect::ALL.map(|defect| (defect, scope.spawn(move || find(defect))));
         for (defect, search) in searches {
             let found = search.join().expect("it does not panic");
-            assert!(found.is_some(), "{defect:?} is not found");
+            let failure = found.unwrap_or_else(|| panic!("{defect:?} is not found"));
+            assert!(!failure.what.starts_with("panicked"), "{defect:?}: {failure}");
         }
     });
 }

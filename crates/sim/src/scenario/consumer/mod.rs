@@ -105,6 +105,14 @@ impl Consumer {
         Some(format!("P22: consumer {number} does not catch up ({last_error:?}) from {cursor:?}"))
     }
 
+    /// Reads once from a given node. Returns the error, if it is one that the consumer would retry.
+    #[cfg(test)]
+    pub(super) fn read_from(&mut self, cluster: &mut Cluster, host: Host) -> Option<&FeedError> {
+        self.host = host;
+        self.read(cluster, Query::default().count);
+        self.last_error.as_ref()
+    }
+
     /// Sends one CHANGES READ. If it succeeds, returns the nodes whose logs were read.
     fn read(&mut self, cluster: &mut Cluster, count: usize) -> Option<Vec<Host>> {
         let (world, host) = (&cluster.world, self.host);

@@ -1,4 +1,4 @@
-//! The changes feed, when the source of a migration loses the end of its log.
+//! The changes feed on a witness, and when the source of a migration loses the end of its log.
 
 use trefoil_clock::ShardId;
 use trefoil_store::slot::slot_of;
@@ -57,4 +57,16 @@ fn writes_that_only_the_target_of_a_migration_still_has_are_a_gap() {
 fn a_migration_that_a_failover_aborts_is_no_gap() {
     let is_sealed = |it: &Script| target_slots(it).is_some_and(|(owned, held)| held > owned);
     assert_eq!(lose_the_log_of_a_source(is_sealed), 0);
+}
+
+#[test]
+fn a_witness_does_not_reject_a_cursor_as_foreign() {
+    let mut script = Script::with_witness(1, Some(2));
+    assert_eq!(script.call(0, "SET string value"), "OK");
+    let mut consumer = Consumer::all(1, &script.cluster.plan).remove(0);
+    assert_eq!(consumer.catch_up(&mut script.cluster), None);
+    // The witness has a cluster id of its own.
+    let error = consumer.read_from(&mut script.cluster, 2);
+    assert_eq!(script.cluster.checker.violation(), None);
+    assert!(error.is_some_and(|error| error.is_transient()), "{error:?}");
 }

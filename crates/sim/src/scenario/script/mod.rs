@@ -1,11 +1,13 @@
 //! Scripted runs: a test decides each fault and command, and the checkers watch as in a random run.
 
 mod changes_feed;
+mod crashes;
 mod failover;
 mod forwarding;
 mod partial;
 mod placement;
 mod recovery;
+mod replicaof;
 
 use trefoil_clock::{NodeId, ShardId};
 use trefoil_cluster::control::ControlOptions;
@@ -14,13 +16,15 @@ use super::Topology;
 use super::cluster::Cluster;
 use super::plan::Plan;
 use crate::rng::Rng;
-use crate::world::{Connection, Happening, Host, Keep, MS, NEVER, Thread, World, words};
+use crate::world::{Connection, Exit, Happening, Host, Keep, MS, NEVER, Thread, World, words};
 
 /// A cluster of three nodes with the default timers. Nothing restarts unless the test says so.
 struct Script {
     cluster: Cluster,
     /// The log messages and exit errors since the cluster has formed.
     logged: Vec<(Host, String)>,
+    /// A part of the error with which a node may exit. Any other failure fails the test.
+    expected_exit: Option<&'static str>,
 }
 
 impl Script {
@@ -52,7 +56,7 @@ impl Script {
         for machine in &mut cluster.world.machines {
             machine.config.control = ControlOptions::default();
         }
-        let mut script = Script { cluster, logged: Vec::new() };
+        let mut script = Script { cluster, logged: Vec::new(), expected_exit: None };
         script.wait(10_000, |it| it.cluster.complaint().is_none());
         // The Raft leadership moves away from the shard's leader.
         script.run(10_000);
@@ -68,9 +72,16 @@ impl Script {
             match cluster.world.step(cluster.start_at.iter().copied().fold(end, u64::min)) {
                 Happening::Ran(host, thread) => {
                     cluster.checker.on_step(&mut cluster.world, host, thread);
+                    if cluster.world.machines[host].is_cut_off() {
+                        self.kill(host);
+                    }
                 }
                 Happening::Logged(host, message) => self.logged.push((host, message)),
                 Happening::Exited(host, exit) => {
+                    if let Exit::Failed(error) = &exit {
+                        let is_expected = self.expected_exit.is_some_and(|it| error.contains(it));
+                        assert!(is_expected, "n{host} exits unexpectedly: {error}");
+                    }
                     self.logged.push((host, format!("{exit:?}")));
                     self.kill(host);
                 }

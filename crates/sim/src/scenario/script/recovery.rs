@@ -37,6 +37,7 @@ fn a_recovered_follower_leads_and_fences_the_old_majority() {
     script.run(100);
     (0..3).for_each(|host| script.kill(host));
     script.cluster.checker.promises.is_forced = true;
+    script.expected_exit = Some("this node is fenced");
     recover_cluster(&script.cluster.world.machines[2].disk, 1, |_| true).expect("a data node");
     (0..3).for_each(|host| script.start(host));
     for old in [0, 1] {

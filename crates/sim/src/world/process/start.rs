@@ -101,6 +101,7 @@ pub(in crate::world) fn start(
         phase: Phase::Starting(Box::new(move |now_ms| {
             Peers::new(for_peers, disk, peers, (role, members), now_ms)
         })),
+        exit: None,
         workers: (0..config.workers).map(worker).collect(),
         writes_inline: surroundings.writes_log,
         log: surroundings.log,

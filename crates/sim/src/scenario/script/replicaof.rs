@@ -1,0 +1,74 @@
+//! A REPLICAOF group in which the operator promotes a follower, and then points it back at the old leader.
+
+use trefoil_log::{Disk as _, list_diverged};
+
+use super::Script;
+use crate::rng::Rng;
+use crate::scenario::Topology;
+use crate::scenario::consumer::Consumer;
+use crate::scenario::plan::Plan;
+use crate::world::{CLIENT_PORT, MS, ip_of};
+
+/// Two nodes that both lead. n1 has the newer epoch, and a write that n0 lacks.
+fn diverged() -> Script {
+    let mut rng = Rng::new(1);
+    let drawn = Plan::draw(Topology::Manual, &mut rng);
+    let plan = Plan { nodes: 2, shard_size: 2, far_from: 2, restart_after: MS, ..drawn };
+    let mut script = Script::of(plan, rng);
+    script.cluster.checker.promises.keeps_commits = false;
+    for host in 0..2 {
+        assert_eq!(script.call(host, "KEYSPACE ALTER default acks async"), "OK");
+    }
+    assert_eq!(script.call(0, "SET string kept"), "OK");
+    script.run(100);
+    assert_eq!(script.call(1, "REPLICAOF NO ONE"), "OK");
+    assert_eq!(script.call(1, "SET string abandoned"), "OK");
+    script
+}
+
+fn follow_old_leader() -> String {
+    format!("REPLICAOF {} {CLIENT_PORT}", ip_of(0))
+}
+
+fn has_converged(script: &Script) -> bool {
+    script.cluster.complaint().is_none() && script.cluster.laggard().is_none()
+}
+
+#[test]
+fn a_cursor_and_a_token_of_an_abandoned_epoch_get_lostbranch() {
+    let mut script = diverged();
+    let mut consumer = Consumer::all(1, &script.cluster.plan).remove(0);
+    assert_eq!(consumer.read_from(&mut script.cluster, 1), None);
+    let token = script.call(1, "SESSION TOKEN");
+    assert_eq!(script.call(1, &follow_old_leader()), "OK");
+    script.wait(15_000, has_converged);
+
+    assert_eq!(consumer.catch_up(&mut script.cluster), None);
+    assert_eq!(script.cluster.world.coverage.count("feed: restarts after LOSTBRANCH"), 1);
+    let reply = script.call(0, &format!("SESSION RESUME {token}"));
+    assert!(reply.starts_with("LOSTBRANCH"), "{reply}");
+}
+
+#[test]
+fn a_truncation_survives_a_crash_after_each_disk_operation() {
+    for operations in 1.. {
+        let mut script = diverged();
+        let _connection = script.send(1, &follow_old_leader());
+        script.wait_for_log(15_000, 1, "archiving and truncating");
+        let machine = &mut script.cluster.world.machines[1];
+        let last = machine.disk.changes_done() + operations;
+        machine.plan_disk(|faults| faults.power_off_after = Some(last));
+        script.wait(15_000, |it| !it.cluster.is_running(1) || has_converged(it));
+        if script.cluster.is_running(1) {
+            return assert!(operations > 5, "the truncation took only {operations} operations");
+        }
+        script.start(1);
+        script.wait(15_000, has_converged);
+        assert_eq!(script.call(1, "GET string"), "kept");
+        let disk = &script.cluster.world.machines[1].disk;
+        let archives = list_diverged(disk).expect("a healthy disk");
+        let mut contents = archives.iter().filter_map(|archive| disk.contents(&archive.name));
+        let is_archived = contents.any(|it| String::from_utf8_lossy(&it).contains("abandoned"));
+        assert!(is_archived, "after {operations} operations: {:?}", disk.list());
+    }
+}
