@@ -221,12 +221,12 @@ detects! {
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 199, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 84, ["P3/P4", "P9"];
     detects_an_election_that_ignores_zones: Zones, ZonesCounted, 69, ["P3/P4"];
-    detects_a_commit_before_the_barrier: Managed, NoBarrier, 3, ["P9: barrier"];
+    detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 3, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 2, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 113, ["P5: max-loss"];
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 8, ["honest errors"];
-    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 3, ["P22: lost"];
+    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 9, ["P22: lost"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 24, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 11, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
