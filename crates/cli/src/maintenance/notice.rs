@@ -7,7 +7,7 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::drain::{move_leadership, undo};
 use super::steps::{self, ask};
@@ -44,7 +44,14 @@ fn announce(home: &Target, survey: &Survey, ids: &[String], grace: u32) -> Resul
         return Ok(());
     }
     for id in &running {
-        ask(home, survey, id, &["REPLICATION", "DRAIN", "NOTICE"])?;
+        if let Err(error) = ask(home, survey, id, &["REPLICATION", "DRAIN", "NOTICE"]) {
+            // A removal that an interrupted run began can end now, which closes the connection.
+            steps::checked(home, |latest| {
+                ensure!(!latest.is_running_member(id), "{error:#}");
+                Ok(())
+            })?;
+            continue;
+        }
         say(&format!("{} now fails /readyz, and has left service discovery.", survey.label(id)));
     }
     // A load balancer that checks /primary needs a ready leader during the wait.
