@@ -184,10 +184,10 @@ impl Survey {
     pub fn step(&mut self, now_ms: u64, roster: Roster, stored: Levels) -> Levels {
         (self.now_ms, self.roster) = (now_ms, roster);
         let mut reports = std::mem::take(&mut self.reports);
-        reports.retain(|_, Received { report, at_ms, .. }| {
-            let is_present =
-                self.relation(report).is_some_and(|it| it != Relation::DetachedFollower);
-            is_present && now_ms.saturating_sub(*at_ms) <= FRESH_MS
+        reports.retain(|_, received| match self.relation(&received.report) {
+            None | Some(Relation::DetachedFollower) => false,
+            Some(Relation::Follower) => self.is_current(&self.sighting_of(received)),
+            Some(_) => now_ms.saturating_sub(received.at_ms) <= FRESH_MS,
         });
         self.reports = reports;
         let mut levels = self.copy_levels(stored);
@@ -269,6 +269,13 @@ impl Survey {
         listed.or(former).filter(|_| report.node != self.node)
     }
 
+    /// An older follower stops reporting once it is at its own level. Its last report stays true
+    /// until it is upgraded, because it can no longer be rolled back.
+    fn is_current(&self, sighting: &Sighting) -> bool {
+        let Sighting { supported, required, age_ms } = *sighting;
+        age_ms <= FRESH_MS || (supported < self.supported && required == supported)
+    }
+
     fn sighting_of(&self, Received { report, at_ms, .. }: &Received) -> Sighting {
         let age_ms = self.now_ms.saturating_sub(*at_ms);
         Sighting { supported: report.supported, required: report.levels.required, age_ms }
@@ -298,7 +305,7 @@ impl Survey {
                     age_ms: it.age_ms.saturating_add(sighting.age_ms),
                     ..it
                 };
-                let relayed = member.sighting.map(aged).filter(|it| it.age_ms <= FRESH_MS);
+                let relayed = member.sighting.map(aged).filter(|it| self.is_current(it));
                 add(Member::Node(member.node), &member.address, relayed);
             }
         }

@@ -177,6 +177,23 @@ fn any_one_old_or_stopped_member_keeps_all_others_free_to_roll_back() {
 }
 
 #[test]
+fn an_old_follower_that_stops_reporting_is_still_listed_with_its_release() {
+    let (mut world, newest) = (World::new(Kind::Replicaof, 1), FeatureLevel::V0_4);
+    (0..6).for_each(|index| world.start(index, if index == 5 { NEW } else { newest }));
+    world.run(3_000);
+    world.nodes[5].survey = None;
+    world.run(2 * FRESH_MS);
+    assert!(world.is_at(NEW));
+    for survey in world.nodes.iter().filter_map(|node| node.survey.as_ref()) {
+        let releases = survey.holdouts(newest).into_iter().map(|it| it.supported);
+        assert_eq!(Vec::from_iter(releases), [Some(NEW)]);
+    }
+    world.start(5, newest);
+    world.run(3_000);
+    assert!(world.is_at(newest));
+}
+
+#[test]
 fn the_level_rises_over_slow_links() {
     for (kind, poll_ms) in KINDS.into_iter().flat_map(|it| [(it, 3_000), (it, 8_000), (it, 12_000)])
     {
