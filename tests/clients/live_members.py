@@ -10,7 +10,7 @@ import pytest
 import redis
 from clusters import Node, until
 from conftest import binary, command_line, free_port
-from founding import CHANGE_SECONDS, start_together
+from founding import CHANGE_SECONDS, start_together, wait_linked
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 

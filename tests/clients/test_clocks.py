@@ -13,7 +13,7 @@ from live_members import settle, trefoil
 from peer_network import formed
 from status_api import metric
 
-pytestmark = [pytest.mark.trefoil, pytest.mark.needs("faketime")]
+pytestmark = [pytest.mark.trefoil, pytest.mark.timing, pytest.mark.needs("faketime")]
 
 HOUR = 3600
 YEAR = 365 * 24 * HOUR

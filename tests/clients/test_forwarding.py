@@ -14,14 +14,14 @@ from conftest import command_line, free_port
 from deployments import call, deploy, send, wait_ready
 from raw_resp import RawConnection
 
-pytestmark = pytest.mark.trefoil
+pytestmark = [pytest.mark.trefoil, pytest.mark.timing]
 
 OK = b"+OK\r\n"
 
 
 @pytest.fixture(scope="module")
 def sharded(tmp_path_factory):
-    with deploy("sharded", tmp_path_factory.mktemp("sharded"), forward_timeout=30_000) as world:
+    with deploy("sharded", tmp_path_factory.mktemp("sharded"), forward_timeout=30_000, ack_timeout=30_000) as world:
         yield world
 
 

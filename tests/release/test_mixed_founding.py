@@ -1,0 +1,55 @@
+"""A cluster that is founded with an older member stays at that member's level, and proxies of both releases work."""
+
+import pytest
+from clusters import Node, until
+from conftest import free_port
+from founding import live_flags, start_together, static_flags
+from releases import new, old, old_level
+from test_feature_level import NEW, level
+from test_proxy import Proxy, addresses
+
+__all__ = ["new", "old"]
+
+FOUNDINGS = {
+    "single-leader": lambda peers: [{"join": " ".join(peers)}] * 3,
+    "regions": lambda peers: live_flags("abc", peers, {}),
+    "static-regions": lambda peers: static_flags("abc", peers, {}),
+}
+
+
+@pytest.fixture
+def start(request, tmp_path):
+    def start_one(executable, kind=Node, **options):
+        class OfRelease(kind):
+            binary = executable
+
+            def words(self, options):
+                return [self.binary, *super().words(options)[1:]]
+
+        folder = tmp_path / str(free_port())
+        folder.mkdir()
+        started = OfRelease(folder, {"threads": 1, **options})
+        request.addfinalizer(started.kill)
+        return started
+
+    return start_one
+
+
+@pytest.mark.parametrize("founding", FOUNDINGS)
+def test_the_level_waits_for_an_older_founding_member(start, old, new, founding):
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+    each = zip([new, new, old], peers, FOUNDINGS[founding](peers), strict=True)
+    *others, last = nodes = start_together(start, [{"executable": it, "peer": peer, **own} for it, peer, own in each])
+    until(lambda: all(one.ask("SET", "k", 1) for one in nodes), "a write through each node")
+    until(lambda: all(level(one) == old_level() for one in others), "the older level")
+    # Proxies need level 3.
+    releases = [old, new] if old_level() >= 3 else []
+    proxies = [start(it, Proxy, cluster=addresses([last]), leader_wait=30_000) for it in releases]
+    assert all(proxy.ask("JSON.SET", "j", "$", 1) for proxy in proxies)
+    assert [one.info("server")["feature_level_required"] for one in others] == [old_level()] * 2
+
+    assert last.terminate() == 0
+    last.binary = new
+    last.restart()
+    until(lambda: all(level(one) == NEW for one in nodes), "the new level")
+    until(lambda: all(proxy.ask("JSON.SET", "j", "$", 2) for proxy in proxies), "a write through each proxy")
