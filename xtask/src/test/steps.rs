@@ -295,6 +295,9 @@ pub(crate) fn pytest() -> Result<Command> {
         .args(["-m", "pytest", "-p", "no:cacheprovider", "--tb=short", "-ra", "--durations=10"])
         .current_dir(workspace::root())
         .env("PYTHONUNBUFFERED", "1")
+        // The prefix hides all installed bytecode. Unless it can be filled, each Python process
+        // compiles every module that it imports.
+        .env_remove("PYTHONDONTWRITEBYTECODE")
         .env("PYTHONPYCACHEPREFIX", workspace::root().join("target/pycache"));
     Ok(command)
 }
