@@ -38,7 +38,7 @@ crashes.watch_processes()
 
 # A retry hides a dropped connection and can repeat a write. A test of redis-py's own recovery asks for this value.
 LIBRARY_RETRY = inspect.signature(redis.Redis.__init__).parameters["retry"].default
-redis.Redis.__init__ = functools.partialmethod(redis.Redis.__init__, retry=None)
+redis.Redis.__init__ = functools.partialmethod(redis.Redis.__init__, retry=None, socket_timeout=REPLY_SECONDS)
 
 # The limits of the container that runs the tests must not change the servers' settings or alerts.
 os.environ["TREFOIL_CGROUP_LIMITS"] = "no"
@@ -127,7 +127,6 @@ class Server:
 
     def client(self, protocol=2, **arguments):
         arguments.setdefault("decode_responses", False)
-        arguments.setdefault("socket_timeout", REPLY_SECONDS)
         return redis.Redis(port=self.port, protocol=protocol, **arguments)
 
     def kill(self):
