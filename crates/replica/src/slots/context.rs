@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
+use trefoil_clock::Lsn;
 use trefoil_cluster::sharding::SlotTable;
 use trefoil_cluster::state::Migration;
 use trefoil_store::record::LogBatch;
@@ -169,4 +170,21 @@ pub(super) fn check_running(table: &SlotTable, migration: &Migration) -> Result<
         true => Ok(()),
         false => Err(failed("the migration was aborted")),
     }
+}
+
+/// Whether any next leader has record `lsn`, and has it on disk if `needs_sync`.
+pub(super) fn survives_failover(replica: &Replica, lsn: Lsn, needs_sync: bool) -> bool {
+    if needs_sync && replica.log.durable() < lsn {
+        replica.log.want_sync();
+        return false;
+    }
+    let (view, rows) = (replica.control_plane.view(), replica.replication.followers());
+    let has_record = |node| {
+        let row = rows.iter().find(|row| row.node == node);
+        row.is_some_and(|row| lsn <= if needs_sync { row.flushed } else { row.received })
+    };
+    let shard =
+        view.as_ref().and_then(|view| Some((&view.state, view.state.shards.get(&view.shard)?)));
+    replica.released() >= lsn
+        && shard.is_some_and(|(state, it)| state.survives_failover(it, has_record))
 }

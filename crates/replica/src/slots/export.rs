@@ -3,14 +3,14 @@
 //! No state is acted on until the link has sent all output and the target has answered the last
 //! call. After any failure the source proposes to abort, and keeps its phase until that is applied.
 
-use trefoil_clock::{FeatureLevel, Lsn};
+use trefoil_clock::{Epoch, FeatureLevel, Lsn};
 use trefoil_cluster::sharding::{ExportStep, Phase, SlotTable};
 use trefoil_cluster::state::Migration;
 use trefoil_log::{Disk, WrittenEnd};
 
 use super::catalog;
 use super::channel::Channel;
-use super::context::{Gate, SlotContext, check_running};
+use super::context::{Gate, SlotContext, check_running, survives_failover};
 use super::holdings::log_holdings;
 use super::message::Message;
 use super::transfer::{KEPT_BYTES, Transfer};
@@ -24,6 +24,8 @@ const SHORT_ROUND_US: u64 = 10_000;
 const ROUNDS_MAX: usize = 16;
 /// The limit on each wait while the slots are frozen.
 const FROZEN_TIMEOUT_US: u64 = 2 * SECOND_US;
+/// Long enough for an absent follower to leave the electable set.
+const EPOCH_TIMEOUT_US: u64 = 5 * SECOND_US;
 /// The longest burst under the throttle, and the interval of messages while it holds the copy back.
 const THROTTLE_SLICE_US: u64 = 50_000;
 
@@ -43,6 +45,9 @@ pub(super) struct Export<D: Disk> {
 /// The next action.
 #[derive(Clone, Copy)]
 enum State {
+    /// Wait until any next leader has reached this epoch. One that skipped it could still have
+    /// writes that the last failover lost, and would purge them instead of archiving them.
+    AwaitEpoch,
     Connect,
     Begin,
     /// Position the log reader after this record.
@@ -83,7 +88,7 @@ impl<D: Disk> Export<D> {
         Export {
             transfer: Transfer::new(replica, disk, migration.groups.start),
             migration,
-            state: State::Connect,
+            state: State::AwaitEpoch,
             entered: 0,
             throttle: Throttle::default(),
             timer: Timer::default(),
@@ -125,6 +130,11 @@ impl<D: Disk> Export<D> {
             return self.flush(channel).map(|()| self.state);
         }
         Ok(match self.state {
+            State::AwaitEpoch => {
+                let obstacle = "a follower of the source has missed a failover; start or remove it";
+                self.timer.wait_for(is_epoch_final(replica), now_us, EPOCH_TIMEOUT_US, obstacle)?;
+                State::Connect
+            }
             State::Connect => {
                 let target = table.leaders.get(&self.migration.target.0);
                 let target = target.ok_or_else(|| failed("the target has no leader"))?;
@@ -280,6 +290,14 @@ impl<D: Disk> Export<D> {
         batch.shrink_to(KEPT_BYTES);
         Ok(())
     }
+}
+
+/// Whether no election can return to an earlier epoch.
+fn is_epoch_final(replica: &Replica) -> bool {
+    let current = replica.replication.epochs().last().filter(|it| it.epoch > Epoch(1));
+    current.is_none_or(|it| {
+        survives_failover(replica, it.first_lsn.min(replica.log.appended()), false)
+    })
 }
 
 fn seal(replica: &Replica, end: Lsn) -> Message<'static> {

@@ -16,7 +16,7 @@ use trefoil_store::record::codec::{TABLES, Table};
 use trefoil_store::txn::{Writer, change_catalog, import_effects};
 
 use super::channel::Channel;
-use super::context::{Gate, SlotContext, check_running};
+use super::context::{Gate, SlotContext, check_running, survives_failover};
 use super::holdings::{holdings_change, log_holdings, source_change};
 use super::message::Message;
 use super::purge::{intersection, purge_slice};
@@ -157,8 +157,8 @@ impl Import {
             State::AwaitFollowers(call, lsn) => {
                 let obstacle =
                     "too few of the target's followers are responding; see `trefoil status`";
-                let is_safe =
-                    survives_failover(replica, lsn, call) || is_planted(Defect::ImportUnreplicated);
+                let is_safe = survives_failover(replica, lsn, call == Call::Sync)
+                    || is_planted(Defect::ImportUnreplicated);
                 self.timer.wait_for(is_safe, now_us, FOLLOWERS_TIMEOUT_US, obstacle)?;
                 channel.send(Message::Done)?;
                 if call == Call::Seal { State::AwaitOutcome } else { State::Receive }
@@ -247,22 +247,4 @@ impl Import {
             Ok(change_catalog(&replica.keyspace, writer, Namespace::Slots, &changes).depends_on)
         })
     }
-}
-
-/// Whether any next leader has record `lsn`, and has it on disk if the call is `Sync`.
-fn survives_failover(replica: &Replica, lsn: Lsn, call: Call) -> bool {
-    let needs_sync = call == Call::Sync;
-    if needs_sync && replica.log.durable() < lsn {
-        replica.log.want_sync();
-        return false;
-    }
-    let (view, rows) = (replica.control_plane.view(), replica.replication.followers());
-    let has_record = |node| {
-        let row = rows.iter().find(|row| row.node == node);
-        row.is_some_and(|row| lsn <= if needs_sync { row.flushed } else { row.received })
-    };
-    let shard =
-        view.as_ref().and_then(|view| Some((&view.state, view.state.shards.get(&view.shard)?)));
-    replica.released() >= lsn
-        && shard.is_some_and(|(state, it)| state.survives_failover(it, has_record))
 }

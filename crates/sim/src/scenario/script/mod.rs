@@ -4,6 +4,7 @@ mod changes_feed;
 mod crashes;
 mod failover;
 mod forwarding;
+mod migration;
 mod partial;
 mod placement;
 mod recovery;
