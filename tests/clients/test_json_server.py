@@ -13,7 +13,7 @@ from raw_resp import RawConnection, encode
 from server_threads import suspended
 from test_type_conformance import attempt, events_until_marker, listening
 
-pytestmark = pytest.mark.trefoil
+pytestmark = [pytest.mark.trefoil, pytest.mark.timing]
 node, cluster, sharded, regions = clusters.node, clusters.cluster, sharding.sharded, test_regions.regions
 
 
