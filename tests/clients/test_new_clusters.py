@@ -85,6 +85,11 @@ def test_nodes_that_are_started_by_hand(node, founding):
     assert [level(one) for one in nodes] == [NEW] * len(nodes)
 
 
+def test_founding_members_have_their_shards_without_copying_them(node):
+    for one in start_all(node, lambda peers: live_flags("abcde", peers[:5], {"n": 3, **QUORUMS})):
+        assert one.info()["shards_to_come"] == 0
+
+
 def test_replicaof_followers(node):
     leader, by_command = node(threads=1), node(threads=1)
     by_flag = node(threads=1, replicaof=f"127.0.0.1 {leader.port}")

@@ -52,10 +52,11 @@ impl Founding {
 #[cfg(test)]
 mod tests {
     use trefoil_clock::ClusterId;
+    use trefoil_cluster::state::NodeName;
 
     use super::*;
     use crate::table::tests::candidate;
-    use crate::table::{Mode, State};
+    use crate::table::{Command, Mode, State};
 
     /// Node `founder` bootstraps with all nodes but the last, which only asks to join.
     fn bootstrap(mode: Mode, n: Option<u8>, names: &[&str], founder: usize) -> Table {
@@ -76,6 +77,21 @@ mod tests {
         assert!(table.is_valid() && table.round.is_none());
         assert!(table.members.iter().all(|member| member.state == State::Active));
         table
+    }
+
+    #[test]
+    fn only_names_leave_a_table_as_it_was_founded() {
+        let name = |table: Table, number| {
+            let name = NodeName { text: format!("host-{number}"), is_configured: false };
+            table.after(&Command::Name(candidate(number, "any").node, name)).expect("a valid name")
+        };
+        let founded = bootstrap(Mode::Leaderless, Some(2), &["a", "b", "c", "late"], 0);
+        let named = (0..2).fold(founded, name);
+        assert!(named.version.revision == 3 && named.is_as_founded());
+        for change in [Command::Join(candidate(3, "late")), Command::SetN(3)] {
+            let changed = named.after(&change).expect("a valid change");
+            assert!(!changed.is_as_founded() && !(2..4).fold(changed, name).is_as_founded());
+        }
     }
 
     #[test]

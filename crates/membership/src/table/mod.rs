@@ -191,6 +191,13 @@ impl Table {
         self
     }
 
+    /// Whether nothing has changed since the cluster was founded, except that nodes got their names.
+    #[must_use]
+    pub fn is_as_founded(&self) -> bool {
+        // Each name takes a revision of its own.
+        self.version.group.recoveries == 0 && self.version.revision == 1 + self.names.len() as u64
+    }
+
     /// Appends the names, if there are any, to an encoding that contains this table.
     pub(crate) fn append_names(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if !self.names.is_empty() {

@@ -20,8 +20,6 @@ pub(super) const WATCH: &str =
 
 /// How long after its start a node delays commands that lack a quorum, instead of refusing them.
 const FIRST_LINKS_MS: u64 = 1_000;
-/// The same, while a peer is connected but has not announced any shard.
-const FIRST_SHARDS_MS: u64 = 10_000;
 /// A pipeline that stalls for this long needs a new read barrier, because keys expire only up to a barrier's time.
 const BARRIER_REUSE_MS: u64 = 1_000;
 /// A primary uses no older barrier. A silent primary is replaced soon after this time, and its unconfirmed write would
@@ -149,12 +147,7 @@ impl Worker {
     /// Whether the node has only just started, so that a missing quorum means that its links are
     /// still connecting. If so, the command must be retried.
     pub(super) fn awaits_first_links(&mut self) -> bool {
-        let expects_shards = self.node.regions.as_ref().is_some_and(|regions| {
-            let has_none = |peer| regions.quorum.served_by(peer).among(Shards::DATA).is_empty();
-            regions.map().others().any(|peer| has_none(peer) && regions.link(peer).is_up)
-        });
-        let limit_ms = if expects_shards { FIRST_SHARDS_MS } else { FIRST_LINKS_MS };
-        let waits = self.writer.now_ms.abs_diff(self.node.counters.started_ms()) < limit_ms;
+        let waits = self.writer.now_ms.abs_diff(self.node.counters.started_ms()) < FIRST_LINKS_MS;
         if waits {
             self.put_off();
         }

@@ -113,7 +113,7 @@ impl Manifest {
         self.values.iter().try_for_each(|(name, value)| set(settings, name, value))?;
         set(settings, "region-joins", if member.state == State::Joining { "yes" } else { "no" })?;
         let mut map = map_of(table, RegionId(id.into()), node);
-        if table.version.revision == 1 {
+        if table.version.revision == 1 || (is_first_start && table.is_as_founded()) {
             // The founding members store their shards from the start, as in a static list.
             let assigned = map.shards_of(map.own()).among(Shards::DATA);
             map = map.starting_with(assigned);
