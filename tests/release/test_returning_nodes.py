@@ -19,7 +19,7 @@ def launched(node):
     with node.log.open("ab") as log:
         process = subprocess.Popen(command_line(node.port, node.data, node.options), stdout=log, stderr=log)
     try:
-        yield
+        yield process
     finally:
         process.kill()
         process.wait()
@@ -36,8 +36,8 @@ def test_old_members_are_fenced_after_a_recovery(fleet, old):
     survivor.restart()
     until(lambda: level_of(survivor) > old_level(), "a higher level")
     for node in others:
-        with using(old), launched(node):
-            until((node.data / "node.fenced").exists, "a fenced node")
+        with using(old), launched(node) as process:
+            assert process.wait(60) == 1 and (node.data / "node.fenced").exists()
 
 
 def test_a_removed_old_node_learns_of_its_removal(fleet, old):
