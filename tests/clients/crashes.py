@@ -1,6 +1,6 @@
 """Collects the panics and unexpected exits of Trefoil's processes, however a test starts them.
 
-`subprocess.Popen` is replaced, so a test has nothing to register. An exit is expected if the test signals the process
+`subprocess.Popen` is replaced, so a test has nothing to register. A server's exit is expected if the test signals it
 while it runs, or waits for it. A panic or a fatal signal such as SIGSEGV is never expected.
 
 Reports go to the file that TEST_TREFOIL_CRASH_LOG names. The executable appends its own panics there, and a scenario
@@ -21,7 +21,7 @@ RUST_PANIC_STATUS = 101
 FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV, signal.SIGTRAP)
 CRASH_STATUSES = {RUST_PANIC_STATUS, *(-number for number in FATAL_SIGNALS)}
 STOP_SIGNALS = (signal.SIGINT, signal.SIGKILL, signal.SIGTERM)
-# These must stop cleanly. A tool that is interrupted may report an error.
+# These run until they are stopped. A tool ends by itself, and its test checks the result.
 SERVING_COMMANDS = {"server", "proxy", "witness", "memcached"}
 PANIC = re.compile(r".*panicked at .*\n?.*")
 QUOTED_LINES = 20
@@ -51,8 +51,7 @@ class WatchedProcess(subprocess.Popen):
         if self.poll() is not None:
             self.has_died |= not self.is_exit_expected
         elif number in STOP_SIGNALS:
-            self.is_exit_expected = True
-            self.is_stopping |= not SERVING_COMMANDS.isdisjoint(self.words)
+            self.is_exit_expected = self.is_stopping = True
         super().send_signal(number)
 
     def wait(self, timeout: float | None = None) -> int:
@@ -70,7 +69,8 @@ class WatchedProcess(subprocess.Popen):
 
     def has_failed(self) -> bool:
         stopped_badly = self.is_stopping and self.returncode > 0
-        return self.returncode in CRASH_STATUSES or self.has_died or stopped_badly or not self.is_exit_expected
+        is_unexpected = self.has_died or stopped_badly or not self.is_exit_expected
+        return self.returncode in CRASH_STATUSES or (is_unexpected and not SERVING_COMMANDS.isdisjoint(self.words))
 
     def check(self) -> None:
         has_ended, command = self.poll() is not None, " ".join(self.words)
