@@ -173,6 +173,9 @@ pub(super) enum Boot {
         name: Option<String>,
         /// Whether records are synced before they are acknowledged.
         synced: bool,
+        /// The node's region or leaderless member may still lack records that it acknowledged to
+        /// other members. Releases before 0.4.0 ignore this line of the file.
+        catches_up: bool,
     },
 }
 
@@ -191,7 +194,7 @@ pub(super) fn load_boot<D: Disk>(disk: &D) -> io::Result<Option<Boot>> {
             "fsync later" => false,
             _ => return None,
         };
-        Some(Boot::Intact { name, synced })
+        Some(Boot::Intact { name, synced, catches_up: lines.next().is_some() })
     })
 }
 
@@ -199,9 +202,10 @@ pub(super) fn load_boot<D: Disk>(disk: &D) -> io::Result<Option<Boot>> {
 pub(super) fn save_boot<D: Disk>(disk: &D, boot: &Boot) -> io::Result<()> {
     let text = match boot {
         Boot::Doubtful => "doubtful\n".to_owned(),
-        Boot::Intact { name, synced } => {
+        Boot::Intact { name, synced, catches_up } => {
             let when = if *synced { "always" } else { "later" };
-            format!("boot {}\nfsync {when}\n", name.as_deref().unwrap_or("-"))
+            let rest = if *catches_up { "catching up\n" } else { "" };
+            format!("boot {}\nfsync {when}\n{rest}", name.as_deref().unwrap_or("-"))
         }
     };
     save(disk, BOOT, &text)

@@ -131,7 +131,10 @@ fn has_quorum(replica: &Replica) -> Result<(), Problem> {
     }
     let (quorum, quorums) = (&regions.quorum, replica.quorums());
     let lack = quorum
-        .unavailable(quorums, quorum.served().with(Shards::COMMON))
+        .unavailable(
+            quorum.effective(quorums, quorum.served()),
+            quorum.served().with(Shards::COMMON),
+        )
         .or_else(|| quorum.unavailable_elsewhere(quorums));
     lack.map_or(Ok(()), |lack| Err(Cause::NoQuorum.because(lack.to_string())))
 }

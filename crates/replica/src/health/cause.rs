@@ -171,7 +171,12 @@ causes! {
         "stop it with SCRIPT KILL or FUNCTION KILL, or with SHUTDOWN NOSAVE if it has written"
     ),
     /// Other members have records of this node that it has lost.
-    LostData("lost-data", Unready, "replace it with an empty node: trefoil cluster replace --help"),
+    LostData(
+        "lost-data",
+        Unready,
+        "replace it with an empty node: trefoil cluster replace --help; with --regions, list that \
+         node under a new name instead"
+    ),
     /// The log has timestamps in the future.
     StampsAhead("stamps-ahead", Unready, "REPLICATION CLOCK shows the next step"),
     /// Writes that need memory get OOM.
@@ -179,6 +184,13 @@ causes! {
         "out-of-memory",
         WritesRefused,
         "delete keys, raise maxmemory, or set a maxmemory-policy that can evict"
+    ),
+    /// A region or leaderless node may have lost acknowledged writes, and waits for other members.
+    CatchingUp(
+        "catching-up",
+        Degraded,
+        "start those members; remove a lost one (trefoil cluster remove --help, or in --regions), \
+         which gives up the writes that only it still has"
     ),
     /// CLIENT PAUSE or a handover holds commands.
     Paused("paused", Degraded, "it ends by itself, or with CLIENT UNPAUSE"),

@@ -1,5 +1,6 @@
 //! Drives the cores in [`trefoil_replication::leaderless`], and routes commands to replicas.
 
+mod doubt;
 mod expiry;
 mod primary;
 mod quorum;

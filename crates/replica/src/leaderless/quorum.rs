@@ -65,6 +65,7 @@ impl Regions {
                 clock: link.sender_clock().cloned().unwrap_or_default(),
                 answers: message.answered_barrier,
                 leases: Shards::of_bits(message.granted_leases),
+                doubts: Shards::of_bits(message.doubts),
             };
             self.quorum_core().on_delivered(link.peer, delivered);
         } else if !self.quorum_core().has_delivered() {
@@ -97,6 +98,7 @@ impl Regions {
         // A drained node gives up its primary roles and forwarded commands in the same way.
         let is_stalled = replica.vitals.is_stalled()
             || replica.vitals.drain().is_some()
+            || self.is_blocked_by_doubt(replica)
             || replica.log.health() != LogHealth::Writing;
         // This must not wait for the cluster's level, which cannot rise while a member's disk hangs.
         let is_stalled = is_stalled && link_level >= FeatureLevel::V0_3;

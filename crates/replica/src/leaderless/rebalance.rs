@@ -62,7 +62,7 @@ impl Regions {
             },
             clock: &clock,
             held: &held,
-            answered: &|peer| self.quorum.answered_by(peer),
+            answered: &|peer| self.quorum.answered_intact_by(peer),
         });
         match action {
             None => {}

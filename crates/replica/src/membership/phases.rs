@@ -23,6 +23,7 @@ impl Phases {
         if self.orphans_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
             regions.watch_orphans(replica);
         }
+        regions.quorum.set_placed(table.round.is_none());
         let round = table.round.as_ref()?;
         let current = (round.step, replica.replication.epoch());
         if self.current.replace(current) != Some(current) {

@@ -1,6 +1,6 @@
 //! One outbound link: combines the WAL sender's records with the quorum header.
 
-use trefoil_clock::RegionId;
+use trefoil_clock::{FeatureLevel, RegionId};
 use trefoil_config::region_map::RegionMap;
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
@@ -36,6 +36,8 @@ pub(crate) struct OutboundLink<D: Disk> {
     pub(crate) peer: RegionId,
     pub(crate) sender: WalSender<D>,
     core: Outbound,
+    /// The protocol version of the connection.
+    level: FeatureLevel,
 }
 
 impl<D: Disk> OutboundLink<D> {
@@ -43,13 +45,14 @@ impl<D: Disk> OutboundLink<D> {
         replica: &Replica,
         disk: D,
         listen: &Subscribe<'_>,
+        level: FeatureLevel,
         now_ms: u64,
     ) -> Result<Self, Refusal> {
         let regions = replica.regions.as_ref().ok_or(Refusal::SingleLeader)?;
         check_topology(regions.map(), listen)?;
         let sender = WalSender::new(replica, disk, listen)?;
         regions.redial.wake(listen.region);
-        Ok(OutboundLink { peer: listen.region, sender, core: Outbound::new(now_ms) })
+        Ok(OutboundLink { peer: listen.region, sender, core: Outbound::new(now_ms), level })
     }
 
     /// Returns the next message, if one is due. `backlog` is the socket's unsent bytes.
@@ -58,7 +61,7 @@ impl<D: Disk> OutboundLink<D> {
         cx: &'c mut SendContext<'_>,
         backlog: usize,
     ) -> Result<Option<RecordBatch<'c>>, SendError> {
-        let OutboundLink { peer, sender, core } = self;
+        let OutboundLink { peer, sender, core, level } = self;
         if backlog >= BACKLOG_MAX {
             sender.on_backpressure();
             core.on_backpressure();
@@ -87,6 +90,7 @@ impl<D: Disk> OutboundLink<D> {
         let end = sender.sent();
         let header = core.poll_send(round, &mut regions.quorum_core(), demand, end, records);
         let Some(header) = header else { return Ok(None) };
+        let header = if *level < FeatureLevel::V0_4 { header.without_doubts() } else { header };
         sender.flush_dots(records);
         let ahead_ms = lock(&regions.clock_skew).peer_ahead_ms(*peer);
         let mut message = RecordBatch {

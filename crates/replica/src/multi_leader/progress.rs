@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Epoch, Lsn, Origin, Shards};
+use trefoil_config::region_map::Participation;
 use trefoil_replication::leaderless::ExpiryGate;
 use trefoil_replication::multi_leader::{RemoteRun, Stability};
 use trefoil_store::Keyspace;
@@ -40,6 +41,11 @@ impl Regions {
         *expiry_gate = ExpiryGate::default();
         self.quorum_core().begin_epoch(wall_ms);
         drop(expiry_gate);
+        let joins = replica.settings.replication.region_joins.load(Relaxed)
+            && report.clock.ends().all(|end| end.origin.region() == map.own());
+        if map.copies().is_none() && (joins || map.participation() == Participation::Joining) {
+            self.quorum_core().on_joining();
+        }
         self.quorum_core().on_known_writers(&writers.filter(|it| *it != map.own()).collect());
         *lock(&self.retention) = Retention::default();
         *lock(&self.remote_run) = RemoteRun::default();
@@ -74,6 +80,7 @@ impl Regions {
     /// Runs whatever periodic work is due. Called many times a second.
     pub fn tick(&self, replica: &Replica, wall_ms: u64) {
         let steady_ms = replica.control_plane.lease.now_ms();
+        self.quorum.set_sloppy(replica.settings.replication.sloppy.load(Relaxed));
         self.drive_quorum(replica, |core, out| core.on_timeout(steady_ms, out));
         self.confirm_expiry(replica, wall_ms);
         self.relieve_pressure(&replica.keyspace, replica.settings.maxmemory.load(Relaxed), wall_ms);

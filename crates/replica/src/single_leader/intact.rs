@@ -2,7 +2,8 @@
 //!
 //! Unsynced writes survive a process crash but not a power loss, so the node stores the machine's
 //! boot id while its log is intact. After an unclean reboot, elections can't rely on its log until
-//! it has caught up with a leader.
+//! it has caught up with a leader. In the merging modes, quorums can't rely on it until it has
+//! caught up with the other members, which the same file records.
 
 use trefoil_clock::Lsn;
 use trefoil_config::settings::Fsync;
@@ -11,6 +12,8 @@ use trefoil_replication::single_leader::AckLevel;
 
 use super::{Part, Peers};
 use crate::data_dir::{Boot, load_boot, save_boot};
+use crate::regions::Regions;
+use crate::replica::Replica;
 
 /// Whether the log is intact, and in which boot that was recorded.
 pub(super) struct LogIntegrity {
@@ -18,26 +21,34 @@ pub(super) struct LogIntegrity {
     is_intact: bool,
     /// The log was intact before the truncation in progress.
     was_intact: bool,
-    /// The `synced` flag in the marker file, if this process has written it.
-    kept: Option<bool>,
+    /// The previous process had not caught up with the other members.
+    was_catching_up: bool,
+    /// The `synced` and `catches_up` flags in the marker file, if this process has written it.
+    kept: Option<(bool, bool)>,
 }
 
 impl LogIntegrity {
     /// Determines the log's integrity at startup.
     pub(super) fn find<D: Disk>(disk: &D, boot: Option<String>, found: Found) -> LogIntegrity {
-        let is_intact = load_boot(disk).map_or_else(
-            |error| {
-                tracing::warn!(
-                    "cannot tell whether the write-ahead log lost unsynced records: {error}"
-                );
-                false
-            },
-            |kept| was_intact(kept, boot.as_deref(), found),
-        );
+        let kept = load_boot(disk).unwrap_or_else(|error| {
+            tracing::warn!(
+                "cannot tell whether the write-ahead log lost unsynced records: {error}"
+            );
+            Some(Boot::Doubtful)
+        });
+        let was_catching_up = matches!(kept, Some(Boot::Intact { catches_up: true, .. }));
+        let is_intact = was_intact(kept, boot.as_deref(), found);
         if !is_intact {
             keep(disk, &Boot::Doubtful);
         }
-        LogIntegrity { boot, is_intact, was_intact: false, kept: None }
+        LogIntegrity { boot, is_intact, was_intact: false, was_catching_up, kept: None }
+    }
+
+    /// Passes the findings of the start on to the quorums between members.
+    pub(super) fn restore_doubt(&self, replica: &Replica) {
+        if !self.is_intact || self.was_catching_up {
+            replica.regions.iter().for_each(Regions::doubt_log);
+        }
     }
 }
 
@@ -53,7 +64,7 @@ fn was_intact(kept: Option<Boot>, boot: Option<&str>, found: Found) -> bool {
     match kept {
         None => found.stopped_cleanly || found.is_empty,
         Some(Boot::Doubtful) => false,
-        Some(Boot::Intact { name, synced }) => {
+        Some(Boot::Intact { name, synced, .. }) => {
             found.stopped_cleanly
                 || synced
                 || boot.is_some_and(|boot| name.as_deref() == Some(boot))
@@ -90,6 +101,25 @@ impl<D: Disk> Peers<D> {
         self.intact.is_intact |= self.intact.was_intact && has_prefix;
     }
 
+    /// Called before this node logs an epoch of its own. If another node has led the region since
+    /// this one did, it may have acknowledged records to other regions that are missing here.
+    pub(super) fn before_promotion(&mut self) {
+        let Some(regions) = &self.replica.regions else { return };
+        let replication = &self.replica.replication;
+        let own = replication.identity().node;
+        // The local log has no trace of an epoch from which it received nothing.
+        let has_missed_epoch = self.replica.control_plane.view().is_some_and(|view| {
+            let mut grants = view.state.shards.values().flat_map(|shard| &shard.grants);
+            grants.any(|grant| grant.epoch > replication.epoch() && grant.leader != own)
+        });
+        let has_followed = matches!(self.part, Part::Following(_))
+            || replication.epochs().last().is_some_and(|last| last.leader != own);
+        if has_missed_epoch || has_followed || !self.intact.is_intact {
+            regions.doubt_log();
+            self.update_log_integrity();
+        }
+    }
+
     /// Checks whether the log has caught up, and persists that.
     pub(super) fn update_log_integrity(&mut self) {
         let again = match &self.part {
@@ -101,11 +131,13 @@ impl<D: Disk> Peers<D> {
         // At level `received`, followers acknowledge records before syncing them.
         let received = self.policy().level == AckLevel::Received;
         let synced = self.replica.log.fsync() == Fsync::Always && !received;
-        if !self.intact.is_intact || self.intact.kept == Some(synced) {
+        let regions = self.replica.regions.as_ref();
+        let catches_up = regions.is_some_and(|regions| regions.is_log_in_doubt(&self.replica));
+        if !self.intact.is_intact || self.intact.kept == Some((synced, catches_up)) {
             return;
         }
-        keep(&self.disk, &Boot::Intact { name: self.intact.boot.clone(), synced });
-        self.intact.kept = Some(synced);
+        keep(&self.disk, &Boot::Intact { name: self.intact.boot.clone(), synced, catches_up });
+        self.intact.kept = Some((synced, catches_up));
     }
 }
 
@@ -125,7 +157,7 @@ mod tests {
 
     fn intact_in(boot: Option<&str>, synced: bool) -> FaultDisk {
         let disk = FaultDisk::new();
-        let boot = Boot::Intact { name: boot.map(str::to_owned), synced };
+        let boot = Boot::Intact { name: boot.map(str::to_owned), synced, catches_up: false };
         save_boot(&disk, &boot).expect("saved");
         assert_eq!(load_boot(&disk).expect("readable"), Some(boot));
         disk

@@ -160,6 +160,7 @@ impl<D: Disk> Peers<D> {
         let is_empty = replica.log.appended() == Lsn::ZERO;
         let found = Found { stopped_cleanly: options.stopped_cleanly, is_empty };
         let intact = LogIntegrity::find(&disk, options.boot.clone(), found);
+        intact.restore_doubt(&replica);
         let mut peers = Peers {
             replica,
             disk,

@@ -111,10 +111,11 @@ impl<D: Disk> Peers<D> {
                 return Ok(());
             }
         };
+        self.before_promotion();
         let entry = EpochEntry {
             epoch,
             leader: self.replica.replication.identity().node,
-            first_lsn: log.appended().next(),
+            first_lsn: self.replica.log.appended().next(),
         };
         let task = Task::BeginEpoch { entry, cause: EpochCause::Grant };
         again(Stage::Asked(self.replica.log.submit_task(task), Some(entry)))

@@ -55,7 +55,8 @@ impl<D: Disk> Peers<D> {
         {
             return self.refuse(link, RefuseReason::OtherCluster, &Refusal::NotMember.to_string());
         }
-        match OutboundLink::accept(&self.replica, self.disk.clone(), listen, self.now_ms) {
+        let level = self.lowest_level(std::iter::once(&link));
+        match OutboundLink::accept(&self.replica, self.disk.clone(), listen, level, self.now_ms) {
             Ok(subscriber) => drop(self.subscribers.links.insert(link, subscriber)),
             Err(refusal) => self.refuse(link, RefuseReason::OtherCluster, &refusal.to_string()),
         }

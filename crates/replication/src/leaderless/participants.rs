@@ -31,12 +31,28 @@ impl fmt::Display for Requirement {
 
 /// Too few replicas are reachable for a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{need}, {reachable} can be reached")]
 pub struct Unavailable {
     /// The quorum that can't be formed.
     pub need: Requirement,
     /// Reachable replicas, including this node.
     pub reachable: usize,
+    /// Those of them that may have lost writes; 0 unless that is the cause.
+    pub doubtful: usize,
+}
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, {} can be reached", self.need, self.reachable)?;
+        if self.doubtful == 0 {
+            return Ok(());
+        }
+        write!(
+            f,
+            ", but {} of them may have lost writes in a power failure or a failover; start the \
+             missing members, or remove them if they are lost",
+            self.doubtful
+        )
+    }
 }
 
 impl Watermarks {
@@ -112,17 +128,29 @@ impl Watermarks {
     /// Returns the worst shortfall if one of the quorums can't be formed in one of `shards`.
     pub fn unavailable(&self, quorums: Quorums, shards: Shards) -> Option<Unavailable> {
         let writes = Some(quorums.writes).filter(|writes| *writes != quorums.reads);
-        std::iter::once(quorums.reads).chain(writes).find_map(|replicas| {
+        let too_few = std::iter::once(quorums.reads).chain(writes).find_map(|replicas| {
             let shortfall = |shard| {
                 let up = self.up(replicas.into(), shard);
                 (up < self.others_needed(replicas.into(), shard)).then(|| {
                     let need = self.need_of(replicas, shard);
                     let surplus = if need.is_local { 0 } else { self.surplus(shard) };
-                    Unavailable { need, reachable: up.saturating_sub(surplus) + 1 }
+                    Unavailable { need, reachable: up.saturating_sub(surplus) + 1, doubtful: 0 }
                 })
             };
             shards.iter().filter_map(shortfall).min_by_key(|shortfall| shortfall.reachable)
-        })
+        });
+        too_few.or_else(|| self.too_few_intact(quorums.reads, shards))
+    }
+
+    /// The shortfall of a read quorum that would have to rely on a replica in doubt.
+    fn too_few_intact(&self, reads: u8, shards: Shards) -> Option<Unavailable> {
+        let size = usize::from(reads);
+        let lacks = |shard: &ShardId| {
+            self.intact_value(size, (*shard).into(), |peer, _| Some(peer.is_up().into())) == 0
+        };
+        let shard = shards.among(self.shards_with_doubts()).iter().find(lacks)?;
+        let (need, reachable) = (self.need_of(reads, shard), self.up(size, shard) + 1);
+        Some(Unavailable { need, reachable, doubtful: self.count_doubtful(size, shard) })
     }
 
     /// Like [`Watermarks::unavailable`], for the shards whose commands this node forwards.
@@ -133,14 +161,24 @@ impl Watermarks {
         let need = self.need(count(quorums.reads).max(count(quorums.writes)));
         let elsewhere = Shards::DATA.without(self.served());
         let reachable = elsewhere.iter().map(|shard| self.up(1, shard)).min()?;
-        (reachable < need.needed).then_some(Unavailable { need, reachable })
+        if reachable < need.needed {
+            return Some(Unavailable { need, reachable, doubtful: 0 });
+        }
+        let need = self.need(count(quorums.reads));
+        elsewhere.iter().find_map(|shard| {
+            let (reachable, doubtful) = (self.up(1, shard), self.count_doubtful(1, shard));
+            let is_short = need.needed > 1 && reachable < need.needed + doubtful;
+            (is_short && !self.other_copies(1, shard).all(PeerMarks::is_up))
+                .then_some(Unavailable { need, reachable, doubtful })
+        })
     }
 
     /// Whether an unhedged request goes to `peer`. Peers in this zone rank first, importing and
     /// stalled ones later, and stand-ins that accept no more hints last. Ties go round the ring from this node,
-    /// which spreads the load.
+    /// which spreads the load. All replicas are asked while one of them is in doubt.
     pub fn is_preferred(&self, peer: RegionId, replicas: usize, shards: Shards) -> bool {
         let Some(own) = self.peer(peer) else { return false };
+        let doubtful = if replicas > 1 { self.shards_with_doubts() } else { Shards::NONE };
         shards.iter().any(|shard| {
             let rank = |marks: &PeerMarks| {
                 (
@@ -154,7 +192,9 @@ impl Watermarks {
             let is_before = |marks: &&PeerMarks| marks.is_up() && rank(marks) < rank(own);
             let counted_peers = || self.counted_peers(replicas, shard);
             counted_peers().any(|marks| marks.id == peer)
-                && counted_peers().filter(is_before).count() < self.others_needed(replicas, shard)
+                && (doubtful.has(shard)
+                    || counted_peers().filter(is_before).count()
+                        < self.others_needed(replicas, shard))
         })
     }
 }

@@ -18,6 +18,7 @@ use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
 use trefoil_wire::peer::RecordBatch;
 
+use super::doubt::CatchUp;
 use super::level::{Quorums, bit, numbers};
 use super::read_lease::LeaseRequests;
 use super::staleness::Staleness;
@@ -62,6 +63,8 @@ pub struct Delivered {
     pub answers: u64,
     /// The read leases that it grants.
     pub leases: Shards,
+    /// The shards in which the sender may have lost acknowledged records.
+    pub doubts: Shards,
 }
 
 /// The quorum fields of an outgoing message.
@@ -85,9 +88,22 @@ pub struct Header {
     pub claims: u64,
     /// The sender cannot run writes.
     pub is_stalled: bool,
+    /// The shards in which the sender may have lost acknowledged records.
+    pub doubts: Shards,
 }
 
 impl Header {
+    /// The form for a receiver that cannot decode doubts. A sender that has any answers no barrier,
+    /// and confirms no primary.
+    #[must_use]
+    pub fn without_doubts(self) -> Header {
+        if self.doubts.is_empty() {
+            return self;
+        }
+        let (leases, doubts) = (Shards::NONE, Shards::NONE);
+        Header { answers: 0, leases, doubts, claims: !self.claims, ..self }
+    }
+
     /// A message with this header and no records.
     #[must_use]
     pub fn to_message(self) -> RecordBatch<'static> {
@@ -103,6 +119,7 @@ impl Header {
             granted_leases: leases,
             claims,
             is_stalled: self.is_stalled,
+            doubts: self.doubts.bits(),
             ..RecordBatch::default()
         }
     }
@@ -117,6 +134,7 @@ pub struct Quorum {
     has_received: bool,
     /// Barriers go to all peers, because a shard import is waiting for one.
     pub broadcasts_barriers: bool,
+    catch_up: CatchUp,
     staleness: Staleness,
     /// The elections for conditional commands.
     pub primaries: Primaries,
@@ -124,8 +142,6 @@ pub struct Quorum {
 
 #[derive(Default)]
 struct Peer {
-    /// The data shards that the placement assigns to the peer.
-    assigned: Shards,
     /// The shards that this node receives from the peer.
     subscribed: Shards,
     /// Leases are only valid between nodes that count the same replicas.
@@ -172,6 +188,7 @@ impl Quorum {
             lease_requests: LeaseRequests::default(),
             has_received: false,
             broadcasts_barriers: false,
+            catch_up: CatchUp::default(),
             staleness: Staleness::default(),
             primaries: Primaries::default(),
         };
@@ -203,7 +220,7 @@ impl Quorum {
                 marks.answered.store(self.marks.barriers.skipped(), Release);
                 Peer { subscribed: implied, ..Peer::default() }
             });
-            peer.assigned = members.shards_of(id).without(implied);
+            marks.assigned.set(members.shards_of(id).without(implied));
             peer.has_same_members = false;
             marks.is_near.store(members.is_near(id), Relaxed);
         }
@@ -213,13 +230,54 @@ impl Quorum {
         }
         self.assigned.store(members.all().count(), Release);
         self.recount();
+        self.catch_up.restart();
+        self.catch_up.poll(&self.marks);
         self.releases.fetch_add(1, SeqCst);
+    }
+
+    /// The local log may lack records that this member has acknowledged.
+    pub fn on_possible_loss(&mut self) {
+        self.doubts.set(Shards::ALL);
+        self.on_joining();
+    }
+
+    /// Peers may not count this replica yet, so even a write to all replicas can miss it.
+    pub fn on_joining(&mut self) {
+        self.lagging.set(Shards::ALL);
+        self.catch_up = CatchUp::default();
+        if self.peers.is_empty() {
+            self.catch_up.poll(&self.marks);
+        }
+    }
+
+    /// The local record with which the last doubt ended; `None` while there is one.
+    #[must_use]
+    pub fn recovered_at(&self) -> Option<Lsn> {
+        self.doubts.get().is_empty().then_some(self.catch_up.recovered_at)
+    }
+
+    /// The peers that a replica in doubt has yet to catch up with.
+    #[must_use]
+    pub fn awaited_copies(&self) -> Vec<RegionId> {
+        self.catch_up.awaited(&self.marks).map(|peer| peer.id).collect()
+    }
+
+    fn poll_catch_up(&mut self, out: &mut Vec<QuorumAction>) {
+        if self.catch_up.poll(&self.marks) {
+            self.note_release();
+            out.extend([
+                QuorumAction::ResumeReads,
+                QuorumAction::ReleaseReplies,
+                QuorumAction::Send,
+            ]);
+        }
     }
 
     /// Starts an epoch. Earlier acknowledgements, responses and held leases no longer count.
     pub fn begin_epoch(&mut self, wall_ms: u64) {
         let skipped = self.barriers.begin_epoch(wall_ms);
         self.has_received = false;
+        self.catch_up.restart();
         self.primaries.step_down(Shards::ALL);
         self.lease_requests.void(&self.marks);
         for marks in self.peers() {
@@ -275,7 +333,7 @@ impl Quorum {
         let stores = serves.with(owned.keeps);
         marks.serves.set(serves);
         marks.stores.set(stores);
-        marks.is_importing.store(!serves.includes(peer.assigned), Relaxed);
+        marks.is_importing.store(!serves.includes(marks.assigned.get()), Relaxed);
         marks.may_serve.set(may_serve.with(Shards::COMMON));
         // Dependencies in a shard that the peer has dropped may never arrive.
         peer.link.delivered.iter_mut().for_each(|it| it.clock = it.clock.within(stores));
@@ -312,6 +370,11 @@ impl Quorum {
             marks.is_stalled.store(message.is_stalled, Relaxed);
             out.push(QuorumAction::ResumeReads);
         }
+        // A primary's majority can then advance without the ordinary write quorum.
+        let has_doubts = !all.shards_with_doubts().is_empty();
+        if marks.doubts.get().bits() != message.doubts {
+            marks.doubts.set(Shards::of_bits(message.doubts));
+        }
         if message.wants_ack {
             all.is_awaited.store(true, Relaxed);
         }
@@ -329,7 +392,7 @@ impl Quorum {
             && all.waits_for_acks()
             && (before.is_none_or(|sum| sum != self.commit_sum())
                 || all.has_granted(Shards::COMMON));
-        if may_commit || may_confirm {
+        if may_commit || may_confirm || has_doubts {
             all.releases.fetch_add(1, SeqCst);
             out.push(QuorumAction::ReleaseReplies);
         }
@@ -368,7 +431,11 @@ impl Quorum {
         let (mut has_response, mut has_ack) = (false, false);
         for (Peer { link, .. }, marks) in self.peers.values_mut().zip(self.marks.peers()) {
             while let Some(message) = link.delivered.pop_front_if(|it| clock.includes(&it.clock)) {
-                let Delivered { at, answers, leases, .. } = message;
+                let Delivered { at, answers, leases, doubts, .. } = message;
+                if answers > 0 && marks.response_doubts.get() != doubts {
+                    has_response = true;
+                    marks.response_doubts.set(doubts);
+                }
                 if marks.answered.fetch_max(answers, AcqRel) < answers {
                     has_response = true;
                     self.lease_requests.on_response(steady_ms, &self.marks, marks, answers, leases);
@@ -382,16 +449,24 @@ impl Quorum {
         out.extend(has_response.then_some(QuorumAction::ResumeReads));
         out.extend(has_ack.then_some(QuorumAction::AcknowledgeAfter(merged)));
         out.extend((has_response && self.barriers.is_wanted()).then_some(QuorumAction::Send));
+        self.catch_up.on_merged(merged);
+        self.poll_catch_up(out);
     }
 
     /// Expires leases. Called many times a second.
     pub fn on_timeout(&mut self, steady_ms: u64, out: &mut Vec<QuorumAction>) {
         out.extend(self.expire_grants(steady_ms).then_some(QuorumAction::ReleaseReplies));
+        self.poll_catch_up(out);
     }
 
     /// Returns the barrier to put in outgoing messages, and the leases to request with it.
     pub fn next_barrier(&mut self, steady_ms: u64) -> (u64, Shards) {
-        let barrier = self.barriers.next(|replicas, shards| self.answered(replicas, shards));
+        self.catch_up.request(&self.marks);
+        // The common shard paces all barriers, so a doubt there must not block the other shards.
+        let barrier = self.barriers.next(|replicas, shards| match shards == Shards::COMMON {
+            true => self.quorum_value(replicas, shards, |peer, _| Some(peer.answered())),
+            false => self.answered(replicas, shards),
+        });
         (barrier, self.lease_requests.on_send(steady_ms, &self.marks, barrier))
     }
 
@@ -403,7 +478,8 @@ impl Quorum {
         while let Some((at, _)) = link.merged.pop_front_if(|(_, local)| *local <= logged) {
             link.acknowledged = at;
         }
-        let is_covered = |barrier: &PeerBarrier| sent >= barrier.after && sent > Lsn::ZERO;
+        let floor = self.catch_up.recovered_at.max(Lsn(1));
+        let is_covered = |barrier: &PeerBarrier| sent >= barrier.after.max(floor);
         if let Some(last) = link.barriers.iter().rposition(is_covered) {
             link.barriers.drain(..last);
         }
@@ -414,6 +490,7 @@ impl Quorum {
             holds: link.acknowledged,
             claims: self.primaries.digest(),
             is_stalled: self.primaries.is_stalled,
+            doubts: self.marks.doubts(),
             answers: barrier.number,
             leases: if peer.has_same_members { barrier.leases } else { Shards::NONE },
             ..Header::default()
@@ -448,6 +525,7 @@ impl Quorum {
     /// Panics if an invariant does not hold; for tests and simulations.
     pub fn validate(&self) {
         self.primaries.validate(self.own);
+        assert!(self.lagging.get().includes(self.doubts.get()), "a replica in doubt catches up");
         assert!(self.peers.keys().eq(self.peers().map(|it| &it.id)), "all peers are published");
         for (Peer { link, .. }, marks) in self.peers.values().zip(self.peers()) {
             assert!(

@@ -4,6 +4,7 @@ use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
 use trefoil_store::crdt::LastWrites;
 
 use super::hedging::Hedge;
+use super::watermarks::PeerMarks;
 use super::{Header, Quorum, Watermarks};
 
 /// The hedging timers for read barriers and for writes.
@@ -97,7 +98,11 @@ impl Round {
         // A merged record is only known to have two copies.
         let awaits_merged = writes > 2;
         let last = |shard| if awaits_merged { written.end } else { written.of(shard) };
-        let held = |shard: ShardId| quorum.held(writes, shard.into());
+        let fenced = quorum.primaries.active().among(quorum.shards_with_doubts());
+        let held = |shard: ShardId| match fenced.has(shard) {
+            true => Lsn(quorum.intact_value(writes, shard.into(), PeerMarks::held)),
+            false => quorum.held(writes, shard.into()),
+        };
         let lacking: Shards = stored.iter().filter(|shard| held(*shard) < last(*shard)).collect();
         let awaited = if awaits_merged { stored } else { lacking };
         let is_late = hedges.is_late(lacking.iter().map(|it| (it, last(it))), held, now_ms);
@@ -106,6 +111,7 @@ impl Round {
             scope,
             broadcasts_barrier: hedges_barrier
                 || quorum.broadcasts_barriers
+                || quorum.is_catching_up()
                 || quorum.primaries.is_electing(),
             wants_leases,
             awaited,
@@ -178,6 +184,7 @@ impl Round {
         };
         if !self.input.may_answer {
             (header.answers, header.leases) = (previous.answers, previous.leases);
+            header.doubts = header.doubts.with(previous.doubts);
         }
         // Withdrawing an acknowledgement request is not worth a message.
         if (Header { waits: true, ..header }) == previous { previous } else { header }

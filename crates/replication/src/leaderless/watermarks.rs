@@ -52,6 +52,13 @@ pub struct Watermarks {
     served: AtomicShards,
     /// Shards handed over to other replicas, which have all local writes to them.
     dropped: AtomicShards,
+    /// The shards in which this replica may have lost acknowledged records.
+    pub(super) doubts: AtomicShards,
+    /// The shards in which it has yet to catch up with all other copies. Includes `doubts`.
+    pub(super) lagging: AtomicShards,
+    pub(super) is_sloppy: AtomicBool,
+    /// No membership change is moving shards.
+    pub(super) is_placed: AtomicBool,
     pub(super) barriers: ReadBarriers,
     pub(super) lease_demand: LeaseDemand,
     /// A bit for each write level that has been used.
@@ -72,6 +79,8 @@ pub(super) struct PeerMarks {
     pub(super) is_up: AtomicBool,
     /// The peer has just joined, and does not enlarge quorums until it first connects.
     pub(super) is_new: AtomicBool,
+    /// The data shards that the placement assigns to the peer.
+    pub(super) assigned: AtomicShards,
     pub(super) serves: AtomicShards,
     /// The shards that it serves or keeps hints for, and in whose quorums it counts.
     pub(super) stores: AtomicShards,
@@ -87,6 +96,10 @@ pub(super) struct PeerMarks {
     pub(super) match_lsn: AtomicU64,
     /// The newest barrier whose response has been merged with all its dependencies.
     pub(super) answered: AtomicU64,
+    /// The shards in which the peer was in doubt when it sent its newest message.
+    pub(super) doubts: AtomicShards,
+    /// The same for its newest merged barrier response.
+    pub(super) response_doubts: AtomicShards,
     pub(super) leases: PeerLeases,
 }
 
@@ -95,6 +108,10 @@ impl PeerMarks {
     pub(super) fn held(&self, shard: ShardId) -> Option<u64> {
         // Read in this order: the core resets the LSN before it widens the subscription.
         self.subscribed.get().has(shard).then(|| self.match_lsn.load(Ordering::Acquire))
+    }
+
+    pub(super) fn answered(&self) -> u64 {
+        self.answered.load(Ordering::Acquire)
     }
 
     pub(super) fn is_near(&self) -> bool {
@@ -193,7 +210,7 @@ impl Watermarks {
 
     /// The newest barrier that `peer` has answered.
     pub fn answered_by(&self, peer: RegionId) -> u64 {
-        self.peer(peer).map_or(0, |marks| marks.answered.load(Ordering::Acquire))
+        self.peer(peer).map_or(0, PeerMarks::answered)
     }
 
     /// The highest value that a quorum of `replicas` has reached in every one of `shards`.
@@ -205,17 +222,26 @@ impl Watermarks {
     ) -> u64 {
         let of_shard = |shard| {
             let others = self.others_needed(replicas, shard);
-            if others == 0 {
-                return u64::MAX;
-            }
-            let each = || self.counted_peers(replicas, shard).filter_map(|marks| of(marks, shard));
-            if others == 1 {
-                return each().max().unwrap_or(0);
-            }
-            let are_enough = |value: &u64| each().filter(|other| other >= value).count() >= others;
-            each().filter(are_enough).max().unwrap_or(0)
+            self.reached_by(others, replicas, shard, |marks| of(marks, shard))
         };
         shards.iter().map(of_shard).min().unwrap_or(u64::MAX)
+    }
+
+    /// The highest value that `others` of the peers that count in such a quorum have reached.
+    pub(super) fn reached_by(
+        &self,
+        others: usize,
+        replicas: usize,
+        shard: ShardId,
+        of: impl Fn(&PeerMarks) -> Option<u64>,
+    ) -> u64 {
+        let each = || self.counted_peers(replicas, shard).filter_map(&of);
+        let are_enough = |value: &u64| each().filter(|other| other >= value).count() >= others;
+        match others {
+            0 => u64::MAX,
+            1 => each().max().unwrap_or(0),
+            _ => each().filter(are_enough).max().unwrap_or(0),
+        }
     }
 
     /// The LSN up to which a quorum of `replicas` has acknowledged the local log in `shards`.
@@ -266,8 +292,7 @@ impl Watermarks {
     /// The newest barrier that a quorum of `replicas` has answered in `shards`.
     #[must_use]
     pub fn answered(&self, replicas: usize, shards: Shards) -> u64 {
-        let answered = |marks: &PeerMarks, _| Some(marks.answered.load(Ordering::Acquire));
-        self.quorum_value(replicas, shards, answered)
+        self.intact_responses(replicas, shards, |marks, _| Some(marks.answered()))
     }
 
     /// Joins the next read barrier. Returns its number, and whether to wake the sender.

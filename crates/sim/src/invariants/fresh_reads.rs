@@ -44,7 +44,7 @@ impl Checker {
             let Outcome::Acknowledged { at, .. } = self.history.writes[*id].outcome else {
                 return false;
             };
-            at < time && self.promises.quorum_forgot_at.is_none_or(|forgot| at > forgot + SECOND)
+            at < time
         };
         let common =
             list.iter().zip(&read.elements).take_while(|(kept, shown)| kept == shown).count();

@@ -27,10 +27,6 @@ impl Checker {
                 self.epochs.entry(epoch).or_default().lost_after = Some(durable);
             }
         }
-        if self.promises.has_quorums && !self.promises.syncs_always && node.log.appended() > durable
-        {
-            self.promises.quorum_forgot_at = Some(world.now);
-        }
         // A write that failed may or may not have reached the disk.
         let has_failed = machine.is_cut_off() || machine.disk_faults.fail_sync.is_some();
         let votes = |world: &World| storage::read(&world.machines[host].disk, own).ok();

@@ -121,10 +121,14 @@ fn put_batch(out: &mut Vec<u8>, batch: &RecordBatch<'_>) {
     out.push(
         u8::from(batch.wants_ack)
             | u8::from(batch.claims != 0) << 1
-            | u8::from(batch.is_stalled) << 2,
+            | u8::from(batch.is_stalled) << 2
+            | u8::from(batch.doubts != 0) << 3,
     );
     if batch.claims != 0 {
         put_u64(out, batch.claims);
+    }
+    if batch.doubts != 0 {
+        put_u64(out, batch.doubts);
     }
     for field in [
         batch.barrier,
@@ -281,9 +285,10 @@ fn read_subscribe<'a>(input: &mut Input<'a>) -> Option<Subscribe<'a>> {
 fn read_batch<'a>(input: &mut Input<'a>) -> Option<RecordBatch<'a>> {
     let (sent_ms, ahead_ms) = (input.u64()?, input.u64()?.cast_signed());
     let (shards, end) = (input.u64()?, input.lsn()?);
-    let (acked, flags) = (input.position()?, input.u8().filter(|flags| *flags < 8)?);
+    let (acked, flags) = (input.position()?, input.u8().filter(|flags| *flags < 16)?);
     let wants_ack = flags & 1 != 0;
     let claims = if flags & 2 == 0 { 0 } else { input.u64().filter(|digest| *digest != 0)? };
+    let doubts = if flags & 8 == 0 { 0 } else { input.u64().filter(|shards| *shards != 0)? };
     let (barrier, wants_leases) = (input.u64()?, input.u64()?);
     let (answered_barrier, granted_leases, uncompressed_len) =
         (input.u64()?, input.u64()?, input.u64()?);
@@ -296,6 +301,7 @@ fn read_batch<'a>(input: &mut Input<'a>) -> Option<RecordBatch<'a>> {
         acked,
         wants_ack,
         is_stalled: flags & 4 != 0,
+        doubts,
         barrier,
         wants_leases,
         answered_barrier,

@@ -298,6 +298,8 @@ pub struct RecordBatch<'a> {
     pub wants_ack: bool,
     /// The sender cannot run writes, so others should take over its work. Needs feature level 3.
     pub is_stalled: bool,
+    /// The shards in which the sender may have lost acknowledged records. Needs protocol version 4.
+    pub doubts: u64,
     /// The sender's newest read barrier, which asks for all records that the receiver has
     /// acknowledged. Barriers are numbered from 1.
     pub barrier: u64,

@@ -61,6 +61,20 @@ fn the_bytes_of_every_message_are_pinned() {
 }
 
 #[test]
+fn the_doubts_of_version_4_follow_the_flags_of_a_batch() {
+    let Some(Message::RecordBatch(mut batch)) = messages().pop() else { panic!("it comes last") };
+    let plain = frame(&Message::RecordBatch(batch));
+    batch.doubts = 0b101;
+    let encoded = frame(&Message::RecordBatch(batch));
+    let flags = plain.len() - batch.bytes.len() - 5 * 8 - 1;
+    let inserted = [9, 5, 0, 0, 0, 0, 0, 0, 0];
+    assert_eq!(encoded[8..], [&plain[8..flags], &inserted, &plain[flags + 1..]].concat());
+    let mut reader = FrameReader::new();
+    reader.feed(&encoded);
+    assert_eq!(reader.next_message(), Ok(Some((FENCE, Message::RecordBatch(batch)))));
+}
+
+#[test]
 fn a_slot_name_is_appended_to_follow_and_validated() {
     let Message::Follow(mut follow) = messages().remove(0) else { panic!("Follow comes first") };
     let unnamed = frame(&Message::Follow(follow.clone()));

@@ -106,6 +106,7 @@ fn a_response_counts_once_its_dependencies_are_merged() {
         clock: clock(stamp),
         answers,
         leases: Shards::NONE,
+        doubts: Shards::NONE,
     };
     quorum.on_delivered(ONE, sent(5, 1));
     quorum.on_delivered(ONE, sent(6, 1));
@@ -130,7 +131,13 @@ fn a_full_queue_keeps_the_newest_message() {
     for stamp in 1..=1_000 {
         quorum.on_delivered(
             ONE,
-            Delivered { at: at(stamp), clock: clock(stamp), answers: 0, leases: Shards::NONE },
+            Delivered {
+                at: at(stamp),
+                clock: clock(stamp),
+                answers: 0,
+                leases: Shards::NONE,
+                doubts: Shards::NONE,
+            },
         );
     }
     let holds = |stamp| {
@@ -252,8 +259,16 @@ fn leases_from_all_peers_replace_barriers() {
     assert_eq!(wants, Shards::COMMON);
     let marks = quorum.watermarks();
     let mut answer = |peer, leases| {
-        quorum
-            .on_delivered(peer, Delivered { at: at(5), clock: clock(5), answers: barrier, leases });
+        quorum.on_delivered(
+            peer,
+            Delivered {
+                at: at(5),
+                clock: clock(5),
+                answers: barrier,
+                leases,
+                doubts: Shards::NONE,
+            },
+        );
         quorum.merge(&clock(5), Lsn(1), 1_001);
     };
     answer(ONE, Shards::COMMON);
@@ -291,7 +306,10 @@ fn every_possible_replica_must_grant_a_lease() {
     let (answers, wants) = quorum.next_barrier(1_000);
     assert_eq!(wants, shard);
     for peer in [ONE, TWO] {
-        quorum.on_delivered(peer, Delivered { at: at(5), clock: clock(5), answers, leases: shard });
+        quorum.on_delivered(
+            peer,
+            Delivered { at: at(5), clock: clock(5), answers, leases: shard, doubts: Shards::NONE },
+        );
     }
     quorum.merge(&clock(5), Lsn(1), 1_001);
     assert!(!is_leased(), "the third one has it, too");
@@ -340,7 +358,10 @@ fn refused_or_slow_lease_requests_back_off() {
         let mut asks = |sent_ms, leases, answered_ms| {
             quorum.request_barrier(2, Shards::COMMON);
             let (answers, wants) = quorum.next_barrier(sent_ms);
-            quorum.on_delivered(ONE, Delivered { at: at(5), clock: clock(5), answers, leases });
+            quorum.on_delivered(
+                ONE,
+                Delivered { at: at(5), clock: clock(5), answers, leases, doubts: Shards::NONE },
+            );
             quorum.merge(&clock(5), Lsn(1), answered_ms);
             !wants.is_empty()
         };
@@ -396,4 +417,59 @@ fn replies_wait_for_leaseholders() {
     receive(&mut quorum, ONE, 25, 2, 2_100);
     assert!(quorum.respond(ONE, Lsn(40), Lsn(40)).leases.is_empty() && quorum.expire_grants(2_120));
     assert_eq!(released(), 40);
+}
+
+/// Merges a peer's response to the current barrier, and returns that barrier.
+fn answer(quorum: &mut Quorum, peer: RegionId, doubts: Shards) -> u64 {
+    let (answers, leases) = quorum.next_barrier(0);
+    quorum.on_delivered(peer, Delivered { at: at(5), clock: clock(5), answers, leases, doubts });
+    quorum.merge(&clock(5), Lsn(20), 0);
+    answers
+}
+
+#[test]
+fn a_response_in_doubt_counts_only_if_it_is_repeated_without_doubt_or_all_copies_respond() {
+    for (peer, doubts) in [(ONE, Shards::NONE), (TWO, Shards::ALL)] {
+        let mut quorum = Quorum::new(&named(&["zero", "one", "two"]));
+        quorum.request_barrier(2, Shards::COMMON);
+        let barrier = answer(&mut quorum, ONE, Shards::ALL);
+        quorum.receive(ONE, &message(at(0), 0), &now(9));
+        assert_eq!(quorum.answered(2, Shards::COMMON), 0, "a header alone brings no records");
+        answer(&mut quorum, peer, doubts);
+        assert_eq!(quorum.answered(2, Shards::COMMON), barrier);
+    }
+}
+
+#[test]
+fn a_response_without_doubt_follows_the_recovered_records() {
+    let mut quorum = Quorum::new(&named(&["zero", "one", "two"]));
+    quorum.on_possible_loss();
+    quorum.receive(ONE, &message(at(0), 4), &now(9));
+    answer(&mut quorum, ONE, Shards::NONE);
+    let header = quorum.respond(ONE, Lsn(9), Lsn(20));
+    assert_eq!((header.answers, header.doubts), (4, Shards::ALL));
+    let older = header.without_doubts();
+    assert!(older.answers == 0 && older.doubts.is_empty() && older.claims != header.claims);
+    answer(&mut quorum, TWO, Shards::NONE);
+    let headers = [19, 20].map(|sent| quorum.respond(ONE, Lsn(sent), Lsn(20)));
+    assert_eq!(headers.map(|it| (it.answers, it.doubts)), [(0, Shards::NONE), (4, Shards::NONE)]);
+}
+
+#[test]
+fn a_read_of_one_replica_needs_a_barrier_while_writers_may_not_count_that_replica() {
+    let reads = |quorum: &Quorum, writes, shards| {
+        quorum.effective(Quorums { reads: 1, writes }, shards).reads
+    };
+    let mut quorum = Quorum::new(&named(&["zero", "one"]));
+    quorum.on_joining();
+    assert_eq!([1, 2].map(|writes| reads(&quorum, writes, Shards::COMMON)), [1, 2]);
+    answer(&mut quorum, ONE, Shards::NONE);
+    assert_eq!(reads(&quorum, 2, Shards::COMMON), 1);
+
+    let mut quorum = Quorum::new(&sharded(&["zero", "one", "two"], Some(2)));
+    let serves = Shards::from(ShardId(1));
+    for (peer, expected) in [(ONE, 1), (TWO, 2)] {
+        quorum.on_ownership(peer, ShardOwnership { serves, ..ShardOwnership::default() }, serves);
+        assert_eq!(reads(&quorum, 2, serves), expected);
+    }
 }

@@ -76,7 +76,13 @@ impl LeaderlessStage {
                 let (clock, answers) = (clock(line, "clock"), line.number("barrier", 0));
                 quorum.on_delivered(
                     peer(),
-                    Delivered { at: Position::default(), clock, answers, leases },
+                    Delivered {
+                        at: Position::default(),
+                        clock,
+                        answers,
+                        leases,
+                        doubts: Shards::NONE,
+                    },
                 );
             }
             "merged" => quorum.on_merged(&clock(line, "clock"), self.end, self.now_ms, &mut out),
