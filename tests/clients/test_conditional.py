@@ -209,7 +209,7 @@ def linked_nodes(node, request, quorum):
     return nodes, links
 
 
-def test_a_replica_with_a_follower_runs_no_conditional_command_for_a_peer(node, request):
+def test_a_node_that_has_lost_only_the_primary_relays_conditional_commands(node, request):
     (first, second, third), links = linked_nodes(node, request, quorum=2)
     follower = node(join=second.options["peer"], region="n1", regions=second.options["regions"])
     caught_up(second, follower)
@@ -217,10 +217,66 @@ def test_a_replica_with_a_follower_runs_no_conditional_command_for_a_peer(node, 
     links[0, 2].sever()
     links[2, 0].sever()
     until(lambda: third.info("replication")["replicas_reachable"] == 2, "the partition")
-    third.ask("CONFIG", "SET", "leader-wait", 200)
+    third.ask("CONFIG", "SET", "leader-wait", 30_000)
     # The third node now takes the second for the primary, but the first still grants locks.
-    with pytest.raises(redis.RedisError, match="cannot forward"):
-        third.one(retry=Retry(NoBackoff(), 0)).setnx("lock", 1)
+    assert third.ask("SETNX", "lock", 1)
+    clients = [it.one() for it in (first, third, follower)]
+    for at in range(20):
+        assert sum(race(clients, lambda client, at=at: client.setnx(f"lock:{at}", 1))) == 1
+    with third.one().pipeline() as pipe:
+        pipe.watch("lock")
+        pipe.multi()
+        assert pipe.incr("lock").execute() == [2]
+    assert primary_of([first, second, third]) is first
+
+
+# It logs only after it has been found slow and started again, so it needs no further admission.
+SLOW = """
+local function spin(seconds) local at = os.clock() while os.clock() < at + seconds do end end
+spin(0.3) redis.log(redis.LOG_WARNING, 'slow script') spin(3)
+"""
+
+
+def cut_off_during_script(node, request, *command):
+    """Isolates the primary while it runs a slow script. Returns all nodes, and a function that heals the cluster."""
+    nodes, links = linked_nodes(node, request, quorum=2)
+    until(lambda: all(it.info("everything")["feature_level"] >= 4 for it in nodes), "the feature level")
+    assert nodes[0].ask("SETNX", "warm", 1) and primary_of(nodes) is nodes[0]
+    client = nodes[0].one()
+    client.connection.send_command(*command)
+    until(lambda: "slow script" in nodes[0].log_tail(), "the script")
+    severed = [link for pair, link in links.items() if 0 in pair]
+    for link in severed:
+        link.sever()
+    until(lambda: nodes[1].ask("SETNX", "warm", 1) is False, "a new primary")
+
+    def heal():
+        with pytest.raises(redis.ResponseError, match="UNKNOWN"):
+            client.connection.read_response()
+        for link in severed:
+            link.mend()
+        for it in nodes:
+            it.ask("CONFIG", "SET", "r", "all")
+            until(lambda it=it: it.ask("GET", "warm"), "all replicas")
+
+    return nodes, heal
+
+
+def test_a_deposed_primary_does_not_overwrite_a_granted_lock(node, request):
+    acquire = SLOW + "return redis.call('SET', KEYS[1], 'a', 'NX', 'EX', 600)"
+    nodes, heal = cut_off_during_script(node, request, "EVAL", acquire, 1, "lock")
+    assert nodes[1].ask("SET", "lock", "b", "NX")
+    heal()
+    assert [(it.ask("GET", "lock"), it.ask("TTL", "lock")) for it in nodes] == [(b"b", -1)] * 3
+
+
+def test_once_does_not_run_on_both_a_deposed_primary_and_its_successor(node, request):
+    once = ["ONCE", "id", "EVAL", SLOW + "return redis.call('INCRBY', KEYS[1], 10)", 1, "balance"]
+    nodes, heal = cut_off_during_script(node, request, *once)
+    with pytest.raises(redis.ResponseError, match="a former primary may have run"):
+        nodes[1].ask(*once)
+    heal()
+    assert [(it.ask(*once), it.ask("GET", "balance")) for it in nodes] == [(10, b"10")] * 3
 
 
 def check(history, folder):

@@ -228,6 +228,10 @@ pub fn authenticate_stream(
     };
     log_in(session, account);
     session.login.is_delegated = !matches!(credential, Credential::Password(_));
+    if let (Credential::Password(password), Source::File) = (credential, account.source) {
+        // This node may forward the commands again.
+        session.login.password = Some(password[..].into());
+    }
     Ok(())
 }
 

@@ -136,6 +136,8 @@ impl<'n> Released<'n> {
                 let cached = self.by_shard.and_then(|positions| positions.of(quorum));
                 cached.map_or_else(read, |position| *position.get_or_init(read))
             }
+            // The final commit position of a former leader covers only the default quorum.
+            (Some(quorum), None) if quorum.word > Some(0) || quorum.term.is_some() => Lsn::ZERO,
             _ => self.usual,
         }
     }

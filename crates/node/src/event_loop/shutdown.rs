@@ -61,6 +61,8 @@ impl EventLoop {
     /// Tells the nodes that forward to this one to send their commands to the next leader.
     fn dismiss_peers(&mut self) {
         for (key, connection) in &mut self.connections {
+            // A stream whose commands were passed on ends after their replies, without a refusal.
+            connection.closing |= connection.session.is_peer() && connection.is_forwarding();
             let Connection { session, out, closing, .. } = connection;
             if *closing || !self.worker.dismiss_peer(session, out) {
                 continue;

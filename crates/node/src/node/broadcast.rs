@@ -94,10 +94,22 @@ impl Node {
     }
 
     /// Whether commands use quorums or a placement, so that no single node has all writes.
-    pub(crate) fn is_leaderless(&self) -> bool {
+    pub fn is_leaderless(&self) -> bool {
         self.regions.as_ref().is_some_and(|regions| {
             let quorums = self.quorums();
             quorums.reads.max(quorums.writes) > 1 || regions.map().copies().is_some()
         })
+    }
+
+    /// The number of regions or leaderless nodes that store each key. `None` with a single leader.
+    #[must_use]
+    pub fn replica_count(&self) -> Option<usize> {
+        let Some(regions) = &self.regions else { return self.proxy.get()?.view().replicas };
+        if self.replication.is_leading() {
+            return Some(regions.quorum.replicas());
+        }
+        // A follower does not see new members connect.
+        let members = regions.map().others().count() + 1;
+        Some(regions.map().copies().map_or(members, |copies| copies.min(members)))
     }
 }

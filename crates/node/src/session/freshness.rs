@@ -50,6 +50,8 @@ pub struct Freshness {
     pub(crate) shards: Option<Shards>,
     /// The term in which the last command ran, if it was conditional and this node its primary.
     pub(crate) term: Option<Term>,
+    /// The reply keys of the last command whose reservations were confirmed, and their term.
+    pub(crate) reserved: Option<(Term, Vec<Vec<u8>>)>,
     /// The shards of the watched keys in leaderless mode, and the primary that ran the last WATCH.
     pub(crate) watched_shards: Option<(Shards, RegionId)>,
     /// Restricts keyspace scans to these shards, for another node's scatter-gather.
@@ -147,6 +149,27 @@ impl Session {
         Quorums { reads: r.unwrap_or(reads), writes: w.unwrap_or(writes) }
     }
 
+    /// Whether the session's reads and its writes ask for more than one replica.
+    pub(crate) fn needs_replicas(&self, node: &Node) -> [bool; 2] {
+        self.quorum_levels(node).map(|level| level > 0)
+    }
+
+    /// The session's `r` and `w`, as indexes into [`QUORUMS`].
+    #[must_use]
+    pub fn quorum_levels(&self, node: &Node) -> [u8; 2] {
+        let [r, w] = self.freshness.as_ref().map(|it| it.quorums).unwrap_or_default();
+        let policy = node.regions.as_ref().map(|_| &node.settings.replication);
+        [
+            r.or_else(|| Some(policy?.read_quorum.load(Relaxed))).unwrap_or(0),
+            w.or_else(|| Some(policy?.write_quorum.load(Relaxed))).unwrap_or(0),
+        ]
+    }
+
+    /// Lets the current command's reply leave without a write quorum.
+    pub fn waive_write_quorum(&mut self) {
+        self.freshness.get_or_insert_default().shards = Some(Shards::NONE);
+    }
+
     /// The write quorum for the last command's reply, or `None` for the keyspace's default.
     #[must_use]
     pub fn write_quorum(&self) -> Option<WriteQuorum> {
@@ -194,6 +217,8 @@ impl Session {
         // An earlier read barrier does not cover what the other node is about to write.
         let written = freshness.forwarded_shards.take().unwrap_or(Shards::ALL);
         freshness.asked_about = freshness.asked_about.without(written);
+        // The keys that a script reads on the other node are not known here.
+        freshness.recorded_reads = None;
         freshness.forwarded.take()
     }
 

@@ -8,6 +8,7 @@ pub mod change_reads;
 mod clock;
 mod forwarded;
 mod freshness;
+mod hops;
 pub(crate) mod invalidation;
 mod login;
 mod presentation;
@@ -40,6 +41,7 @@ use crate::waiters::Waiter;
 
 pub use forwarded::ForwardedRequest;
 pub use freshness::Freshness;
+pub(crate) use hops::CLIENT_HOPS;
 pub use login::{Caller, Identity, Login};
 pub use presentation::{Presentation, ServerMode};
 pub use routes::Routes;

@@ -4,12 +4,13 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::{NodeId, Shards};
+use trefoil_clock::{NodeId, ShardId, Shards};
 use trefoil_cluster::state::SlotSet;
 use trefoil_config::settings::Settings;
 use trefoil_replica::completions::Lookup;
 
 use super::census::PendingCensus;
+use super::hops::Hops;
 use super::{Restrictions, Session};
 use crate::node::Relay;
 
@@ -20,13 +21,17 @@ pub struct Routes {
     pinned: Vec<(NodeId, Shards)>,
     /// The session uses one node at a time, so that any command can be put back and routed again.
     pub is_sequential: bool,
+    /// The session repeats the part of a command on all shards that this shard has not run.
+    pub only_shard: Option<ShardId>,
     /// The forwarded commands may use keys that the session has just written on this node. They
     /// must not be sent before those writes have reached their quorum.
     pub follows_local_writes: bool,
     /// Set if the session carries messages that were published on another node.
     pub relay: Option<Relay>,
-    /// The node that forwards this session's commands over a peer link.
-    pub origin: Option<NodeId>,
+    /// The session is a recorded stream of this node's follower, so it takes no command that needs
+    /// a primary.
+    pub(crate) is_recovered_by_follower: bool,
+    pub(super) hops: Hops,
     /// See [`Session::read_stream_generation`].
     pub(crate) read_stream_generation: Option<u64>,
     /// SESSION ROUTING: whether commands for other shards are forwarded. `None` follows `shard-routing`.
@@ -115,6 +120,10 @@ impl Session {
     #[must_use]
     pub fn is_forwarding_to_shards(&self) -> bool {
         self.routes.as_ref().is_some_and(|routes| routes.is_forwarding)
+    }
+
+    pub(crate) fn only_shard(&self) -> Option<ShardId> {
+        self.routes.as_ref()?.only_shard
     }
 
     /// Undoes READONLY and SESSION ROUTING, for RESET.

@@ -17,6 +17,8 @@ use crate::worker::follower_read::ReadRoute;
 
 pub(super) const WATCH: &str =
     "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
+const LOCAL_WATCH: &str =
+    "ERR WATCH with quorums needs the leader; send it there, or set follower-writes forward";
 
 /// How long after its start a node delays commands that lack a quorum, instead of refusing them.
 const FIRST_LINKS_MS: u64 = 1_000;
@@ -40,7 +42,9 @@ impl Worker {
             return None;
         }
         self.writer.confirmed_ms = u64::MAX;
-        if reads.max(writes) <= 1 {
+        let is_following = self.writer.following_ms.is_some();
+        let needs_leader = is_following && self.reads_from_replicas(session);
+        if reads.max(writes) <= 1 && !needs_leader {
             return None;
         }
         let kind = match Kind::of(entry) {
@@ -52,18 +56,20 @@ impl Worker {
             Kind::Write => true,
             Kind::Read | Kind::Scan => false,
             Kind::Watch if session.term().is_some() => false,
+            Kind::Watch if is_following => return Some(self.reject(session, LOCAL_WATCH, out)),
             Kind::Watch => return Some(self.reject(session, WATCH, out)),
             Kind::End if entry.spec.name == "exec" => {
                 session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE))
             }
             _ => return None,
         };
-        if self.writer.following_ms.is_some() {
+        if is_following {
             // Only a region's leader receives the other regions' logs.
-            return (reads > 1).then(|| self.forward(session, entry, kind, out));
+            return needs_leader.then(|| self.forward(session, entry, kind, out));
         }
         let about = session.freshness.as_ref().and_then(|freshness| freshness.shards);
         let shards = about.unwrap_or(regions.quorum.served());
+        let reads = regions.quorum.effective(Quorums { reads, writes }, shards).reads;
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
         if let Some(lack) = regions.quorum.unavailable(needed, shards) {
             // With sloppy quorums, nodes in any zone can stand in for unreachable replicas.

@@ -37,12 +37,19 @@ impl Regions {
         self.reachable_peers()
     }
 
-    /// The peer addresses of the member that `node` belongs to.
+    /// The peer addresses of the member that `node` belongs to. Those on its own host come first,
+    /// because the others may include a former leader that does not respond.
     #[must_use]
     pub fn peer_addresses(&self, node: NodeId) -> Vec<(String, u16)> {
         let homes = lock(&self.homes);
         let members = homes.iter().filter(|(_, home)| home.node == node);
-        members.flat_map(|(member, _)| self.map().nodes(*member).to_vec()).collect()
+        members
+            .flat_map(|(member, home)| {
+                let mut addresses = self.map().nodes(*member).to_vec();
+                addresses.sort_by_key(|(host, _)| *host != home.host);
+                addresses
+            })
+            .collect()
     }
 
     /// The other members whose replication links are up.

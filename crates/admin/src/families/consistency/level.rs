@@ -1,9 +1,10 @@
 //! CONSISTENCY: sets a connection's read consistency and quorums.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
-use trefoil_config::settings::{QUORUMS, Quorums};
+use trefoil_config::settings::QUORUMS;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replication::leaderless::{LOCAL, quorum};
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
 
@@ -123,21 +124,28 @@ fn once<T>(place: &mut Option<T>, new: T) -> Result<(), CommandError> {
 
 /// Parses a quorum size: one of [`QUORUMS`].
 fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
-    let Some(regions) = &node.regions else {
+    let Some(replicas) = node.replica_count() else {
         return Err(CommandError::Other(
             "ERR R and W apply to multi-leader and leaderless modes, but 'default' has a \
              single leader; see docs/leaderless.md",
         ));
     };
-    let replicas = regions.quorum.replicas();
     let known = QUORUMS.iter().position(|it| word.eq_ignore_ascii_case(it.as_bytes()));
-    let is_there = |word: &u8| regions.quorum.need(regions.quorum.size(*word)).needed <= replicas;
+    let is_there = |word: &u8| quorum_size(node, *word, replicas) <= Some(replicas);
     let known = known.map(|at| at as u8).filter(is_there);
     known.ok_or_else(|| {
         CommandError::Detailed(format!(
             "ERR R and W are 1 to {replicas}, quorum, all or local_quorum: there are {replicas} replicas"
         ))
     })
+}
+
+/// The number of replicas that a level needs. A proxy does not know it for `local_quorum`.
+fn quorum_size(node: &Node, level: u8, replicas: usize) -> Option<usize> {
+    match quorum(level, replicas) {
+        LOCAL => Some(node.regions.as_ref()?.quorum.need(LOCAL).needed),
+        size => Some(size.into()),
+    }
 }
 
 fn tell(call: &mut NodeCall<'_>) {
@@ -155,11 +163,11 @@ fn tell(call: &mut NodeCall<'_>) {
     fields.optional("bound-ms", bound_ms);
     fields.text("said-by", if chosen { "connection" } else { "configuration" });
     fields.text("role", node.replication.role().name());
-    if let Some(regions) = &node.regions {
-        let Quorums { reads, writes } = call.session.quorums(node);
-        let count = |replicas| regions.quorum.need(replicas).needed as u64;
-        fields.number("r", count(reads));
-        fields.number("w", count(writes));
+    if let Some(replicas) = node.replica_count() {
+        let [reads, writes] = call.session.quorum_levels(node);
+        let count = |level| quorum_size(node, level, replicas).map(|size| size as u64);
+        fields.optional("r", count(reads));
+        fields.optional("w", count(writes));
     }
     fields.write(&mut call.reply());
 }

@@ -50,6 +50,10 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let position = if replication.is_leading() {
         let last = node.keyspace.sequencer().last_lsn();
         call.depends_on = last;
+        if node.regions.is_some() && session.names.is_stream() {
+            // The follower holds earlier replies back until it has this one, even -NOQUORUM.
+            session.waive_write_quorum();
+        }
         replication.epochs().position(last)
     } else if let Some(flow) = worker.route_token(session, call.out) {
         return Ok(flow);

@@ -92,6 +92,8 @@ impl Connection {
         let Some(blocked) = &mut upstream.blocked else { return };
         if blocked.cancelled.is_none() {
             let cancel = match self.session.take_unblock() {
+                // A forwarding node half-closes to cancel, and still reads the reply.
+                _ if self.peer_ended && self.session.is_peer() => Cancel::Timeout,
                 _ if self.peer_ended || self.closing => Cancel::Disconnected,
                 Some(Wait::Refused) => Cancel::Error,
                 Some(_) => Cancel::Timeout,

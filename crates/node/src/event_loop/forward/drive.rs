@@ -136,13 +136,18 @@ impl EventLoop {
             }
             upstream.touched = false;
             let (names, login) = (upstream.names, &connection.session.login);
+            let shard = upstream.split.as_ref().and_then(|split| split.gather.awaited_shard());
             let mut send = |lane: &mut Lane, end: u64| {
                 if lane.written >= end || lane.has_failed {
                     return;
                 }
                 let (to, purpose) = match lane.target {
-                    Target::Rerouted => (node.id, Purpose::Reroute(lane.to.0)),
+                    Target::Rerouted => match shard {
+                        Some(shard) => (node.id, Purpose::RerouteToShard(lane.to.0, shard.0)),
+                        None => (node.id, Purpose::Reroute(lane.to.0)),
+                    },
                     Target::Follower => (lane.to, Purpose::Reads),
+                    _ if lane.hops > 0 => (lane.to, Purpose::RelayedCommands(lane.hops)),
                     _ if names == Names::Original => (lane.to, Purpose::RecordedCommands),
                     _ => (lane.to, Purpose::Commands),
                 };

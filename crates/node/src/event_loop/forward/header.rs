@@ -1,6 +1,6 @@
 //! The header that opens a stream of a forwarding link (docs/formats/forward.md).
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trefoil_clock::FeatureLevel;
 
 use crate::auth::Credential;
@@ -27,12 +27,19 @@ pub enum Purpose {
     RecordedCommands,
     /// Runs a proxy's reads on a follower, or refuses them with NOTDONE.
     Reads,
+    /// Like `Reroute`, for this shard's part of a write to all shards.
+    RerouteToShard(u128, u32),
+    /// Like `Commands`, and the target may forward them this many times. It is encoded as
+    /// `Commands` with a trailing byte, which earlier releases ignore.
+    #[serde(skip)]
+    RelayedCommands(u8),
 }
 
 /// The first frame of a stream.
 #[derive(Serialize, Deserialize)]
 pub struct StreamHeader {
     /// The kind of session to start.
+    #[serde(serialize_with = "serialize_purpose")]
     pub purpose: Purpose,
     /// The ACL user that the session runs as.
     pub user: Vec<u8>,
@@ -54,11 +61,22 @@ enum CredentialFormat {
     Password(Vec<u8>),
 }
 
+fn serialize_purpose<S: Serializer>(purpose: &Purpose, to: S) -> Result<S::Ok, S::Error> {
+    match purpose {
+        Purpose::RelayedCommands(_) => Purpose::Commands.serialize(to),
+        purpose => purpose.serialize(to),
+    }
+}
+
 impl StreamHeader {
     /// Encodes the header.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_extend(self, Vec::new()).expect("a vector takes any header");
-        bytes.extend((self.names == Names::Original).then_some(ORIGINAL_NAMES));
+        let names = (self.names == Names::Original).then_some(ORIGINAL_NAMES);
+        match self.purpose {
+            Purpose::RelayedCommands(hops) => bytes.extend([names.unwrap_or(0), hops]),
+            _ => bytes.extend(names),
+        }
         bytes
     }
 
@@ -70,7 +88,11 @@ impl StreamHeader {
             (_, [ORIGINAL_NAMES, ..]) => Names::Original,
             _ => Names::Verbatim,
         };
-        Some(StreamHeader { names, ..header })
+        let purpose = match (header.purpose, rest) {
+            (Purpose::Commands, [_, hops, ..]) => Purpose::RelayedCommands(*hops),
+            (purpose, _) => purpose,
+        };
+        Some(StreamHeader { purpose, names, ..header })
     }
 }
 
@@ -79,4 +101,22 @@ pub fn stream_names(node: &Node) -> Names {
     // Peers that lack the required level are refused in the handshake.
     let is_understood = node.feature_level.required() >= FeatureLevel::V0_3;
     if is_understood { Names::Original } else { Names::Verbatim }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hops_follow_a_header_that_earlier_releases_understand() {
+        for (names, byte) in [(Names::Original, 1), (Names::Verbatim, 0)] {
+            let (purpose, credential) = (Purpose::RelayedCommands(2), Credential::Link);
+            let bytes = StreamHeader { purpose, user: b"u".into(), credential, names }.encode();
+            assert_eq!(bytes, [0, 1, b'u', 0, byte, 2]);
+            for (len, purpose) in [(6, purpose), (5, Purpose::Commands)] {
+                let header = StreamHeader::decode(&bytes[..len]).expect("it is valid");
+                assert!(header.purpose == purpose && header.names == names);
+            }
+        }
+    }
 }

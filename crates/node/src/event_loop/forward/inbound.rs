@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, NodeId, Position};
+use trefoil_clock::{FeatureLevel, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::mux::Event;
 use trefoil_wire::resp::ReplyBuf;
@@ -18,7 +18,7 @@ use crate::event_loop::connection::Connection;
 use crate::event_loop::{EventLoop, Origin, Socket};
 use crate::journal::Recorded;
 use crate::node::{Node, Relay};
-use crate::session::{Restrictions, Session};
+use crate::session::{CLIENT_HOPS, Restrictions, Session};
 use crate::waiters::{State, Waiter};
 use crate::worker::Flow;
 
@@ -96,16 +96,18 @@ impl EventLoop {
         let role_generation = node.replication.role_generation();
         let freshness = session.freshness.get_or_insert_default();
         match header.purpose {
-            Purpose::Commands | Purpose::RecordedCommands if self.worker.serves_peers() => {
+            Purpose::Commands | Purpose::RecordedCommands | Purpose::RelayedCommands(_)
+                if self.worker.serves_peers() =>
+            {
                 freshness.peer_generation = Some(role_generation);
-                session.routes().origin = Some(origin.node);
                 if header.purpose == Purpose::RecordedCommands && logs_replies(node) {
                     let now_ms = self.environment.wall_ms();
                     let owner = (session.address, session.login.name());
                     session.journal = Some(node.streams.open(owner, node.id.0, now_ms).into());
                 }
+                grant_hops(session, header.purpose, origin.node, node);
             }
-            Purpose::Commands | Purpose::RecordedCommands => {
+            Purpose::Commands | Purpose::RecordedCommands | Purpose::RelayedCommands(_) => {
                 return Err("it is not the leader".into());
             }
             Purpose::Reads => {
@@ -116,11 +118,16 @@ impl EventLoop {
                 session.routes().relay = Some(Relay::Follower(origin.node));
             }
             Purpose::MessagesFromPeer => session.routes().relay = Some(Relay::Peer),
-            Purpose::Reroute(failed) if origin.trust == Trust::SameNode => {
+            Purpose::Reroute(failed) | Purpose::RerouteToShard(failed, _)
+                if origin.trust == Trust::SameNode =>
+            {
+                if let Purpose::RerouteToShard(_, shard) = header.purpose {
+                    session.routes().only_shard = Some(ShardId(shard));
+                }
                 session.routes().is_sequential = true;
                 session.put_off(node, NodeId(failed), self.environment.wall_ms());
             }
-            Purpose::Reroute(_) => return Err(INVALID.into()),
+            Purpose::Reroute(_) | Purpose::RerouteToShard(..) => return Err(INVALID.into()),
             Purpose::Census { .. } if auth::may_take_census(&session.login) => {}
             Purpose::Census { .. } => return Err("ERR its user may not run PUBSUB".into()),
         }
@@ -131,6 +138,18 @@ impl EventLoop {
 /// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on any replica.
 fn logs_replies(node: &Node) -> bool {
     !node.is_leaderless() && node.settings.memcache.persistence.load(Relaxed)
+}
+
+/// Decides whether this node may forward a stream's commands again.
+fn grant_hops(session: &mut Session, purpose: Purpose, sender: NodeId, node: &Node) {
+    let is_follower = || node.replication.followers().iter().any(|it| it.node == sender);
+    match purpose {
+        Purpose::RelayedCommands(hops) => session.accept_hops(hops),
+        _ if node.regions.is_none() || !is_follower() => {}
+        _ if session.journal.is_some() => session.routes().is_recovered_by_follower = true,
+        // The follower runs an earlier release, or has other default quorums.
+        _ => session.accept_hops(CLIENT_HOPS),
+    }
 }
 
 /// Sends a recorded stream a new mark if the log has grown, which keeps a search for its commands short.

@@ -92,13 +92,19 @@ impl Upstream {
         };
         let (mut request, numbers) =
             (Vec::new(), [mark.stream, first, mark.slot_map].map(|it| it.to_string()));
+        if let [_, Some(writes)] = lane.context.quorums {
+            // A recovered reply needs its write quorum too.
+            encode_command(&mut request, &[b"CONSISTENCY", b"W", writes.as_bytes()]);
+        }
         let words = ["SESSION", "OUTCOME", &numbers[0], &numbers[1], &mark.token, &numbers[2]];
         encode_command(&mut request, &words.map(str::as_bytes));
         (lane.has_failed, lane.stream) = (true, None);
         node.vitals.suspect_forwarding();
         let mut inquiry = Inquiry {
             has_timed_out: matches!(failure, LaneFailure::TimedOut),
-            shard: (lane.target != Target::Leader).then_some(token.shard),
+            // A proxy's leader is that of slot 0, which may move to another shard.
+            shard: (lane.target != Target::Leader || node.proxy.get().is_some())
+                .then_some(token.shard),
             request,
             attempt: None,
             scan: ReplyScan::default(),
@@ -185,9 +191,9 @@ impl Upstream {
 impl Inquiry {
     /// Directs the attempt at the current leader.
     fn follow_leader(&mut self, node: &Node, now_ms: u64) {
-        let leader: Option<NodeId> = match self.shard {
+        let leader: Option<NodeId> = match self.shard.zip(node.sharding.table()) {
             None => known_leader(node),
-            Some(shard) => node.sharding.table().and_then(|it| Some(it.leaders.get(&shard)?.node)),
+            Some((shard, table)) => table.leaders.get(&shard).map(|leader| leader.node),
         };
         let is_current = self.attempt.as_ref().map(|attempt| attempt.to) == leader;
         let Some(leader) =
@@ -207,6 +213,12 @@ impl Inquiry {
             let (used, end) = self.scan.feed(&bytes).map_err(|_| malformed())?;
             self.reply.extend_from_slice(&bytes[..used]);
             if end.is_none() {
+                continue;
+            }
+            if let (b"+OK\r\n", Some(attempt)) = (&self.reply[..], &mut self.attempt) {
+                // The reply to CONSISTENCY.
+                attempt.input = bytes[used..].to_vec();
+                (self.scan, self.reply) = (ReplyScan::default(), Vec::new());
                 continue;
             }
             return match decode(&self.reply).ok().flatten().ok_or_else(malformed)?.0 {

@@ -60,6 +60,8 @@ pub(super) struct Context {
 pub(super) struct Lane {
     pub(super) to: NodeId,
     pub(super) target: Target,
+    /// How often the target may forward the commands again.
+    pub(super) hops: u8,
     /// Opened when there is something to send.
     pub(super) stream: Option<Stream>,
     pub(super) context: Context,
@@ -101,6 +103,7 @@ impl Lane {
         Lane {
             to,
             target,
+            hops: 0,
             stream: None,
             context,
             has_resumed: false,

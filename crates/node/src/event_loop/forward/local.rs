@@ -49,7 +49,7 @@ impl Upstream {
             let waits_for = (worker.gated && ran.depends_on > Lsn::ZERO)
                 .then(|| (awaited_record(ran.depends_on, &worker.node), session.write_quorum()));
             let kind = ReplyKind::Local(LocalReply { end, waits_for, role_generation });
-            let lane = self.lane_to(worker.node.id, Target::Local);
+            let lane = self.lane_to(worker.node.id, Target::Local, session);
             self.expected.push_back(Expected {
                 kind,
                 lane,

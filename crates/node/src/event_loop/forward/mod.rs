@@ -32,6 +32,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{NodeId, Shards};
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
@@ -252,16 +253,24 @@ impl Upstream {
         self.names == Names::Verbatim && self.lanes.iter().any(|lane| lane.written < lane.end())
     }
 
-    fn lane_to(&mut self, to: NodeId, target: Target) -> usize {
-        if let Some(at) = self.lanes.iter().position(|it| it.to == to && it.target == target) {
+    fn lane_to(&mut self, to: NodeId, target: Target, session: &Session) -> usize {
+        let hops = match target {
+            Target::Leader => session.hops().to_leader,
+            Target::Replica => session.hops().to_members,
+            _ => 0,
+        };
+        let is_same = |lane: &Lane| (lane.to, lane.target, lane.hops) == (to, target, hops);
+        if let Some(at) = self.lanes.iter().position(is_same) {
             return at;
         }
+        let mut lane = Lane::new(to, target);
+        lane.hops = hops;
         let is_unused = |lane: &Lane| lane.end() == 0 && lane.target != Target::Local;
         let Some(unused) = self.lanes.iter().position(is_unused) else {
-            self.lanes.push(Lane::new(to, target));
+            self.lanes.push(lane);
             return self.lanes.len() - 1;
         };
-        self.lanes[unused] = Lane::new(to, target);
+        self.lanes[unused] = lane;
         unused
     }
 
@@ -284,7 +293,7 @@ impl Upstream {
     ) {
         while let Some(Part { home, within, command, is_for_leader, .. }) = gather.next_part() {
             let target = if is_for_leader { Target::Leader } else { Target::Replica };
-            let lane = self.lane_to(home.node, target);
+            let lane = self.lane_to(home.node, target, session);
             self.set_context(lane, session, within);
             self.resume_on_leader(lane, session, node);
             self.put_relayed(lane, ReplyKind::Part, session, |out| out.extend_from_slice(&command));
@@ -312,7 +321,7 @@ impl Upstream {
             self.ask_position();
         }
         let target = Target::of(&forwarded);
-        let lane = self.lane_to(forwarded.to, target);
+        let lane = self.lane_to(forwarded.to, target, session);
         if session.needs_leader() && session.is_running("watch") {
             self.watch_lane = Some(lane);
         }
@@ -367,8 +376,12 @@ impl Upstream {
 
     /// Gives the remote session the client's settings.
     fn set_context(&mut self, lane: usize, session: &Session, within: Shards) {
-        let is_leader = self.lanes[lane].target == Target::Leader;
-        let quorums = if is_leader { [None; 2] } else { session.quorum_overrides() };
+        let quorums = match self.lanes[lane].target {
+            // It gets only reads that need no quorum.
+            Target::Follower => [None; 2],
+            Target::Leader if is_planted(Defect::QuorumsNotForwarded) => [None; 2],
+            _ => session.quorum_overrides(),
+        };
         let spans_shards = session.is_forwarding_to_shards();
         let new =
             Context { db: session.db, protocol: session.protocol, quorums, within, spans_shards };

@@ -9,6 +9,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 use super::kind::is_recorded;
 use super::{Command, Kind, Route, Scope, Target};
 use crate::fan_out::{Merge, Part, ScatterGather};
+use crate::node::Node;
 use crate::session::{ForwardedRequest, Restrictions, Session};
 use crate::table::Entry;
 use crate::worker::{Flow, Ran, Worker};
@@ -78,7 +79,7 @@ impl Worker {
                     && (!is_behind_others || last == Some(target.node)) =>
             {
                 session.freshness.get_or_insert_default().at = Some(target.node);
-                send(session, entry, target)
+                send(&self.node, session, entry, target)
             }
             Route::Dismiss => self.send_peer_away(session, out),
             Route::DismissToOwner => self.send_peer_to_owner(session, out),
@@ -193,7 +194,7 @@ fn discard(session: &mut Session) {
 }
 
 /// Hands a command to the event loop.
-pub(super) fn send(session: &mut Session, entry: &Entry, target: Target) -> Ran {
+pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Target) -> Ran {
     let Target { node, home, kind } = target;
     let queue = if kind == Kind::End { session.take_queue() } else { None };
     let request = ForwardedRequest {
@@ -205,7 +206,7 @@ pub(super) fn send(session: &mut Session, entry: &Entry, target: Target) -> Ran 
             Some(queue) => {
                 queue.calls().all(|it| is_recorded(it.entry) || Kind::of(it.entry) != Kind::Write)
             }
-            None => is_recorded(entry),
+            None => is_recorded(entry) || own.can_repeat_admin_write(entry),
         },
         patient: entry.spec.flags.has(Flags::BLOCKING),
         selects: queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db),

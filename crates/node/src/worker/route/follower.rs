@@ -55,7 +55,9 @@ impl Worker {
             Kind::Read if may_block(&entry.spec, args) && entry.full_name != "changes|read" => {
                 self.route_to_leader(kind)
             }
-            Kind::Read | Kind::Scan if !watches => self.route_follower_read(session, kind),
+            Kind::Read | Kind::Scan if !watches && !self.reads_from_replicas(session) => {
+                self.route_follower_read(session, kind)
+            }
             Kind::Unwatch if !watches => LOCAL,
             Kind::Watch if !forwards && !watches => LOCAL,
             // Counting the replicas of lost writes would be meaningless.

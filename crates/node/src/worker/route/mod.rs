@@ -10,6 +10,7 @@
 
 mod apply;
 mod conditional;
+mod coordinator;
 mod follower;
 mod kind;
 mod leader;
@@ -153,6 +154,9 @@ impl Worker {
         let role = self.node.replication.role();
         if role != Role::Leading && self.ends_wait(session, command) {
             return Route::refuse(UNBLOCKED);
+        }
+        if role != Role::Leading && !self.select_leader_stream(session, command) {
+            return Route::Wait;
         }
         match role {
             Role::Leading => {

@@ -7,7 +7,7 @@ use trefoil_clock::{Lsn, Position};
 use trefoil_replication::single_leader::Token;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use crate::session::Session;
+use crate::session::{Restrictions, Session};
 use crate::waiters::State;
 use crate::worker::{Flow, Ran, Worker};
 
@@ -48,6 +48,10 @@ impl Worker {
 
     /// Refuses all unanswered commands of a forwarding node, which then retries elsewhere.
     pub(super) fn send_peer_away(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
+        if session.restrictions.has(Restrictions::IN_FLIGHT) {
+            // The refusal would be taken for the reply to a command that this node has passed on.
+            return Ran::independent(Flow::Retry);
+        }
         session.break_transaction();
         self.dismiss_peer(session, out);
         Ran::independent(Flow::Close)

@@ -2,6 +2,8 @@
 //!
 //! From WATCH to EXEC, all of a session's commands on the watched shard go there too, so that it
 //! reads the versions that it watches. If the primary changes meanwhile, EXEC returns nil.
+//!
+//! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
 use std::sync::Arc;
 
@@ -79,6 +81,10 @@ impl Worker {
         if !is_watched && (!needs_primary || is_redirected) {
             return LOCAL;
         }
+        if session.is_peer() && session.routes().is_recovered_by_follower {
+            // The default quorums have changed, so the follower's next stream is not recorded.
+            return Route::Dismiss;
+        }
         self.find_primary(session, command, shards)
     }
 
@@ -98,13 +104,18 @@ impl Worker {
                 false => Route::refuse(format!("NOQUORUM {lack}; nothing was done")),
             };
         }
-        let (primary, term) = match regions.route_conditional(&node, shards) {
+        let route = regions.route_conditional(&node, shards, !session.is_from_member());
+        let (primary, term) = match route {
             PrimaryRoute::Local(term) => (regions.map().own(), Some(term)),
-            PrimaryRoute::Remote(peer) => (peer, None),
+            PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
             PrimaryRoute::Electing if self.waits_for_others(session) => return Route::Wait,
             PrimaryRoute::Electing => return Route::refuse(NO_PRIMARY),
             PrimaryRoute::Unreachable => return Route::refuse(AWAY),
         };
+        let is_relayed = matches!(route, PrimaryRoute::Relay(_));
+        if term.is_none() && session.hops_left() > 0 && !session.try_set_relayed(is_relayed) {
+            return Route::Wait;
+        }
         let has_moved = session
             .watched_shards()
             .is_some_and(|(it, at)| !it.among(shards).is_empty() && at != primary);
@@ -129,11 +140,8 @@ impl Worker {
             return Route::Local(Scope { shards: None, term });
         }
         freshness.waits_since_ms = None;
-        if session.is_peer() {
-            // A follower can only forward to its own region's leader, so its command runs here.
-            let (origin, followers) = (session.routes().origin, node.replication.followers());
-            let is_follower = followers.iter().any(|it| origin.is_none_or(|node| node == it.node));
-            return if is_follower { LOCAL } else { Route::Dismiss };
+        if session.hops_left() == 0 {
+            return Route::Dismiss;
         }
         regions.member_home(primary).map_or(Route::refuse(AWAY), |it| Route::to_home(it, kind))
     }

@@ -49,7 +49,7 @@ impl Worker {
         let policy = request_policy(entry);
         let is_about_all = policy == Some("all_shards")
             && !entry.spec.flags.has(Flags::CATALOG)
-            && !session.is_peer();
+            && !session.is_from_member();
         let (shards, shows_all) = match kind {
             _ if command.is_queued || self.is_in_exec() => return local(None),
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
@@ -67,7 +67,7 @@ impl Worker {
                 shows_all || (runs_script && regions.quorum.served().includes(Shards::DATA));
             return local((!shows_all && !shards.is_empty()).then_some(shards));
         }
-        if session.is_peer() {
+        if session.is_from_member() {
             return Route::Dismiss;
         }
         let may_split = is_about_all || policy == Some("multi_shard");

@@ -1,0 +1,48 @@
+//! Quorums on a follower or a proxy. Only its leader has links to the other replicas, so the leader
+//! coordinates each command that needs them.
+//!
+//! A command that the leader may forward again travels on a stream that is not recorded: the
+//! leader's log cannot tell whether it has run, or whether its primary was deposed.
+
+use trefoil_clock::defect::{Defect, is_planted};
+
+use super::conditional::{is_conditional, may_claim_token};
+use super::{Command, Kind};
+use crate::session::Session;
+use crate::worker::Worker;
+
+impl Worker {
+    /// Selects the stream on which a command would go to the leader. Returns false if the command
+    /// must wait for the replies on the other one.
+    pub(super) fn select_leader_stream(&self, session: &mut Session, command: Command<'_>) -> bool {
+        let Command { entry, args, kind, .. } = command;
+        if command.is_queued || self.is_in_exec() {
+            return true;
+        }
+        if self.node.is_leaderless() {
+            return session.try_set_leader_forwards(true);
+        }
+        if session.needs_replicas(&self.node) != [true; 2] {
+            return session.try_set_leader_forwards(false);
+        }
+        let needs_primary = match (kind, session.queue()) {
+            (Kind::Write, _) => is_conditional(entry, args),
+            (Kind::Read, _) if may_claim_token(entry, args) => true,
+            (Kind::Watch, None) => true,
+            (Kind::End, Some(queue)) => {
+                session.needs_leader()
+                    || queue.calls().any(|call| is_conditional(call.entry, call.args))
+            }
+            _ => return true,
+        };
+        session.try_set_leader_forwards(needs_primary)
+    }
+
+    /// Whether a read needs more than a follower's own data: a read quorum, or other nodes' keys.
+    pub(in crate::worker) fn reads_from_replicas(&self, session: &Session) -> bool {
+        let [reads, _] = session.needs_replicas(&self.node);
+        let is_partial =
+            self.node.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated());
+        (reads || is_partial) && !is_planted(Defect::QuorumsNotForwarded)
+    }
+}

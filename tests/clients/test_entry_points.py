@@ -1,0 +1,266 @@
+"""A connection's settings mean the same through every kind of node."""
+
+import contextlib
+import dataclasses
+import itertools
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from clusters import Node, SlowLink, caught_up, follows, until
+from conftest import binary, free_port
+from founding import wait_linked
+from live_members import fleet
+from raw_client import Client
+from sharded import start_sharded
+
+__all__ = ["fleet"]
+
+pytestmark = pytest.mark.trefoil
+
+# The ways to run a command that takes the first element of a list.
+POPS = {
+    "plain": ["LPOP {key}"],
+    "transaction": ["MULTI", "LPOP {key}", "EXEC"],
+    "watch": ["WATCH {key}", "MULTI", "LPOP {key}", "EXEC"],
+    "script": ["EVAL \"return redis.call('LPOP', KEYS[1])\" 1 {key}"],
+    "blocking": ["BLPOP {key} 0.05"],
+    "once": ["ONCE {id} LPOP {key}"],
+}
+
+
+class Proxy(Node):
+    def words(self, options):
+        return [binary(), "proxy", "--port", str(self.port), "--threads", "1", *options["flags"]]
+
+
+@dataclasses.dataclass
+class Site:
+    """A cluster and its entry points. `home` stores the keys with `tag`, and is their primary if they have one."""
+
+    entries: dict[str, Node]
+    home: Node
+    tag: str = "tag"
+    # The other replica of those keys, and the links between the two.
+    twin: Node | None = None
+    links: tuple[SlowLink, ...] = ()
+
+    def key(self):
+        return f"{{{self.tag}}}{uuid.uuid4().hex}"
+
+    def connect(self, node):
+        return Client(node, *["CONSISTENCY QUORUM"] if self.twin else [])
+
+    @contextlib.contextmanager
+    def partitioned(self):
+        def reads():
+            return [self.connect(node)(f"GET {self.key()}").split()[0] for node in (self.home, self.twin)]
+
+        for link in self.links:
+            link.sever()
+        try:
+            until(lambda: reads() == ["-NOQUORUM"] * 2, "the partition")
+            yield
+        finally:
+            for link in self.links:
+                link.mend()
+            until(lambda: reads() == ["$-1"] * 2, "quorums")
+
+
+def start_proxy(fleet, leader):
+    folder = fleet.folder / f"proxy-{leader.port}"
+    folder.mkdir()
+    proxy = Proxy(folder, {"flags": ["--cluster", f"127.0.0.1:{leader.port}", "--read-from", "replica"]})
+    fleet.nodes.append(proxy)
+    return proxy
+
+
+def start_members(fleet, stack, count, **options):
+    """Regions or leaderless nodes, and the link for each ordered pair of them."""
+    ports = [free_port() for _ in range(count)]
+    links = {pair: SlowLink(0) for pair in itertools.permutations(range(count), 2)}
+    for (_, to), link in links.items():
+        link.target = ports[to]
+        stack.callback(link.close)
+    nodes = []
+    for at, port in enumerate(ports):
+        members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(count))
+        nodes.append(fleet.start(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", **options))
+    wait_linked(nodes)
+    return nodes, (links[0, 1], links[1, 0])
+
+
+def start_follower(fleet, leader):
+    follower = fleet.start(leader, **{name: value for name, value in leader.options.items() if name != "peer"})
+    caught_up(leader, follower)
+    return follower
+
+
+def elect(nodes, tag):
+    """The two replicas of a tag, of which the first is its primary."""
+    until(lambda: Client(nodes[0], "CONSISTENCY QUORUM")(f"LPOP {{{tag}}}") == "$-1", "a primary")
+    return sorted(nodes, key=lambda node: -node.info().get("primary_shards", 0))
+
+
+def single(fleet, _):
+    leader = fleet.start()
+    follower = start_follower(fleet, leader)
+    replica = fleet.start(leader, member_kind="read-replica")
+    until(lambda: follows(replica, leader), "a read replica")
+    entries = {"leader": leader, "follower": follower, "read-replica": replica, "proxy": start_proxy(fleet, leader)}
+    return Site(entries, leader)
+
+
+def shards(fleet, _):
+    def start(join=None, **options):
+        return fleet.start(fleet.nodes[0] if join else None, **options)
+
+    cluster = start_sharded(start, 2, 1, shard_routing="forward", threads=1)
+    return Site({"other-shard": cluster.leader(1)}, cluster.leader(0), cluster.key_in(0))
+
+
+def regions(fleet, stack):
+    nodes, links = start_members(fleet, stack, 2)
+    home, twin = elect(nodes, "tag")
+    entries = {"leader": twin, "follower": start_follower(fleet, twin), "proxy": start_proxy(fleet, twin)}
+    return Site(entries, home, "tag", twin, links)
+
+
+def leaderless(fleet, stack):
+    (*replicas, other), links = start_members(fleet, stack, 3, n=2, r="quorum", w="quorum")
+    with Client(other, "CONFIG SET follower-writes moved") as client:
+        tag = until(lambda: next((f"t{at}" for at in range(50) if "MOVED" in client(f"GET t{at}")), None), "a key")
+        assert client("CONFIG SET follower-writes forward") == "+OK"
+    home, twin = elect(replicas, tag)
+    entries = {"replica": twin, "follower": start_follower(fleet, twin), "non-replica": other}
+    return Site({**entries, "its-follower": start_follower(fleet, other)}, home, tag, twin, links)
+
+
+def pop(client, form, key):
+    return client(*(line.format(key=key, id=uuid.uuid4().hex) for line in POPS[form]))
+
+
+def check_database(site, entry):
+    with site.connect(entry) as client, site.connect(site.home) as home:
+        key, selected = site.key(), client("SELECT 3")
+        assert selected == home("SELECT 3")
+        if selected != "+OK":
+            assert "other-shard" in site.entries
+            return
+        for form in POPS:
+            assert client(f"RPUSH {key} job", f"LLEN {key}") == ":1|:1"
+            assert home(f"LLEN {key}") == client(f"LLEN {key}") == ":1"
+            assert "job" in pop(client, form, key), form
+        assert client(f"SET {key} v NX", "SELECT 0", f"GET {key}", f"SET {key} v NX") == "+OK|+OK|$-1|+OK"
+
+
+def check_user(site, entry):
+    user, key = uuid.uuid4().hex, site.key()
+    site.home.ask("ACL", "SETUSER", user, "on", ">secret", f"~{key}", "+@all", "-lpop", "-blpop", "-consistency")
+    with site.connect(entry) as client:
+        until(lambda: client(f"AUTH {user} secret") == "+OK", "the user")
+        assert client(f"RPUSH {key} job") == ":1"
+        for form in POPS:
+            assert "no permissions" in pop(client, form, key), form
+        assert client(f"RPOP {key}") == "$3 job"
+
+
+def check_protocol(site, entry):
+    with site.connect(entry) as client:
+        key = site.key()
+        client("HELLO 3")
+        assert client(f"HSET {key} f v", f"HGETALL {key}") == ":1|%1 $1 f $1 v"
+        assert client(f"HGETALL {key}") == "%1 $1 f $1 v"
+        for form in POPS:
+            assert pop(client, form, site.key()).endswith("_"), form
+        client("HELLO 2")
+        assert client(f"LPOP {site.key()}", f"HGETALL {key}") == "$-1|*2 $1 f $1 v"
+
+
+def check_consistency(site, entry):
+    def reads_on_leader():
+        return (site.twin or site.home).info("commandstats").get("cmdstat_strlen", {}).get("calls", 0)
+
+    with Client(entry) as client:
+        if "replica" in site.entries:
+            assert client("CONSISTENCY LINEARIZABLE").startswith("-ERR this level needs a leader")
+            return
+        key, before = site.key(), reads_on_leader()
+        assert client("CONSISTENCY LINEARIZABLE", f"SET {key} v") == "+OK|+OK"
+        assert client(f"STRLEN {key}") == ":1"
+        assert reads_on_leader() == before + 1
+
+
+def check_session(site, entry):
+    for writer, reader in [(entry, site.home), (site.twin or site.home, entry)]:
+        with Client(writer) as first, Client(reader) as second:
+            key = site.key()
+            assert first(f"SET {key} v") == "+OK"
+            token = first("SESSION TOKEN").split()[1]
+            assert second(f"SESSION RESUME {token}", f"GET {key}") == "+OK|$1 v"
+
+
+def check_quorums(site, entry):
+    with Client(entry) as client:
+        if not site.twin:
+            assert client("CONSISTENCY QUORUM").startswith("-ERR R and W apply to")
+            return
+        assert client("CONSISTENCY W 3").startswith("-ERR R and W are 1 to 2")
+        assert client("CONSISTENCY R 1 W ALL", "CONSISTENCY").endswith("r :1 $1 w :2")
+        key = site.key()
+        with site.partitioned():
+            assert client(f"SET {key} v").startswith("-NOQUORUM")
+            assert client("CONSISTENCY QUORUM") == "+OK"
+            assert client(f"GET {key}").startswith("-NOQUORUM")
+            assert client(f"SET {key} v", f"GET {key}", f"SETNX {key} v").count("-NOQUORUM") == 3
+            for form in POPS:
+                assert "NOQUORUM" in pop(client, form, key).split("|")[-1], form
+            assert client("CONSISTENCY R 1 W 1", f"INCR {key}") == "+OK|:1"
+            assert client(f"GET {key}") == "$1 1"
+            default = "-NOQUORUM" if "replica" in site.entries else ":2"
+            assert client("CONSISTENCY DEFAULT", f"INCR {key}").startswith(f"+OK|{default}")
+
+
+def check_one_winner(site, entry):
+    with site.connect(entry) as client, site.connect(site.home) as home, ThreadPoolExecutor() as pool:
+        for form in [*POPS] * 3:
+            key = site.key()
+            assert client(f"RPUSH {key} job") == ":1"
+            replies = [it.result() for it in [pool.submit(pop, racer, form, key) for racer in (client, home)]]
+            assert "".join(replies).count("job") == 1, (form, replies)
+        key = site.key()
+        pipeline = [f"SET {key} 1", f"GETSET {key} 5", f"INCR {key}", f"GETDEL {key}", f"GET {key}"]
+        assert client(*pipeline) == "+OK|$1 1|:6|$1 6|$-1"
+        assert client(f"WATCH {key}") == home(f"SET {key} v") == "+OK"
+        assert client("MULTI", f"DEL {key}", "EXEC") == "+OK|+QUEUED|*-1"
+
+
+def check_cancellation(site, entry):
+    with site.connect(entry) as client, ThreadPoolExecutor() as pool:
+        key, client_id = site.key(), client("CLIENT ID")[1:]
+        blocked = pool.submit(client, f"BLPOP {key} 0")
+        until(lambda: site.home.info("clients")["blocked_clients"], "a blocked client")
+        assert entry.ask("CLIENT", "UNBLOCK", client_id)
+        assert blocked.result() == "*-1"
+        assert client(f"RPUSH {key} job", f"BLPOP {key} 0").endswith("job")
+
+
+CHECKS = [
+    check_database,
+    check_user,
+    check_protocol,
+    check_consistency,
+    check_session,
+    check_one_winner,
+    check_cancellation,
+    check_quorums,
+]
+
+
+@pytest.mark.parametrize("start", [single, shards, regions, leaderless])
+def test_each_setting_holds_through_each_entry_point(fleet, start):
+    with contextlib.ExitStack() as stack:
+        site = start(fleet, stack)
+        for check, (name, entry) in itertools.product(CHECKS, site.entries.items()):
+            print(check.__name__, "through", name)
+            check(site, entry)
