@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use trefoil_wire::resp::client::Value;
 
 use super::Topology;
+use super::entry_points::note_entry_point;
 use super::plan::{Focus, Plan};
 use super::workload::{Request, draw_race, draw_request};
 use crate::invariants::{Checker, Read, Session, WriteId, is_refusal, parse_element};
@@ -52,6 +53,7 @@ impl Client {
             number,
             level: match plan.topology {
                 Topology::Leaderless => Level::Quorum,
+                Topology::Regions if plan.focus == Some(Focus::Races) => Level::Quorum,
                 _ if number > 0 && plan.focus == Some(Focus::LaggingFollowers) => Level::Eventual,
                 Topology::Regions => world.rng.one_of([Level::Eventual, named, token, token]),
                 _ => world.rng.one_of([
@@ -63,7 +65,8 @@ impl Client {
                     Level::Linearizable,
                 ]),
             },
-            only_races: number > 0 && plan.focus == Some(Focus::Races),
+            only_races: plan.focus == Some(Focus::Races)
+                && number > usize::from(plan.topology == Topology::Regions),
             connection: None,
             pending: VecDeque::new(),
             sent_at: 0,
@@ -120,8 +123,12 @@ impl Client {
     }
 
     fn connect(&mut self, world: &mut World, checker: &Checker, commands: &mut Vec<Vec<String>>) {
-        let running: Vec<Host> =
-            world.hosts().filter(|host| world.machines[*host].node().is_some()).collect();
+        let mut running: Vec<Host> =
+            world.endpoints().filter(|host| world.node_at(*host).is_some()).collect();
+        // A proxy gets about a third of the connections, however many nodes there are.
+        if let Some(&proxy) = running.last().filter(|host| world.proxy_at(**host).is_some()) {
+            running.extend(vec![proxy; running.len() / 3]);
+        }
         let host = world.rng.pick(&running).copied().unwrap_or_default();
         self.connection = Some(Connection::open(&world.network, host, self.number));
         self.ask(Request::Other, &format!("CLIENT SETNAME c{}", self.number), commands);
@@ -174,6 +181,7 @@ impl Client {
                     self.on_error(world, checker, &request, &String::from_utf8_lossy(&text));
                 }
                 reply => {
+                    note_entry_point(world, plan, host, &request, self.level == Level::Quorum);
                     if self.on_reply(world, checker, plan, &request, &reply).is_none() {
                         checker.fail(
                             "protocol",
@@ -198,6 +206,7 @@ impl Client {
             .into_iter()
             .find(|code| error.starts_with(code));
         code.into_iter().for_each(|code| world.coverage.note(code));
+        checker.check_proxy_error(world, host, error);
         match request {
             Request::Append { id, .. } if is_refusal(error) => {
                 checker.history.on_refused(*id, error);
@@ -211,6 +220,8 @@ impl Client {
                     format!("n{host} answers with an undocumented error: {error}"),
                 );
             }
+            // It may be a script, which goes to the primary. P19 does not cover that.
+            Request::Append { keys, .. } if keys.len() > 1 && self.level == Level::Quorum => {}
             Request::Append { .. } if code == Some("UNKNOWN") => {
                 checker.check_unknown(world, host, self.sent_at, error);
             }
@@ -282,6 +293,9 @@ impl Client {
                 checker.check_leased(self.host(), self.sent_at);
                 checker.on_acknowledged(world.now, self.host(), *id, indexes);
                 world.coverage.note("acknowledged writes");
+                if world.proxy_at(self.host()).is_some() {
+                    world.coverage.note("acknowledged writes through a proxy");
+                }
             }
             Request::Read(key) => {
                 let elements = reply.as_elements()?.iter().map(|it| parse_element(it.as_bytes()?));

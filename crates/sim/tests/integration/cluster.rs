@@ -27,6 +27,11 @@ const FEED_MOVES: &[&str] =
 
 /// What the runs of every topology must include.
 const COMMON: &[&str] = &[
+    "requests to leaders",
+    "requests through followers",
+    "acknowledged writes through a proxy",
+    "proxies cut off",
+    "proxies killed",
     "kill -9",
     "kill -9 between two disk operations",
     "kill -9 of a new leader",
@@ -111,7 +116,7 @@ fn a_cluster_in_zones_survives_their_loss() {
         "handovers for placement",
         "relays chosen",
     ];
-    check_seeds(Topology::Zones, 40, &[&kinds]);
+    check_seeds(Topology::Zones, 40, &[&kinds, &["requests through read replicas"]]);
 }
 
 #[test]
@@ -121,6 +126,8 @@ fn a_sharded_cluster_keeps_its_guarantees_while_slots_move() {
         "migrations aborted",
         "rebalances cancelled",
         "nodes retired",
+        "requests through other shards",
+        "acknowledged writes through a proxy",
         "epochs started",
     ];
     check_seeds(Topology::Sharded, 12, &[&kinds, FEED_MOVES]);
@@ -131,7 +138,12 @@ fn regions_converge_through_failovers_and_membership_changes() {
     check_seeds(
         Topology::Regions,
         6,
-        &[&["members added", "members removed", "revocations of silent leaders"], FEED_MOVES],
+        &[
+            &["members added", "members removed", "revocations of silent leaders"],
+            &["quorum reads through followers", "quorum writes through followers"],
+            &["locks through followers", "acknowledged writes through a proxy"],
+            FEED_MOVES,
+        ],
     );
 }
 
@@ -147,6 +159,7 @@ fn quorums_hold_through_membership_changes() {
                 "members replaced",
                 "lock changes",
                 "jobs popped",
+                "requests through nodes that are not replicas",
             ],
             FEED_MOVES,
         ],
@@ -234,6 +247,7 @@ detects! {
     detects_an_import_that_is_not_replicated: Sharded, ImportUnreplicated, 70, ["deleted data", "P3/P4"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 5, ["one owner"];
     detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 6, ["holdings"];
+    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 1, ["P19: the proxy"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
     detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 29, ["P17"];
 }
