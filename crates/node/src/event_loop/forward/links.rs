@@ -119,7 +119,10 @@ impl Links {
             }
         };
         self.current.insert(to, id);
-        let trust = if is_own { Trust::SameNode } else { environment.trust() };
+        // A rerouting session logs in to other nodes, which may need the client's password.
+        let passes_password = matches!(purpose, Purpose::Reroute(_) | Purpose::RerouteToShard(..))
+            && login.password.is_some();
+        let trust = if is_own && !passes_password { Trust::SameNode } else { environment.trust() };
         let credential = auth::credential(node, login, trust);
         let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let link = self.links.get_mut(&id).expect("it was just found or added");

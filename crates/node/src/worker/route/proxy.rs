@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::{Flags, Group};
 use trefoil_replication::single_leader::{Consistency, Token};
@@ -28,7 +29,11 @@ impl Worker {
         command @ Command { entry, kind, .. }: Command<'_>,
     ) -> Option<Route> {
         let proxy = &Arc::clone(self.node.proxy.get()?);
-        if kind == Kind::Local && !is_available(entry) {
+        // The proxy reroutes the commands of a failed lane through a stream to itself.
+        let sets_up_stream = session.names.is_stream()
+            && entry.sets_stream_context()
+            && !is_planted(Defect::ProxyLosesReplies);
+        if kind == Kind::Local && !sets_up_stream && !is_available(entry) {
             return Some(Route::refuse(format!(
                 "ERR '{}' is not available through a proxy; send it to a node of the cluster",
                 entry.full_name
@@ -104,6 +109,7 @@ impl Worker {
             // Invalidations come from the leader, and could overtake a follower's reply.
             && !session.is_tracking()
             && !session.needs_leader()
+            && !self.reads_from_replicas(session)
             // Only the leader can verify a token.
             && session.claim().is_none()
             && !session.stays(self.writer.now_ms)
