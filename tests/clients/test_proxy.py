@@ -13,6 +13,7 @@ import redis
 import tools
 from clusters import Node, SlowLink, caught_up, cluster, hang_up, node, until  # noqa: F401
 from conftest import binary, command_line, free_port
+from deployments import http_get, wait_ready
 from founding import static_flags, wait_linked
 from peer_network import Authority, free_addresses
 from raw_client import Client
@@ -357,6 +358,70 @@ def test_no_error_gap_or_repeat_when_a_leader_hangs_or_hands_over(sharded, proxy
         running.await_progress()
 
 
+def pipelines(number):
+    """For each shape of request, a round of commands on keys in several shards, with their replies."""
+    tags, count, text = "abdc", f":{number}", f"${len(str(number))} {number}"
+    shapes = {
+        "plain": lambda key: [(f"INCR {key}", count), (f"GET {key}", text)],
+        "split": lambda key: [
+            (f"MSET {key} {number} a {number} b {number}", "+OK"),
+            (f"MGET {key} a b", f"*3 {text} {text} {text}"),
+            (f"DEL {key} a b", ":3"),
+        ],
+        "multi": lambda key: [("MULTI", "+OK"), (f"INCR {key}", "+QUEUED"), ("EXEC", f"*1 {count}")],
+        "script": lambda key: [(f"""EVAL "return redis.call('INCR', KEYS[1])" 1 {key}""", count)],
+        "blocking": lambda key: [(f"RPUSH {key} {number}", ":1"), (f"BLPOP {key} 0", f"*2 ${len(key)} {key} {text}")],
+        "once": lambda key: [(f"ONCE {key}{number} INCR {key}", count)] * 2,
+    }
+    return {name: [step for tag in tags for step in steps(f"{{{tag}}}{name}")] for name, steps in shapes.items()}
+
+
+def test_every_shape_of_request_survives_a_failover_and_a_slot_move(sharded, proxy, tmp_path):
+    # Without a peer secret, the nodes need this user's password, also for rerouted commands.
+    users = tmp_path / "users.acl"
+    users.write_text("user app on >pw ~* &* +@all\n")
+    group = sharded(2, 3, threads=1, aclfile=users)
+    until(lambda: status(group.nodes[0]).startswith("HEALTHY"), "a healthy cluster")
+    front, numbers = proxy(group.nodes), itertools.count(1)
+    clients = {name: Client(front, "AUTH app pw", "SELECT 2") for name in pipelines(0)}
+
+    @contextlib.contextmanager
+    def in_flight():
+        """Sends a round of all shapes, and checks its replies after the body."""
+        steps = pipelines(next(numbers))
+        for name, client in clients.items():
+            client.socket.sendall("".join(f"{line}\r\n" for line, _ in steps[name]).encode())
+        yield
+        for name, client in clients.items():
+            for line, expected in steps[name]:
+                assert client.reply().decode().replace("\r\n", " ").strip() == expected, line
+
+    with in_flight():
+        leader = group.leader(1)
+    with leader.frozen(), in_flight():
+        pass
+    until(lambda: status(group.nodes[0]).startswith("HEALTHY"), "a healthy cluster")
+    leader = group.leader(0)
+    with in_flight():
+        leader.kill()
+    leader.restart()
+    until(lambda: status(group.nodes[0]).startswith("HEALTHY"), "a healthy cluster")
+
+    sleeper = Client(front)
+    key = group.key_in(1)
+    sleeper.socket.sendall(f"BLPOP {key} 0\r\n".encode())
+    assert leader.ask("CLUSTER", "REMOVE-SHARD", 1) == b"OK"
+
+    def has_moved():
+        for _ in range(10):
+            with in_flight():
+                pass
+        return front.info("proxy")["proxy_shards"] == 1
+
+    until(has_moved, "the end of the slot move")
+    assert front.ask("RPUSH", key, "job") == 1 and sleeper.reply().endswith(b"job\r\n")
+
+
 def test_it_follows_a_lone_node_that_becomes_a_sharded_cluster(sharded, proxy):
     group = sharded(1, 1)
     front = proxy(group.nodes)
@@ -379,6 +444,20 @@ def test_it_follows_a_manual_promotion(cluster, proxy):
     leader.kill()
     follower.lead()
     assert client.incr("n") == 2
+
+
+def test_it_follows_a_manual_promotion_that_repeats_an_epoch(cluster, proxy):
+    first, second, third = nodes = cluster(3, acks="async")
+    front = proxy(nodes)
+    first.kill()
+    second.lead()
+    until(lambda: front.info("proxy")["proxy_leader"].endswith(f":{second.peer_port}"), "the second leader")
+    third.lead()
+    first.restart()
+    for one in (first, second):
+        one.follow(third)
+    until(lambda: front.info("proxy")["proxy_leader"].endswith(f":{third.peer_port}"), "the third leader")
+    assert front.ask("SET", "k", "v") and third.ask("GET", "k") == b"v"
 
 
 class DelayedReplication(SlowLink):
@@ -513,6 +592,46 @@ def test_an_unreachable_cluster_is_reported_at_the_start_and_later(node, proxy):
     until(lambda: front.info("proxy")["proxy_link0"]["state"] == "down", "a link that is down")
     one.restart()
     assert client("SET k v") == "+OK"
+
+
+@SHARDS
+def test_probes_fail_while_a_leader_is_unreachable(sharded, proxy, shards):
+    group = sharded(shards, 1)
+    front = proxy(group.nodes, http=f"127.0.0.1:{free_port()}")
+    shard, healthcheck = shards - 1, [binary(), "healthcheck", "--http", front.options["http"]]
+
+    def reports(value):
+        lines = set(http_get(front, "/metrics")[1].splitlines())
+        return {f"trefoil_ready {value}", f'trefoil_proxy_shard_up{{shard="{shard}"}} {value}'} <= lines
+
+    until(lambda: subprocess.run(healthcheck, capture_output=True).stdout == b"ok: proxy\n" and reports(1), "readiness")
+    metrics = http_get(front, "/metrics")[1]
+    assert "trefoil_replication_recovered_replies_total 0" in metrics and "trefoil_replication_role" not in metrics
+    assert [http_get(front, path)[0] for path in ("/", "/replica", "/api/status")] == [200, 404, 404]
+    with group.members(shard)[0].frozen():
+        until(lambda: reports(0), "an unready proxy")
+        code, reason = http_get(front)
+        assert code == 503 and "the proxy cannot reach the leader of shard" in reason
+        assert subprocess.run(healthcheck, capture_output=True).returncode == 1
+        assert http_get(front, "/livez")[0] == 200
+    wait_ready(front)
+
+
+def test_it_is_unready_while_the_leader_refuses_writes(cluster, proxy):
+    leader, follower = cluster(2, acks="sync")
+    front = proxy([leader], http=f"127.0.0.1:{free_port()}")
+    wait_ready(front)
+    follower.kill()
+    until(lambda: "writes on the leader are refused" in http_get(front)[1], "an unready proxy")
+
+
+def test_it_leaves_the_http_address_of_a_node_alone(node, proxy, monkeypatch):
+    one = node()
+    plain = proxy([one])
+    monkeypatch.setenv("TREFOIL_HTTP", f"127.0.0.1:{free_port()}")
+    for front in (plain, proxy([one])):
+        until(lambda front=front: front.says("accepting connections"), "the list of listeners")
+        assert not front.says("http://")
 
 
 def test_unsuitable_clusters_are_refused(node, sharded):

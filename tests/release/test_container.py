@@ -96,7 +96,8 @@ def one_node(storage, folder):
     witness.hosts.write_text(f"{node.address} listed\n")
     witness.start("witness", "--join", "listed:7379")
     until(lambda: witness.passes(health), "a healthy witness")
-    proxy.start("proxy", "--cluster", "node:6379")
+    proxy.start("proxy", "--cluster", "node:6379", "--http", "0.0.0.0:8379")
+    until(lambda: proxy.passes(health), "a healthy proxy")
     assert until(lambda: redis.Redis(proxy.address, password="secret").get("k"), "the proxy") == b"v"
 
 

@@ -35,6 +35,7 @@ It stores nothing and is not a member of the cluster.
   --cluster HOST:PORT,...        client addresses of some of the nodes
   --cluster-peers HOST:PORT,...  their peer addresses instead, for a cluster with TLS
   --read-from leader|replica     where reads go; --zone NAME prefers a replica in that zone
+  --http HOST:PORT               serve /readyz, /livez and /metrics there (default: off)
 
 It also accepts the parameters of `trefoil server` for listeners, TLS, passwords, peer credentials,
 client limits and logging. Give it the same peer secret and passwords as the nodes.

@@ -11,6 +11,7 @@ mod format;
 mod links;
 mod metric;
 mod process;
+mod proxy;
 mod redis_source;
 mod regions;
 mod replication;
@@ -43,6 +44,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("Leader link (reported by followers)", links::OF_LEADER),
     ("Other regions", regions::METRICS),
     ("Sharded single-leader clusters", sharding::METRICS),
+    ("Proxies", proxy::METRICS),
 ];
 
 /// All metrics. While the node is loading its data, it is `None` and only process metrics exist.
@@ -70,10 +72,11 @@ impl fmt::Debug for Scrape {
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let seen = self.node.as_deref().map(|node| Seen::new(node, self.now_ms));
-        for metric in CHAPTERS.iter().flat_map(|(_, metrics)| *metrics) {
-            metric.encode(seen.as_ref(), &mut encoder)?;
+        let encode = |metric: &Metric| metric.encode(seen.as_ref(), &mut encoder);
+        match self.node.as_ref().and_then(|node| node.proxy.get()) {
+            Some(_) => proxy::all().try_for_each(encode),
+            None => CHAPTERS.iter().flat_map(|(_, metrics)| *metrics).try_for_each(encode),
         }
-        Ok(())
     }
 }
 

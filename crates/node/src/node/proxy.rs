@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
 
-use trefoil_clock::{NodeId, RegionId};
+use trefoil_clock::{NodeId, RegionId, ShardId};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::replication::{LinkState, Role};
 use trefoil_replica::sync::lock;
@@ -28,12 +28,16 @@ pub struct ProxyView {
     pub addresses: BTreeMap<NodeId, PeerAddress>,
     /// The leader of each shard.
     pub leaders: BTreeSet<NodeId>,
+    /// The shards that have slots, and whether the leader of each is reachable and has its lease.
+    pub shards: Vec<(ShardId, bool)>,
     /// The leaders that are sending their published messages.
     pub feeds: BTreeSet<NodeId>,
     /// The follower that serves reads.
     pub replica: Option<NodeId>,
     /// The region in the cluster's session tokens.
     pub region: RegionId,
+    /// The number of regions, in multi-leader mode.
+    pub replicas: Option<usize>,
     /// The watched addresses, and whether each has responded within the last second.
     pub links: Vec<(String, bool)>,
 }
@@ -54,6 +58,7 @@ impl Node {
             && replication.leader().is_some_and(|link| link.state == LinkState::Streaming)
             && !self.settings.replication.is_witness()
             && !self.sharding.is_enabled()
+            && !self.is_leaderless()
     }
 
     /// On a proxy, the follower that serves reads.

@@ -1,15 +1,23 @@
 //! `trefoil proxy`: a node without data that is not a member of its cluster (docs/proxy.md).
 //!
 //! A proxy has a follower's role and an empty keyspace, so its workers forward with the same code
-//! as any follower. The [`Tracker`] takes the place of replication and the control plane. It turns the
-//! nodes' [`Report`]s into the leader link, slot table, epochs and ACL users that forwarding reads.
+//! as any follower. The [`Watcher`] takes the place of replication and the control plane. It turns
+//! the nodes' [`Report`]s into the leader link, slot table, epochs and users that forwarding reads.
 
 pub mod feed;
+mod link;
 mod report;
+mod requester;
+mod responder;
 mod settings;
 mod tracker;
 mod users;
+mod watcher;
 
-pub use report::{Report, Reporter};
+pub use link::{Action, LinkEnd, frame};
+pub use report::Report;
+pub use requester::Requester;
+pub use responder::Responder;
 pub use settings::{configure, has_parameter, refuse_on_node};
-pub use tracker::{Contact, Tracker};
+pub use tracker::Contact;
+pub use watcher::Watcher;

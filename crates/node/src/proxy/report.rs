@@ -33,6 +33,9 @@ pub struct Report {
     pub(super) control: Option<ControlUpdate>,
     /// Present if the node leads and holds its lease.
     pub(super) leading: Option<Leading>,
+    /// The number of regions. It is appended, because release 0.3.0 does not send it.
+    #[serde(skip)]
+    pub(super) replicas: Option<usize>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,7 +69,9 @@ impl Report {
     /// Returns `None` if the bytes are malformed. Later releases may append fields.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Report> {
-        postcard::from_bytes(bytes).ok()
+        let (report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
+        let replicas = if rest.is_empty() { None } else { postcard::from_bytes(rest).ok()? };
+        Some(Report { replicas, ..report })
     }
 
     pub(super) fn cluster_ids(&self) -> Vec<ClusterId> {
@@ -74,9 +79,9 @@ impl Report {
     }
 }
 
-/// A node's end of one link. It remembers what the proxy has received.
+/// Remembers what the proxy has received on one link.
 #[derive(Default)]
-pub struct Reporter {
+pub(super) struct Reporter {
     control: Option<(u64, u64)>,
     /// The role generation, the epoch, the version of the users and the hash of `requirepass`.
     history: Option<(u64, Epoch, u64, Option<Vec<u8>>)>,
@@ -84,7 +89,7 @@ pub struct Reporter {
 
 impl Reporter {
     /// Encodes the next report. The proxy adopts its levels, so they are capped at `link_level`.
-    pub fn report(&mut self, node: &Node, link_level: FeatureLevel) -> Vec<u8> {
+    pub(super) fn report(&mut self, node: &Node, link_level: FeatureLevel) -> Vec<u8> {
         let Levels { required, agreed } = node.feature_level.report().levels;
         let report = Report {
             node: node.id,
@@ -99,8 +104,10 @@ impl Reporter {
             serves_reads: node.serves_proxy_reads(),
             control: self.control(node),
             leading: self.leading(node),
+            replicas: node.replica_count(),
         };
-        postcard::to_extend(&report, Vec::new()).expect("a vector takes any report")
+        postcard::to_extend(&(&report, report.replicas), Vec::new())
+            .expect("a vector takes any report")
     }
 
     fn control(&mut self, node: &Node) -> Option<ControlUpdate> {

@@ -62,14 +62,14 @@ const PARAMETERS: &[&str] = &[
 /// The settings that make a node behave as a proxy.
 const FIXED: &[(&[u8], &[u8])] = &[
     (b"persistence", b"no"),
-    (b"http", b"off"),
     (b"peer", b"off"),
     (b"session-wait", b"0"),
     (b"shard-routing", b"forward"),
     (b"load-balanced", b"yes"),
 ];
 
-/// Whether a proxy accepts the parameter.
+/// Whether a proxy accepts the parameter from every source. It takes `http` only from a flag or a
+/// file, because a node that shares its environment needs the address in `TREFOIL_HTTP`.
 #[must_use]
 pub fn has_parameter(name: &str) -> bool {
     PARAMETERS.contains(&name) || trefoil_config::PROXY.iter().any(|it| it.name == name)
@@ -81,7 +81,7 @@ pub fn has_parameter(name: &str) -> bool {
 /// A parameter is missing, invalid or not for a proxy.
 pub fn configure(settings: &Settings) -> Result<Vec<Contact>, String> {
     let mut given = trefoil_config::all().map(|it| it.name).filter(|it| settings.is_given(it));
-    if let Some(name) = given.find(|name| !has_parameter(name)) {
+    if let Some(name) = given.find(|name| !has_parameter(name) && *name != "http") {
         return Err(format!("--{name} has no effect on a proxy; set it on the cluster's nodes"));
     }
     if settings.is_given("zone") && !settings.proxy.reads_from_replica() {
@@ -98,6 +98,10 @@ pub fn configure(settings: &Settings) -> Result<Vec<Contact>, String> {
         return Err("a proxy needs --cluster HOST:PORT,... with some of the cluster's nodes".into());
     }
     trefoil_config::put(settings, FIXED).expect("the fixed values are valid");
+    if !settings.is_given("http") {
+        // The default address belongs to the host's node.
+        trefoil_config::put(settings, &[(b"http", b"off")]).expect("`off` is valid");
+    }
     Ok(seeds)
 }
 

@@ -3,8 +3,8 @@
 //! The tracker's knowledge is only a hint. A node that does not lead, or does not own a slot, refuses
 //! the commands, so a stale view delays them but cannot misplace them.
 //!
-//! Invariants: the control state and the leader's position never move backwards, and reports from
-//! another cluster are ignored.
+//! Invariants: the control state never moves backwards, the leader's position does so only if all
+//! seeds agree, and reports from another cluster are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{ClusterId, Epoch, EpochTable, FeatureLevel, Identity, Lsn, NodeId, ShardId};
 use trefoil_cluster::control::decode_state;
 use trefoil_cluster::state::{ControlState, FIRST_SHARD, PeerAddress};
+use trefoil_replica::health::{Cause, Problem};
 use trefoil_replica::replication::{LeaderLink, LinkState, Role};
 
 use super::report::{ControlUpdate, History, Report};
@@ -24,6 +25,11 @@ use crate::table::TABLE;
 
 /// A node that has not reported for this long counts as down.
 const SILENCE_MS_MAX: u64 = 1_000;
+/// The proxy is unready once a leader has not reported for this long.
+const LEADER_SILENCE_MS: u64 = 2_000;
+/// The pause between two polls, and that for a leader which is polled only for readiness.
+const POLL_MS: u64 = 50;
+const HEALTH_POLL_MS: u64 = 250;
 /// The proxy's shard in its slot table. It owns no slots, so every key is forwarded.
 const NO_SHARD: ShardId = ShardId(u32::MAX);
 
@@ -49,19 +55,31 @@ impl fmt::Display for Contact {
 
 /// The last outcome of polling one contact.
 enum Link {
-    Up(Box<Heard>),
+    Up(Box<Poll>),
     Down(String),
     /// It leads to another cluster.
     Foreign,
 }
 
-struct Heard {
-    report: Report,
-    address: PeerAddress,
-    /// When the report was asked for.
-    at_ms: u64,
+impl Link {
+    /// The last poll, if it has succeeded and is younger than `age_ms`.
+    fn within(&self, age_ms: u64, now_ms: u64) -> Option<&Poll> {
+        match self {
+            Link::Up(poll) if now_ms < poll.at_ms + age_ms => Some(poll),
+            _ => None,
+        }
+    }
+}
+
+/// A poll that was answered.
+pub(super) struct Poll {
+    pub(super) report: Report,
+    /// The node's peer address.
+    pub(super) address: PeerAddress,
+    /// When the report was asked for, on the lease clock.
+    pub(super) at_ms: u64,
     /// The shortest round trip on this connection.
-    round_trip_us: u64,
+    pub(super) round_trip_us: u64,
 }
 
 struct Control {
@@ -70,11 +88,13 @@ struct Control {
     state: ControlState,
 }
 
-/// A proxy's driver. The caller keeps a connection for each contact that [`Tracker::step`] returns.
-pub struct Tracker {
+/// A proxy's knowledge of its cluster and of its own links.
+pub(super) struct Tracker {
     seeds: Vec<Contact>,
     links: BTreeMap<Contact, Link>,
     wanted: BTreeSet<Contact>,
+    /// When a contact may be dialed again; `u64::MAX` while it has a connection.
+    redial_ms: BTreeMap<Contact, u64>,
     /// The ids in the first report.
     clusters: Vec<ClusterId>,
     /// `None` for a lone node, and for nodes that are linked by REPLICAOF.
@@ -91,8 +111,7 @@ pub struct Tracker {
 
 impl Tracker {
     /// Makes `node` a proxy that looks for its cluster at `seeds`.
-    #[must_use]
-    pub fn new(node: &Node, seeds: Vec<Contact>) -> Tracker {
+    pub(super) fn new(node: &Node, seeds: Vec<Contact>) -> Tracker {
         node.proxy.get_or_init(Default::default);
         // Forwarding waits for a new leader only in a managed cluster.
         node.control_plane.set_managed(true);
@@ -102,6 +121,7 @@ impl Tracker {
             seeds,
             links: BTreeMap::new(),
             wanted: BTreeSet::new(),
+            redial_ms: BTreeMap::new(),
             clusters: Vec::new(),
             control: None,
             leader: None,
@@ -113,27 +133,32 @@ impl Tracker {
     }
 
     /// Whether the last step wanted this contact.
-    #[must_use]
-    pub fn wants(&self, contact: &Contact) -> bool {
+    pub(super) fn wants(&self, contact: &Contact) -> bool {
         self.wanted.contains(contact)
     }
 
     /// Notes that a poll has failed.
-    pub fn on_failure(&mut self, contact: &Contact, error: String) {
-        if let (Some(Link::Up(heard)), true) = (self.links.get(contact), self.is_serving) {
-            tracing::warn!("lost the link to the node at {}: {error}", heard.address);
+    pub(super) fn on_failure(&mut self, contact: &Contact, error: String) {
+        if let (Some(Link::Up(poll)), true) = (self.links.get(contact), self.is_serving) {
+            tracing::warn!("lost the link to the node at {}: {error}", poll.address);
         }
         self.links.insert(contact.clone(), Link::Down(error));
     }
 
-    /// Takes a report that was asked for at `at_ms`, on the lease clock, from a peer address.
-    pub fn on_report(
+    /// Notes that a contact has no connection, and may be dialed again at `redial_ms`.
+    pub(super) fn on_closed(&mut self, contact: &Contact, redial_ms: u64) {
+        self.redial_ms.insert(contact.clone(), redial_ms);
+    }
+
+    /// Takes a report, and the last history that has arrived on the same connection.
+    pub(super) fn on_report(
         &mut self,
         node: &Node,
-        (contact, address): (&Contact, &PeerAddress),
-        mut report: Report,
-        (at_ms, mut round_trip_us): (u64, u64),
+        contact: &Contact,
+        mut poll: Poll,
+        history: Option<&History>,
     ) {
+        let Poll { report, address, .. } = &poll;
         if self.clusters.is_empty() {
             self.clusters = report.cluster_ids();
         }
@@ -145,23 +170,15 @@ impl Tracker {
             }
             return;
         }
-        if let Some(Link::Up(before)) = self.links.remove(contact) {
-            round_trip_us = round_trip_us.min(before.round_trip_us);
-            if let (Some(leading), Some(before)) = (&mut report.leading, before.report.leading) {
-                leading.history = leading.history.take().or(before.history);
-            }
-        }
-        let control = report.control.take();
-        let heard = Heard { report, address: address.clone(), at_ms, round_trip_us };
-        match control {
+        match poll.report.control.take() {
             Some(update) => self.on_control(node, update),
-            None if self.control.is_none() => self.on_unmanaged(node, &heard),
+            None if self.control.is_none() => self.on_unmanaged(node, &poll),
             None => {}
         }
-        if self.leader == Some(heard.report.node) {
-            self.adopt(node, &heard);
+        if let Some(history) = history.filter(|_| self.leader == Some(poll.report.node)) {
+            self.adopt(node, &poll, history);
         }
-        self.links.insert(contact.clone(), Link::Up(Box::new(heard)));
+        self.links.insert(contact.clone(), Link::Up(Box::new(poll)));
     }
 
     fn on_control(&mut self, node: &Node, update: ControlUpdate) {
@@ -195,7 +212,14 @@ impl Tracker {
     }
 
     /// Without a control plane, the leader is the node that claims the newest epoch.
-    fn on_unmanaged(&mut self, node: &Node, Heard { report, address, .. }: &Heard) {
+    fn on_unmanaged(&mut self, node: &Node, Poll { report, address, at_ms, .. }: &Poll) {
+        // A manual promotion can repeat or precede an epoch that the promoted node never saw.
+        if let Some(leading) = &report.leading
+            && self.is_undisputed(report.node, *at_ms)
+        {
+            let is_other = self.leader != Some(report.node);
+            self.position.take_if(|(known, _)| is_other || leading.epoch < *known);
+        }
         let is_newest = |epoch| self.position.is_none_or(|(known, _)| known < epoch);
         let leads = report.leading.as_ref().is_some_and(|it| is_newest(it.epoch));
         if let Some(mut view) = node.proxy.get().map(|proxy| proxy.view()) {
@@ -208,6 +232,12 @@ impl Tracker {
             self.follow(node, report.node, (address.host(), address.port()));
             node.note_answer();
         }
+    }
+
+    /// Whether every seed is either this node or a follower that is streaming.
+    fn is_undisputed(&self, leader: NodeId, now_ms: u64) -> bool {
+        let agrees = |poll: &Poll| poll.report.node == leader || poll.report.serves_reads;
+        self.seeds.iter().all(|seed| self.recent_poll(seed, now_ms).is_some_and(agrees))
     }
 
     fn follow(&mut self, node: &Node, leader: NodeId, (host, port): (String, u16)) {
@@ -228,12 +258,13 @@ impl Tracker {
     }
 
     /// Takes over what only the leader knows for certain.
-    fn adopt(&mut self, node: &Node, Heard { report, at_ms, .. }: &Heard) {
+    fn adopt(&mut self, node: &Node, Poll { report, at_ms, .. }: &Poll, history: &History) {
         let (Some(leading), Some(proxy)) = (&report.leading, node.proxy.get()) else { return };
         let position = Some((leading.epoch, leading.last));
-        let Some(history) = leading.history.as_ref().filter(|_| position >= self.position) else {
+        proxy.view().replicas = report.replicas;
+        if position < self.position {
             return;
-        };
+        }
         node.replication.set_identity(Identity { node: node.id, cluster: report.cluster });
         node.feature_level.set(report.levels);
         proxy.view().region = report.region;
@@ -251,40 +282,98 @@ impl Tracker {
         self.position = position;
     }
 
-    /// Chooses the replica to read from, and returns the contacts that need a connection.
-    pub fn step(&mut self, node: &Node, now_ms: u64) -> BTreeSet<Contact> {
-        let Some(proxy) = node.proxy.get() else { return BTreeSet::new() };
+    /// Chooses the replica to read from, and returns the contacts to dial now.
+    pub(super) fn step(&mut self, node: &Node, now_ms: u64) -> Vec<Contact> {
+        let Some(proxy) = node.proxy.get() else { return Vec::new() };
         let mut wanted = self.members_to_watch();
-        if !self.is_serving || wanted.iter().all(|it| self.heard(it, now_ms).is_none()) {
+        if !self.is_serving || wanted.iter().all(|it| self.recent_poll(it, now_ms).is_none()) {
             wanted.extend(self.seeds.iter().cloned());
         }
         self.links.retain(|contact, _| wanted.contains(contact));
         let mut view = proxy.view();
         view.replica = self.choose_replica(node, view.replica, now_ms);
-        let state = |it: &Contact| (it.to_string(), self.heard(it, now_ms).is_some());
+        let state = |it: &Contact| (it.to_string(), self.recent_poll(it, now_ms).is_some());
         view.links = wanted.iter().map(state).collect();
         if proxy.wants_messages.load(Relaxed) {
             wanted.extend(view.leaders.iter().copied().map(Contact::Feed));
         }
-        self.wanted.clone_from(&wanted);
-        wanted
+        self.redial_ms.retain(|_, at_ms| *at_ms > now_ms);
+        let due: Vec<_> =
+            wanted.iter().filter(|it| !self.redial_ms.contains_key(it)).cloned().collect();
+        self.redial_ms.extend(due.iter().map(|contact| (contact.clone(), u64::MAX)));
+        self.wanted = wanted;
+        due
     }
 
-    /// A failover needs a majority of the voters, so one of them always knows the new leader.
+    /// Whether routing depends on a member's reports. A failover needs a majority of the voters,
+    /// so one of them always knows the new leader.
+    fn informs_routing(&self, member: NodeId) -> bool {
+        self.control.as_ref().is_none_or(|Control { voters, state, .. }| {
+            !state.sharding.is_enabled() || voters.contains(&member) || self.leader == Some(member)
+        })
+    }
+
+    /// The pause between two polls of a member.
+    pub(super) fn poll_interval_ms(&self, member: NodeId) -> u64 {
+        if self.informs_routing(member) { POLL_MS } else { HEALTH_POLL_MS }
+    }
+
     fn members_to_watch(&self) -> BTreeSet<Contact> {
-        let Some(Control { voters, state, .. }) = &self.control else { return BTreeSet::new() };
-        let is_watched = |node: NodeId| {
-            !state.sharding.is_enabled() || voters.contains(&node) || self.leader == Some(node)
-        };
-        let members = state.members.values().filter(|member| is_watched(member.node));
-        members.map(|member| Contact::Peer(member.addresses.peers.clone())).collect()
+        let Some(Control { state, .. }) = &self.control else { return BTreeSet::new() };
+        let leaders = state.shards.values().filter_map(|shard| state.members.get(&shard.leader));
+        let members = state.members.values().filter(|member| self.informs_routing(member.node));
+        members.chain(leaders).map(|it| Contact::Peer(it.addresses.peers.clone())).collect()
     }
 
-    fn heard(&self, contact: &Contact, now_ms: u64) -> Option<&Heard> {
-        match self.links.get(contact)? {
-            Link::Up(heard) if now_ms < heard.at_ms + SILENCE_MS_MAX => Some(heard),
-            _ => None,
-        }
+    /// Publishes which shards have a reachable leader. Returns the problem of one that has none.
+    pub(super) fn check_leaders(&self, node: &Node, now_ms: u64) -> Option<Problem> {
+        let leaders = match node.sharding.table() {
+            Some(table) => {
+                let with_leader = |shard| (shard, table.leaders.get(&shard).map(|it| it.node));
+                table.data_shards().into_iter().map(with_leader).collect()
+            }
+            None => vec![(FIRST_SHARD, self.leader)],
+        };
+        let recent = self.links.values().filter_map(|link| link.within(LEADER_SILENCE_MS, now_ms));
+        let leading: BTreeSet<_> =
+            recent.filter(|it| it.report.leading.is_some()).map(|it| it.report.node).collect();
+        let is_up = |leader: Option<NodeId>| leader.is_some_and(|it| leading.contains(&it));
+        let mut view = node.proxy.get()?.view();
+        view.shards = leaders.iter().map(|&(shard, leader)| (shard, is_up(leader))).collect();
+        let (ShardId(shard), leader) = leaders.into_iter().find(|(_, it)| !is_up(*it))?;
+        let address = leader.and_then(|leader| view.addresses.get(&leader));
+        let contacts = match address.map(|it| Contact::Peer(it.clone())) {
+            Some(contact) if self.wants(&contact) => vec![contact],
+            _ => self.seeds.clone(),
+        };
+        Some(Cause::NoLeader.because(format!(
+            "the proxy cannot reach the leader of shard {shard} ({})",
+            self.describe(&contacts)
+        )))
+    }
+
+    /// Says for each contact why it is not a reachable leader.
+    fn describe<'a>(&self, contacts: impl IntoIterator<Item = &'a Contact>) -> String {
+        let outcome = |contact: &Contact| match self.links.get(contact) {
+            Some(Link::Down(error)) => format!("{contact}: {error}"),
+            Some(Link::Foreign) => format!("{contact}: it is in another cluster"),
+            Some(Link::Up(poll))
+                if poll.report.leading.is_none() || self.is_deposed(poll.report.node) =>
+            {
+                format!("{contact}: it is not the leader")
+            }
+            Some(Link::Up(_)) | None => format!("{contact}: it has not responded"),
+        };
+        contacts.into_iter().map(outcome).collect::<Vec<_>>().join("; ")
+    }
+
+    fn is_deposed(&self, member: NodeId) -> bool {
+        let mut shards = self.control.iter().flat_map(|it| it.state.shards.values());
+        self.leader != Some(member) && shards.all(|shard| shard.leader != member)
+    }
+
+    fn recent_poll(&self, contact: &Contact, now_ms: u64) -> Option<&Poll> {
+        self.links.get(contact)?.within(SILENCE_MS_MAX, now_ms)
     }
 
     /// Prefers the proxy's zone, then the current choice, then the shortest round trip.
@@ -293,9 +382,9 @@ impl Tracker {
             return None;
         }
         let zone = read(&node.settings.replication.zone);
-        let is_leader = |it: &Heard| self.leader == Some(it.report.node);
-        let heard = self.links.keys().filter_map(|contact| self.heard(contact, now_ms));
-        let best = heard.filter(|it| it.report.serves_reads || is_leader(it)).min_by_key(|it| {
+        let is_leader = |it: &Poll| self.leader == Some(it.report.node);
+        let polls = self.links.keys().filter_map(|contact| self.recent_poll(contact, now_ms));
+        let best = polls.filter(|it| it.report.serves_reads || is_leader(it)).min_by_key(|it| {
             let is_far = !zone.is_empty() && it.report.zone != zone;
             (is_far, is_leader(it), current != Some(it.report.node), it.round_trip_us)
         });
@@ -307,10 +396,14 @@ impl Tracker {
     ///
     /// # Errors
     /// The proxy cannot serve this cluster with its settings.
-    pub fn try_start(&mut self, node: &Node, is_early: bool) -> Result<Option<String>, String> {
+    pub(super) fn try_start(
+        &mut self,
+        node: &Node,
+        is_early: bool,
+    ) -> Result<Option<String>, String> {
         let reports = || {
             self.links.values().filter_map(|link| match link {
-                Link::Up(heard) => Some(&heard.report),
+                Link::Up(poll) => Some(&poll.report),
                 Link::Down(_) | Link::Foreign => None,
             })
         };
@@ -328,16 +421,8 @@ impl Tracker {
         let is_waiting = is_early && self.seeds.iter().any(|seed| !self.links.contains_key(seed));
         let leader = reports().find(|report| self.leader == Some(report.node));
         let Some(leader) = leader.filter(|_| self.position.is_some() && !is_waiting) else {
-            let outcome = |contact: &Contact| match self.links.get(contact) {
-                Some(Link::Down(error)) => format!("{contact}: {error}"),
-                Some(Link::Up(_) | Link::Foreign) => format!("{contact}: it is not the leader"),
-                None => format!("{contact}: it has not responded"),
-            };
-            let outcomes: Vec<_> = self.wanted.iter().map(outcome).collect();
-            return Ok(Some(format!(
-                "cannot reach the cluster's leader ({})",
-                outcomes.join("; ")
-            )));
+            let outcomes = self.describe(&self.wanted);
+            return Ok(Some(format!("cannot reach the cluster's leader ({outcomes})")));
         };
         check_settings(node, leader)?;
         let level = node.feature_level.agreed();

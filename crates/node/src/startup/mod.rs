@@ -12,6 +12,7 @@
 
 mod control;
 mod data;
+mod diskless;
 mod error;
 
 use std::path::PathBuf;
@@ -36,6 +37,7 @@ use crate::mail::Post;
 use crate::node::{Node, load_users};
 pub use control::join_addresses;
 pub use data::check_databases;
+pub use diskless::diskless_node;
 pub use error::StartupError;
 
 /// The machine that a node runs on.

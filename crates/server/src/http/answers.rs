@@ -29,6 +29,15 @@ const INDEX: &str = "Trefoil\n\n\
     /api/nodes        healthy nodes; takes ?role=&region=&max-lag-ms=\n\
     /api/targets      the same for Prometheus's HTTP service discovery\n";
 
+const PROXY_INDEX: &str = "Trefoil proxy\n\n\
+    /metrics  numbers for Prometheus\n\
+    /readyz   200 if every shard's leader takes commands, otherwise 503 and the reason\n\
+    /healthz  the same, but also 200 during CLIENT PAUSE\n\
+    /livez    200 while the process runs\n";
+/// The other routes would describe a proxy as a follower without data.
+const PROXY_ROUTES: [&str; 4] = ["/metrics", "/readyz", "/healthz", "/livez"];
+const NOT_FOUND: &str = "not found; / lists the endpoints\n";
+
 /// Why `/readyz` fails on a witness.
 pub(super) const WITNESS: &str = "a witness holds no data and serves no clients";
 
@@ -98,7 +107,12 @@ impl Answers {
             return with_header(refusal, ALLOW, "GET, HEAD");
         }
         let ready = || self.readiness(request.now_ms).and_then(|_| self.node());
+        let is_proxy = self.node().is_ok_and(|node| node.proxy.get().is_some());
         match request.head.uri.path() {
+            "/" if is_proxy => text(StatusCode::OK, PROXY_INDEX),
+            path if is_proxy && !PROXY_ROUTES.contains(&path) => {
+                text(StatusCode::NOT_FOUND, NOT_FOUND)
+            }
             "/" => {
                 let page = request.header(ACCEPT).contains("text/html").then(|| console::file(""));
                 let index = page.flatten().unwrap_or_else(|| text(StatusCode::OK, INDEX));
@@ -125,9 +139,10 @@ impl Answers {
             }),
             "/api/nodes" => self.discover(request, Status::select_nodes),
             "/api/targets" => self.discover(request, Status::select_targets),
-            path => path.strip_prefix("/console/").and_then(console::file).unwrap_or_else(|| {
-                text(StatusCode::NOT_FOUND, "not found; / lists the endpoints\n")
-            }),
+            path => path
+                .strip_prefix("/console/")
+                .and_then(console::file)
+                .unwrap_or_else(|| text(StatusCode::NOT_FOUND, NOT_FOUND)),
         }
     }
 
@@ -178,7 +193,7 @@ impl Answers {
         if !node.settings.replication.is_witness() {
             self.probe.check(&node)?;
         }
-        Ok(role.name())
+        Ok(if node.proxy.get().is_some() { "proxy" } else { role.name() })
     }
 
     /// Like [`Answers::health`], but also fails if the node deliberately serves no commands.

@@ -81,10 +81,18 @@ fn probe_leader(node: &Node) -> Result<(), Fault> {
     if works_without_leader(node) {
         return Ok(());
     }
+    // A proxy has no shard of its own, and needs them all.
+    if let Some(table) = node.proxy.get().and_then(|_| node.sharding.table()) {
+        let mut leaders = table.data_shards().into_iter().filter_map(|it| table.leaders.get(&it));
+        return leaders.try_for_each(|leader| probe_writes(node, &Home::from(leader)));
+    }
     let link = node.replication.leader();
     let leader = link.and_then(|it| Some(Home { node: it.node?, host: it.host, port: it.port }));
-    let leader = leader.ok_or_else(|| Fault::Leader(no_leader().to_string()))?;
-    let failed = |error| failure(&leader, &error);
+    probe_writes(node, &leader.ok_or_else(|| Fault::Leader(no_leader().to_string()))?)
+}
+
+fn probe_writes(node: &Node, leader: &Home) -> Result<(), Fault> {
+    let failed = |error| failure(leader, &error);
     let mut client = NodeClient::connect(node, leader.node, TIMEOUT).map_err(failed)?;
     if node.settings.freshness.follower_writes() != FollowerWrites::Forward {
         return Ok(());

@@ -4,27 +4,35 @@
 mod answer;
 mod watch;
 
-use std::io;
+use std::thread;
+use std::time::Duration;
 
+use trefoil_node::proxy::{Action, LinkEnd, frame};
 use trefoil_transport::{PeerStream, status as link};
+use trefoil_wire::resp::client::Value;
 
+use crate::carrier::now;
 pub(crate) use answer::answer_proxies;
-pub(crate) use watch::Watcher;
+pub(crate) use watch::watch_cluster;
 
-/// The dialer's request for the next report.
-const POLL: &[u8] = b"poll";
-/// The dialer's request for all published messages from now on.
-const MESSAGES: &[u8] = b"messages";
-/// The largest piece of the message stream.
-const PIECE_BYTES: usize = 256 << 10;
 /// A report can hold all ACL users.
 const REPORT_BYTES_MAX: usize = 256 << 20;
 
-fn send(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
-    link::write(stream, &[format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat())
-}
-
-fn receive(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
-    let value = link::receive_up_to(stream, REPORT_BYTES_MAX)?;
-    value.as_bytes().map(<[u8]>::to_vec).ok_or_else(|| io::ErrorKind::InvalidData.into())
+/// Runs one end of a link on this thread, until it closes the link or fails.
+fn carry(end: &mut impl LinkEnd, mut stream: PeerStream) -> Result<(), String> {
+    let mut received: Option<Vec<u8>> = None;
+    loop {
+        match end.step(now().uptime_us, received.take().as_deref())? {
+            Action::Send(message) => {
+                link::write(&mut stream, &frame(&message)).map_err(|error| error.to_string())?;
+            }
+            Action::Receive => match link::receive_up_to(&mut stream, REPORT_BYTES_MAX) {
+                Ok(Value::Bulk(message)) => received = Some(message),
+                Ok(_) => return Err("its message is not a bulk string".into()),
+                Err(error) => return Err(error.to_string()),
+            },
+            Action::Sleep(ms) => thread::park_timeout(Duration::from_millis(ms)),
+            Action::Close => return Ok(()),
+        }
+    }
 }

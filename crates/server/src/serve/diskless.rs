@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Error, Result};
-use trefoil_clock::{EpochTable, Hlc, Lsn};
-use trefoil_config::settings::{Fsync, Settings};
+use trefoil_clock::EpochTable;
+use trefoil_config::settings::Settings;
 use trefoil_log::Identity;
-use trefoil_node::node::{Node, load_users};
-use trefoil_replica::wal::LogQueue;
+use trefoil_node::node::Node;
+use trefoil_node::startup::diskless_node;
 use trefoil_replica::watchdog::Watchdog;
-use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use trefoil_transport::Connector;
 
 use super::{open, worker_count};
@@ -21,38 +20,37 @@ use crate::spawn::{join, spawn};
 use crate::threads::{Wiring, run_long_calls, start_workers};
 use crate::{stop, systemd};
 
-/// An empty node that has no role and no threads yet.
+/// An empty node that has no role and no workers yet.
 pub(super) struct Diskless {
     pub(super) node: Arc<Node>,
+    pub(super) http: Http,
     wiring: Wiring,
 }
 
 impl Diskless {
     pub(super) fn new(settings: Settings, history: (Identity, EpochTable)) -> Result<Diskless> {
         let workers = worker_count(&settings);
-        let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
-        let keyspace = Keyspace::new(KeyHasher::new(rand::random()), sequencer, workers + 1);
-        let wiring = Wiring::new(workers)?;
-        let (log, post) =
-            (Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)), Arc::clone(&wiring.mailboxes));
-        let node = Arc::new(Node::new(keyspace, log, history, workers, settings, post));
+        let (wiring, http) = (Wiring::new(workers)?, Http::start(&settings)?);
+        let post = Arc::clone(&wiring.mailboxes);
+        let node =
+            diskless_node(settings, history, workers, rand::random(), post).map_err(Error::msg)?;
         crate::logging::identify(&node);
-        load_users(&node).map_err(Error::msg)?;
         node.control_plane.lease.set_clock(uptime_ms);
-        Ok(Diskless { node, wiring })
+        Ok(Diskless { node, http, wiring })
     }
 
     /// Serves clients until a signal arrives.
     pub(super) fn run(self, listeners: Vec<Listener>, connector: &Connector) -> Result<()> {
-        let Diskless { node, wiring } = self;
-        let http = Http::start(&node.settings)?;
+        let Diskless { node, http, wiring } = self;
         systemd::report_phases(&http)?;
         let _pidfile = crate::supervision::pidfile(&node.settings.process);
         let shared = Arc::clone(&node);
         let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
         let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, connector, None)?;
-        let watched = Arc::clone(&node);
-        spawn("watchdog".into(), move || watch(&watched))?;
+        if node.proxy.get().is_none() {
+            let watched = Arc::clone(&node);
+            spawn("watchdog".into(), move || watch(&watched))?;
+        }
         http.share_status(&node, connector)?;
         stop::defer();
         let accepting = open(&node, listeners, &http, &wiring.mailboxes)?;
@@ -69,7 +67,7 @@ impl Diskless {
     }
 }
 
-/// Runs the watchdog until the process ends. On other nodes, the control thread does that.
+/// Runs a cache's watchdog. Elsewhere, the control driver or the proxy's watcher does that.
 fn watch(node: &Node) {
     let mut watchdog = Watchdog::default();
     loop {

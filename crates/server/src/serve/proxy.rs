@@ -10,7 +10,7 @@ use trefoil_transport::{Connector, PeerTls};
 
 use super::diskless::Diskless;
 use super::prepare_process;
-use crate::proxy::Watcher;
+use crate::proxy::watch_cluster;
 use crate::{front, startup};
 
 /// Runs a proxy until it is told to stop.
@@ -30,7 +30,7 @@ pub fn serve_proxy(settings: Settings) -> Result<()> {
     let connector = Connector::new(&node.settings, identity, Some(FeatureLevel::V0_3), None, tls);
     connector.set_node(&node);
     startup::reload_secrets_on_hangup(&node);
-    Watcher::start(&node, &connector, seeds)?;
+    watch_cluster(&node, &connector, seeds, |reason| process.http.on_waiting(Some(reason)))?;
     tracing::info!("trefoil {} is a proxy: it stores no data", env!("CARGO_PKG_VERSION"));
     process.run(listeners, &connector)
 }

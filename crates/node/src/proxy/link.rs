@@ -1,0 +1,34 @@
+//! The interface between either end of a proxy link and the server or simulator that carries it.
+
+/// The proxy's request for the next report.
+pub(super) const POLL: &[u8] = b"poll";
+/// The proxy's request for all published messages from now on.
+pub(super) const MESSAGES: &[u8] = b"messages";
+
+/// The I/O that the carrier must complete before the next step.
+pub enum Action {
+    /// Sends this message.
+    Send(Vec<u8>),
+    /// Waits for a message, and fails the link if none arrives within the transport's timeout.
+    Receive,
+    /// Waits for up to this many milliseconds. An early step is harmless.
+    Sleep(u64),
+    /// Closes the link.
+    Close,
+}
+
+/// The state machine at one end of an open proxy link.
+pub trait LinkEnd {
+    /// Decides the next action. `received` is the result of [`Action::Receive`], and `now_us` is
+    /// the lease clock in microseconds.
+    ///
+    /// # Errors
+    /// The peer has violated the protocol, and the link must be closed.
+    fn step(&mut self, now_us: u64, received: Option<&[u8]>) -> Result<Action, String>;
+}
+
+/// Encodes a message as a RESP bulk string.
+#[must_use]
+pub fn frame(message: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", message.len()).as_bytes(), message, b"\r\n"].concat()
+}
