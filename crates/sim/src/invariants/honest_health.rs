@@ -76,12 +76,16 @@ impl Checker {
     /// Samples the nodes on which writes are failing.
     pub(crate) fn check_health(&mut self, world: &World) {
         self.outages.retain(|&host, outage| {
+            // A proxy has no cluster status, so its operator asks a node.
+            let proxy = world.proxy_at(host);
+            let host = if proxy.is_some() { 0 } else { host };
             let machine = &world.machines[host];
             machine.clock.enter(world.now);
             let is_paused = Thread::ALL.iter().all(|thread| machine.is_stalled(*thread, world.now));
             let is_ready = machine.is_serving()
                 && !is_paused
                 && machine.node().is_some_and(|it| readiness(it).is_ok());
+            let is_ready = proxy.map_or(is_ready, |it| it.complaint(world.now).is_none());
             let grace = machine.node().map(|it| it.control_plane.timers().scale(GRACE));
             outage.grace = outage.grace.max(grace.unwrap_or(GRACE));
             let is_healthy = || alerts(world, host).iter().all(|it| it.health == Health::Healthy);

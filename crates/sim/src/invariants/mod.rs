@@ -23,6 +23,7 @@ mod observe;
 mod one_leader;
 mod one_owner;
 mod own_log_survives;
+mod proxy;
 mod revocations;
 mod sessions;
 mod state_is_history;
@@ -33,7 +34,7 @@ use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
 use crate::world::{Coverage, Host, Micros, World};
 pub(crate) use changes_feed::{Mirror, client_keys};
-pub(crate) use conditional::{LOCK, QUEUE, Races};
+pub(crate) use conditional::{LEDGER, LOCK, QUEUE, Races};
 pub(crate) use convergence::diverged_key;
 pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
@@ -83,8 +84,6 @@ pub(crate) struct Promises {
     pub(crate) lost: BTreeSet<NodeId>,
     /// Those that came back with an old copy.
     pub(crate) restored: BTreeSet<NodeId>,
-    /// When a leaderless replica last lost unsynced records. Quorums of earlier writes may no longer overlap.
-    pub(crate) quorum_forgot_at: Option<Micros>,
     /// When a node last ran below the newest feature level.
     pub(crate) below_level_at: Micros,
     /// When a wall clock was last stepped.
@@ -143,6 +142,7 @@ impl Checker {
         self.check_archived(world, &lost);
         self.check_freshness(&lists);
         self.check_lock();
+        self.check_ledger(&leaders);
         self.check_reported_losses(&survivors);
         self.check_delivered(&lists, &survivors);
         lost.iter()

@@ -7,6 +7,7 @@ use trefoil_node::node::Node;
 use trefoil_replication::single_leader::AckPolicy;
 
 use super::Checker;
+use super::exactly_once::LogEnds;
 use super::history::{KEYS, WriteId, walk_back};
 use crate::world::{Host, Micros, Thread, World};
 
@@ -53,6 +54,7 @@ pub(super) struct Observed {
     pub(super) group: Option<ShardId>,
     pub(super) led_at: Option<Micros>,
     logged: (Lsn, Lsn),
+    pub(super) log_ends: LogEnds,
     /// The record at which the data was last compared.
     pub(super) compared: Option<Lsn>,
     /// The record that the log must reach after a restart.
@@ -94,7 +96,7 @@ impl Checker {
     pub(crate) fn on_step(&mut self, world: &mut World, host: Host, thread: Thread) {
         let machine = &world.machines[host];
         let Some(node) = machine.node().cloned() else { return };
-        self.nodes.resize_with(world.machines.len(), Observed::default);
+        self.nodes.resize_with(world.endpoints().len(), Observed::default);
         if self.nodes[host].starts != machine.starts {
             self.check_recovered(host, &node);
             let Observed { group, led_at, .. } = self.nodes[host];
@@ -119,6 +121,7 @@ impl Checker {
         self.observe_role(world, host, &node);
         self.observe_writes(host, &node, thread);
         self.observe_log(host, &node);
+        self.nodes[host].log_ends.observe(world.now, &node);
         self.check_snapshot(host, &node, thread);
         self.check_state(host, &node);
         if matches!(thread, Thread::Control | Thread::Peers) {

@@ -12,7 +12,7 @@ impl Checker {
     /// When the last import into a node's shard began, as far as the node knows. Even an eventual read there must show
     /// all earlier writes, because a follower reads a slot only once it has the slot's data.
     pub(crate) fn last_import_at(&self, world: &World, host: Host) -> Option<Micros> {
-        let view = world.machines[host].node()?.control_plane.view()?;
+        let view = world.node_at(host)?.control_plane.view()?;
         let last_import = view.state.sharding.shards.get(&view.shard)?.last_import;
         self.agreed.migrations.get(&last_import).copied()
     }

@@ -55,6 +55,19 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a proxy for a cluster that has formed, and returns its host.
+    pub(super) fn start_proxy(&mut self) -> Host {
+        let rng = &mut self.world.rng;
+        let (flags, clock) = (self.plan.proxy_flags(rng), self.plan.draw_clock(rng));
+        self.checker.on_proxy_added();
+        self.world.add_proxy(flags, clock)
+    }
+
+    /// Why the proxy is unready, if there is one and it is.
+    pub(super) fn proxy_complaint(&self) -> Option<String> {
+        self.world.proxy.as_ref()?.complaint(self.world.now)
+    }
+
     /// The machines that are meant to run.
     pub(super) fn active_hosts(&self) -> impl Iterator<Item = Host> + '_ {
         self.world.hosts().filter(|host| !self.parked.contains(host))

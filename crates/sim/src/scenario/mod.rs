@@ -3,6 +3,7 @@
 mod client;
 mod cluster;
 mod consumer;
+mod entry_points;
 mod nemesis;
 mod operator;
 mod plan;
@@ -242,6 +243,9 @@ impl Run {
             cluster.checker.promises.max_loss = cluster.plan.max_loss;
             cluster.checker.promises.is_failover_manual = cluster.plan.is_failover_manual;
             self.stage = Stage::Faults;
+            if cluster.plan.has_proxy() {
+                cluster.start_proxy();
+            }
             self.clients = (0..cluster.plan.clients)
                 .map(|it| Client::new(it, &mut cluster.world, &cluster.plan))
                 .collect();
@@ -259,6 +263,7 @@ impl Run {
             .cluster
             .complaint()
             .or_else(|| self.unfinished_change())
+            .or_else(|| self.cluster.proxy_complaint())
             .or(unserved.map(|client| format!("c{client} cannot write")));
         let missing = missing.or_else(|| self.cluster.lasting_alert());
         if missing.is_none() && !self.fail_once_more() {

@@ -68,7 +68,8 @@ pub(super) enum Focus {
     IsolatedLeaders,
     /// Most clients read eventually consistent data, while followers stop receiving or applying records.
     LaggingFollowers,
-    /// Most clients race for the lock, while its primary is isolated.
+    /// Most clients race for the lock, while its primary is isolated. In regions, all clients
+    /// use quorums.
     Races,
     /// Whole zones stop, are cut off or are destroyed.
     Zones,
@@ -127,7 +128,7 @@ impl Plan {
                     Some(rng.one_of([Focus::OldCopies, Focus::IsolatedLeaders]))
                 }
                 Topology::Sharded if rng.one_in(4) => Some(Focus::LaggingFollowers),
-                Topology::Leaderless if rng.one_in(3) => Some(Focus::Races),
+                Topology::Leaderless | Topology::Regions if rng.one_in(3) => Some(Focus::Races),
                 _ => None,
             },
             zones: Vec::new(),
@@ -177,6 +178,21 @@ impl Plan {
     /// itself. This holds in a third of the runs.
     pub(super) fn has_names(&self) -> bool {
         self.is_managed() && self.faults_for.is_multiple_of(3)
+    }
+
+    /// Whether clients also connect through a proxy. This holds in half of the runs that allow one.
+    pub(super) fn has_proxy(&self) -> bool {
+        self.topology != Topology::Leaderless && self.faults_for.is_multiple_of(2)
+    }
+
+    /// The flags of a proxy whose seeds are the nodes of the first shard or region.
+    pub(super) fn proxy_flags(&self, rng: &mut Rng) -> Vec<String> {
+        let seeds: Vec<_> = (0..self.shard_size).map(|it| peer_address(it).to_string()).collect();
+        let uses_replica = self.topology != Topology::Sharded && rng.one_in(2);
+        vec![
+            format!("cluster-peers {}", seeds.join(",")),
+            format!("read-from {}", if uses_replica { "replica" } else { "leader" }),
+        ]
     }
 
     pub(super) fn is_read_replica(&self, host: Host) -> bool {
@@ -324,7 +340,7 @@ impl Plan {
             .fold("join".to_owned(), |flag, host| format!("{flag} {}", peer_address(host)))
     }
 
-    fn draw_clock(&self, rng: &mut Rng) -> Clock {
+    pub(super) fn draw_clock(&self, rng: &mut Rng) -> Clock {
         let usual = rng.below(2 * DRIFT_PPM_USUAL) as i64 - DRIFT_PPM_USUAL as i64;
         let extreme = rng.one_of([DRIFT_PPM_MAX, -DRIFT_PPM_MAX, usual]);
         Clock {

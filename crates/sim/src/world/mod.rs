@@ -17,6 +17,8 @@ mod machine;
 mod network;
 mod peer_links;
 mod process;
+mod proxy;
+mod proxy_link;
 mod threads;
 mod trace;
 mod worker;
@@ -26,6 +28,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use trefoil_config::settings::Fsync;
+use trefoil_node::node::Node;
 use trefoil_replica::control::storage::StorageJob;
 
 use crate::panics;
@@ -40,6 +43,7 @@ use network::{Arrival, Plane, Service, Socket};
 pub(crate) use network::{Host, LATENCY, Network, OUTSIDE};
 use process::Booting;
 pub(crate) use process::Exit;
+use proxy::ProxyHost;
 use threads::Schedule;
 pub(crate) use threads::Thread;
 use trace::Trace;
@@ -71,6 +75,7 @@ pub(crate) struct World {
     pub(crate) rng: Rng,
     pub(crate) network: Network,
     pub(crate) machines: Vec<Machine>,
+    pub(crate) proxy: Option<ProxyHost>,
     pub(crate) trace: Trace,
     pub(crate) coverage: Coverage,
     directory: Directory,
@@ -86,6 +91,7 @@ impl World {
             network: Network::new(rng.roll()),
             rng,
             machines: Vec::new(),
+            proxy: None,
             trace: Trace::new(keep),
             coverage: Coverage::default(),
             directory: Directory::default(),
@@ -95,6 +101,16 @@ impl World {
 
     pub(crate) fn hosts(&self) -> std::ops::Range<Host> {
         0..self.machines.len()
+    }
+
+    /// The machines and the proxy's host.
+    pub(crate) fn endpoints(&self) -> std::ops::Range<Host> {
+        0..self.machines.len() + self.proxy.iter().len()
+    }
+
+    /// The running node or proxy on a host.
+    pub(crate) fn node_at(&self, host: Host) -> Option<&Arc<Node>> {
+        self.proxy_at(host).map_or_else(|| self.machines[host].node(), ProxyHost::node)
     }
 
     pub(crate) fn trace(&mut self, what: fmt::Arguments<'_>) {
@@ -108,6 +124,7 @@ impl World {
                 return happening;
             }
             let threads = self.machines.iter().map(|machine| machine.schedule.next());
+            let threads = threads.chain(self.proxy.iter().map(|proxy| proxy.schedule.next()));
             let first = threads.enumerate().min_by_key(|(_, (at, _))| *at);
             let (host, (thread_at, thread)) = first.expect("a world has machines");
             let network_at = self.network.next_at();
@@ -124,6 +141,9 @@ impl World {
     }
 
     fn run(&mut self, host: Host, thread: Thread) {
+        if self.proxy_at(host).is_some() {
+            return self.run_proxy(thread);
+        }
         let (now, machine) = (self.now, &mut self.machines[host]);
         let Some(process) = &mut machine.process else { return self.boot(host) };
         let syncs = match thread {
@@ -231,6 +251,9 @@ impl World {
     }
 
     fn on_arrival(&mut self, host: Host, arrival: Arrival) {
+        if self.proxy_at(host).is_some() {
+            return self.on_arrival_at_proxy(arrival);
+        }
         let process = self.machines.get_mut(host).and_then(|machine| machine.process.as_mut());
         match (arrival, process) {
             (Arrival::Ready { watcher, .. }, _) if host == OUTSIDE => {

@@ -30,6 +30,7 @@ pub(crate) enum Service {
     Replication,
     Forward { from: NodeId, to: NodeId },
     Shard { from: NodeId, to: NodeId },
+    Proxy { from: NodeId },
 }
 
 /// The protocol that a datagram belongs to.

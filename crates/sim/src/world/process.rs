@@ -9,15 +9,14 @@ mod start;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_log::FaultDisk;
 use trefoil_node::auth::Trust;
 use trefoil_node::control::{ControlDriver, ControlInput};
-use trefoil_node::event_loop::{
-    Endpoints, Event, ListenerKind, Mailboxes, Message, Origin, PeerSocket, Readiness, Token,
-};
+use trefoil_node::event_loop::{Event, Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
+use trefoil_node::proxy::Responder;
 use trefoil_node::shutdown::{FollowerDrain, Handover};
 use trefoil_replica::applier::Applier;
 use trefoil_replica::control::network::Rejection;
@@ -35,10 +34,11 @@ use super::control_network::Datagrams;
 use super::log_writer::LogWriter;
 use super::network::{Datagram, Plane, Watcher};
 use super::peer_links::PeerLinks;
+use super::proxy_link::ProxyLink;
 use super::threads::Wakeups;
-use super::worker::WorkerThread;
+use super::worker::{WorkerThread, accept_client};
 use super::{Host, Network, Service, Socket, Thread};
-pub(super) use boot::Booting;
+pub(super) use boot::{Booting, parse_flags};
 use merging::Merging;
 pub(super) use start::start;
 
@@ -84,6 +84,7 @@ pub(super) struct Process {
     merging: Option<Merging>,
     slots: Arc<SlotContext>,
     slot_links: Vec<Carrier>,
+    proxy_links: Vec<ProxyLink<Responder>>,
     pub(super) level_poller: LevelPoller,
     pub(super) level_polls: Vec<LevelPoll>,
     control: ControlDriver<Datagrams>,
@@ -121,6 +122,7 @@ impl Process {
             Thread::Control => Some(self.run_control(now_ms)?),
             Thread::FeatureLevel => Some(self.run_level_poller(now_ms)),
             Thread::Slots => self.run_slots(),
+            Thread::ProxyLinks => ProxyLink::step_all(&mut self.proxy_links, now_ms, |_, _| {}),
             // These threads start after the node has a role.
             Thread::Receivers | Thread::Membership => match (&mut self.merging, &self.links) {
                 (Some(merging), Some(_)) if thread == Thread::Receivers => {
@@ -281,9 +283,8 @@ impl Process {
 
     /// Passes a socket's event to the thread that watches it.
     pub(super) fn on_ready(&mut self, watcher: Watcher, has_ended: bool) {
-        let readiness = Readiness { readable: true, writable: true, closed: has_ended };
         if let Some(worker) = self.worker(watcher.thread) {
-            worker.events.push(Event::Ready(Token(watcher.token), readiness));
+            worker.on_ready(watcher.token, has_ended);
         }
     }
 
@@ -304,18 +305,13 @@ impl Process {
             }
             _ if !self.is_serving() => {}
             Service::Client => {
-                let clients_max = self.node.settings.maxclients.load(Relaxed);
-                let Some(worker) = self
-                    .node
-                    .client_counts
-                    .admit(clients_max, |it| self.node.vitals.is_worker_stuck(it))
-                else {
-                    return;
-                };
-                let endpoints = Box::new(Endpoints { kind: ListenerKind::Resp, peer, local });
-                self.mailboxes.of(worker).send(Message::Accepted(Box::new(socket), endpoints));
+                accept_client(&self.node, &self.mailboxes, (from, self.host), socket)
             }
-
+            Service::Proxy { from } => {
+                let wake = self.wakeups.waker(Thread::ProxyLinks);
+                let responder = Responder::new(&self.node, from, FeatureLevel::SUPPORTED, wake);
+                self.proxy_links.push(ProxyLink::new(responder, socket));
+            }
             Service::Forward { from: node, .. } => {
                 let origin = Box::new(Origin { node, trust: Trust::Member, peer, local });
                 let socket = PeerSocket { socket: Box::new(socket), unread: Vec::new() };

@@ -25,6 +25,8 @@ pub(crate) enum Thread {
     Receivers,
     /// Live membership, and the start of the process.
     Membership,
+    /// Both ends of the links between a proxy and a node.
+    ProxyLinks,
     /// The graceful shutdown.
     Main,
 }
@@ -50,6 +52,7 @@ impl Thread {
         Thread::Slots,
         Thread::Receivers,
         Thread::Membership,
+        Thread::ProxyLinks,
         Thread::Main,
     ];
 }

@@ -5,15 +5,17 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
 use trefoil_node::event_loop::{
-    self, Environment, Event, EventLoop, LinkId, Mailboxes, Message, PeerSocket, TICK, Token,
+    self, Endpoints, Environment, Event, EventLoop, LinkId, ListenerKind, Mailboxes, Message,
+    PeerSocket, Readiness, TICK, Token,
 };
 use trefoil_node::node::Node;
 use trefoil_node::worker::Worker;
 
-use super::address::host_of_node;
+use super::address::{client_address, host_of_node, peer_address};
 use super::clock::{uptime_ms, wall_ms};
 use super::log_writer::LogWriter;
 use super::{Host, Network, Service, Socket, Thread};
@@ -36,7 +38,8 @@ pub(super) struct Surroundings {
     pub(super) network: Network,
     pub(super) host: Host,
     pub(super) index: usize,
-    pub(super) log: Rc<RefCell<LogWriter>>,
+    /// `None` on a proxy.
+    pub(super) log: Option<Rc<RefCell<LogWriter>>>,
     /// Whether the worker may write the log itself. Otherwise the log thread counts as busy.
     pub(super) writes_log: Rc<Cell<bool>>,
 }
@@ -67,14 +70,32 @@ impl Environment for Surroundings {
     }
 
     fn can_write_log(&self) -> bool {
-        true
+        self.log.is_some()
     }
 
     fn write_log(&mut self) {
+        let Some(log) = &self.log else { return };
         if self.writes_log.get() {
-            self.log.borrow_mut().write_inline();
+            log.borrow_mut().write_inline();
         }
         self.node.log.pass_on();
+    }
+}
+
+/// Hands a client's connection to a worker, or closes it if there is no room.
+pub(super) fn accept_client(
+    node: &Node,
+    mailboxes: &Mailboxes,
+    (from, to): (Host, Host),
+    socket: Socket,
+) {
+    let clients_max = node.settings.maxclients.load(Relaxed);
+    if let Some(worker) =
+        node.client_counts.admit(clients_max, |it| node.vitals.is_worker_stuck(it))
+    {
+        let (peer, local) = (peer_address(from), client_address(to));
+        let endpoints = Box::new(Endpoints { kind: ListenerKind::Resp, peer, local });
+        mailboxes.of(worker).send(Message::Accepted(Box::new(socket), endpoints));
     }
 }
 
@@ -96,6 +117,12 @@ impl WorkerThread {
 
     pub(super) fn is_stopped(&self) -> bool {
         self.event_loop.is_stopped()
+    }
+
+    /// Queues a socket's event for the next turn.
+    pub(super) fn on_ready(&mut self, token: usize, has_ended: bool) {
+        let readiness = Readiness { readable: true, writable: true, closed: has_ended };
+        self.events.push(Event::Ready(Token(token), readiness));
     }
 
     /// Runs one turn, and returns the time of the next.

@@ -5,6 +5,7 @@
 mod losses;
 mod network;
 mod partial;
+mod proxy;
 mod zones;
 
 use trefoil_log::FaultDisk;
@@ -133,6 +134,9 @@ impl Nemesis {
         let host = if cluster.world.rng.one_in(2) { cluster.leader_near(any) } else { any };
         if !cluster.is_running(host) {
             return;
+        }
+        if cluster.world.proxy.is_some() && cluster.world.rng.one_in(6) {
+            self.strike_proxy(cluster, host);
         }
         match cluster.plan.focus.filter(|_| cluster.world.rng.one_in(2)) {
             Some(Focus::OldCopies) => return self.restore_old_copy(cluster, host),

@@ -84,7 +84,7 @@ impl Nemesis {
         let killed_at = cluster.world.now + cluster.world.rng.within(500..2_500) * MS;
         let (until, shard_of) = (killed_at + 1_500 * MS, cluster.shard_of.clone());
         let name = block(cluster, Traffic::Data, until, "stranded leaders", |from, to| {
-            from == leader && shard_of[to] == shard_of[leader]
+            from == leader && shard_of.get(to) == Some(&shard_of[leader])
         });
         self.quiet_at = self.quiet_at.max(until);
         self.delay(killed_at, Delayed::Kill(leader));
@@ -126,8 +126,8 @@ fn block(
     is_hit: impl Fn(Host, Host) -> bool,
 ) -> &'static str {
     let mut network = cluster.world.network.lock();
-    for from in cluster.world.hosts() {
-        for to in cluster.world.hosts().filter(|to| *to != from && is_hit(from, *to)) {
+    for from in cluster.world.endpoints() {
+        for to in cluster.world.endpoints().filter(|to| *to != from && is_hit(from, *to)) {
             let route = &mut network.routes[from][to];
             if traffic != Traffic::Control {
                 route.streams_blocked_until = route.streams_blocked_until.max(until);

@@ -95,13 +95,19 @@ pub(super) fn addresses(host: Host) -> Addresses {
 }
 
 fn settings(config: &Config) -> Result<Settings, String> {
+    let settings = parse_flags(&config.flags)?;
+    settings.replication.max_retained_log.store(config.retained_bytes_max, Relaxed);
+    Ok(settings)
+}
+
+/// Reads command-line flags of the form `name value`.
+pub(in crate::world) fn parse_flags(flags: &[String]) -> Result<Settings, String> {
     let settings = Settings::default();
     let mut loader = Loader::new(&settings);
-    for flag in &config.flags {
+    for flag in flags {
         let words: Vec<&str> = flag.split(' ').collect();
         loader.flag(words[0], &words[1..]);
     }
     loader.finish().map_err(|errors| errors.join("; "))?;
-    settings.replication.max_retained_log.store(config.retained_bytes_max, Relaxed);
     Ok(settings)
 }

@@ -66,7 +66,6 @@ pub(in crate::world) fn start(
         recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
     let merging = admitted.map(|admitted| Merging::new(disk.clone(), admitted, datagrams.clone()));
     set_hooks(&node, &wakeups);
-
     let datagrams =
         Datagrams { plane: Plane::Control, generation: control.own.generation, ..datagrams };
     let control =
@@ -76,13 +75,14 @@ pub(in crate::world) fn start(
     let (on_log, on_applied) = (Arc::clone(&mailboxes), Arc::clone(&mailboxes));
     let wake = move |progress, waits| on_log.on_log(progress, waits);
     let driver = tasks.driver(loaded.writer, &loaded.report, wake);
+    let log = Rc::new(RefCell::new(LogWriter::new(driver, tasks)));
     let surroundings = Surroundings {
         node: Arc::clone(&node),
         mailboxes: Arc::clone(&mailboxes),
         network: network.clone(),
         host,
         index: 0,
-        log: Rc::new(RefCell::new(LogWriter::new(driver, tasks))),
+        log: Some(Rc::clone(&log)),
         writes_log: Rc::default(),
     };
     let worker = |index| {
@@ -92,7 +92,6 @@ pub(in crate::world) fn start(
         Snapshotter::new(replica(), disk.clone(), loaded.report.snapshot_lsn, wall_ms);
     let (for_peers, slots) = (replica(), SlotContext::new(replica()));
     let slot_links = slot_carriers(&slots, &disk);
-
     Ok(Process {
         host,
         network,
@@ -104,7 +103,7 @@ pub(in crate::world) fn start(
         exit: None,
         workers: (0..config.workers).map(worker).collect(),
         writes_inline: surroundings.writes_log,
-        log: surroundings.log,
+        log,
         applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),
         snapshotter,
         snapshot_pace: Pace::Idle,
@@ -112,6 +111,7 @@ pub(in crate::world) fn start(
         merging,
         slots,
         slot_links,
+        proxy_links: Vec::new(),
         level_poller: Default::default(),
         level_polls: Vec::new(),
         control,
