@@ -28,6 +28,14 @@ const BARRIER_REUSE_MS: u64 = 1_000;
 /// then have a later timestamp than its successor's writes.
 const PRIMARY_BARRIER_MS_MAX: u64 = 1_300;
 
+fn kind_for_quorums(entry: &Entry) -> Kind {
+    match Kind::of(entry) {
+        // The conflict handler replicates like a key, although every node has it.
+        Kind::Local if entry.spec.flags.has(Flags::WRITE) => Kind::Write,
+        kind => kind,
+    }
+}
+
 impl Worker {
     /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.
     pub(super) fn admit_by_quorum(
@@ -47,11 +55,7 @@ impl Worker {
         if reads.max(writes) <= 1 && !needs_leader {
             return None;
         }
-        let kind = match Kind::of(entry) {
-            // The conflict handler replicates like a key, although every node has it.
-            Kind::Local if entry.spec.flags.has(Flags::WRITE) => Kind::Write,
-            kind => kind,
-        };
+        let kind = kind_for_quorums(entry);
         let is_write = match kind {
             Kind::Write => true,
             Kind::Read | Kind::Scan => false,
