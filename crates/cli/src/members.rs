@@ -1,6 +1,7 @@
 //! `trefoil cluster members`, `promote-voter`, `demote-voter`, `remove`: who belongs to the cluster, and
 //! who votes.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use crate::names::{find, with_names};
 use crate::output::print;
 use crate::paint::{Look, Tone, usual};
 use crate::reply_json::{json, lines};
+use crate::status::Survey;
 use crate::target::Target;
 use crate::view::{View, view};
 
@@ -217,7 +219,13 @@ fn remove(options: &OneOptions) -> Result<()> {
     let (mut connection, view, node) = found(options)?;
     let (names, shard) = (view.names(), view.shard_of(&node).unwrap_or(view.shard));
     let view = View::of_shard(view.reply, shard);
-    if view.leader.as_ref() == Some(&node) && view.slot_map().is_some() {
+    if view.leader.as_ref() == Some(&node) && view.electable.len() == 1 && view.slot_map().is_none()
+    {
+        bail!(
+            "node {} is the leader, and no follower could take over; start or add one first",
+            names.label(&node)
+        );
+    } else if view.leader.as_ref() == Some(&node) && view.slot_map().is_some() {
         bail!(
             "node {} is the leader of shard {shard}: run `trefoil failover --shard {shard}`, stop \
              the node, then remove it\nTo remove the whole shard, run `trefoil cluster \
@@ -315,8 +323,18 @@ fn change_table(options: &OneOptions, words: &[&str]) -> Result<()> {
     connection.ask_within(PATIENCE, words).map_err(|error| options.explain(error, &names))?;
     let table = follow(&mut connection, &options.target)?;
     print(&format!("{} was removed from the cluster\n", options.node))?;
-    if table.is_some_and(|table| table.awaits_replacement.is_some()) {
+    let Some(table) = table else { return Ok(()) };
+    if table.awaits_replacement.is_some() {
         print("start its replacement with --join and an empty data directory\n")?;
+    }
+    // The removal of a dead member is not refused for the quorums, which were already failing.
+    let members = BTreeSet::from_iter(table.nodes.iter().map(|row| &row.name)).len();
+    let survey = Survey::of_group(&options.target).ok();
+    if let Some(command) = survey.and_then(|it| it.status.numeric_quorums.lowering(members)) {
+        print(&format!(
+            "warning: r or w exceeds the {members} remaining replicas, so commands fail until you \
+             add a node or run {command}\n"
+        ))?;
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use trefoil_node::node::Node;
 use trefoil_node::session::{Asked, Waiting};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replication::leaderless::QUORUM;
+use trefoil_status::cluster::NumericQuorums;
 
 use super::asked::{BUSY, IN_EXEC, PATIENCE_MS};
 use super::fields::Fields;
@@ -125,16 +126,20 @@ const REMOVE: Command<NodeHandler> = Command::new(
         if call.args.len() > 3 && !is_forced {
             return Err(CommandError::Syntax);
         }
-        submit(call, |call, table| match find(table, call.args.get(2))? {
-            target if is_forced => Ok(Request::Change(Change::Evict(target))),
-            Target::Node(node) if is_released(&call.worker.node, node) => {
-                Ok(Request::Release(node))
+        submit(call, |call, table| {
+            let (own, target) = (&call.worker.node, find(table, call.args.get(2))?);
+            if let Target::Node(node) = target {
+                super::removal::check(own, node)?;
             }
-            Target::Node(_) => Err(ONE_NODE),
-            Target::Member(id) => {
-                let left = table.live().filter(|(other, _)| *other != id).count();
-                check_quorums(&call.worker.node, left.max(1))?;
-                Ok(Request::Change(Change::Drain(id)))
+            match target {
+                _ if is_forced => Ok(Request::Change(Change::Evict(target))),
+                Target::Node(node) if is_released(own, node) => Ok(Request::Release(node)),
+                Target::Node(_) => Err(ONE_NODE),
+                Target::Member(id) => {
+                    let left = table.live().filter(|(other, _)| *other != id).count();
+                    check_quorums(own, left.max(1))?;
+                    Ok(Request::Change(Change::Drain(id)))
+                }
             }
         })
     },
@@ -195,16 +200,11 @@ pub(super) fn set_n(call: &mut NodeCall<'_>, value: &[u8]) -> Result<Flow, Comma
 /// Refuses a change after which a numeric `r` or `w` could never be met.
 fn check_quorums(node: &Node, replicas: usize) -> Result<(), CommandError> {
     let settings = &node.settings.replication;
-    for (name, level) in [("r", &settings.read_quorum), ("w", &settings.write_quorum)] {
-        let level = level.load(Relaxed);
-        if level < QUORUM && usize::from(level) >= replicas {
-            return Err(CommandError::Detailed(format!(
-                "ERR {name} is {}, but only {replicas} replicas would remain; lower it first",
-                level + 1
-            )));
-        }
-    }
-    Ok(())
+    let sizes = [&settings.read_quorum, &settings.write_quorum].map(|level| {
+        Some(level.load(Relaxed)).filter(|level| *level < QUORUM).map(|it| usize::from(it) + 1)
+    });
+    let refusal = NumericQuorums(sizes).refusal(replicas);
+    refusal.map_or(Ok(()), |text| Err(CommandError::Detailed(format!("ERR {text}"))))
 }
 
 fn find(table: &Table, word: &[u8]) -> Result<Target, CommandError> {

@@ -32,6 +32,7 @@ mod psync;
 mod pubsub;
 mod redis_sentinel;
 mod redis_source;
+mod removal;
 pub(crate) mod replication;
 mod role;
 mod scripting;

@@ -65,6 +65,9 @@ fn describe(recovery: &Recovery, own: NodeId) -> String {
     text +=
         "  - Writes and policy changes that the others made while this node was down or cut off.\n";
     text += "  - Writes that this node had not synced, if its machine lost power.\n\n";
+    if !before.placement.leader_zones.is_empty() {
+        text += "The policy leader-zones returns to any.\n";
+    }
     match after.keyspaces.get(DEFAULT_KEYSPACE) {
         Some(policy) if policy.origin == PolicyOrigin::Default => {
             text += "Writes use acks async until the cluster has three data nodes again.\n";

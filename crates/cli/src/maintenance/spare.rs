@@ -1,6 +1,8 @@
 //! Whether a cluster can do without some nodes. Other nodes that are down or drained count as missing.
 
-use trefoil_replication::single_leader::Acks;
+use std::collections::BTreeSet;
+
+use trefoil_replication::single_leader::{Acks, Shortage};
 use trefoil_status::cluster::{Group, Member};
 use trefoil_status::report::MemberTable;
 
@@ -153,7 +155,9 @@ fn leaves_one_default_node(survey: &Survey, ids: &[String]) -> bool {
 fn without_nodes(survey: &Survey, ids: &[String]) -> Option<String> {
     let adapts = leaves_one_default_node(survey, ids);
     let mut groups = survey.groups().iter();
+    let shortage = groups.clone().find_map(|group| group.shortage_without(ids));
     without_votes(survey, ids, true)
+        .or_else(|| shortage.map(Shortage::refusal))
         .or_else(|| groups.find_map(|group| without_members(survey, group, ids, !adapts)))
 }
 
@@ -161,12 +165,18 @@ fn without_table_members(survey: &Survey, table: &MemberTable, ids: &[String]) -
     let (going, rest): (Vec<_>, Vec<_>) =
         table.nodes.iter().partition(|row| ids.contains(&row.node));
     let is_down = |id: &str| survey.node(id).is_some_and(|node| !node.is_reachable());
-    if let Some(n) = table.n.filter(|n| (rest.len() as u64) < *n) {
-        return Some(format!(
-            "n is {n}, and only {} of the nodes would remain; lower it with `trefoil keyspace alter \
-             default n=N`",
-            rest.len()
-        ));
+    let members = BTreeSet::from_iter(rest.iter().map(|row| &row.name)).len();
+    if let Some(refusal) = survey.status.numeric_quorums.refusal(members.max(1)) {
+        return Some(refusal);
+    }
+    if let Some(n) = table.n.filter(|n| (members as u64) < *n) {
+        // The lowest n is 2, and a change of n waits for all nodes.
+        let remedy = if members < 2 || going.iter().any(|row| is_down(&row.node)) {
+            "to accept fewer copies, see `trefoil cluster remove --help`".into()
+        } else {
+            format!("lower it with `trefoil keyspace alter default n={members}`")
+        };
+        return Some(format!("n is {n}, and only {members} of the nodes would remain; {remedy}"));
     }
     if rest.iter().any(|row| is_down(&row.node)) {
         return Some("a membership change needs all other nodes".into());
@@ -176,9 +186,10 @@ fn without_table_members(survey: &Survey, table: &MemberTable, ids: &[String]) -
         survey.status.mode != "leaderless" || survey.status.quorums_without(&dead).may_lose;
     (!dead.is_empty() && may_lose).then(|| {
         let labels = Vec::from_iter(dead.iter().map(|id| survey.label(id))).join(", ");
+        let flag = if table.raft_leader.is_some() { "--force" } else { "--recover" };
         format!(
             "the only copies of acknowledged writes may be on nodes that are down ({labels}); start \
-             them, or accept the loss with `trefoil cluster remove --force NAME`"
+             them, or accept the loss with `trefoil cluster remove {flag} NAME`"
         )
     })
 }

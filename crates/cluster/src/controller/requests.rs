@@ -272,6 +272,13 @@ impl Controller {
         if !input.state.members.contains_key(&node) {
             return Next::Answer(Err(RequestError::NoMember(node)));
         }
+        let leaving = self.maintenance.leaving.keys().chain(self.maintenance.left.keys());
+        if let Some(shortage) =
+            input.state.shortage_without(node, &Vec::from_iter(leaving.copied()))
+            && input.state.shards.values().all(|shard| shard.leader != node)
+        {
+            return Next::refuse(shortage.refusal());
+        }
         let is_needed = |shard: &Shard| shard.leader == node || shard.electable.contains(&node);
         if input.state.shards.values().any(is_needed) {
             return Next::Answer(Err(RequestError::Needed(node)));

@@ -17,6 +17,7 @@ mod member;
 mod names;
 mod placement;
 mod policy;
+mod removal;
 mod replacement;
 mod shard;
 mod sharding;

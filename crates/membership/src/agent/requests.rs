@@ -90,6 +90,8 @@ impl Agent {
                 let member = &table.members[usize::from(id)];
                 let is_down = |node: &NodeId| self.detector.liveness(*node) == Liveness::Down;
                 if member.state == State::Active && member.nodes.keys().all(is_down) {
+                    // The refusal advises --force, which needs a majority.
+                    self.raft.leader().ok_or(Refusal::NoMajority)?;
                     return Err(Refusal::Down(member.name.clone()));
                 }
             }

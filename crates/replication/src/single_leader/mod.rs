@@ -22,6 +22,7 @@ mod policy;
 mod proposals;
 mod recovering;
 mod session;
+mod shortage;
 
 pub use commit::LocalRule;
 pub use follower::{
@@ -39,6 +40,7 @@ pub use session::{
     Consistency, Decision, History, Judgement, Observed, ReadView, SessionClock, Token, TokenError,
     Verdict, decide, is_lost, judge,
 };
+pub use shortage::{Place, Shortage};
 pub use trefoil_wire::peer::is_slot_name;
 
 use trefoil_clock::{Epoch, Lsn};

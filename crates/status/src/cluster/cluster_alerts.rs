@@ -48,7 +48,7 @@ pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> 
     about_changes_slots(&status.changes_slots, groups, &mut found);
     found.at(&status.asked);
     if let Some(table) = &status.membership {
-        membership(table, &mut found);
+        membership(status, table, groups, &mut found);
     }
     versions(status, &mut found);
     open_nodes(answers, &mut found);
@@ -143,7 +143,7 @@ fn links_from(status: &Status, from: &Group, groups: &[Group], found: &mut Found
     }
 }
 
-fn membership(table: &MemberTable, found: &mut Found) {
+fn membership(status: &Status, table: &MemberTable, groups: &[Group], found: &mut Found) {
     if table.own_state == "removed" {
         let text = "this node was removed from the cluster".to_owned();
         let advice = "stop it, and ask another node for the status";
@@ -160,26 +160,39 @@ fn membership(table: &MemberTable, found: &mut Found) {
     }
     for row in table.nodes.iter().filter(|row| row.gossip != "alive") {
         let MemberRow { name, node, address, gossip, .. } = row;
-        match table.nodes.iter().filter(|other| other.name == *name).count() {
-            1 => warn(
-                &format!("{name} ({address}) is {gossip}"),
-                &format!("restart it, or if its data is lost: trefoil cluster replace {name}"),
+        let is_whole = table.nodes.iter().filter(|other| other.name == *name).count() == 1;
+        let group = groups.iter().find(|it| it.name == *name && it.trouble.is_none());
+        let member = group.and_then(|it| it.members.iter().find(|it| it.node == *node));
+        let advice = match group.zip(member) {
+            _ if table.raft_leader.is_none() => "restart it".into(),
+            _ if is_whole => {
+                format!("restart it, or if its data is lost: trefoil cluster replace {name}")
+            }
+            Some((group, member)) => format!("in its region, {}", group.advice_on_absent(member)),
+            // It has left its region, but not the member table.
+            None if group.is_some() => format!("run trefoil cluster remove --force {node}"),
+            None => format!(
+                "restart it, or if the whole region is lost: trefoil cluster replace {name}"
             ),
-            _ => warn(
-                &format!("node {node} of {name} ({address}) is {gossip}"),
-                &format!("restart it, or in its region: trefoil cluster remove {node}"),
-            ),
-        }
+        };
+        let subject = if is_whole { name.clone() } else { format!("node {node} of {name}") };
+        warn(&format!("{subject} ({address}) is {gossip}"), &advice);
     }
     if let Some(progress) = table.progress() {
         warn(&progress, "");
     }
+    let members = BTreeSet::from_iter(table.nodes.iter().map(|row| &row.name)).len();
+    let lowering = status.numeric_quorums.lowering(members);
+    let first = lowering.map(|command| format!("run {command}, and then ")).unwrap_or_default();
     if let Some(name) = &table.awaits_replacement {
-        let advice = format!("start one with --join, or do without: trefoil cluster remove {name}");
+        let advice =
+            format!("start one with --join, or do without: {first}trefoil cluster remove {name}");
         warn(&format!("{name} was removed and has no replacement yet"), &advice);
     } else if let Some(n) = table.n.filter(|n| *n > table.nodes.len() as u64) {
         let text = format!("keys have {} of {n} replicas", table.nodes.len());
-        warn(&text, "start more nodes with --join, or lower n");
+        // The lowest n is 2.
+        let lower = if members > 1 { format!(", or {first}lower n") } else { String::new() };
+        warn(&text, &format!("start more nodes with --join{lower}"));
     }
     if table.ids_left < IDS_LOW {
         let text = format!("only {} more members can ever join this cluster", table.ids_left);

@@ -34,6 +34,9 @@ pub struct Group {
     pub cluster: String,
     /// Whether the control plane chooses the leader.
     pub managed: bool,
+    /// Whether `acks` still adapts to the number of data nodes.
+    #[serde(skip)]
+    pub(super) has_default_policy: bool,
     pub control: ControlPlane,
     pub members: Vec<Member>,
     /// The links from other groups.
@@ -211,6 +214,7 @@ impl Group {
             max_lag_ms: report.and_then(|it| it.report.max_lag_ms).filter(|ms| *ms > 0),
             cluster: cluster(answers, view),
             managed: view.is_some_and(|view| view.managed),
+            has_default_policy: view.is_some_and(ClusterView::has_default_policy),
             control: view.map(|view| view.control.clone()).unwrap_or_default(),
             members,
             regions: regions(leader.as_ref()),

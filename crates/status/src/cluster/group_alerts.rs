@@ -1,9 +1,11 @@
 //! The alerts within one group: its leadership, its writes and its members.
 
+use trefoil_replica::health::Cause;
+
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Keyspace, Member};
 use super::problem_alerts::about_problems;
-use crate::report::ControlPlane;
+use crate::report::{ControlPlane, Problem};
 use crate::text::span;
 
 /// A member that the control plane has not heard for so long is away, milliseconds.
@@ -113,7 +115,14 @@ fn writes(group: &Group, found: &mut Found) {
     let is_clock = leader.is_some_and(|leader| leader.clock.refuses_writes());
     let text = format!("writes are {}", promise.writes);
     if let Some(problem) = leader.and_then(|it| it.problem(&promise.cause)).filter(|_| !is_clock) {
-        found.add_problem(Kind::WritesRefused, Health::Down, text, problem);
+        let advice = match problem.cause.as_str() {
+            cause if cause == Cause::TooFewFollowers.name() => group.advice_on_acks(),
+            cause if cause == Cause::NoQuorum.name() => group.advice_on_quorums(),
+            _ => None,
+        };
+        let advice = advice.unwrap_or_else(|| problem.advice.clone());
+        let problem = Problem { advice, ..problem.clone() };
+        found.add_problem(Kind::WritesRefused, Health::Down, text, &problem);
     } else if promise.writes.starts_with("refused") && !is_clock {
         let advice = match group.regions.is_empty() {
             true => {
@@ -129,12 +138,9 @@ fn writes(group: &Group, found: &mut Found) {
             "writes are acknowledged with a weaker guarantee than configured: {}",
             promise.acknowledgements
         );
-        found.add(
-            Kind::DegradedAcks,
-            Health::Degraded,
-            text,
-            "this ends automatically when enough followers are connected",
-        );
+        let usual = || "this ends automatically when enough followers are connected".into();
+        let advice = group.advice_on_acks().unwrap_or_else(usual);
+        found.add(Kind::DegradedAcks, Health::Degraded, text, advice);
     }
 }
 
@@ -212,8 +218,7 @@ fn about_member(group: &Group, member: &Member, found: &mut Found) {
     let silent_ms = member.silent_ms.filter(|&ms| ms >= SILENT_MS);
     match (&member.trouble, silent_ms) {
         (_, Some(ms)) => {
-            let advice =
-                format!("restart it, or if it is permanently lost: trefoil cluster remove {name}");
+            let advice = group.advice_on_absent(member);
             found.add(
                 Kind::NodeDown,
                 Health::Degraded,

@@ -15,6 +15,7 @@ mod history;
 mod members;
 mod naming;
 mod parameters;
+mod policies;
 mod problem_alerts;
 mod shard_alerts;
 mod sharded;
@@ -35,6 +36,7 @@ pub use discovery::NodeFilter;
 use group::GroupSummary;
 pub use group::{Group, Keyspace, Member};
 use history::{Conflicts, conflicts, failovers, receipts};
+pub use policies::NumericQuorums;
 pub use shards::Hints;
 use shards::{Placement, hints, placement};
 pub use tolerance::{Outcome, Tolerance};
@@ -85,6 +87,8 @@ pub struct Status {
     /// Whether `r` or `w` counts only the replicas in one zone.
     #[serde(skip)]
     has_local_quorums: bool,
+    #[serde(skip)]
+    pub numeric_quorums: NumericQuorums,
     /// The group of the node that was asked first.
     #[serde(flatten)]
     pub local: Group,
@@ -146,6 +150,7 @@ impl Status {
             sharding,
             shard_groups,
             is_removed,
+            numeric_quorums: NumericQuorums([&keyspace.r, &keyspace.w].map(|it| it.parse().ok())),
             has_local_quorums: keyspace.r.contains("local") || keyspace.w.contains("local"),
             local,
         };

@@ -24,7 +24,7 @@ pub(super) fn about_shards(status: &Status, map: &SlotMap, groups: &[Group], fou
             about_replication(shard, group, &status.asked, found);
         }
         if !shard.draining {
-            about_capacity(shard, map, seed, found.at(&status.asked));
+            about_capacity(shard, group, map, seed, found.at(&status.asked));
         }
     }
     for Move { slots, from, .. } in &map.restoring {
@@ -54,7 +54,7 @@ fn about_replication(shard: &Shard, group: &Group, asked: &str, found: &mut Foun
     }
 }
 
-fn about_capacity(shard: &Shard, map: &SlotMap, seed: &str, found: &mut Found) {
+fn about_capacity(shard: &Shard, group: &Group, map: &SlotMap, seed: &str, found: &mut Found) {
     let (id, nodes, size) = (shard.shard, shard.nodes.len() as u64, map.shard_size);
     if nodes < size {
         let text = format!("shard {id} has {nodes} of {}", node_count(size));
@@ -64,9 +64,11 @@ fn about_capacity(shard: &Shard, map: &SlotMap, seed: &str, found: &mut Found) {
         );
         found.add(Kind::ShardNodes, Health::Degraded, text, advice);
     } else if shard.slot_count == 0 && !map.rebalance.running {
+        let first = group.shortage().map(|it| format!("it has {it}: {}. Then ", it.remedy()));
+        let first = first.unwrap_or_default();
         let advice = format!(
-            "give it slots with `trefoil cluster rebalance`, or remove it with `trefoil cluster \
-             remove-shard {id}`"
+            "{first}give it slots with `trefoil cluster rebalance`, or remove it with `trefoil \
+             cluster remove-shard {id}`"
         );
         found.add(Kind::Rebalance, Health::Degraded, format!("shard {id} has no slots"), advice);
     }

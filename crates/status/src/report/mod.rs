@@ -168,6 +168,12 @@ pub struct Promise {
     pub(crate) r: u64,
     #[serde(skip_serializing)]
     pub(crate) w: u64,
+    /// The replicas of a key, including those that are down.
+    #[serde(skip_serializing)]
+    pub(crate) replicas: Option<usize>,
+    /// The followers whose acknowledgements count, including those that are down.
+    #[serde(skip_serializing)]
+    pub(crate) members: Option<usize>,
     pub acknowledged_writes_survive: Vec<String>,
     pub may_be_lost_on_power_loss_records: Option<u64>,
     pub may_be_lost_on_power_loss_ms: Option<u64>,

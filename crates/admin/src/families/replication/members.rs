@@ -10,6 +10,7 @@ use trefoil_replica::replication::PeerCommand;
 use super::{ABOUT, lag};
 use crate::families::fields::{Fields, write_all};
 use crate::families::ordered::carry_out;
+use crate::families::removal;
 
 pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
     Spec {
@@ -59,6 +60,7 @@ fn forget(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(CommandError::Other("ERR only a leader can remove followers"));
     }
     if call.session.waiting.is_none() {
+        removal::check(&call.worker.node, node)?;
         let rows = replication.followers();
         let row = rows.iter().find(|row| row.node == node);
         if row.is_some_and(|row| row.state.is_attached()) {
