@@ -86,6 +86,40 @@ def test_lost_replies_are_recovered_in_order(world, fault):
     assert (info["replies_recovered"], info["replies_unknown"]) == (13, 0)
 
 
+def test_changes_of_users_and_functions_run_once_also_if_the_password_changes(world):
+    library = b"#!lua name=lib\nredis.register_function('f', function() end)"
+    until(lambda: world.entry.info("server")["feature_level"] >= 4, "the feature level")
+    with RawConnection(world.entry.port) as client:
+        for line in ("ACL SETUSER old", "ACL SETUSER app on >pw ~* +@all", "AUTH app pw"):
+            assert call(client, line) == OK
+        assert call(client, "CHANGES SLOT CREATE feed").startswith(b"$")
+        with losing_replies(world, "crash"):
+            client.socket.sendall(encode([b"FUNCTION", b"LOAD", library]))
+            send(client, "CHANGES SLOT DROP feed", "ACL SETUSER app resetpass >new", "ACL DELUSER old")
+            # This one leaves no record, so it is sent again.
+            send(client, "ACL DELUSER old")
+            has_run(world.origin, "acl|deluser", calls=2)
+        assert [client.reply() for _ in range(5)] == [b"$3\r\nlib\r\n", OK, OK, b":1\r\n", b":0\r\n"]
+
+
+def test_a_resolved_conflict_and_a_new_user_are_recovered_in_a_region(tmp_path):
+    with deploy("region-follower", tmp_path, ack_timeout=0) as regions:
+        leader, remote, other = regions.nodes
+        regions.add_followers(leader, 1)
+        until(lambda: regions.entry.info("cluster")["cluster_voters"] == 3, "three voters")
+        leader.alter(failover_timeout=5_000)
+        leader.alter(acks="semi-sync:2")
+        with RawConnection(regions.entry.port) as client:
+            until(lambda: call(client, "SET k old") == OK, "a write")
+            with other.frozen():
+                send(client, "CONFLICT RESOLVE k new", "ACL SETUSER app")
+                has_run(leader, "acl|setuser")
+                leader.ask("CLIENT", "KILL", "TYPE", "normal")
+            assert [client.reply(), client.reply()] == [OK, OK]
+        assert regions.entry.info("stats")["replies_recovered"] == 2
+        until(lambda: remote.ask("GET", "k") == b"new" and b"app" in remote.ask("ACL", "USERS"), "replication")
+
+
 def test_a_memcached_increment_is_recovered(world):
     client, responses = Text(port_of(world.entry)), []
     assert client("set n 0 0 1|5") == "STORED"
@@ -160,6 +194,18 @@ def test_the_part_of_a_split_write_for_the_followers_own_shard_is_recovered(node
             leader.ask("CLIENT", "KILL", "TYPE", "normal")
         assert (client.reply(), call(client, f"EXISTS {keys}")) == (b":2\r\n", b":0\r\n")
     assert entry.info("stats")["replies_recovered"] == 1
+
+    # A flush is repeated only on the shard that has not run it.
+    leader.alter(acks="semi-sync:1")
+    with RawConnection(entry.port) as client:
+        assert call(client, "SESSION ROUTING FORWARD") == OK
+        assert call(client, f"MSET {keys.replace(' ', ' 1 ')} 1") == OK
+        kept, failing = keys.split()[0], cluster.leader(1)
+        failing.freeze()
+        send(client, "FLUSHALL")
+        until(lambda: leader.ask("SETNX", kept, 2), "the flush of the first shard")
+        failing.kill()
+        assert (client.reply(), call(client, f"MGET {keys}")) == (OK, b"*2\r\n$1\r\n2\r\n$-1\r\n")
 
 
 class Counters(threading.Thread):

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use trefoil_clock::Shards;
+use trefoil_clock::{ShardId, Shards};
 use trefoil_replica::regions::Home;
 use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
@@ -31,6 +31,8 @@ pub struct Part {
     pub keys: Vec<usize>,
     /// The target is this follower's leader, whose position advances the session. Such a part comes first.
     pub is_for_leader: bool,
+    /// For a write without keys in a sharded cluster: the shard that must run this part.
+    pub shard: Option<ShardId>,
 }
 
 impl Part {
@@ -52,7 +54,7 @@ impl Part {
         words.extend((shared..args.len()).map(|at| args.get(at)));
         let mut command = Vec::new();
         encode_command(&mut command, &words);
-        Part { home, within, command, keys: own, is_for_leader: false }
+        Part { home, within, command, keys: own, is_for_leader: false, shard: None }
     }
 }
 
@@ -74,6 +76,8 @@ pub struct ScatterGather {
     parts: VecDeque<Part>,
     /// The keys of each part that awaits its reply, in the order of sending.
     keys: VecDeque<Vec<usize>>,
+    /// The [`Part::shard`] of each part, if they have one.
+    shards: Vec<ShardId>,
     answers: Vec<(Vec<usize>, Value)>,
     merge: Merge,
 }
@@ -109,7 +113,14 @@ impl Merge {
 
 impl ScatterGather {
     pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> ScatterGather {
-        ScatterGather { parts: parts.into(), keys: VecDeque::new(), answers: Vec::new(), merge }
+        let shards = parts.iter().filter_map(|part| part.shard).collect();
+        ScatterGather {
+            parts: parts.into(),
+            keys: VecDeque::new(),
+            shards,
+            answers: Vec::new(),
+            merge,
+        }
     }
 
     /// Takes the next part to send.
@@ -140,6 +151,12 @@ impl ScatterGather {
     #[must_use]
     pub fn is_by_key(&self) -> bool {
         self.keys.iter().all(|keys| !keys.is_empty())
+    }
+
+    /// The [`Part::shard`] of the oldest unanswered part.
+    #[must_use]
+    pub fn awaited_shard(&self) -> Option<ShardId> {
+        self.shards.get(self.answers.len()).copied()
     }
 
     /// Records the reply to the oldest unanswered part.
@@ -234,6 +251,7 @@ mod tests {
         let home = Arc::new(Home { node: NodeId(1), host: "a".to_owned(), port: 1 });
         let part = |keys: &Vec<usize>| Part {
             is_for_leader: false,
+            shard: None,
             home: Arc::clone(&home),
             within: Shards::DATA,
             command: Vec::new(),

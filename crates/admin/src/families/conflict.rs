@@ -161,6 +161,7 @@ fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 hash.put(Field { name, value, deadline });
             }
         }
+        call.session.record_ok(&mut txn);
         Ok(txn.commit())
     });
     let Some(resolved) = resolved else { return Ok(Flow::Retry) };

@@ -51,9 +51,5 @@ fn flush_at(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let differs = stored.as_deref() != value.as_deref();
         Ok(Vec::from_iter(differs.then(|| Change { name: SCHEDULED_FLUSH.to_vec(), value })))
     };
-    if !call.change_catalog(Namespace::Policies, plan)? {
-        return Ok(Flow::Retry);
-    }
-    call.reply().ok();
-    Ok(Flow::Continue)
+    call.change_catalog_and_reply(Namespace::Policies, plan, |_, reply| reply.ok())
 }

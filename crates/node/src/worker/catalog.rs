@@ -8,11 +8,13 @@ use trefoil_commands::CommandError;
 use trefoil_replica::slots::stored_holdings;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::catalog::{Change, Namespace};
-use trefoil_store::txn::{Writer, change_catalog};
+use trefoil_store::txn::{Writer, change_catalog_with};
+use trefoil_wire::resp::Reply;
 
 use super::MISCONF;
+use crate::journal::Recorded;
 use crate::node::Node;
-use crate::worker::NodeCall;
+use crate::worker::{Flow, NodeCall};
 
 /// The most bytes of names and values that one command may write.
 const CHANGE_BYTES_MAX: usize = 64 << 20;
@@ -30,6 +32,21 @@ impl NodeCall<'_> {
         namespace: Namespace,
         plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
     ) -> Result<bool, CommandError> {
+        Ok(self.change_catalog_and_reply(namespace, plan, |_, _| {})? != Flow::Retry)
+    }
+
+    /// Like [`NodeCall::change_catalog`], for a command that does nothing else. If it was
+    /// forwarded, the record also holds what `reply` writes. Every command with the flag `CATALOG`
+    /// must use this, because a forwarding node repeats one whose reply is not in the log.
+    ///
+    /// # Errors
+    /// `plan` failed, or the node refuses writes. Nothing was changed.
+    pub fn change_catalog_and_reply(
+        &mut self,
+        namespace: Namespace,
+        plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
+        reply: impl FnOnce(&[Change], &mut Reply<'_>),
+    ) -> Result<Flow, CommandError> {
         let worker = &mut *self.worker;
         if worker.node.log.health() != LogHealth::Writing {
             return Err(CommandError::Other(MISCONF));
@@ -48,7 +65,9 @@ impl NodeCall<'_> {
                 "LOADING this new shard has not received the cluster's users and functions yet",
             ));
         }
-        let client = self.session.address.id;
+        let (client, protocol) = (self.session.address.id, self.session.protocol);
+        let journal = self.session.journal.as_mut().filter(|_| !worker.is_in_exec());
+        let (start, out) = (self.out.position(), &mut *self.out);
         let write = |node: &Node, writer: &mut Writer| {
             // A handover pauses writes, and may have begun while this worker waited for the gate.
             if node.held(writer.now_ms).is_some() {
@@ -57,7 +76,12 @@ impl NodeCall<'_> {
             }
             let changes = plan(node)?;
             check_size(&changes)?;
-            change_catalog(&node.keyspace, writer, namespace, &changes);
+            reply(&changes, &mut Reply::new(out, protocol));
+            change_catalog_with(&node.keyspace, writer, namespace, &changes, |txn| {
+                if let Some(journal) = journal.filter(|_| out.position() > start) {
+                    journal.record(txn, Recorded::Output(out, start));
+                }
+            });
             Ok::<bool, CommandError>(true)
         };
         let is_done = if worker.is_in_exec() {
@@ -74,7 +98,7 @@ impl NodeCall<'_> {
                 self.session.freshness.get_or_insert_default().shards = Some(Shards::COMMON);
             }
         }
-        Ok(is_done)
+        Ok(if is_done { Flow::Continue } else { Flow::Retry })
     }
 }
 

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use trefoil_clock::{Lsn, Position};
-use trefoil_commands::CommandError;
+use trefoil_clock::{FeatureLevel, Lsn, Position};
+use trefoil_commands::{CommandError, Flags};
 use trefoil_replica::completions::Lookup;
 use trefoil_replica::wal::LogHealth;
 use trefoil_replication::single_leader::{OnLost, Token};
@@ -17,10 +17,20 @@ use crate::journal::{Recorded, logged_id};
 use crate::mail::Mail;
 use crate::node::Node;
 use crate::session::Session;
+use crate::table::Entry;
 
 impl Node {
     pub(crate) fn slot_map_version(&self) -> u64 {
         self.control_plane.view().map_or(0, |view| view.state.sharding.version)
+    }
+
+    /// Whether a change of the catalog, or a resolved conflict, has not happened unless the
+    /// leader's log has its reply. Release 0.3.0 does not log those replies, and a shard sends its
+    /// catalog to the other shards without waiting for the commit.
+    pub(super) fn can_repeat_admin_write(&self, entry: &Entry) -> bool {
+        (entry.spec.flags.has(Flags::CATALOG) || entry.full_name == "conflict|resolve")
+            && self.feature_level.required() >= FeatureLevel::V0_4
+            && !self.sharding.is_enabled()
     }
 
     /// Whether a write that is missing from this leader's log is gone for good. An earlier leader that did not wait for
@@ -92,6 +102,15 @@ impl NodeCall<'_> {
             reply.bulk(bytes);
         }
         Ok(Flow::Continue)
+    }
+}
+
+impl Session {
+    /// Logs `OK` as the current command's reply, if it was forwarded and has written in `txn`.
+    pub fn record_ok(&mut self, txn: &mut Txn<'_>) {
+        if let Some(journal) = self.journal.as_mut().filter(|_| txn.stamp().is_some()) {
+            journal.record(txn, Recorded::Bytes(b"+OK\r\n"));
+        }
     }
 }
 

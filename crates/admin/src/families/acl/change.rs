@@ -9,6 +9,7 @@ use trefoil_node::clients::{DEFAULT_USER, Mark};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_wire::resp::Reply;
 
 use super::{ADMIN, USERNAME, error};
 
@@ -21,10 +22,11 @@ const NO_FILE: CommandError = CommandError::Other(
      made with ACL SETUSER are stored without it.",
 );
 
-/// Logs the changes that `plan` returns. The caller replies unless the result is [`Flow::Retry`].
+/// Logs the changes that `plan` returns, and replies.
 fn change_users(
     call: &mut NodeCall<'_>,
     plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
+    reply: impl FnOnce(&[Change], &mut Reply<'_>),
 ) -> Result<Flow, CommandError> {
     let checked = |node: &Node| {
         let changes = plan(node)?;
@@ -35,7 +37,7 @@ fn change_users(
         }
         Ok(changes)
     };
-    if !call.change_catalog(Namespace::Users, checked)? {
+    if call.change_catalog_and_reply(Namespace::Users, checked, reply)? == Flow::Retry {
         return Ok(Flow::Retry);
     }
     if call.session.login.refresh(&call.worker.node) {
@@ -66,17 +68,14 @@ fn set_user(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let name = call.args.get(2);
     check_name(name).map_err(error)?;
     let rules: Vec<&[u8]> = call.args.skip(3).iter().collect();
-    let flow = change_users(call, |node| {
+    let plan = |node: &Node| {
         let (users, settings) = (node.users(), &node.settings);
         let new = Account::local(name, User::new(NewChannels::configured(settings)));
         let old = users.get(name);
         let changed = old.map_or(&new, |old| old).with_rules(&rules, settings).map_err(error)?;
         Ok(vec![changed.to_change(old)])
-    })?;
-    if flow != Flow::Retry {
-        call.reply().ok();
-    }
-    Ok(flow)
+    };
+    change_users(call, plan, |_, reply| reply.ok())
 }
 
 pub(super) const DELUSER: Command<NodeHandler> = Command::new(
@@ -97,15 +96,12 @@ fn delete_users(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if names.contains(DEFAULT_USER) {
         return Err(CommandError::Other("ERR The 'default' user cannot be removed"));
     }
-    let flow = change_users(call, |node| {
+    let plan = |node: &Node| {
         let users = node.users();
         names.retain(|name| users.get(name).is_some());
         Ok(names.iter().copied().map(deletion).collect())
-    })?;
-    if flow != Flow::Retry {
-        call.reply().integer(names.len() as i64);
-    }
-    Ok(flow)
+    };
+    change_users(call, plan, |deleted, reply| reply.integer(deleted.len() as i64))
 }
 
 pub(super) const LOAD: Command<NodeHandler> = Command::new(
@@ -125,17 +121,14 @@ fn load(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
              was performed"
         ))
     })?;
-    let flow = change_users(call, |node| {
+    let plan = |node: &Node| {
         let users = node.users();
         // The last change of each name counts.
         let deleted = users.accounts.keys().map(|name| deletion(name));
         let accounts = [Account::built_in()].into_iter().chain(loaded);
         Ok(deleted.chain(accounts.map(|it| it.to_change(users.get(&it.name)))).collect())
-    })?;
-    if flow != Flow::Retry {
-        call.reply().ok();
-    }
-    Ok(flow)
+    };
+    change_users(call, plan, |_, reply| reply.ok())
 }
 
 pub(super) const SAVE: Command<NodeHandler> = Command::new(

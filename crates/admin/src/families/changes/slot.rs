@@ -88,13 +88,13 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let stored = call.store_new_cursor(start, into.clone().as_ref(), |call, cursor| {
         let id = u64::from_le_bytes(random_bytes());
         let slot = Slot { name: name.into(), id, pattern, into, cursor: cursor.clone() };
-        call.change_catalog(Namespace::Changes, |node| {
-            check_room(node, name).map(|()| vec![slot.creation()])
-        })
+        let plan = |node: &Node| check_room(node, name).map(|()| vec![slot.creation()]);
+        let flow = call.change_catalog_and_reply(Namespace::Changes, plan, |_, reply| {
+            reply.bulk(cursor.encode().as_bytes());
+        });
+        Ok(flow? != Flow::Retry)
     })?;
-    let Some(cursor) = stored else { return Ok(Flow::Retry) };
-    call.reply().bulk(cursor.encode().as_bytes());
-    Ok(Flow::Continue)
+    Ok(stored.map_or(Flow::Retry, |_| Flow::Continue))
 }
 
 fn target(call: &NodeCall<'_>, key: &[u8], len_max: Option<&[u8]>) -> Result<Target, CommandError> {
@@ -150,11 +150,7 @@ fn change(
     call: &mut NodeCall<'_>,
     plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
 ) -> Result<Flow, CommandError> {
-    if !call.change_catalog(Namespace::Changes, plan)? {
-        return Ok(Flow::Retry);
-    }
-    call.reply().ok();
-    Ok(Flow::Continue)
+    call.change_catalog_and_reply(Namespace::Changes, plan, |_, reply| reply.ok())
 }
 
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {

@@ -10,8 +10,9 @@ use trefoil_node::worker::script::runtime::Runtime;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_script::library_name;
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_wire::resp::Reply;
 
-use super::{BASE, FLUSH_MODE, has_valid_flush_mode, ok};
+use super::{BASE, FLUSH_MODE, has_valid_flush_mode};
 
 const REMOVES: Spec = Spec {
     flags: BASE.flags.with(Flags::WRITE).with(Flags::CATALOG),
@@ -43,7 +44,7 @@ pub(super) const DELETE: Command<NodeHandler> = Command::new(
     },
     |call| {
         let name = call.args.get(2);
-        let is_done = call.change_catalog(Namespace::Functions, |node| {
+        let plan = |node: &Node| {
             let catalog = node.keyspace.catalog();
             // Cluster clients send this to every shard, and another one's deletion may arrive first.
             let is_repeated =
@@ -52,8 +53,8 @@ pub(super) const DELETE: Command<NodeHandler> = Command::new(
                 return Err(CommandError::Other("ERR Library not found"));
             }
             Ok(vec![Change { name: name.to_vec(), value: None }])
-        })?;
-        if is_done { ok(call) } else { Ok(Flow::Retry) }
+        };
+        call.change_catalog_and_reply(Namespace::Functions, plan, |_, reply| reply.ok())
     },
 );
 
@@ -70,7 +71,7 @@ pub(super) const FLUSH: Command<NodeHandler> = Command::new(
         if !has_valid_flush_mode(call) {
             return Err(CommandError::Other("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
         }
-        if install(call, &[], Policy::Flush)? { ok(call) } else { Ok(Flow::Retry) }
+        install(call, &[], Policy::Flush, |_, reply| reply.ok())
     },
 );
 
@@ -100,11 +101,8 @@ fn load(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let source = call.args.get(last);
     let name = library_name(source).map_err(CommandError::Detailed)?;
-    if !install(call, &[source.into()], if last > 2 { Policy::Replace } else { Policy::Append })? {
-        return Ok(Flow::Retry);
-    }
-    call.reply().bulk(name.as_bytes());
-    Ok(Flow::Continue)
+    let policy = if last > 2 { Policy::Replace } else { Policy::Append };
+    install(call, &[source.into()], policy, |_, reply| reply.bulk(name.as_bytes()))
 }
 
 pub(super) const RESTORE: Command<NodeHandler> = Command::new(
@@ -146,21 +144,22 @@ fn restore(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             Refused::Format => "ERR given type is not a function",
         })
     })?;
-    if install(call, &sources, policy)? { ok(call) } else { Ok(Flow::Retry) }
+    install(call, &sources, policy, |_, reply| reply.ok())
 }
 
-/// Installs all of the libraries or none. Returns false if the command has to be retried.
+/// Installs all of the libraries or none, and replies.
 fn install(
     call: &mut NodeCall<'_>,
     sources: &[Cow<'_, [u8]>],
     policy: Policy,
-) -> Result<bool, CommandError> {
+    reply: impl FnOnce(&[Change], &mut Reply<'_>),
+) -> Result<Flow, CommandError> {
     if !sources.is_empty() {
         call.worker.check_memory()?;
     }
     let mut runtime = call.worker.take_runtime();
-    let result =
-        call.change_catalog(Namespace::Functions, |node| plan(node, &mut runtime, sources, policy));
+    let changes = |node: &Node| plan(node, &mut runtime, sources, policy);
+    let result = call.change_catalog_and_reply(Namespace::Functions, changes, reply);
     call.worker.return_runtime(runtime);
     result
 }

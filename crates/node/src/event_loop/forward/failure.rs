@@ -11,6 +11,7 @@ use trefoil_wire::resp::{Parser, Reply};
 use super::super::connection::Connection;
 use super::cancel::Cancel;
 use super::{Expected, Incoming, ReplyKind, Split, Target, Upstream, naming};
+use crate::fan_out::ScatterGather;
 use crate::node::Node;
 use crate::session::{ForwardedRequest, Session, Silence};
 use crate::table::Names;
@@ -257,9 +258,10 @@ impl Upstream {
     fn reroute_part(&mut self, at: usize, failure: &LaneFailure, session: &mut Session) -> bool {
         let part = self.expected.iter().position(|it| matches!(it.kind, ReplyKind::Part));
         let Some(part) = part.filter(|&part| self.expected[part].lane == at) else { return false };
+        let is_routable = |it: &ScatterGather| it.is_by_key() || it.awaited_shard().is_some();
         if self.lanes[at].target == Target::Rerouted
             || self.stage(&self.expected[part], failure) != Stage::NotRun
-            || !self.split.as_ref().is_some_and(|split| split.gather.is_by_key())
+            || !self.split.as_ref().is_some_and(|split| is_routable(&split.gather))
         {
             return false;
         }

@@ -81,7 +81,7 @@ impl Worker {
         if target.node != self.node.id {
             freshness.at = Some(target.node);
         }
-        Some(send(session, command.entry, target))
+        Some(send(&self.node, session, command.entry, target))
     }
 
     /// Like [`Worker::run`], for a session with forwarded commands in flight. The caller delivers `out` after their

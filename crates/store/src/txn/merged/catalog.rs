@@ -1,6 +1,7 @@
 //! Writes to the catalog: local changes, records of other regions, and state transfers.
 //!
-//! A catalog record holds no other effect. It belongs to the common shard, so every node gets it.
+//! A catalog record holds no other effect, except for the reply to a forwarded command at its end.
+//! It belongs to the common shard, so every node gets it.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,17 @@ pub fn change_catalog(
     namespace: Namespace,
     changes: &[Change],
 ) -> Outcome {
+    change_catalog_with(keyspace, writer, namespace, changes, |_| {})
+}
+
+/// Like [`change_catalog`]. If there is a record, `complete` may add a completion to it.
+pub fn change_catalog_with(
+    keyspace: &Keyspace,
+    writer: &mut Writer,
+    namespace: Namespace,
+    changes: &[Change],
+    complete: impl FnOnce(&mut Txn<'_>),
+) -> Outcome {
     if changes.is_empty() {
         return Outcome::default();
     }
@@ -39,7 +51,9 @@ pub fn change_catalog(
     for (name, value) in changes {
         CatalogEntry { namespace, name, dot, value }.encode(&mut bytes);
     }
-    txn.commit_catalog(&mut catalog, CatalogEntries(&bytes))
+    txn.put_catalog(&mut catalog, CatalogEntries(&bytes));
+    complete(&mut txn);
+    txn.commit()
 }
 
 /// Merges the catalog that came with a state transfer. Entries that win are logged with their
@@ -55,7 +69,8 @@ pub fn merge_catalog_state(keyspace: &Keyspace, writer: &mut Writer, entries: Ca
     if !newer.is_empty() {
         let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
         txn.begin_common(newer.len());
-        txn.commit_catalog(&mut catalog, CatalogEntries(&newer));
+        txn.put_catalog(&mut catalog, CatalogEntries(&newer));
+        txn.commit();
     }
 }
 
@@ -70,7 +85,8 @@ pub(super) fn merge_record(
     let mut catalog = keyspace.catalog().lock();
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.begin_merged(crdt, foreign);
-    txn.commit_catalog(&mut catalog, entries)
+    txn.put_catalog(&mut catalog, entries);
+    txn.commit()
 }
 
 impl Txn<'_> {
@@ -84,13 +100,8 @@ impl Txn<'_> {
         }
     }
 
-    fn commit_catalog(
-        self,
-        catalog: &mut LockedCatalog<'_>,
-        entries: CatalogEntries<'_>,
-    ) -> Outcome {
+    fn put_catalog(&mut self, catalog: &mut LockedCatalog<'_>, entries: CatalogEntries<'_>) {
         Note::Catalog { entries }.encode(self.writer.log.effects());
         catalog.merge(entries);
-        self.commit()
     }
 }

@@ -61,7 +61,11 @@ impl Worker {
             && !session.is_peer()
             && request_policy(entry) == Some("all_shards")
         {
-            let shards = table.data_shards();
+            let mut shards = table.data_shards();
+            shards.retain(|shard| session.only_shard().is_none_or(|only| only == *shard));
+            if shards.is_empty() {
+                return Some(Route::refuse("TRYAGAIN the shard's slots have moved"));
+            }
             if shards != [table.own] {
                 return Some(self.split_by_shard(session, command, table, shards));
             }
@@ -95,7 +99,12 @@ impl Worker {
             let home = Arc::clone(&self.slots.homes[&shard]);
             let is_own = |key: &[u8]| table.owner(slot_of(key)) == shard;
             let is_for_leader = shard == table.own && self.writer.following_ms.is_some();
-            Part { is_for_leader, ..Part::of((entry, args), &keys, (home, Shards::NONE), is_own) }
+            let shard = (keys.is_empty() && entry.spec.flags.has(Flags::WRITE)).then_some(shard);
+            Part {
+                is_for_leader,
+                shard,
+                ..Part::of((entry, args), &keys, (home, Shards::NONE), is_own)
+            }
         };
         Route::Split(shards.into_iter().map(part).collect())
     }
