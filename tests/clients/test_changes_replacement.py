@@ -29,7 +29,11 @@ def trim_log(leader, nodes, key="filler"):
     write_filler(leader, SEGMENT_MEGABYTES, key)
     leader.ask("DEL", key)
     for one, name in zip(nodes, oldest, strict=True):
+        # A node keeps its log for as long as these timeouts let a forwarded command ask for its reply.
+        timeouts = one.one().config_get("forward-timeout", "leader-wait")
+        one.ask("CONFIG", "SET", "forward-timeout", 1_000, "leader-wait", 0)
         until(lambda one=one, name=name: one.ask("SAVE") and name not in one.files("wal-"), "a trimmed log")
+        one.ask("CONFIG", "SET", *(word for pair in timeouts.items() for word in pair))
 
 
 def create_slot(one, name, pattern="*count"):

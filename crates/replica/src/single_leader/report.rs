@@ -24,6 +24,9 @@ impl<D: Disk> Peers<D> {
             self.report_at_ms = self.now_ms + REPORT_MS;
             self.report_regions();
             self.report_details();
+            if self.is_managed() {
+                self.replica.log.reply_hold.configure(&self.replica.settings);
+            }
         }
         match &self.part {
             Part::Idle | Part::Recovering(_) => {}

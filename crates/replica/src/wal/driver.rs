@@ -346,7 +346,8 @@ impl<D: Disk> LogDriver<D> {
         let sync = syncs.then(|| SYNC_EVERY.saturating_sub(self.since_sync()));
         let is_refusing = self.queue.health() == LogHealth::Refusing;
         let hold = self.time_to_hold().filter(|_| !self.queue.syncs.is_overdue());
-        sync.into_iter().chain(hold).chain(is_refusing.then_some(CHECK_SPACE_EVERY)).min()
+        let space = is_refusing.then_some(CHECK_SPACE_EVERY);
+        [sync, hold, space, self.segments.time_to_release()].into_iter().flatten().min()
     }
 
     /// The time left until writes have to be held for a sync.
@@ -487,6 +488,7 @@ impl<D: Disk> LogDriver<D> {
     pub(crate) fn continue_after(&mut self, to: Lsn) {
         self.merge = ReorderBuffer::starting_after(to);
         self.noted = None;
+        self.segments.ages.on_truncated(to);
         self.tell_extent();
         self.tell();
     }

@@ -21,7 +21,7 @@ use crate::sync::{
 use crate::wal::changes_hold::ChangesHold;
 use crate::wal::offsets::Offsets;
 use crate::wal::pin::{LogPin, Pins};
-use crate::wal::{BackupHold, Received, SyncStats, Task, Ticket};
+use crate::wal::{BackupHold, Received, ReplyHold, SyncStats, Task, Ticket};
 
 /// Bytes that may wait for the log thread before writes have to wait.
 const BYTES_MAX: usize = 64 << 20;
@@ -67,6 +67,8 @@ pub struct LogQueue {
     pub backup_hold: BackupHold,
     /// The log that the changes feed needs.
     pub changes_hold: ChangesHold,
+    /// The log in which forwarding nodes may still look for replies.
+    pub(crate) reply_hold: ReplyHold,
     /// Bytes of records written since an arbitrary beginning.
     bytes_logged: AtomicU64,
     /// Sync times, and the age of the unsynced records.
@@ -159,6 +161,7 @@ impl LogQueue {
             pins: Pins::default(),
             backup_hold: BackupHold::default(),
             changes_hold: ChangesHold::default(),
+            reply_hold: ReplyHold::default(),
             offsets: Mutex::default(),
             bytes_logged: AtomicU64::new(0),
             syncs: SyncStats::default(),

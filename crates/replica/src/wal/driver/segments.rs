@@ -7,12 +7,16 @@ use trefoil_log::{Disk, Positions, Upkeep, UpkeepDone, WriteError};
 
 use super::{LogDriver, LogFailure, RETRY_AFTER};
 use crate::data_dir::stream;
+use crate::wal::reply_hold::RecordAges;
 
 /// The state of segment maintenance.
 #[derive(Default)]
 pub(super) struct Segments {
     /// The position up to which a valid snapshot covers the log.
     covered: Lsn,
+    pub(super) ages: RecordAges,
+    /// Some records are kept only because they are recent.
+    holds_replies: bool,
     /// The position up to which the log was released, and when that was last checked.
     retained_after: Lsn,
     checked_at: Duration,
@@ -24,6 +28,11 @@ pub(super) struct Segments {
 }
 
 impl Segments {
+    /// When to check the age of held records again, so that an idle node frees them too.
+    pub(super) fn time_to_release(&self) -> Option<Duration> {
+        self.holds_replies.then_some(Duration::from_secs(1))
+    }
+
     /// Whether the last attempt to extend the current segment or to allocate the next one failed.
     pub(super) fn lacks_spare(&self) -> bool {
         self.prepare_after.is_some()
@@ -47,11 +56,15 @@ impl<D: Disk> LogDriver<D> {
         (self.segments.covered, self.segments.checked_at) = (covered, (self.clock)());
         let needed_after = self.queue.needed_after().unwrap_or(covered).min(covered);
         let for_backups = self.queue.backup_hold.apply(needed_after, || self.writer.segments());
-        let needed_after = match self.segments.retained_after < for_backups {
+        let (hold, now) = (&self.queue.reply_hold, self.segments.checked_at);
+        let expired = self.segments.ages.advance(hold, now, self.writer.appended(stream()));
+        let held = hold.apply(expired, needed_after, || self.writer.segments()).min(for_backups);
+        self.segments.holds_replies = held < for_backups;
+        let needed_after = match self.segments.retained_after < held {
             true => self.queue.changes_hold.apply(needed_after, || self.writer.segments()),
-            false => for_backups,
+            false => held,
         }
-        .min(for_backups);
+        .min(held);
         while needed_after > self.segments.retained_after
             && self.may_start(self.segments.retire_after)
         {
