@@ -1,12 +1,16 @@
 //! P19: a forwarded write ends in `-UNKNOWN` only within the guarantee's limits. [`super::honest_errors`] checks that
 //! none runs twice.
 
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_clock::Lsn;
 use trefoil_log::verify;
+use trefoil_node::node::Node;
 use trefoil_replica::data_dir::stream;
 
 use super::Checker;
-use crate::world::{Host, Machine, Micros, SECOND, World};
+use crate::world::{Host, MS, Machine, Micros, SECOND, World};
 
 /// The default `leader-wait`, less the drift of a clock.
 const LEADER_WAIT: Micros = 4_800_000;
@@ -14,6 +18,43 @@ const LEADER_WAIT: Micros = 4_800_000;
 const FIRST_MARK: Micros = 2 * SECOND;
 /// How long a node's time may run fast after its system clock was stepped.
 const CLOCK_SETTLES: Micros = 10 * SECOND;
+/// A node must keep its log for the default `forward-timeout` and `leader-wait`.
+const LOG_HELD: Micros = 15 * SECOND;
+const SAMPLE_INTERVAL: Micros = 50 * MS;
+
+/// The recent ends of a node's log, since its last start, truncation or full sync.
+#[derive(Default)]
+pub(super) struct LogEnds(VecDeque<LogEnd>);
+
+struct LogEnd {
+    at: Micros,
+    lsn: Lsn,
+    bytes: u64,
+}
+
+impl LogEnds {
+    pub(super) fn observe(&mut self, now: Micros, node: &Node) {
+        if self.0.back().is_some_and(|last| now < last.at + SAMPLE_INTERVAL) {
+            return;
+        }
+        let Some(extent) = node.log.extent() else { return };
+        let kept = extent.end.floor.oldest..=extent.end.lsn;
+        if self.0.back().is_some_and(|last| !kept.contains(&last.lsn)) {
+            self.0.clear();
+        }
+        self.0.pop_front_if(|first| now > first.at + LOG_HELD);
+        self.0.push_back(LogEnd { at: now, lsn: extent.end.lsn, bytes: extent.end_bytes });
+    }
+
+    /// Whether the node has logged a record so recently that no snapshot may have trimmed it.
+    fn must_keep(&self, now: Micros, node: &Node, lsn: Lsn) -> bool {
+        let before = self.0.iter().rfind(|end| end.lsn < lsn && now <= end.at + LOG_HELD);
+        let bytes_max = node.settings.replication.max_retained_log.load(Relaxed);
+        self.0.back().is_some_and(|last| last.lsn >= lsn)
+            && (before.zip(node.log.extent()))
+                .is_some_and(|(before, extent)| extent.end_bytes <= before.bytes + bytes_max)
+    }
+}
 
 impl Checker {
     /// Checks the error for a write that has waited from `sent_at` until now.
@@ -46,12 +87,13 @@ impl Checker {
         }
     }
 
-    /// Whether a leader that `host` can have asked since `sent_at` no longer has a record.
+    /// Whether a leader that `host` can have asked since `sent_at` lacks a record, and may.
     fn is_trimmed(&self, world: &World, host: Host, sent_at: Micros, lsn: Lsn) -> bool {
         self.nodes.iter().zip(&world.machines).any(|(node, machine)| {
             (self.promises.is_sharded || node.group == self.nodes[host].group)
                 && node.led_at >= Some(sent_at)
                 && log_starts_after(machine, lsn)
+                && !machine.node().is_some_and(|it| node.log_ends.must_keep(world.now, it, lsn))
         })
     }
 }

@@ -102,6 +102,15 @@ impl Script {
         Script::of(plan, rng)
     }
 
+    /// Fills several segments, and lets snapshots on `hosts` cover each for `ms`.
+    fn cover_log(&mut self, hosts: &[Host], ms: u64) {
+        for _ in 0..4 {
+            assert_eq!(self.call(0, &format!("SET key {}", "x".repeat(100_000))), "OK");
+            hosts.iter().for_each(|host| _ = self.call(*host, "BGSAVE"));
+            self.run(ms);
+        }
+    }
+
     /// Keeps the counters busy for `ms`.
     fn count(&mut self, counters: &mut [Counter], rng: &mut Rng, ms: u64) -> Result<(), String> {
         let mut result = Ok(());
@@ -221,17 +230,47 @@ fn a_leader_finds_a_reply_that_precedes_a_truncation_of_its_log() {
 }
 
 #[test]
-fn unknown_for_a_missing_log_is_excused_only_if_the_leader_has_trimmed_it() {
-    for (trims, is_excused) in [(0, true), (1, false)] {
+fn a_reply_is_recovered_although_snapshots_have_covered_its_log() {
+    let mut script = Script::new(1);
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks semi-sync:1"), "OK");
+    for host in 0..3 {
+        assert_eq!(script.call(host, "CONFIG SET max-retained-log 16mb"), "OK");
+    }
+    script.run(1_000);
+    let mut client = script.send(2, "INCR count");
+    assert_eq!(script.reply(1_000, &mut client), "Integer(1)");
+    let until = script.cluster.world.now + 100 * MS;
+    script.cluster.world.network.lock().routes[0][2].streams_blocked_until = until;
+    client.send(&[words("INCR count")]);
+    script.run(50);
+    script.stall(2, &Thread::WORKERS, 6_000);
+    (0..100).for_each(|_| _ = script.cluster.world.network.lock().reset_any());
+    script.run(1_000);
+    script.cover_log(&[0, 1], 1_000);
+    assert_eq!(script.reply(5_000, &mut client), "Integer(2)");
+    let node = script.cluster.world.machines[2].node().expect("it runs");
+    assert_eq!(node.replication.recovered.load(Relaxed), 1);
+}
+
+#[test]
+fn unknown_for_a_missing_log_is_excused_only_if_the_leader_was_free_to_trim_it() {
+    // With short timeouts, a node trims its log earlier than the checker allows.
+    for (trims, timeout_ms, age_ms, is_excused) in
+        [(0, 10_000, 15_000, true), (1, 10_000, 15_000, false), (0, 1, 5_000, false)]
+    {
         let mut script = Script::new(1);
-        for _ in 0..4 {
-            assert_eq!(script.call(0, &format!("SET key {}", "x".repeat(100_000))), "OK");
-            script.call(trims, "BGSAVE");
-            script.run(2_000);
-        }
+        let settings = format!("CONFIG SET max-retained-log 16mb forward-timeout {timeout_ms}");
+        assert_eq!(script.call(trims, &settings), "OK");
+        assert_eq!(script.call(0, "SET key first"), "OK");
+        script.run(200);
+        let node = script.cluster.world.machines[trims].node().cloned().expect("it runs");
+        let after = node.log.appended();
+        script.cover_log(&[trims], 2_000);
+        script.run(age_ms);
+        assert!(node.log.written_end().is_some_and(|it| it.floor.oldest > after.next()));
         let (world, checker) = (&script.cluster.world, &mut script.cluster.checker);
-        let error = "UNKNOWN ... forwarded command ... (the records after 0 have left the log)";
-        checker.check_unknown(world, 2, world.now - 500 * MS, error);
+        let error = format!("forwarded command (the records after {after} have left the log)");
+        checker.check_unknown(world, 2, world.now - 500 * MS, &error);
         assert_eq!(checker.violation().is_none(), is_excused, "n{trims} has trimmed its log");
     }
 }
