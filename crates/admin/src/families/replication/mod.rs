@@ -6,6 +6,7 @@ mod copy;
 mod diff;
 mod diverged;
 mod drain;
+mod guarantees;
 mod lag;
 mod members;
 mod peer;

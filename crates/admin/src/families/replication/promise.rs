@@ -3,7 +3,6 @@
 //! A guarantee is listed only while it holds. The amount of data at risk is a measurement.
 
 use std::borrow::Cow;
-use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_commands::{Command, CommandError, Spec};
@@ -18,6 +17,7 @@ use trefoil_replication::leaderless::Watermarks;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
 use trefoil_status::is_master;
 
+use super::guarantees::Guarantees;
 use super::{ABOUT, lag};
 use crate::families::fields::Fields;
 use crate::families::keyspace::{self, Mode};
@@ -36,12 +36,14 @@ pub(super) const PROMISE: Command<NodeHandler> = Command::new(
 
 fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     keyspace::check_name(call, 2)?;
-    describe(&call.worker.node, call.worker.writer.now_ms).write(&mut call.reply());
+    let guarantees = Guarantees::of(&call.worker.node, call.session);
+    describe(guarantees, call.worker.writer.now_ms).write(&mut call.reply());
     Ok(Flow::Continue)
 }
 
 /// The reply of REPLICATION PROMISE.
-pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
+pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
+    let Guarantees { node, quorums, .. } = guarantees;
     let mut fields = Fields::default();
     let policy = node.settings.policy();
     fields.text("keyspace", keyspace::DEFAULT);
@@ -53,39 +55,36 @@ pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
     fields.text("ack-level", policy.level.name());
     fields.text("on-lost-acks", policy.on_lost.name());
     if let Some(regions) = &node.regions {
-        let Quorums { reads, writes } = node.quorums();
-        fields.number("replicas", regions.quorum.replicas() as u64);
+        let Quorums { reads, writes } = quorums;
+        fields.number("replicas", guarantees.replicas as u64);
         fields.number("reachable", regions.quorum.reachable(regions.quorum.served()) as u64);
         fields.number("r", regions.quorum.need(reads).needed as u64);
         fields.number("w", regions.quorum.need(writes).needed as u64);
-        let missed = |after_ms| regions.quorum_core().stale_reads(node.quorums(), after_ms);
+        let missed = |after_ms| regions.quorum_core().stale_reads(quorums, after_ms);
         fields.optional("stale-reads-per-million-at-once", missed(0));
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
     }
-    fields.text("acknowledgements", acknowledgements(node, policy));
+    fields.text("acknowledgements", acknowledgements(node, policy, quorums));
     let (writes, cause) = writes(node, now_ms);
     fields.text("writes", &*writes);
     fields.text("cause", cause.map_or("", Cause::name));
+    fields.list("acknowledged-writes-survive", sentences(guarantees, policy));
     if is_master(&node.replication) {
-        fields.list("acknowledged-writes-survive", survive(node, policy));
         fields.list("reads-offered", reads_of_leader(node));
         what_can_be_lost(node, &mut fields);
     } else {
-        fields.list(
-            "acknowledged-writes-survive",
-            vec!["run REPLICATION PROMISE on the leader".into()],
-        );
         fields.list("reads-offered", reads_of_follower(node, now_ms));
         behind_the_leader(node, &mut fields);
     }
     fields.text("linearizable-scope", linearizable_scope(node));
+    fields.list("guarantees", guarantees.ids());
     fields
 }
 
-fn acknowledgements(node: &Node, policy: AckPolicy) -> &'static str {
+fn acknowledgements(node: &Node, policy: AckPolicy, quorums: Quorums) -> &'static str {
     match policy.acks {
         _ if !is_master(&node.replication) => "by the leader",
-        Acks::Async if node.quorums().writes > 1 => "by w replicas, including this one",
+        Acks::Async if quorums.writes > 1 => "by w replicas, including this one",
         Acks::Async => "by the local log",
         _ if node.replication.is_degraded() => {
             "degraded: by the local log only, because too few followers are attached"
@@ -124,7 +123,10 @@ fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
 }
 
 fn stops_writes(node: &Node, cause: Cause) -> bool {
-    let lacks = |quorum: &Watermarks| quorum.unavailable(node.quorums(), quorum.served()).is_some();
+    let lacks = |quorum: &Watermarks| {
+        let shards = quorum.served();
+        quorum.unavailable(quorum.effective(node.quorums(), shards), shards).is_some()
+    };
     match cause {
         // Such a node should get no new clients, and still serves those that it has.
         Cause::Joining | Cause::Removed | Cause::Draining => false,
@@ -145,15 +147,49 @@ fn reason(problem: &Problem) -> &str {
     }
 }
 
-/// What an acknowledged write survives.
+/// The guarantees about writes, each with its limits.
+fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
+    let node = guarantees.node;
+    let mut sentences = match is_master(&node.replication) {
+        true => survive(node, policy),
+        false => vec!["run REPLICATION PROMISE on the leader".into()],
+    };
+    match &node.regions {
+        Some(regions) if guarantees.uses_quorums() => {
+            sentences.extend(of_quorums(guarantees, regions));
+        }
+        Some(_) => sentences.push(OTHER_REGIONS.into()),
+        None => {}
+    }
+    sentences.extend(guarantees.recovers_replies().then(|| exactly_once(guarantees)));
+    sentences
+}
+
+const OTHER_REGIONS: &str = "other regions receive writes asynchronously: losing this whole region \
+                             loses the writes that they haven't received, and a conditional \
+                             command such as SET NX can succeed in several regions";
+
+fn exactly_once(guarantees: Guarantees<'_>) -> String {
+    let node = guarantees.node;
+    let conditional = if guarantees.has_one_winner() { "a conditional command, " } else { "" };
+    let is_covered = node.feature_level.allows(FeatureLevel::V0_4) && !node.sharding.is_enabled();
+    let scope = if is_covered { " inside MULTI" } else { "" };
+    format!(
+        "P19: a write that a node or proxy forwards runs exactly once while the client's \
+         connection lasts. It can end in UNKNOWN if no leader answers within leader-wait or has \
+         the log, if its reply exceeds 512 KiB, or if it is {conditional}MIGRATE, SPUBLISH, \
+         KEYSPACE ALTER or a change of users, functions or feed slots{scope}"
+    )
+}
+
+/// What an acknowledged write survives within its group.
 fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
     let mut sentences = vec![of_the_log(node.log.fsync()).to_string()];
     if node.replication.is_degraded() && policy.acks != Acks::Async {
         sentences.push(format!("degraded: until enough followers are attached again, {FAILOVER}"));
         return sentences;
     }
-    if let Some(regions) = node.regions.as_ref().filter(|_| Mode::of(node) == Mode::Leaderless) {
-        sentences.extend(of_quorums(node, regions));
+    if Mode::of(node) == Mode::Leaderless {
         return sentences;
     }
     // A record that a follower has only received is lost if that follower loses power.
@@ -179,24 +215,14 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
              never read a write that is later lost"
         ),
     });
-    if node.regions.is_some() {
-        sentences.push(
-            "other regions receive writes asynchronously: losing this whole region loses the \
-             writes that they haven't received, and a conditional command such as SET NX can \
-             succeed in several regions"
-                .into(),
-        );
-    }
     sentences
 }
 
 /// The guarantees of the read and write quorums.
-fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
-    let Quorums { reads, writes } = node.quorums();
-    let replicas = regions.quorum.replicas();
-    let w = regions.quorum.need(writes).needed;
-    // Another zone may have one replica only.
-    let anywhere = |needed| if needed == LOCAL { 1 } else { usize::from(needed) };
+fn of_quorums(guarantees: Guarantees<'_>, regions: &Regions) -> Vec<String> {
+    let Quorums { reads, writes } = guarantees.quorums;
+    let replicas = guarantees.replicas;
+    let w = regions.quorum.need(writes).needed.min(replicas);
     let mut sentences = Vec::new();
     if w > 1 {
         let others = w - 1;
@@ -204,23 +230,21 @@ fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
             "an acknowledged write survives the loss of any {others} of {replicas} replicas"
         ));
     }
-    sentences.push(if has_stand_ins(node, regions) {
+    sentences.push(if guarantees.has_stand_ins() {
         "P15: with sloppy quorums, a read may miss an acknowledged write until its hints are delivered".into()
     } else if [reads, writes] == [LOCAL; 2] {
         "P14 within a zone: a read that starts after an acknowledged write sees it or something newer, on any replica of that zone; \
          reads in other zones may miss it until it is replicated there"
             .into()
-    } else if anywhere(reads) + anywhere(writes) > replicas {
-        "P14: a read that starts after an acknowledged write sees it or something newer, on any replica".into()
+    } else if guarantees.quorums_overlap() {
+        "P14: a read that starts after an acknowledged write sees it or something newer, on any \
+         replica, if both use these quorums".into()
     } else {
         format!(
             "r + w does not exceed the {replicas} replicas: a read on another replica may miss an acknowledged write until it is replicated there"
         )
     });
-    let outcome = match (
-        regions.serializes(node, node.quorums()),
-        regions.map().is_fully_replicated(),
-    ) {
+    let outcome = match (guarantees.has_one_winner(), regions.map().is_fully_replicated()) {
         (true, true) => "P17: conditional commands (SET NX, pops, scripts, WATCH) have one winner",
         (true, false) => {
             "P17: conditional commands (SET NX, pops, scripts, WATCH) on keys of one shard have one \
@@ -231,13 +255,12 @@ fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
              are not both strict majorities"
         }
     };
-    sentences.push(outcome.into());
+    let limits = match guarantees.has_one_winner() {
+        true => "; plain writes and clients with smaller quorums are not ordered with them",
+        false => "",
+    };
+    sentences.push(format!("{outcome}{limits}"));
     sentences
-}
-
-/// Whether nodes that do not store a key may count towards its quorums.
-fn has_stand_ins(node: &Node, regions: &Regions) -> bool {
-    node.settings.replication.sloppy.load(Relaxed) && !regions.map().is_fully_replicated()
 }
 
 fn and_followers(count: u32) -> String {

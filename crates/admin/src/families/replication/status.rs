@@ -25,6 +25,7 @@ use trefoil_replica::regions::Regions;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
+use super::guarantees::Guarantees;
 use super::{ABOUT, clock, lag, promise};
 use crate::families::fields::Fields;
 use crate::families::{cluster, conflict, hints, info, keyspace, member};
@@ -78,7 +79,10 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.map("table", member::describe(node));
     // A cache guarantees nothing, and has no data directory.
     let is_persistent = node.settings.memcache.persistence.load(Relaxed);
-    fields.map("promise", is_persistent.then(|| promise::describe(node, now_ms)));
+    fields.map(
+        "promise",
+        is_persistent.then(|| promise::describe(Guarantees::by_default(node), now_ms)),
+    );
     fields.map("clock", Some(clock::describe(node, now_ms)));
     fields.maps("lag", lag::rows(node, now_ms));
     fields.map("keyspace", Some(keyspace::describe(node)));

@@ -1,0 +1,137 @@
+//! Decides which of the guarantees in docs/guarantees.md hold for one connection to this node.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::FeatureLevel;
+use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
+use trefoil_node::node::Node;
+use trefoil_node::session::Session;
+use trefoil_replication::leaderless::{majority, quorum};
+use trefoil_replication::single_leader::{Acks, Consistency, OnLost};
+use trefoil_status::is_master;
+
+use crate::families::keyspace::Mode;
+
+/// A node, with the settings of one of its connections.
+#[derive(Clone, Copy)]
+pub(super) struct Guarantees<'a> {
+    pub(super) node: &'a Node,
+    pub(super) quorums: Quorums,
+    /// The regions or leaderless nodes that store each key.
+    pub(super) replicas: usize,
+    consistency: Consistency,
+}
+
+impl<'a> Guarantees<'a> {
+    /// For a connection that has changed no setting.
+    pub(super) fn by_default(node: &'a Node) -> Guarantees<'a> {
+        let consistency = node.settings.freshness.consistency();
+        let replicas = node.replica_count().unwrap_or(1);
+        Guarantees { node, quorums: node.quorums(), replicas, consistency }
+    }
+
+    pub(super) fn of(node: &'a Node, session: &Session) -> Guarantees<'a> {
+        let consistency = session.consistency(&node.settings);
+        let replicas = node.replica_count().unwrap_or(1);
+        let [reads, writes] = session.quorum_levels(node).map(|level| quorum(level, replicas));
+        Guarantees { node, quorums: Quorums { reads, writes }, replicas, consistency }
+    }
+
+    /// The ids of the guarantees that hold, in order.
+    pub(super) fn ids(self) -> Vec<String> {
+        let Guarantees { node, consistency, .. } = self;
+        let acks = node.settings.policy().acks;
+        let (has_leader, merges) = (Mode::of(node) != Mode::Leaderless, node.regions.is_some());
+        let has_handler = node.keyspace.handler().is_some_and(|it| !it.source.is_empty());
+        let has_level_3 = node.feature_level.allows(FeatureLevel::V0_3);
+        let conditions = [
+            (1, node.log.fsync() == Fsync::Always),
+            (2, true),
+            (3, self.is_lossless() && acks == Acks::Sync),
+            (4, self.is_lossless() && acks != Acks::Sync),
+            (5, has_leader && acks == Acks::Async),
+            (6, self.is_lossless() && consistency == Consistency::Linearizable),
+            (7, has_leader && consistency == Consistency::Session),
+            (8, has_leader && matches!(consistency, Consistency::Bounded(_))),
+            (9, has_leader && node.control_plane.is_managed()),
+            (10, merges),
+            (11, merges),
+            (12, merges && !has_handler),
+            (13, merges && has_handler),
+            (14, self.quorums_overlap()),
+            (15, self.has_stand_ins()),
+            (16, true),
+            (17, self.has_one_winner()),
+            (18, (merges && has_level_3) || self.has_one_winner()),
+            (19, self.recovers_replies() && self.forwards()),
+            (20, merges && has_level_3),
+            (21, merges && has_level_3),
+            (22, has_level_3),
+        ];
+        conditions.iter().filter(|(_, holds)| *holds).map(|(id, _)| format!("P{id}")).collect()
+    }
+
+    /// P3 or P4. A follower cannot tell whether its leader has degraded its acknowledgements.
+    fn is_lossless(self) -> bool {
+        let (replication, policy) = (&self.node.replication, self.node.settings.policy());
+        let is_enforced = match is_master(replication) {
+            true => !replication.is_degraded(),
+            // Under REPLICAOF, the leader's policy may differ from this node's.
+            false => self.node.control_plane.is_managed() && policy.on_lost == OnLost::Block,
+        };
+        Mode::of(self.node) != Mode::Leaderless && policy.acks != Acks::Async && is_enforced
+    }
+
+    /// Whether the connection's commands are governed by `r` and `w`.
+    pub(super) fn uses_quorums(self) -> bool {
+        Mode::of(self.node) == Mode::Leaderless || self.quorums.reads.max(self.quorums.writes) > 1
+    }
+
+    /// P14, which holds only within a zone if both quorums are local.
+    pub(super) fn quorums_overlap(self) -> bool {
+        let Quorums { reads, writes } = self.quorums;
+        // Another zone may have one replica only.
+        let anywhere = |needed| if needed == LOCAL { 1 } else { usize::from(needed) };
+        self.uses_quorums()
+            && !self.is_sloppy()
+            && ([reads, writes] == [LOCAL; 2] || anywhere(reads) + anywhere(writes) > self.replicas)
+    }
+
+    fn is_sloppy(self) -> bool {
+        self.node.settings.replication.sloppy.load(Relaxed)
+            && self.node.regions.as_ref().is_some_and(|it| it.map().copies().is_some())
+    }
+
+    /// P15: nodes that do not store a key may count towards its quorums.
+    pub(super) fn has_stand_ins(self) -> bool {
+        self.node.settings.replication.sloppy.load(Relaxed)
+            && self.node.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated())
+    }
+
+    /// P17. An older leader would run a follower's conditional commands without their primary.
+    pub(super) fn has_one_winner(self) -> bool {
+        let Quorums { reads, writes } = self.quorums;
+        usize::from(reads.min(writes)) >= majority(self.replicas)
+            && (is_master(&self.node.replication)
+                || self.node.feature_level.allows(FeatureLevel::V0_4))
+            && self.node.regions.as_ref().is_some_and(|it| it.serializes(self.node, self.quorums))
+    }
+
+    /// P19, for the commands that any node or proxy forwards to this group's leader.
+    pub(super) fn recovers_replies(self) -> bool {
+        let node = self.node;
+        // A write that the next leader lacks may have reached another region or shard.
+        let has_other_logs = node.regions.is_some() || node.sharding.is_enabled();
+        self.is_lossless()
+            && node.control_plane.is_managed()
+            && node.feature_level.allows(FeatureLevel::V0_3)
+            && !node.is_leaderless()
+            && (!has_other_logs || node.settings.policy().on_lost == OnLost::Block)
+    }
+
+    /// Whether this node forwards every write that it accepts.
+    fn forwards(self) -> bool {
+        !is_master(&self.node.replication)
+            && self.node.settings.freshness.follower_writes() == FollowerWrites::Forward
+    }
+}
