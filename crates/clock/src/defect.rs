@@ -95,6 +95,16 @@ defects! {
     NoPrimary,
     /// A primary counts acknowledgements from replicas that know of its successor.
     UnfencedPrimary,
+    /// A write that a deposed primary made overrides the writes of its successor.
+    DeposedWriteWins,
+    /// A ONCE that ran on a deposed primary takes effect in addition to its retry.
+    OnceMergedTwice,
+    /// A replica that may have lost records counts in quorums before it has caught up.
+    LostRecordsIgnored,
+    /// A follower runs or forwards commands without the connection's quorums.
+    QuorumsNotForwarded,
+    /// A proxy does not recover the commands that were in flight to another shard.
+    ProxyLosesReplies,
     /// A leader does not log the replies to forwarded writes, so they look as if they had not run.
     ReplyNotLogged,
     /// A merge keeps the elements of a deleted document that were written concurrently with the delete.

@@ -57,6 +57,12 @@ pub enum CommandError {
 }
 
 impl CommandError {
+    /// The refusal of a ONCE or XADD IDMP whose earlier attempt has an unknown outcome.
+    pub const IN_DOUBT: CommandError = CommandError::Other(
+        "TRYAGAIN a former primary may have run this request; its outcome is known once every \
+         replica of the key is reachable or removed. Retry with the same id, until that id expires",
+    );
+
     /// The line of the reply, code first, without the leading `-`.
     #[must_use]
     pub fn text(&self) -> std::borrow::Cow<'_, str> {

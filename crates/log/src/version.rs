@@ -9,8 +9,10 @@ impl FormatVersion {
     pub const V2: FormatVersion = FormatVersion(2);
     /// Adds the metadata that restores renewed keys in the merging modes.
     pub const V3: FormatVersion = FormatVersion(3);
+    /// Adds the terms of leaderless primaries, from feature level 4.
+    pub const V4: FormatVersion = FormatVersion(4);
     /// The newest version that this release reads.
-    pub const NEWEST: FormatVersion = FormatVersion::V3;
+    pub const NEWEST: FormatVersion = FormatVersion::V4;
 
     pub(crate) fn is_known(self) -> bool {
         (1..=FormatVersion::NEWEST.0).contains(&self.0)

@@ -56,6 +56,12 @@ impl Catalog {
         lock(&self.registers)[namespace as usize].get(name)?.value.clone()
     }
 
+    /// Returns the dot of the last write to an entry.
+    #[must_use]
+    pub fn dot(&self, namespace: Namespace, name: &[u8]) -> Option<Dot> {
+        Some(lock(&self.registers)[namespace as usize].get(name)?.dot)
+    }
+
     /// Returns whether the name was ever written: it has a value or a tombstone.
     #[must_use]
     pub fn is_written(&self, namespace: Namespace, name: &[u8]) -> bool {

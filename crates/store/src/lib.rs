@@ -32,6 +32,7 @@ mod ownership;
 pub mod position;
 mod prefetch;
 pub mod record;
+pub mod reservation;
 mod sequencer;
 mod size_class;
 pub mod slot;

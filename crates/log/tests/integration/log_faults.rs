@@ -342,12 +342,12 @@ fn another_nodes_log_and_newer_formats_are_refused() {
     assert!(matches!(refused, Err(RecoverError::Scan(ScanError::Foreign { .. }))));
     let name = &segments(&disk)[0];
     let mut header = disk.contents(name).expect("there")[..SEGMENT_HEADER_BYTES].to_vec();
-    header[8] = 4;
+    header[8] = 99;
     let crc = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &header[..68]) as u32;
     header[68..].copy_from_slice(&crc.to_le_bytes());
     write_all_at(&disk.open(name).expect("opened"), &header, 0).expect("written");
     let refused = recover(&disk, identity(), &Positions::new(), |_| Ok(()));
-    assert!(matches!(refused, Err(RecoverError::Scan(ScanError::Version { version: 4, .. }))));
+    assert!(matches!(refused, Err(RecoverError::Scan(ScanError::Version { version: 99, .. }))));
     assert!(repair(&disk, Some(identity())).is_err(), "a newer format is not damage");
 }
 

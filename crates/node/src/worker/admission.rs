@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Flags, Group, Spec};
 use trefoil_replica::{Held, multi_leader};
 use trefoil_store::txn::Writer;
@@ -14,6 +15,7 @@ use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use super::{Prepared, Ran, Worker};
 use crate::clients::Mark;
 use crate::node::Node;
+use crate::session::transaction::QueuedCall;
 use crate::session::{Restrictions, Session, Silence};
 use crate::table::Entry;
 use crate::worker::Flow;
@@ -108,6 +110,25 @@ impl Worker {
             return Some(self.queue(session, entry, args, out));
         }
         self.admit_by_quorum(session, entry, out)
+            .or_else(|| self.admit_on_primary(session, entry, args, out))
+    }
+
+    /// Gives the writes of a conditional command their term, and reserves its ONCE ids.
+    fn admit_on_primary(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        let regions = self.node.regions.as_ref().filter(|_| !self.is_in_exec())?;
+        let term = session.term().filter(|_| self.node.feature_level.allows(FeatureLevel::V0_4));
+        self.writer.terms = term.map(|_| regions.quorum_core().primaries.won());
+        match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
+            Ok(true) => None,
+            Ok(false) => Some(Ran::independent(Flow::Retry)),
+            Err(error) => Some(self.turn_down_or_abort(session, entry, &error.text(), out)),
+        }
     }
 
     /// A decommissioned node receives no more writes or messages. One that has left with its shard holds no slots, so

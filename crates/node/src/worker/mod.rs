@@ -220,6 +220,7 @@ impl Worker {
     pub fn begin_turn(&mut self, now_ms: u64) {
         self.changes_before = self.node.replication.changes();
         (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
+        self.writer.terms = None;
         self.writer.feature_level = self.node.feature_level.agreed();
         self.others_bytes = None;
         self.tracks_latency = self.node.settings.timing.tracks_latency.load(Relaxed);

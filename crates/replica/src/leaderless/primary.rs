@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{RegionId, ShardId, Shards};
+use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{
     Claim, LOCAL, PrimaryAction, PrimaryRoute, PrimaryView, Quorums, majority,
 };
@@ -23,13 +23,22 @@ impl Regions {
     }
 
     /// Finds the node that runs conditional commands on `shards`, electing this one if necessary.
-    pub fn route_conditional(&self, replica: &Replica, shards: Shards) -> PrimaryRoute {
-        let mut actions = Vec::new();
-        let route = self.quorum_core().primaries.on_command(
-            self.primary_view(replica),
-            shards,
-            &mut actions,
-        );
+    /// `is_first` says that no other member has routed the command.
+    pub fn route_conditional(
+        &self,
+        replica: &Replica,
+        shards: Shards,
+        is_first: bool,
+    ) -> PrimaryRoute {
+        // An older node would refuse the command instead of returning it.
+        let may_detour = is_first && replica.feature_level.allows(FeatureLevel::V0_4);
+        let (mut actions, view) = (Vec::new(), self.primary_view(replica));
+        let mut core = self.quorum_core();
+        if let Some(relay) = core.primaries.relay(view, shards, may_detour) {
+            return PrimaryRoute::Relay(relay);
+        }
+        let route = core.primaries.on_command(view, shards, &mut actions);
+        drop(core);
         if actions.contains(&PrimaryAction::Send) {
             replica.host.wake_peers();
         }
@@ -85,6 +94,7 @@ impl Regions {
                 let claim = Claim {
                     node: RegionId(u32::from_le_bytes(*node)),
                     nonce: u64::from_le_bytes(nonce.try_into().ok()?),
+                    dot: catalog.dot(Namespace::Primaries, &name)?,
                 };
                 Some((ShardId((*name.first()?).into()), claim))
             });

@@ -23,7 +23,8 @@ pub struct WriteQuorum {
 
 impl Replica {
     /// The bound that fencing puts on a conditional command's reply; `None` once `term` is over.
-    fn confirmed(&self, term: Term) -> Option<Lsn> {
+    #[must_use]
+    pub fn confirmed(&self, term: Term) -> Option<Lsn> {
         if is_planted(Defect::UnfencedPrimary) {
             return Some(Lsn(u64::MAX));
         }

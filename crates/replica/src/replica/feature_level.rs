@@ -267,11 +267,10 @@ impl Replica {
 
     /// Puts stored levels into effect, starting with the format of the files that they allow.
     fn adopt_levels(&self, levels: Levels) {
-        let is_extended = self.keyspace.is_merged() && levels.required >= FeatureLevel::V0_3;
-        self.log.set_format_version(if is_extended {
-            FormatVersion::V3
-        } else {
-            FormatVersion::V2
+        self.log.set_format_version(match levels.required {
+            level if level < FeatureLevel::V0_3 || !self.keyspace.is_merged() => FormatVersion::V2,
+            FeatureLevel::V0_3 => FormatVersion::V3,
+            _ => FormatVersion::V4,
         });
         self.feature_level.set(levels);
     }

@@ -15,9 +15,13 @@
 //! replica, which either acknowledged the write before the claim, and so includes it in its barrier
 //! response, or afterwards, with a digest that doesn't count. No timeout affects this.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod relay;
 
-use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards};
+use trefoil_store::crdt::Terms;
 
 use super::{Membership, Watermarks, majority};
 use crate::multi_leader::SKEW_MS_MAX;
@@ -36,6 +40,8 @@ pub struct Claim {
     pub node: RegionId,
     /// Distinguishes the node's claims on one shard.
     pub nonce: u64,
+    /// The record that made the claim. It orders the terms of a shard.
+    pub dot: Dot,
 }
 
 /// One uninterrupted period in which this node is the primary of a command's shards.
@@ -56,6 +62,8 @@ pub enum PrimaryRoute {
     Electing,
     /// On this peer, which is the primary or the next candidate.
     Remote(RegionId),
+    /// On this peer, or on the primary if the peer still reaches it; see [`Primaries::relay`].
+    Relay(RegionId),
     /// No replica of the shard is reachable.
     Unreachable,
 }
@@ -113,6 +121,8 @@ pub struct Primaries {
     /// The number of each current term.
     terms: BTreeMap<ShardId, u32>,
     terms_begun: u32,
+    /// The claim of this node's last term in each shard, which may have ended.
+    won: Terms,
     /// The shards with a term that are not moving away.
     active: Shards,
     step_downs: u64,
@@ -286,6 +296,7 @@ impl Primaries {
             } else if self.advance(view, shard, &mut election, out) {
                 self.terms_begun += 1;
                 self.terms.insert(shard, self.terms_begun);
+                Arc::make_mut(&mut self.won).insert(shard, self.claims[&shard].dot);
                 out.push(PrimaryAction::Resume);
             } else {
                 self.elections.insert(shard, election);
@@ -315,8 +326,8 @@ impl Primaries {
         if let Election::Claimed { lsn } = *election
             && marks.held(size, shard.into()) >= lsn
         {
-            // The old primary's unconfirmed writes may still arrive. Waiting out the clock skew
-            // makes them lose every conflict with the new term's writes.
+            // Below feature level 4, the old primary's unconfirmed writes carry no term. Waiting
+            // out the clock skew lets them lose by their timestamps.
             let delay_ms = if self.takeovers.has(shard) { SKEW_MS_MAX } else { 0 };
             let from_ms = steady_ms.saturating_add(delay_ms);
             *election = Election::CatchingUp { lsn, from_ms, barriers: BTreeMap::new() };
@@ -330,7 +341,7 @@ impl Primaries {
         }
         let has_answered =
             |peer| barriers.get(&peer).is_some_and(|it| marks.answered_by(peer) >= *it);
-        marks.quorum_value(size, shard.into(), |peer, _| Some(has_answered(peer.id).into())) > 0
+        marks.intact_responses(size, shard.into(), |peer, _| Some(has_answered(peer.id).into())) > 0
     }
 
     /// The LSN that a majority has acknowledged without knowing a later claim. `None` once the term
@@ -339,9 +350,15 @@ impl Primaries {
     pub fn confirmed(&self, marks: &Watermarks, term: Term) -> Option<Lsn> {
         self.is_current(term).then_some(())?;
         let agrees = |peer| self.peers.get(&peer).is_some_and(|last| last.digest == self.digest);
-        Some(Lsn(marks.quorum_value(majority(marks.replicas()), term.shards, |peer, shard| {
+        Some(Lsn(marks.intact_value(majority(marks.replicas()), term.shards, |peer, shard| {
             peer.held(shard).filter(|_| agrees(peer.id))
         })))
+    }
+
+    /// The terms that the writes of a conditional command carry.
+    #[must_use]
+    pub fn won(&self) -> Terms {
+        Arc::clone(&self.won)
     }
 
     /// Whether clients that blocked during `term` may still be served here.

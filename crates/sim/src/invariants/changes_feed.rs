@@ -14,7 +14,7 @@ use trefoil_store::record::Effect;
 use trefoil_store::walk::copy_key;
 use trefoil_wire::resp::client::{Value, decode};
 
-use super::conditional::{LOCK, QUEUE};
+use super::conditional::{LEDGER, LOCK, QUEUE};
 use super::history::{KEYS, WriteId, key_name, parse_element};
 use super::observe::group_of;
 use super::state_is_history::typed_keys;
@@ -45,7 +45,7 @@ pub(super) struct Delivered {
 
 /// All keys that clients write.
 pub(crate) fn client_keys() -> impl Iterator<Item = String> {
-    let named = typed_keys().map(|(_, name)| name).chain([LOCK, QUEUE]);
+    let named = typed_keys().map(|(_, name)| name).chain([LEDGER, LOCK, QUEUE]);
     (0..KEYS).map(key_name).chain(named.map(str::to_owned))
 }
 

@@ -1,15 +1,20 @@
-//! P17: with majority quorums, the history of a lock is linearizable, and a job is popped at most once.
+//! P17: with majority quorums, the history of a lock is linearizable, a job is popped at most once,
+//! and a ONCE runs at most once.
 
 use std::collections::BTreeSet;
 
 use trefoil_check::linearizable::{Limits, check};
 use trefoil_check::{Action, End, Operation, Reply};
+use trefoil_node::node::Node;
 
 use super::Checker;
+use crate::data::Shown;
 use crate::world::{Host, Micros};
 
 pub(crate) const LOCK: &str = "{race}lock";
 pub(crate) const QUEUE: &str = "{race}queue";
+/// A list to which each ONCE appends its id.
+pub(crate) const LEDGER: &str = "{race}ledger";
 
 /// The operations on the lock and the queue.
 #[derive(Default)]
@@ -18,6 +23,8 @@ pub(crate) struct Races {
     popped: BTreeSet<Vec<u8>>,
     /// The number of tokens and jobs so far.
     names: u64,
+    /// The number of ids that ONCE has been sent with.
+    pub(crate) once_ids: u64,
 }
 
 impl Races {
@@ -67,6 +74,16 @@ impl Checker {
     pub(crate) fn on_popped(&mut self, host: Host, job: &[u8]) {
         if !self.races.popped.insert(job.to_vec()) {
             self.fail("P17", format!("n{host} pops job {} again", job.escape_ascii()));
+        }
+    }
+
+    pub(super) fn check_ledger(&mut self, nodes: &[&Node]) {
+        for ledger in nodes.iter().filter_map(|it| Shown::of(&it.keyspace, 0, LEDGER.as_bytes())) {
+            let mut ids = BTreeSet::new();
+            if let Some(id) = ledger.names().into_iter().find(|id| !ids.insert(id.clone())) {
+                self.fail("P17", format!("ONCE {} has run twice", id.escape_ascii()));
+            }
+            self.coverage.note("ledgers of ONCE checked");
         }
     }
 

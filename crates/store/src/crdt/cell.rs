@@ -8,6 +8,7 @@
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
+use super::terms::{is_fenced, newest_term};
 use super::{Amount, Place};
 use crate::{Kind, item};
 
@@ -18,21 +19,19 @@ pub struct Write {
     pub dot: Dot,
     /// The encoded value.
     pub value: Box<[u8]>,
-    /// It is a copy that saves a renewed key from a concurrent expiry. It loses to any other write
-    /// and is never a sibling.
+    /// It is a copy that saves a renewed key from a concurrent expiry, or the empty deadline of a
+    /// new value with a term. It loses to any write that is not fenced, and is never a sibling.
     pub is_restored: bool,
+    /// The term of the primary that wrote this value or one that it replaces. The write loses to a
+    /// concurrent one of a later term, whatever their timestamps are.
+    pub term: Option<Dot>,
 }
 
 impl Write {
     /// A client's write.
     #[must_use]
     pub fn new(dot: Dot, value: Box<[u8]>) -> Write {
-        Write { dot, value, is_restored: false }
-    }
-
-    /// Of concurrent writes, the one with the highest rank is visible.
-    fn rank(&self) -> (bool, Dot) {
-        (!self.is_restored, self.dot)
+        Write { dot, value, is_restored: false, term: None }
     }
 
     /// Returns whether the two values differ in more than memcached attributes or bookkeeping.
@@ -124,7 +123,7 @@ pub struct Clocks<'c> {
 /// The concurrent values and the counter runs of one place.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Cell {
-    /// Ascending by [`Write::rank`].
+    /// In the order of [`Cell::sort`].
     writes: Vec<Write>,
     /// Ascending by the first addition.
     sums: Vec<CounterRun>,
@@ -148,7 +147,17 @@ impl Cell {
 
     /// Rebuilds a cell from [`Cell::writes`] and [`Cell::sums`].
     pub(super) fn of_parts(writes: Vec<Write>, sums: Vec<CounterRun>) -> Cell {
-        Cell { writes, sums }
+        let mut cell = Cell { writes, sums };
+        cell.sort();
+        cell
+    }
+
+    /// Orders the concurrent writes so that the visible one is last.
+    fn sort(&mut self) {
+        if self.writes.len() > 1 {
+            let newest = newest_term(&self.writes);
+            self.writes.sort_by_key(|it| (!it.is_restored, !is_fenced(it.term, newest), it.dot));
+        }
     }
 
     /// The concurrent values. The last one is visible.
@@ -156,7 +165,7 @@ impl Cell {
         &self.writes
     }
 
-    /// The concurrent values without restored copies, ascending by dot.
+    /// The concurrent values without restored copies. The last one is visible.
     pub(super) fn originals(&self) -> &[Write] {
         &self.writes[self.writes.partition_point(|write| write.is_restored)..]
     }
@@ -205,7 +214,7 @@ impl Cell {
         if counts {
             self.writes.retain(|own| own.dot != Dot::STABLE);
             self.writes.push(stable.clone());
-            self.writes.sort_by_key(Write::rank);
+            self.sort();
         }
     }
 
@@ -234,7 +243,7 @@ impl Cell {
             self.writes.retain(|own| is_listed(own.dot) || !clocks.theirs.covers(own.dot));
             let is_new = |write: &&Write| !clocks.own.covers(write.dot);
             self.writes.extend(writes.iter().filter(is_new).cloned());
-            self.writes.sort_by_key(Write::rank);
+            self.sort();
             let is_listed = |first| incoming.sums.iter().any(|sum| sum.first == first);
             self.sums.retain(|own| is_listed(own.first) || !clocks.theirs.covers(own.first));
         }
@@ -250,7 +259,8 @@ impl Cell {
 
     /// The visible value, or `None` if the place was removed.
     pub(super) fn reading(&self) -> Option<CellValue<'_>> {
-        let value = self.writes.last().map(|write| &*write.value);
+        let newest = newest_term(&self.writes);
+        let value = self.writes.iter().rfind(|it| !is_fenced(it.term, newest)).map(|it| &*it.value);
         let counting = self.sums.iter().filter(|sum| sum.counts());
         let added = counting.map(|sum| sum.total.minus(sum.seen)).reduce(Amount::plus);
         (value.is_some() || added.is_some()).then_some(CellValue { value, added })
@@ -274,6 +284,12 @@ impl Cell {
     /// The last dot of each counter run that still counts.
     pub(super) fn increments(&self) -> impl Iterator<Item = Dot> {
         self.sums.iter().filter(|sum| sum.counts()).map(CounterRun::last_dot)
+    }
+
+    /// Whether the writes, and the increments that still count, are causally stable.
+    pub(super) fn is_stable(&self, stable: &VersionVector) -> bool {
+        let mut dots = self.writes.iter().map(|write| write.dot).chain(self.increments());
+        dots.all(|dot| stable.covers(dot))
     }
 
     /// Drops stable counter runs that were fully reset. Returns whether the rest is stable.

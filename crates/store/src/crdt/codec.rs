@@ -5,7 +5,8 @@
 //! place    u8 value type (255: deadline, 254: HyperLogLog register), then the name
 //! sums     per counter run: varint origin, u64 timestamps of the first and last increment,
 //!          i128 total, u64 timestamp up to which it was reset, i128 amount reset
-//! writes   per write: varint origin (plus 2^32 for a restored copy), u64 timestamp, value*
+//! writes   per write: varint origin (plus 2^32 for a restored copy, 2^33 if it has a term),
+//!          u64 timestamp, the term's varint origin and u64 timestamp if any, value*
 //! dot map  clock*; if the key has expired, (the byte 253)* and a clock*; then cells
 //! cells    per place: place*, writes*, sums*
 //! ```
@@ -30,6 +31,8 @@ const REGISTER: u8 = u8::MAX - 1;
 const EXPIRED: u8 = u8::MAX - 2;
 /// Added to the origin of a restored copy.
 const RESTORED: u64 = 1 << 32;
+/// Added to the origin of a write that has a term.
+const HAS_TERM: u64 = 1 << 33;
 
 /// Encodes a version vector, as stored in [`crate::record::Note::Merged`].
 #[must_use]
@@ -185,7 +188,7 @@ pub(super) fn preview_compaction(
         }
         let (mut stays, mut previous) = (!sums.is_empty(), None);
         while !writes.is_empty() {
-            let (dot, is_restored, value) = take_write(&mut writes)?;
+            let (Write { dot, is_restored, .. }, value) = take_write(&mut writes)?;
             let is_sibling =
                 !is_restored && previous.replace(value).is_some_and(|it| conflict(it, value));
             stays |= is_sibling || !stable.covers(dot);
@@ -203,9 +206,13 @@ pub(super) fn preview_compaction(
 
 pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(writes.iter().map(|write| write.value.len() + 18).sum());
-    for Write { dot, value, is_restored } in writes {
-        encode_version(u64::from(dot.origin.0) + u64::from(*is_restored) * RESTORED, &mut bytes);
+    for Write { dot, value, is_restored, term } in writes {
+        let flags = u64::from(*is_restored) * RESTORED + u64::from(term.is_some()) * HAS_TERM;
+        encode_version(u64::from(dot.origin.0) + flags, &mut bytes);
         bytes.extend_from_slice(&dot.stamp.0.to_le_bytes());
+        if let Some(term) = term {
+            put_dot(&mut bytes, *term);
+        }
         put_bytes(&mut bytes, value);
     }
     bytes
@@ -214,18 +221,21 @@ pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
 pub(super) fn writes_of_bytes(mut bytes: &[u8]) -> Result<Vec<Write>, DecodeError> {
     let mut writes = Vec::with_capacity(usize::from(!bytes.is_empty()));
     while !bytes.is_empty() {
-        let (dot, is_restored, value) = take_write(&mut bytes)?;
-        writes.push(Write { dot, value: value.into(), is_restored });
+        let (write, value) = take_write(&mut bytes)?;
+        writes.push(Write { value: value.into(), ..write });
     }
     Ok(writes)
 }
 
-/// Returns a write's dot, whether it is a restored copy, and its value.
-fn take_write<'b>(input: &mut &'b [u8]) -> Result<(Dot, bool, &'b [u8]), DecodeError> {
+/// Returns a write with an empty value, and its value without copying it.
+fn take_write<'b>(input: &mut &'b [u8]) -> Result<(Write, &'b [u8]), DecodeError> {
     let tagged = decode_version(input)?;
-    let origin = u32::try_from(tagged & !RESTORED).map_err(|_| DecodeError::NotAValue)?;
+    let origin =
+        u32::try_from(tagged & !(RESTORED | HAS_TERM)).map_err(|_| DecodeError::NotAValue)?;
     let dot = Dot { stamp: take_stamp(input)?, origin: Origin(origin) };
-    Ok((dot, tagged & RESTORED != 0, take_bytes(input)?))
+    let term = (tagged & HAS_TERM != 0).then(|| take_dot(input)).transpose()?;
+    let write = Write { dot, value: Box::default(), is_restored: tagged & RESTORED != 0, term };
+    Ok((write, take_bytes(input)?))
 }
 
 fn take_expired(input: &mut &[u8]) -> Result<VersionVector, DecodeError> {
@@ -262,13 +272,23 @@ mod tests {
     fn expiries_and_restored_copies_keep_their_version_3_bytes() {
         let dot = Dot { stamp: Hlc(7), origin: Origin(2) };
         let mut dots = DotMap::default();
-        dots.hold(&Place::string(), Some(Write { dot, value: b"v"[..].into(), is_restored: true }));
+        let write = Write { is_restored: true, ..Write::new(dot, b"v"[..].into()) };
+        dots.hold(&Place::string(), Some(write));
         dots.expired.advance(dot);
         let expired = b"\x00\x01\xfd\x09\x02\x07\0\0\0\0\0\0\0";
         let cell = b"\x01\x00\x0f\x82\x80\x80\x80\x10\x07\0\0\0\0\0\0\0\x01v\x00";
         let bytes = [&expired[..], cell].concat();
         assert_eq!(dots.to_bytes(), bytes);
         assert_eq!(DotMap::of_bytes(&bytes), Ok(dots));
+    }
+
+    #[test]
+    fn a_write_with_a_term_keeps_its_version_4_bytes() {
+        let dot = |stamp| Dot { stamp: Hlc(stamp), origin: Origin(2) };
+        let writes = vec![Write { term: Some(dot(5)), ..Write::new(dot(7), b"v"[..].into()) }];
+        let bytes = b"\x82\x80\x80\x80\x20\x07\0\0\0\0\0\0\0\x02\x05\0\0\0\0\0\0\0\x01v";
+        assert_eq!(writes_to_bytes(&writes), bytes);
+        assert_eq!(writes_of_bytes(bytes), Ok(writes));
     }
 
     #[test]

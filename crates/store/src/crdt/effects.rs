@@ -28,9 +28,29 @@ pub(crate) struct KeyWrite {
     pub(crate) is_expiry: bool,
     /// The new values.
     pub(crate) places: Vec<(Place, PlaceValue)>,
+    /// The [`Write::term`] of those values.
+    term: Option<Dot>,
 }
 
 impl KeyWrite {
+    /// Applies a [`Note::Term`]. A new value without a deadline writes an empty one, which fences
+    /// the deadline of an earlier term and loses to any other.
+    pub(crate) fn set_term(&mut self, term: Dot) {
+        self.term = Some(term);
+        if self.is_whole && self.places.last().is_some_and(|(place, _)| *place != Place::Deadline) {
+            self.places.push((Place::Deadline, Some(Box::default())));
+        }
+    }
+
+    /// Returns the function that turns the value of a place into a write of the record `dot`.
+    pub(crate) fn author(&self, dot: Dot) -> impl Fn(&Place, Box<[u8]>) -> Write + use<> {
+        let KeyWrite { is_whole, term, .. } = *self;
+        move |place, value| {
+            let is_restored = is_whole && *place == Place::Deadline && value.is_empty();
+            Write { dot, value, is_restored, term }
+        }
+    }
+
     pub(crate) fn of(effect: &Effect<'_>) -> KeyWrite {
         match *effect {
             Effect::PutString { value, deadline, item, .. } => {
@@ -172,6 +192,8 @@ pub(crate) struct KeyDelta {
     pub(crate) replaces: bool,
     /// Details that apply to the next effect.
     details: Vec<Detail>,
+    /// The [`Note::Term`] of the next effect.
+    term: Option<Dot>,
 }
 
 impl RecordDelta {
@@ -196,6 +218,9 @@ impl RecordDelta {
                 (Effect::Note(Note::Seen { clock, .. }), Some((table, key))) => {
                     let seen = clock_of_bytes(clock)?;
                     told.keys.entry((table, key.into())).or_default().seen.join(&seen);
+                }
+                (Effect::Note(Note::Term { term, .. }), Some((table, key))) => {
+                    told.keys.entry((table, key.into())).or_default().term = Some(term);
                 }
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
                     // The cells contain the dot, but replay learns of the record through `name`.
@@ -229,7 +254,12 @@ impl RecordDelta {
 
 impl KeyDelta {
     fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) {
-        let KeyWrite { is_whole, mut is_expiry, places } = KeyWrite::of(effect);
+        let mut write = KeyWrite::of(effect);
+        if let Some(term) = self.term.take() {
+            write.set_term(term);
+        }
+        let author = write.author(dot);
+        let KeyWrite { is_whole, mut is_expiry, places, .. } = write;
         let is_reason =
             |(_, scope, _): &mut Detail| matches!(scope, Scope::Expiry | Scope::Emptied);
         let reason = self.details.extract_if(.., is_reason).last().map(|(_, scope, _)| scope);
@@ -261,7 +291,7 @@ impl KeyDelta {
             let first = details.partition_point(|(at, ..)| *at < place);
             let detail = details.get(first).filter(|(at, ..)| *at == place);
             if detail.is_none_or(|(_, scope, _)| *scope != Scope::Sum) {
-                let write = held.map(|value| Write::new(dot, value));
+                let write = held.map(|value| author(&place, value));
                 incoming.writes = Some(write.into_iter().collect());
             }
             let sums = detail.into_iter().flat_map(|(.., sums)| sums);

@@ -31,6 +31,7 @@ pub(crate) mod restore;
 mod resume_points;
 pub(crate) mod sketch;
 mod state;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -59,6 +60,7 @@ pub use progress::RegionProgress;
 pub use sketch::Class;
 pub use state::LastWrites;
 pub(crate) use state::{CrdtState, StripeMeta};
+pub use terms::Terms;
 
 /// A part of a key that merges independently of the others.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -253,10 +255,17 @@ impl DotMap {
         self.cells.keys()
     }
 
-    /// The siblings of a place, oldest first, if it has any.
+    /// The siblings of a place that a handler may choose from, oldest first, if there are several.
     pub(crate) fn competing(&self, place: &Place) -> Option<&[Write]> {
-        let cell = self.cells.get(place).filter(|cell| cell.has_siblings(place))?;
-        Some(cell.originals())
+        let writes = self.cells.get(place).filter(|cell| cell.has_siblings(place))?.originals();
+        let newest = terms::newest_term(writes);
+        let writes = &writes[writes.partition_point(|it| terms::is_fenced(it.term, newest))..];
+        (writes.len() > 1).then_some(writes)
+    }
+
+    /// Whether all writes and increments are causally stable.
+    pub(crate) fn is_stable(&self, stable: &VersionVector) -> bool {
+        self.cells.iter().all(|(_, cell)| cell.is_stable(stable))
     }
 
     /// The key's full state for a state transfer, given the places of its stored value.
@@ -320,11 +329,7 @@ impl DotMap {
     /// because one orphan can be what makes another an orphan.
     fn drop_stable_orphans(&mut self, stable: &VersionVector) {
         let orphans = self.hidden_orphans();
-        let is_stable = |cell: &Cell| {
-            let mut dots = cell.writes().iter().map(|write| write.dot).chain(cell.increments());
-            dots.all(|dot| stable.covers(dot))
-        };
-        if orphans.iter().all(|place| is_stable(&self.cells[place])) {
+        if orphans.iter().all(|place| self.cells[place].is_stable(stable)) {
             orphans.iter().for_each(|place| drop(self.cells.remove(place)));
         }
     }
@@ -383,7 +388,9 @@ impl DotMap {
         let cells = self.cells.iter().filter(|(place, _)| !orphans.contains(place));
         let live =
             cells.filter_map(|(place, cell)| Some(((cell.newest()?, place.class()?), place, cell)));
-        let ((_, class), place, cell) = live.max_by_key(|(newest, ..)| *newest)?;
+        let fenced = self.fenced_classes(&orphans);
+        let ((_, class), place, cell) =
+            live.max_by_key(|(newest, ..)| (!fenced.contains(&newest.1), *newest))?;
         Some((class, place, cell))
     }
 

@@ -53,7 +53,7 @@ impl Restore {
     /// Encodes the new cells for the record `dot`.
     pub(crate) fn encode(self, dot: Dot) -> Vec<u8> {
         let cells = self.places.into_iter().map(|(place, rest, copy)| {
-            let copy = copy.map(|value| Write { dot, value, is_restored: true });
+            let copy = copy.map(|value| Write { is_restored: true, ..Write::new(dot, value) });
             let writes = copy.into_iter().chain(rest.writes().iter().cloned()).collect();
             (place, Box::new(Cell::of_parts(writes, rest.sums().to_vec())))
         });

@@ -43,6 +43,15 @@ pub enum Note<'a> {
         /// A clock.
         clock: &'a [u8],
     },
+    /// The primary's term in which the next effect of this key writes; see [`crate::crdt::Write`].
+    Term {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The dot of the primary's claim.
+        term: Dot,
+    },
     /// The effects that follow are what came of a record of another region.
     Merged {
         /// The name of that record.
@@ -184,6 +193,7 @@ const LIES: u8 = 29;
 const KEPT: u8 = 30;
 const RESTORED: u8 = 31;
 const CATALOG: u8 = 32;
+const TERM: u8 = 34;
 
 impl<'a> Note<'a> {
     /// The key that it is about, and its table. None: it is about more.
@@ -192,6 +202,7 @@ impl<'a> Note<'a> {
         match *self {
             Note::Detail { table, key, .. }
             | Note::Seen { table, key, .. }
+            | Note::Term { table, key, .. }
             | Note::Conflict { table, key, .. }
             | Note::Restored { table, key, .. }
             | Note::Remembered { table, key, .. } => Some((table, key)),
@@ -212,16 +223,15 @@ impl<'a> Note<'a> {
 
     /// Appends the bytes of the effect that it is.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let put_all = |out: &mut Vec<u8>, parts: &[&[u8]]| {
-            parts.iter().for_each(|bytes| put_bytes(out, bytes));
-        };
         match *self {
             Note::Detail { table, key, place, scope, sums } => {
                 out.extend_from_slice(&[DETAIL, table, scope as u8]);
                 put_all(out, &[key, place, sums]);
             }
-            Note::Seen { table, key, clock } => {
-                put_all(start(out, SEEN, table), &[key, clock]);
+            Note::Seen { table, key, clock } => put_all(start(out, SEEN, table), &[key, clock]),
+            Note::Term { table, key, term } => {
+                put_dot(start(out, TERM, table), term);
+                put_bytes(out, key);
             }
             Note::Merged { dot, clock, effects } | Note::Kept { dot, clock, effects } => {
                 let is_kept = matches!(self, Note::Kept { .. });
@@ -302,6 +312,7 @@ impl<'a> Note<'a> {
                 Note::Detail { table, key, place, scope, sums: take_bytes(input)? }
             }
             SEEN => Note::Seen { table, key: next()?, clock: next()? },
+            TERM => Note::Term { table, term: take_dot(input)?, key: take_bytes(input)? },
             STATE => {
                 let (is_new, stripe) = (take_byte(input)? != 0, take_stripe(input)?);
                 let (clock, stable) = (take_bytes(input)?, take_bytes(input)?);
@@ -349,6 +360,10 @@ fn start(out: &mut Vec<u8>, opcode: u8, table: Table) -> &mut Vec<u8> {
     out
 }
 
+fn put_all(out: &mut Vec<u8>, parts: &[&[u8]]) {
+    parts.iter().for_each(|bytes| put_bytes(out, bytes));
+}
+
 fn take_stripe(input: &mut &[u8]) -> Result<u16, DecodeError> {
     let stripe = u16::try_from(varint::take(input)?).ok();
     stripe.filter(|&stripe| usize::from(stripe) < STRIPES).ok_or(DecodeError::NotAValue)
@@ -386,6 +401,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_term_keeps_its_version_4_bytes() {
+        let (term, mut bytes) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Vec::new());
+        Note::Term { table: 3, key: b"k", term }.encode(&mut bytes);
+        assert_eq!(bytes, [34, 3, 7, 2, 1, b'k']);
+    }
+
+    #[test]
     fn every_note_survives_a_round_trip() {
         let (key, table, clock) = (&b"key"[..], 3, &b"clock"[..]);
         let dot = Dot { stamp: Hlc(u64::MAX), origin: Origin(u32::MAX) };
@@ -399,6 +421,7 @@ mod tests {
         });
         let others = [
             Note::Seen { table, key, clock },
+            Note::Term { table, key, term: dot },
             Note::Merged { dot, clock, effects },
             Note::State { table, stripe, clock, stable, unchanged, effects, is_new: true },
             Note::Digest { table, stripe, clock, keys: b"keys" },

@@ -39,6 +39,7 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use trefoil_clock::{FeatureLevel, Hlc, Lsn, Shards};
 
 use crate::arrivals::Arrival;
+use crate::crdt::Terms;
 use crate::hyperloglog::EstimateCache;
 use crate::item::CasIssuer;
 use crate::key::{Key, STRIPES};
@@ -57,7 +58,7 @@ pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
 pub use elements::ElementEditor;
 pub use import::{import_effects, purge_step};
 pub use item::{ItemView, SCHEDULED_FLUSH};
-pub use merged::catalog::{change_catalog, merge_catalog_state};
+pub use merged::catalog::{change_catalog, change_catalog_with, merge_catalog_state};
 pub use merged::{
     Comparison, Fit, Foreign, KeyDigest, KeySample, Merged, begin_reign, clear_strays, compare,
     hold, key_digests, merge, merge_state, prefetch_told, set_handler, stand, stripe_digest,
@@ -95,6 +96,8 @@ pub struct Writer {
     /// Stored deadlines after this time have not passed, because a renewal on another replica may be unknown here. Unix
     /// milliseconds; set per command.
     pub confirmed_ms: u64,
+    /// This node's term in each shard, if the command runs here as on its primary; set per command.
+    pub terms: Option<Terms>,
     /// Some: the node follows another, and this is the leader's time as far as it is known, Unix
     /// milliseconds. Keys expire by it, are hidden and never deleted, and a mutator panics. Set per
     /// batch.
@@ -139,6 +142,7 @@ impl Writer {
             hides_expired: false,
             ignores_expiry: false,
             confirmed_ms: u64::MAX,
+            terms: None,
             following_ms: None,
             feature_level: FeatureLevel::SUPPORTED,
             record_len_max: room::RECORD_LEN_MAX,

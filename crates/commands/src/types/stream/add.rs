@@ -1,6 +1,8 @@
 //! XADD and XSETID.
 
+use trefoil_store::reservation;
 use trefoil_store::stream::{Counters, StreamId};
+use trefoil_wire::Args;
 
 use super::idempotent::{self, Message};
 use super::trim::{TRIM, Trim};
@@ -72,7 +74,18 @@ impl NewId {
     }
 }
 
-fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+/// The arguments of XADD.
+struct Request<'a> {
+    trim: Trim,
+    creates: bool,
+    wanted: NewId,
+    /// The fields and their values.
+    words: Args<'a>,
+    /// With IDMP, the key that remembers the message.
+    reply_key: Option<Vec<u8>>,
+}
+
+fn parse<'a>(call: &Call<'a, '_>) -> Result<Request<'a>, CommandError> {
     let (mut trim, mut creates, mut wanted, mut at) = (Trim::default(), true, None, 2);
     let mut message = None;
     while wanted.is_none() && at < call.len() {
@@ -104,13 +117,27 @@ fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if message.is_some() && wanted != NewId::Generated {
         return Err(IDMP_WITH_ID);
     }
+    let reply_key = message.map(|message| message.reply_key(call.arg(1), words));
+    Ok(Request { trim, creates, wanted, words, reply_key })
+}
+
+/// The key that remembers the message of a valid XADD IDMP, and for how many milliseconds.
+#[must_use]
+pub fn idempotence_key(call: &Call<'_, '_>) -> Option<(Vec<u8>, u64)> {
+    Some((parse(call).ok()?.reply_key?, idempotent::duration_ms(call.txn)))
+}
+
+fn xadd(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+    let Request { trim, creates, wanted, words, reply_key } = parse(call)?;
     let key = call.key(1);
-    let reply_key = message.map(|message| message.reply_key(key.bytes(), words));
-    if let Some(id) =
-        reply_key.as_ref().and_then(|it| idempotent::earlier_entry(call.txn, &key, it))
-    {
-        reply::id(&mut call.out, id);
-        return Ok(());
+    if let Some(reply_key) = &reply_key {
+        if let Some(id) = idempotent::earlier_entry(call.txn, &key, reply_key) {
+            reply::id(&mut call.out, id);
+            return Ok(());
+        }
+        if reservation::is_lost(call.txn, reply_key) {
+            return Err(CommandError::IN_DOUBT);
+        }
     }
     let mut stream = call.txn.edit_stream(&key)?;
     if !creates && !stream.exists() {

@@ -3,9 +3,9 @@
 //! The entry's id is kept like a reply of ONCE, in a key in the stream's slot.
 
 use trefoil_clock::FeatureLevel;
-use trefoil_store::Key;
 use trefoil_store::stream::StreamId;
 use trefoil_store::txn::{Deadline, Txn};
+use trefoil_store::{Key, reservation};
 use trefoil_wire::Args;
 
 use crate::call::Call;
@@ -76,11 +76,7 @@ impl<'a> Message<'a> {
 }
 
 /// The id under which a message was added before, unless that was to a stream that has since been deleted.
-pub(super) fn earlier_entry(
-    txn: &mut Txn<'_>,
-    stream: &Key<'_>,
-    reply_key: &[u8],
-) -> Option<StreamId> {
+pub fn earlier_entry(txn: &mut Txn<'_>, stream: &Key<'_>, reply_key: &[u8]) -> Option<StreamId> {
     let key = txn.key(reply_key);
     let id = StreamId::from_bytes(txn.peek_string(&key).ok()??.bytes().try_into().ok()?);
     let stream = txn.peek_stream(stream).ok()??;
@@ -88,7 +84,12 @@ pub(super) fn earlier_entry(
     (has_lost_entries || stream.entry(id).is_some()).then_some(id)
 }
 
+pub(super) fn duration_ms(txn: &Txn<'_>) -> u64 {
+    txn.keyspace().encodings().stream_idmp_seconds() * 1_000
+}
+
 pub(super) fn remember(txn: &mut Txn<'_>, reply_key: &[u8], id: StreamId) {
-    let deadline = txn.now_ms() + txn.keyspace().encodings().stream_idmp_seconds() * 1_000;
+    let deadline = txn.now_ms() + duration_ms(txn);
     txn.put(&txn.key(reply_key), id.to_bytes()[..].into(), Deadline::At(deadline));
+    reservation::release(txn, reply_key);
 }

@@ -22,6 +22,8 @@ mod sample;
 mod spec;
 mod trim;
 
+pub use add::idempotence_key;
+pub use idempotent::earlier_entry;
 pub(super) use spec::StreamSpec;
 
 use crate::call::{Call, DataHandler};

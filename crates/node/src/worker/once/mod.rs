@@ -3,6 +3,7 @@
 //! Invariant: looking for the stored reply, running the command and storing its reply happen in one transaction. The
 //! reply is in the slot of the command's first key, so the command's own locks cover it.
 
+mod reserve;
 mod stored;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,6 +12,7 @@ use trefoil_commands::types::may_block;
 use trefoil_commands::{CommandError, Flags};
 use trefoil_replica::wal::LogHealth;
 use trefoil_script::Sha;
+use trefoil_store::reservation;
 use trefoil_store::slot::slot_of;
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
@@ -182,6 +184,9 @@ impl Worker {
             return Ok(Ending::Replied);
         }
         admitted?;
+        if reservation::is_lost(txn, &key.name) {
+            return Err(CommandError::IN_DOUBT);
+        }
         let mut reply = ReplyBuf::new();
         reply.allow(self.reply_len_max(session));
         let result = match run(self, session, txn, &mut reply) {
@@ -192,6 +197,7 @@ impl Worker {
         txn.select(session.db);
         let deadline = txn.now_ms() + self.node.settings.once_ttl_ms.load(Relaxed);
         key.store(txn, session.protocol, &result, deadline);
+        reservation::release(txn, &key.name);
         out.extend(&result?);
         Ok(Ending::Replied)
     }

@@ -33,15 +33,21 @@ const OTHER_PROTOCOL: CommandError = CommandError::Other(
 
 /// The name and the cipher of one call's stored reply.
 pub(super) struct ReplyKey {
-    name: Vec<u8>,
+    pub(super) name: Vec<u8>,
     cipher: LessSafeKey,
 }
 
 impl ReplyKey {
-    pub(super) fn new(user: &[u8], Once { id, entry, args, sha }: Once<'_>) -> ReplyKey {
+    /// The key's name, and the digest of the id that it comes from.
+    pub(super) fn identify(user: &[u8], once: Once<'_>) -> (Vec<u8>, Fingerprint) {
+        let Once { id, entry, args, .. } = once;
         let key = args.get(entry.key_indexes(args).next().expect("ONCE has checked for a key"));
         let of_id = Fingerprint::of([user, key, id]);
-        let name = of_id.clone().reply_key(key);
+        (of_id.clone().reply_key(key), of_id)
+    }
+
+    pub(super) fn new(user: &[u8], once @ Once { entry, args, sha, .. }: Once<'_>) -> ReplyKey {
+        let (name, of_id) = ReplyKey::identify(user, once);
         // EVAL and EVALSHA of one script are the same command, because clients fall back from one to the other.
         let (command, rest) = match &sha {
             Some(sha) => (&sha[..], args.skip(2)),

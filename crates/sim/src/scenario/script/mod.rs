@@ -2,11 +2,15 @@
 
 mod changes_feed;
 mod crashes;
+mod deposed_primary;
 mod failover;
 mod forwarding;
+mod lost_records;
 mod migration;
 mod partial;
 mod placement;
+mod proxy;
+mod quorums;
 mod recovery;
 mod replicaof;
 

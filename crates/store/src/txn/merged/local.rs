@@ -4,9 +4,7 @@ use trefoil_clock::{Dot, Shards};
 
 use crate::collection::{Field, Placed, Score};
 use crate::crdt::effects::{Detail, KeyWrite, PlaceValue, exact_score, field_to_bytes};
-use crate::crdt::{
-    Amount, CrdtState, DotMap, Place, StripeMeta, Write, clock_to_bytes, sums_to_bytes,
-};
+use crate::crdt::{Amount, CrdtState, DotMap, Place, StripeMeta, clock_to_bytes, sums_to_bytes};
 use crate::item;
 use crate::key::{Key, STRIPES};
 use crate::record::codec::{Scope, Table};
@@ -88,14 +86,17 @@ impl Txn<'_> {
                         Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
                     note.encode(self.writer.log.effects());
                 }
-                let may_wait = reach.added.is_empty() && ends.is_none();
+                let term = self.term_of(&key).filter(|_| !matches!(effect, Effect::Delete { .. }));
+                let may_wait = reach.added.is_empty() && ends.is_none() && term.is_none();
                 let details = match may_wait && keys.try_defer(dot, effect, reach.is_narrow) {
                     true if !reach.is_narrow => return,
                     true => vec![(Place::string(), Scope::Place, Vec::new())],
                     false => {
                         catch_up(crdt, &mut keys, Some(bytes));
-                        keys.known
-                            .update(bytes, |dots| note(crdt, dots, (dot, ends), effect, reach))
+                        keys.known.update(bytes, |dots| {
+                            let write = self.log_term(dots, term, effect);
+                            note_write(crdt, dots, (dot, ends), write, effect.creates(), reach)
+                        })
                     }
                 };
                 drop(keys);
@@ -104,6 +105,24 @@ impl Txn<'_> {
             (&Effect::Flush { table }, None) => self.tell_flush(crdt, table),
             (_, None) => {}
         }
+    }
+
+    /// The term in which this transaction writes a key, if it runs on the key's primary.
+    pub(crate) fn term_of(&self, key: &Key<'_>) -> Option<Dot> {
+        self.writer.terms.as_ref()?.get(&self.keyspace.shard_of(key.stripe())).copied()
+    }
+
+    /// Returns what an effect writes, and logs the term of those values if they have one.
+    fn log_term(&mut self, dots: &DotMap, own: Option<Dot>, effect: &Effect<'_>) -> KeyWrite {
+        let mut write = KeyWrite::of(effect);
+        if write.places.iter().any(|(_, value)| value.is_some())
+            && let (Some(term), Some((table, key))) =
+                (own.max(dots.replaced_term(&write)), effect.key())
+        {
+            Note::Term { table, key, term }.encode(self.writer.log.effects());
+            write.set_term(term);
+        }
+        write
     }
 
     fn tell_flush(&mut self, crdt: &CrdtState, table: Table) {
@@ -161,20 +180,34 @@ fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)
 /// Applies the deferred writes of one key, or of all keys, to the dot store.
 pub(super) fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
     keys.catch_up(key, |dots, dot, effect, is_narrow| {
-        note(crdt, dots, (dot, None), effect, Reach { is_narrow, ..Reach::default() });
+        note(crdt, dots, dot, effect, is_narrow);
     });
 }
 
-/// Records an effect in a key's CRDT metadata. `ends` is the key's deadline if it has expired. Returns the details that
-/// other regions need.
+/// Records an effect that was deferred, or could have been, in a key's CRDT metadata.
 pub(super) fn note(
     crdt: &CrdtState,
     dots: &mut DotMap,
-    (dot, ends): (Dot, PlaceValue),
+    dot: Dot,
     effect: &Effect<'_>,
+    is_narrow: bool,
+) {
+    let reach = Reach { is_narrow, ..Reach::default() };
+    note_write(crdt, dots, (dot, None), KeyWrite::of(effect), effect.creates(), reach);
+}
+
+/// Records a write in a key's CRDT metadata. `ends` is the key's deadline if it has expired. Returns the details that
+/// other regions need.
+fn note_write(
+    crdt: &CrdtState,
+    dots: &mut DotMap,
+    (dot, ends): (Dot, PlaceValue),
+    write: KeyWrite,
+    creates: bool,
     Reach { is_narrow, added, removal, .. }: Reach<'_>,
 ) -> Vec<Detail> {
-    let KeyWrite { is_whole, is_expiry, places } = KeyWrite::of(effect);
+    let author = write.author(dot);
+    let KeyWrite { is_whole, is_expiry, places, .. } = write;
     let is_whole = is_whole && !is_narrow;
     let mut details = Vec::new();
     if removal == Removal::Expiry {
@@ -212,13 +245,13 @@ pub(super) fn note(
             details.push((place, Scope::Sum, vec![sum]));
             continue;
         }
-        let sums = dots.hold(&place, held.map(|value| Write::new(dot, value)));
+        let sums = dots.hold(&place, held.map(|value| author(&place, value)));
         // For a whole-key write, these details were added when the key was cleared.
         if is_narrow || (!is_whole && !sums.is_empty()) {
             details.push((place, Scope::Place, sums));
         }
     }
-    if is_whole && !effect.creates() {
+    if is_whole && !creates {
         // The key may have had another type.
         dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
     }

@@ -9,7 +9,7 @@ use crate::crdt::CrdtState;
 use crate::record::{Cause, DecodeError, Effect, Note};
 use crate::txn::Txn;
 
-use super::{Reach, catch_up, note};
+use super::{catch_up, note};
 
 impl Txn<'_> {
     /// Records the metadata of a local record whose effects need no notes and no stored values.
@@ -42,8 +42,7 @@ impl Txn<'_> {
             let mut keys = crdt.keys(table, stripe);
             if !keys.try_defer(dot, &effect, false) {
                 catch_up(crdt, &mut keys, Some(key));
-                keys.known
-                    .update(key, |dots| note(crdt, dots, (dot, None), &effect, Reach::default()));
+                keys.known.update(key, |dots| note(crdt, dots, dot, &effect, false));
             }
         }
         Ok(true)

@@ -79,7 +79,7 @@ impl Txn<'_> {
     }
 
     /// Locks a key and reads its metadata, if it has any.
-    fn with_dots<T>(
+    pub(super) fn with_dots<T>(
         &mut self,
         crdt: &CrdtState,
         key: &Key<'_>,

@@ -308,6 +308,14 @@ pub(crate) fn keep(
 }
 
 impl Txn<'_> {
+    /// Whether every write that is concurrent with a key's value has arrived, whichever keys of its
+    /// shard it changes.
+    pub(crate) fn is_causally_stable(&mut self, key: &Key<'_>) -> bool {
+        let Some(crdt) = self.keyspace.crdt() else { return true };
+        let stable = crdt.known().stable.clone();
+        self.with_dots(crdt, key, |dots| dots.is_stable(&stable)).unwrap_or(true)
+    }
+
     /// Restores a key's CRDT metadata from a snapshot.
     pub(crate) fn recall(
         &mut self,

@@ -9,6 +9,7 @@ mod json;
 mod repair;
 mod streams;
 mod tentative;
+mod terms;
 
 use std::ops::ControlFlow;
 

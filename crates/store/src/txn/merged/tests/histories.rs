@@ -22,6 +22,8 @@ pub(super) enum Step {
     Restart(usize),
     /// See [`transfer`].
     Transfer(usize, usize),
+    /// See [`Region::set_term`].
+    Term(usize, u64),
 }
 
 pub(super) fn command() -> impl Strategy<Value = Command> {
@@ -115,6 +117,7 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
         Step::FailOver(at) => regions[*at].fail_over(),
         Step::Restart(at) => regions[*at].restart(),
         Step::Transfer(from, to) => transfer(regions, *from, *to),
+        Step::Term(at, term) => regions[*at].set_term(*term),
     }
 }
 

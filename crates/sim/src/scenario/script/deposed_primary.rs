@@ -1,0 +1,133 @@
+//! A leaderless primary is cut off with a command in flight, and returns after its successor has
+//! served the same keys.
+
+use trefoil_check::Action;
+use trefoil_clock::defect::{Defect, plant};
+
+use super::Script;
+use crate::data::Shown;
+use crate::invariants::{LEDGER, LOCK};
+use crate::scenario::Topology;
+use crate::world::{Host, words};
+
+const ISOLATED_MS: u64 = 9_000;
+
+impl Script {
+    /// Three leaderless nodes. The first is the primary and holds read leases, so it runs its next
+    /// command without asking the others.
+    fn with_leased_primary(defect: Option<Defect>) -> (Script, [Host; 3]) {
+        let mut script = Script::with_members(Topology::Leaderless, 3);
+        plant(defect);
+        assert_eq!(script.call(0, "SET {race}warm 1 NX"), "OK");
+        let primary = (0..3)
+            .find(|host| !script.call(*host, "INFO replication").contains("primary_shards:0"));
+        let primary = primary.expect("one node has run the command");
+        script.run(2_000);
+        for _ in 0..50 {
+            assert_eq!(script.call(primary, "SET {race}warm 1 XX"), "OK");
+            script.run(10);
+        }
+        (script, [primary, (primary + 1) % 3, (primary + 2) % 3])
+    }
+
+    fn has_key(&self, host: Host, name: &str) -> bool {
+        let node = self.cluster.world.machines[host].node().expect("it runs");
+        Shown::of(&node.keyspace, 0, name.as_bytes()).is_some()
+    }
+
+    /// Runs an operation on the lock, and reports it to the checker.
+    fn use_lock(&mut self, host: Host, action: Action, line: &str) {
+        let index = self.cluster.checker.races.begin(self.cluster.world.now, host, action);
+        let reply = self.call(host, line);
+        assert!(reply.starts_with("Integer"), "{reply}");
+        let now = self.cluster.world.now;
+        self.cluster.checker.races.on_answered(now, index, reply == "Integer(1)");
+    }
+
+    fn assert_no_violation(&mut self) {
+        self.cluster.checker.finish(&mut self.cluster.world);
+        assert_eq!(self.cluster.checker.violation(), None);
+    }
+}
+
+fn lock_on_both_primaries(defect: Option<Defect>) {
+    let (mut script, [old, new, _]) = Script::with_leased_primary(defect);
+    script.isolate(old, ISOLATED_MS);
+    // The unconfirmed write gets the later timestamp, as it does behind a slow command.
+    script.cluster.world.machines[old].clock.offset_ms += 6_000;
+    let now = script.cluster.world.now;
+    script.cluster.checker.races.begin(now, old, Action::SetIfAbsent("a".into()));
+    let _unanswered = script.send(old, &format!("SETNX {LOCK} a"));
+    script.wait(1_000, |it| it.has_key(old, LOCK));
+    script.cluster.world.machines[old].clock.offset_ms -= 6_000;
+    script.run(3_000);
+    script.use_lock(new, Action::SetIfAbsent("b".into()), &format!("SETNX {LOCK} b"));
+    script.run(ISOLATED_MS + 3_000);
+    script.use_lock(old, Action::DeleteIfEqual("b".into()), &format!("DELIFEQ {LOCK} b"));
+    script.assert_no_violation();
+}
+
+#[test]
+fn a_granted_lock_outlasts_the_late_write_of_a_deposed_primary() {
+    lock_on_both_primaries(None);
+}
+
+#[test]
+#[should_panic(expected = "P17")]
+fn detects_a_deposed_primary_that_overwrites_a_lock() {
+    lock_on_both_primaries(Some(Defect::DeposedWriteWins));
+}
+
+fn repeat_on_the_successor(defect: Option<Defect>) {
+    let (mut script, [old, new, _]) = Script::with_leased_primary(defect);
+    let once = format!("ONCE id RPUSH {LEDGER} id");
+    let add = "XADD {race}stream IDMP producer id * field value";
+    let transaction = ["MULTI", "ONCE id INCRBY {race}balance 10", "EXEC"];
+    script.isolate(old, ISOLATED_MS);
+    let unanswered = [&once, add, "PING"].map(|line| script.send(old, line));
+    unanswered[2].send(&transaction.map(words));
+    script.run(3_000);
+    assert_eq!(script.call(new, &once), "Integer(1)");
+    assert_eq!(script.call(new, transaction[1]), "Integer(10)");
+    let entry = script.call(new, add);
+    script.run(ISOLATED_MS + 3_000);
+    script.assert_no_violation();
+    assert_eq!(script.call(old, "GET {race}balance"), "10");
+    assert_eq!(script.call(old, add), entry);
+    assert_eq!(script.call(old, "XLEN {race}stream"), "Integer(1)");
+}
+
+#[test]
+fn a_repeat_on_the_successor_is_the_only_run() {
+    repeat_on_the_successor(None);
+}
+
+#[test]
+#[should_panic(expected = "P17: ONCE")]
+fn detects_a_once_that_runs_on_two_primaries() {
+    repeat_on_the_successor(Some(Defect::OnceMergedTwice));
+}
+
+#[test]
+fn a_repeat_waits_for_the_outcome_of_a_reserved_attempt() {
+    for has_run in [false, true] {
+        let (mut script, [old, new, other]) = Script::with_leased_primary(None);
+        let once = format!("ONCE id RPUSH {LEDGER} id");
+        let keys = |script: &Script| {
+            let machines = &script.cluster.world.machines;
+            [new, other].map(|host| machines[host].node().expect("it runs").keyspace.len(0))
+        };
+        let before = keys(&script);
+        let _unanswered = script.send(old, &once);
+        script.wait(1_000, |it| if has_run { it.has_key(old, LEDGER) } else { keys(it) != before });
+        script.isolate(old, ISOLATED_MS);
+        script.run(3_000);
+        assert_eq!((script.has_key(old, LEDGER), script.has_key(new, LEDGER)), (has_run, false));
+        let reply = script.call(new, &once);
+        assert!(reply.starts_with("TRYAGAIN a former primary"), "{reply}");
+        assert_eq!(script.call(new, "ONCE other INCR {race}balance"), "Integer(1)");
+        script.run(ISOLATED_MS);
+        assert_eq!(script.call(other, &once), "Integer(1)");
+        assert_eq!(script.call(old, &format!("LLEN {LEDGER}")), "Integer(1)");
+    }
+}
