@@ -220,8 +220,12 @@ impl Client {
                     format!("n{host} answers with an undocumented error: {error}"),
                 );
             }
-            // It may be a script, which goes to the primary. P19 does not cover that.
-            Request::Append { keys, .. } if keys.len() > 1 && self.level == Level::Quorum => {}
+            // With quorums, a script runs on its primary, which may have another log.
+            Request::Append { is_script: true, .. }
+                if code == Some("UNKNOWN") && self.level == Level::Quorum =>
+            {
+                world.coverage.note("forwarded UNKNOWN: excused, a script with quorums");
+            }
             Request::Append { .. } if code == Some("UNKNOWN") => {
                 checker.check_unknown(world, host, self.sent_at, error);
             }
@@ -275,7 +279,7 @@ impl Client {
                 self.token =
                     Some((String::from_utf8(reply.as_bytes()?.to_vec()).ok()?, self.session));
             }
-            Request::Append { id, keys } => {
+            Request::Append { id, keys, .. } => {
                 let lengths = reply.as_elements().unwrap_or(std::slice::from_ref(reply));
                 let indexes =
                     lengths.iter().map(|length| usize::try_from(length.as_integer()? - 1).ok());

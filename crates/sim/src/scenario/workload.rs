@@ -4,7 +4,7 @@ use trefoil_check::Action;
 
 use crate::data::{Lengths, draw};
 use crate::invariants::{
-    History, KEYS, LOCK, QUEUE, Races, WriteId, element, key_name, typed_keys,
+    History, KEYS, LEDGER, LOCK, QUEUE, Races, WriteId, element, key_name, typed_keys,
 };
 use crate::world::{Host, MS, START_MS, World, words};
 
@@ -17,6 +17,7 @@ pub(super) enum Request {
     Append {
         id: WriteId,
         keys: Vec<usize>,
+        is_script: bool,
     },
     Read(usize),
     /// An operation on the lock, with its index in the lock's history.
@@ -60,9 +61,10 @@ pub(super) fn draw_request(
     let element = element(id, rng.one_of([0, 0, 20, 300]));
     let append = |key: &usize| words(&format!("RPUSH {} {element}", key_name(*key)));
     let mut requests = Vec::new();
+    let is_script = keys.len() > 1 && rng.one_in(4);
     if keys.len() == 1 {
         commands.push(append(&key));
-    } else if rng.one_in(4) {
+    } else if is_script {
         let script = ["EVAL", APPEND_TWICE, "2"].map(str::to_owned).into_iter();
         commands.push(script.chain(keys.iter().copied().map(key_name)).chain([element]).collect());
     } else {
@@ -71,12 +73,18 @@ pub(super) fn draw_request(
         commands.push(words("EXEC"));
         requests = vec![Request::Other; 3];
     }
-    requests.push(Request::Append { id, keys });
+    requests.push(Request::Append { id, keys, is_script });
     requests
 }
 
-/// Draws a command with which clients race for the lock or for the jobs in the queue.
+/// Draws a command with which clients race for the lock, for a job or to run a ONCE.
 pub(super) fn draw_race(world: &mut World, races: &mut Races, host: Host) -> (Request, String) {
+    if world.rng.one_in(5) {
+        // Most calls repeat a recent one, which may still be waiting on another node.
+        races.once_ids += u64::from(world.rng.one_in(3));
+        let id = races.once_ids.saturating_sub(world.rng.one_of([0, 0, 1, 2, 3]));
+        return (Request::Other, format!("ONCE {id} RPUSH {LEDGER} {id}"));
+    }
     let (name, owners) = (races.new_name(), races.possible_owners());
     let owner = if world.rng.one_in(2) { owners.first() } else { world.rng.pick(&owners) };
     let (action, line) = match (world.rng.below(7), owner) {
