@@ -26,18 +26,24 @@ const LIBRARY_WAIT_MS: u64 = 1_000;
 impl Worker {
     /// Prepares a command that returned [`Flow::Forward`]. Returns its replacement, if it has one.
     pub fn attach_scripts(&mut self, session: &mut Session, args: Args<'_>) -> Option<OwnedArgs> {
+        let is_relay = session.is_peer() && may_attach(session);
         let forwarded = session.freshness.as_mut()?.forwarded.as_mut()?;
         if let Some(queue) = &mut forwarded.queue
             && queue
                 .calls()
                 .any(|call| call.entry.unwrapped(call.args).0.spec.group == Group::Scripting)
         {
-            queue.rewrite(|entry, args| self.attach_script(entry, args));
+            queue.rewrite(|entry, args| self.attach_script(entry, args, is_relay));
         }
-        self.attach_script(TABLE.meaning(session.names, args.name())?, args)
+        self.attach_script(TABLE.meaning(session.names, args.name())?, args, is_relay)
     }
 
-    fn attach_script(&mut self, entry: &Entry, call: Args<'_>) -> Option<OwnedArgs> {
+    fn attach_script(
+        &mut self,
+        entry: &Entry,
+        call: Args<'_>,
+        is_relay: bool,
+    ) -> Option<OwnedArgs> {
         let (entry, args) = entry.unwrapped(call);
         if entry.full_name == "script|flush" {
             self.node.scripting.cache.flush();
@@ -46,7 +52,9 @@ impl Worker {
             _ if entry.full_name == "script|load" => (args.get(2), Retention::UntilFlush),
             _ if !entry.runs_script() => return None,
             Lookup::Source => (args.get(1), Retention::Evictable),
-            Lookup::Digest => return self.append_source(call, call.len() - args.len() + 1),
+            Lookup::Digest => {
+                return self.append_source(call, call.len() - args.len() + 1, is_relay);
+            }
             Lookup::FunctionName => return None,
         };
         // The node that runs the command reports any error.
@@ -55,13 +63,23 @@ impl Worker {
         None
     }
 
-    /// Appends a script's source to its digest, which is the argument at `digest_at`.
-    fn append_source(&self, args: Args<'_>, digest_at: usize) -> Option<OwnedArgs> {
-        let cached = self.node.scripting.cache.get(&parse_sha(args.get(digest_at))?)?;
-        cached.touch();
+    /// Appends a script's source to its digest, which is the argument at `digest_at`. Only a relayed
+    /// command may bring a source that this node does not know, because the next node loads it.
+    fn append_source(&self, args: Args<'_>, digest_at: usize, is_relay: bool) -> Option<OwnedArgs> {
+        let (digest, attached) = args.get(digest_at).split_at_checked(size_of::<Sha>())?;
+        let cached = self.node.scripting.cache.get(&parse_sha(digest)?);
+        let parts: [&[u8]; 2] = match &cached {
+            Some(cached) if attached.is_empty() || *cached.script.source == *attached => {
+                cached.touch();
+                [digest, &cached.script.source]
+            }
+            _ if attached.is_empty() || is_relay => return None,
+            // The next node answers NOSCRIPT, in the order of the other replies.
+            _ => [b"", b""],
+        };
         let mut command = OwnedArgs::default();
         for (at, arg) in args.iter().enumerate() {
-            command.push(&[arg, if at == digest_at { &cached.script.source } else { b"" }]);
+            command.push(&if at == digest_at { parts } else { [arg, b""] });
         }
         Some(command)
     }
