@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import hashlib
 import itertools
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -163,6 +164,10 @@ def check_user(site, entry):
         for form in POPS:
             assert "no permissions" in pop(client, form, key), form
         assert client(f"RPOP {key}") == "$3 job"
+        # Nodes attach a script's source to its digest. A client cannot load a script that way.
+        source = f"return'{user}'"
+        digest = hashlib.sha1(source.encode()).hexdigest()
+        assert client(f'EVALSHA "{digest}{source}" 1 {key}').startswith("-NOSCRIPT")
 
 
 def check_protocol(site, entry):
@@ -177,18 +182,19 @@ def check_protocol(site, entry):
         assert client(f"LPOP {site.key()}", f"HGETALL {key}") == "$-1|*2 $1 f $1 v"
 
 
-def check_consistency(site, entry):
-    def reads_on_leader():
-        return (site.twin or site.home).info("commandstats").get("cmdstat_strlen", {}).get("calls", 0)
+def strlen_calls(*nodes):
+    return sum(node.info("commandstats").get("cmdstat_strlen", {}).get("calls", 0) for node in nodes)
 
+
+def check_consistency(site, entry):
     with Client(entry) as client:
         if "replica" in site.entries:
             assert client("CONSISTENCY LINEARIZABLE").startswith("-ERR this level needs a leader")
             return
-        key, before = site.key(), reads_on_leader()
+        key, before = site.key(), strlen_calls(site.twin or site.home)
         assert client("CONSISTENCY LINEARIZABLE", f"SET {key} v") == "+OK|+OK"
         assert client(f"STRLEN {key}") == ":1"
-        assert reads_on_leader() == before + 1
+        assert strlen_calls(site.twin or site.home) == before + 1
 
 
 def check_session(site, entry):
@@ -207,7 +213,9 @@ def check_quorums(site, entry):
             return
         assert client("CONSISTENCY W 3").startswith("-ERR R and W are 1 to 2")
         assert client("CONSISTENCY R 1 W ALL", "CONSISTENCY").endswith("r :1 $1 w :2")
-        key = site.key()
+        key, before = site.key(), strlen_calls(site.home, site.twin)
+        assert client(f"STRLEN {key}") == ":0"
+        assert strlen_calls(site.home, site.twin) == before + 1, "a counted replica reads"
         with site.partitioned():
             assert client(f"SET {key} v").startswith("-NOQUORUM")
             assert client("CONSISTENCY QUORUM") == "+OK"

@@ -227,7 +227,8 @@ pub fn authenticate_stream(
         return Err(error);
     };
     log_in(session, account);
-    session.login.is_delegated = !matches!(credential, Credential::Password(_));
+    session.login.is_delegated =
+        trust == Trust::SameNode || !matches!(credential, Credential::Password(_));
     if let (Credential::Password(password), Source::File) = (credential, account.source) {
         // This node may forward the commands again.
         session.login.password = Some(password[..].into());

@@ -97,7 +97,8 @@ impl<'a> Guarantees<'a> {
             && ([reads, writes] == [LOCAL; 2] || anywhere(reads) + anywhere(writes) > self.replicas)
     }
 
-    fn is_sloppy(self) -> bool {
+    /// Sloppy quorums also count replicas that may have lost writes.
+    pub(super) fn is_sloppy(self) -> bool {
         self.node.settings.replication.sloppy.load(Relaxed)
             && self.node.regions.as_ref().is_some_and(|it| it.map().copies().is_some())
     }

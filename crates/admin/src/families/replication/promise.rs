@@ -232,6 +232,8 @@ fn of_quorums(guarantees: Guarantees<'_>, regions: &Regions) -> Vec<String> {
     }
     sentences.push(if guarantees.has_stand_ins() {
         "P15: with sloppy quorums, a read may miss an acknowledged write until its hints are delivered".into()
+    } else if guarantees.is_sloppy() {
+        "with sloppy quorums, a read may miss a write that a replica has lost in a power failure".into()
     } else if [reads, writes] == [LOCAL; 2] {
         "P14 within a zone: a read that starts after an acknowledged write sees it or something newer, on any replica of that zone; \
          reads in other zones may miss it until it is replicated there"

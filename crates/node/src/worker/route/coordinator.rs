@@ -39,10 +39,11 @@ impl Worker {
     }
 
     /// Whether a read needs more than a follower's own data: a read quorum, or other nodes' keys.
+    /// With `r 1` and a larger `w`, it relies on the leader's copy, which is the one that counts.
     pub(in crate::worker) fn reads_from_replicas(&self, session: &Session) -> bool {
-        let [reads, _] = session.needs_replicas(&self.node);
+        let has_quorums = session.needs_replicas(&self.node) != [false; 2];
         let is_partial =
             self.node.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated());
-        (reads || is_partial) && !is_planted(Defect::QuorumsNotForwarded)
+        (has_quorums || is_partial) && !is_planted(Defect::QuorumsNotForwarded)
     }
 }
