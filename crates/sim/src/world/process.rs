@@ -305,7 +305,7 @@ impl Process {
             }
             _ if !self.is_serving() => {}
             Service::Client => {
-                accept_client(&self.node, &self.mailboxes, (from, self.host), socket)
+                accept_client(&self.node, &self.mailboxes, (from, self.host), socket);
             }
             Service::Proxy { from } => {
                 let wake = self.wakeups.waker(Thread::ProxyLinks);

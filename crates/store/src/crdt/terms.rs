@@ -32,7 +32,7 @@ impl DotMap {
     /// stays protected when a plain command renews it.
     pub(crate) fn replaced_term(&self, write: &KeyWrite) -> Option<Dot> {
         if write.is_whole {
-            return self.cells.iter().filter_map(|(_, cell)| newest_term(cell.writes())).max();
+            return self.cells.values().filter_map(|cell| newest_term(cell.writes())).max();
         }
         let cells = write.places.iter().filter_map(|(place, _)| self.cells.get(place));
         cells.filter_map(|cell| newest_term(cell.writes())).max()
