@@ -36,8 +36,6 @@ pub(crate) struct OutboundLink<D: Disk> {
     pub(crate) peer: RegionId,
     pub(crate) sender: WalSender<D>,
     core: Outbound,
-    /// The protocol version of the connection.
-    level: FeatureLevel,
 }
 
 impl<D: Disk> OutboundLink<D> {
@@ -45,23 +43,24 @@ impl<D: Disk> OutboundLink<D> {
         replica: &Replica,
         disk: D,
         listen: &Subscribe<'_>,
-        level: FeatureLevel,
         now_ms: u64,
     ) -> Result<Self, Refusal> {
         let regions = replica.regions.as_ref().ok_or(Refusal::SingleLeader)?;
         check_topology(regions.map(), listen)?;
         let sender = WalSender::new(replica, disk, listen)?;
         regions.redial.wake(listen.region);
-        Ok(OutboundLink { peer: listen.region, sender, core: Outbound::new(now_ms), level })
+        Ok(OutboundLink { peer: listen.region, sender, core: Outbound::new(now_ms) })
     }
 
-    /// Returns the next message, if one is due. `backlog` is the socket's unsent bytes.
+    /// Returns the next message, if one is due. `backlog` is the socket's unsent bytes, and `level`
+    /// its protocol version.
     pub(crate) fn poll<'c>(
         &mut self,
         cx: &'c mut SendContext<'_>,
         backlog: usize,
+        level: FeatureLevel,
     ) -> Result<Option<RecordBatch<'c>>, SendError> {
-        let OutboundLink { peer, sender, core, level } = self;
+        let OutboundLink { peer, sender, core } = self;
         if backlog >= BACKLOG_MAX {
             sender.on_backpressure();
             core.on_backpressure();
@@ -90,7 +89,7 @@ impl<D: Disk> OutboundLink<D> {
         let end = sender.sent();
         let header = core.poll_send(round, &mut regions.quorum_core(), demand, end, records);
         let Some(header) = header else { return Ok(None) };
-        let header = if *level < FeatureLevel::V0_4 { header.without_doubts() } else { header };
+        let header = if level < FeatureLevel::V0_4 { header.without_doubts() } else { header };
         sender.flush_dots(records);
         let ahead_ms = lock(&regions.clock_skew).peer_ahead_ms(*peer);
         let mut message = RecordBatch {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{FeatureLevel, Lsn, NodeId};
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::Hedges;
 use trefoil_replication::multi_leader::Refusal;
@@ -55,8 +55,7 @@ impl<D: Disk> Peers<D> {
         {
             return self.refuse(link, RefuseReason::OtherCluster, &Refusal::NotMember.to_string());
         }
-        let level = self.lowest_level(std::iter::once(&link));
-        match OutboundLink::accept(&self.replica, self.disk.clone(), listen, level, self.now_ms) {
+        match OutboundLink::accept(&self.replica, self.disk.clone(), listen, self.now_ms) {
             Ok(subscriber) => drop(self.subscribers.links.insert(link, subscriber)),
             Err(refusal) => self.refuse(link, RefuseReason::OtherCluster, &refusal.to_string()),
         }
@@ -146,7 +145,9 @@ impl<D: Disk> Peers<D> {
         let mut failed = Vec::new();
         for (&link, subscriber) in &mut self.subscribers.links {
             let Some(out) = self.outbound.get_mut(&link) else { continue };
-            match subscriber.poll(&mut context, out.unsent().len()) {
+            let version = self.inbound.get(&link).and_then(|inbound| inbound.version);
+            let level = version.map_or(link_level, FeatureLevel);
+            match subscriber.poll(&mut context, out.unsent().len(), level) {
                 Ok(Some(message)) => out.put_large(&fence, &Message::RecordBatch(message)),
                 Ok(None) => {}
                 Err(error) => failed.push((link, error)),
