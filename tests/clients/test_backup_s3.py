@@ -203,7 +203,8 @@ def test_half_a_million_objects_cost_the_archiver_little_memory_and_no_listing(b
     server.options |= archiving("s3://backups/old")
     server.restart()
     archived(server)
-    assert bucket.listed >= 2 * len(segments), "the first start and the pruning list the node's own stream"
+    # The pruning follows the first base backup, so it can still be running.
+    until(lambda: bucket.listed >= 2 * len(segments), "both listings of the node's own stream", seconds=120)
     extra = peak_memory(server) - without_archiver
     print(f"extra memory: {extra} bytes")
     assert extra < 32_000_000

@@ -150,6 +150,7 @@ def test_a_write_stays_in_the_session_if_the_request_goes_wrong(site, faulty, ro
 
 
 def test_express_handles_streamed_and_abandoned_responses(tmp_path):
+    tools.require("node")
     with Site(tmp_path, "node") as site:
         faulty = site.start().web(site.slow_node, has_test_routes=True)
         with socket.create_connection(("127.0.0.1", faulty)) as abandoned:

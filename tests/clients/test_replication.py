@@ -227,6 +227,7 @@ def test_a_value_of_100_mib_arrives(cluster):
     leader, follower = cluster(2)
     value = random.Random(5).randbytes(1 << 20) * 100
     client = leader.one()
+    client.config_set("ack-timeout", 60_000)
     client.set("big", value)
     client.setrange("big", 50 << 20, "in the middle")
     client.append("big", "end")
