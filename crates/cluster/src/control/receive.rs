@@ -74,7 +74,11 @@ impl Control {
         let lost = self.synced_indexes.regressed_from(from, synced);
         let is_for_this_member = cluster == self.state.cluster && to == Some(self.own.node);
         match message {
-            Message::Join(_) if lost.is_some() => self.refuse_old_copy(address, lost, out),
+            // Only the Raft leader refuses an old copy, because another node's state may be stale.
+            // The others redirect it, since it may not know the leader.
+            Message::Join(_) if let Some(had) = lost.filter(|_| self.controller.is_some()) => {
+                self.send_to(address, Message::JoinRefused(JoinRefused::OldCopy(had)), out);
+            }
             // The senders of the following messages may belong to another cluster.
             Message::Join(join) => self.on_join(now_ms, from, Some(address), join, out),
             Message::Limit(limit) => {

@@ -155,19 +155,6 @@ impl Control {
         }
     }
 
-    /// Refuses the join of a member that was restored from an old copy. Only the Raft leader does,
-    /// because another node's state may be stale.
-    pub(super) fn refuse_old_copy(
-        &mut self,
-        address: &PeerAddress,
-        had: Option<Index>,
-        out: &mut Vec<Action>,
-    ) {
-        if let Some(had) = had.filter(|_| self.controller.is_some()) {
-            self.send_to(address, Message::JoinRefused(JoinRefused::OldCopy(had)), out);
-        }
-    }
-
     /// Follows a redirect to the Raft leader.
     pub(super) fn on_redirect(&mut self, now_ms: u64, there: PeerAddress) {
         if self.registration_ms().is_some() {
