@@ -202,9 +202,9 @@ def test_half_a_million_objects_cost_the_archiver_little_memory_and_no_listing(b
     server.terminate()
     server.options |= archiving("s3://backups/old")
     server.restart()
+    # The first start lists the node's own stream, and the pruning does so again after the base backup.
+    until(lambda: bucket.listed >= 2 * len(segments), "both listings", seconds=240)
     archived(server)
-    # The pruning follows the first base backup, so it can still be running.
-    until(lambda: bucket.listed >= 2 * len(segments), "both listings of the node's own stream", seconds=120)
     extra = peak_memory(server) - without_archiver
     print(f"extra memory: {extra} bytes")
     assert extra < 32_000_000

@@ -228,12 +228,12 @@ fn about_member(group: &Group, member: &Member, found: &mut Found) {
         }
         (Some(why), None) if !member.leads && !member.address.is_empty() => {
             let text = format!("node {name} at {} is unreachable: {why}", member.address);
-            found.add(
-                Kind::NodeDown,
-                Health::Degraded,
-                text,
-                "is it running, and can it be reached from here?",
-            );
+            // A Raft leader that was elected after the node failed has no time of last contact.
+            let advice = match member.gossip.as_deref() {
+                Some("down") => group.advice_on_absent(member),
+                _ => "is it running, and can it be reached from here?".into(),
+            };
+            found.add(Kind::NodeDown, Health::Degraded, text, advice);
         }
         _ => {}
     }
