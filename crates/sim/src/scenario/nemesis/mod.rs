@@ -14,7 +14,7 @@ use super::cluster::Cluster;
 use super::plan::Focus;
 use crate::world::{Host, MS, Micros, NEVER};
 #[cfg(test)]
-pub(super) use network::{isolate_until, partition_until};
+pub(super) use network::{isolate_until, partition_until, strand_until};
 
 /// A fault that waits for a log message.
 #[derive(Clone, Copy, Debug)]

@@ -82,13 +82,10 @@ impl Nemesis {
     /// Cuts a leader's replication links, and later kills it. Slots can still move to it meanwhile.
     pub(super) fn strand_leader(&mut self, cluster: &mut Cluster, leader: Host) {
         let killed_at = cluster.world.now + cluster.world.rng.within(500..2_500) * MS;
-        let (until, shard_of) = (killed_at + 1_500 * MS, cluster.shard_of.clone());
-        let name = block(cluster, Traffic::Data, until, "stranded leaders", |from, to| {
-            from == leader && shard_of.get(to) == Some(&shard_of[leader])
-        });
+        let until = killed_at + 1_500 * MS;
+        strand_until(cluster, leader, until);
         self.quiet_at = self.quiet_at.max(until);
         self.delay(killed_at, Delayed::Kill(leader));
-        cluster.note(name, leader);
     }
 
     pub(super) fn isolate(&mut self, cluster: &mut Cluster, host: Host) {
@@ -102,6 +99,14 @@ pub(in crate::scenario) fn isolate_until(cluster: &mut Cluster, host: Host, unti
         from == host || to == host
     });
     cluster.note(name, host);
+}
+
+/// Keeps a leader's records from its followers.
+pub(in crate::scenario) fn strand_until(cluster: &mut Cluster, leader: Host, until: Micros) {
+    let name = block(cluster, Traffic::Data, until, "stranded leaders", |from, to| {
+        from == leader && cluster.shard_of.get(to) == Some(&cluster.shard_of[leader])
+    });
+    cluster.note(name, leader);
 }
 
 /// Cuts the machines of `side` off from the others.

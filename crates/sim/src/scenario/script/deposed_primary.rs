@@ -78,6 +78,36 @@ fn detects_a_deposed_primary_that_overwrites_a_lock() {
     lock_on_both_primaries(Some(Defect::DeposedWriteWins));
 }
 
+/// The old primary returns while its client still waits, and the replicas acknowledge its write.
+fn return_before_the_timeout(defect: Option<Defect>) {
+    let (mut script, [old, new, _]) = Script::with_leased_primary(defect);
+    script.isolate(old, 3_500);
+    let now = script.cluster.world.now;
+    let attempt = script.cluster.checker.races.begin(now, old, Action::SetIfAbsent("a".into()));
+    let mut waiting = script.send(old, &format!("SETNX {LOCK} a"));
+    script.wait(1_000, |it| it.has_key(old, LOCK));
+    script.run(2_000);
+    script.use_lock(new, Action::SetIfAbsent("b".into()), &format!("SETNX {LOCK} b"));
+    let reply = script.reply(15_000, &mut waiting);
+    if reply == "Integer(1)" {
+        script.cluster.checker.races.on_answered(script.cluster.world.now, attempt, true);
+    }
+    script.run(3_000);
+    script.assert_no_violation();
+    assert!(reply.starts_with("UNKNOWN"), "{reply}");
+}
+
+#[test]
+fn a_deposed_primary_grants_no_lock_when_it_returns() {
+    return_before_the_timeout(None);
+}
+
+#[test]
+#[should_panic(expected = "P17")]
+fn detects_an_unfenced_primary() {
+    return_before_the_timeout(Some(Defect::UnfencedPrimary));
+}
+
 fn repeat_on_the_successor(defect: Option<Defect>) {
     let (mut script, [old, new, _]) = Script::with_leased_primary(defect);
     let once = format!("ONCE id RPUSH {LEDGER} id");
