@@ -61,3 +61,14 @@ fn a_full_disk_does_not_excuse_another_failure() {
     cluster.on_exit(1, &Exit::Failed("a record is malformed".to_owned()));
     assert!(cluster.checker.violation().is_some());
 }
+
+#[test]
+fn only_a_full_disk_excuses_a_log_without_space() {
+    let error = trefoil_log::WriteError::NoSpace { file: "spare.log".to_owned(), bytes: 1 };
+    for capacity in [Some(0), None] {
+        let mut cluster = Script::new(1).cluster;
+        cluster.world.machines[1].plan_disk(|faults| faults.capacity_bytes = capacity);
+        cluster.on_exit(1, &Exit::Failed(error.to_string()));
+        assert_eq!(cluster.checker.violation().is_none(), capacity.is_some());
+    }
+}
