@@ -32,7 +32,7 @@ pub enum StartError {
     #[error(transparent)]
     Log(#[from] RecoverError),
     /// The log can't be written.
-    #[error("the log was read but cannot be opened for writing: {0}")]
+    #[error("the log was read but cannot be opened for writing")]
     Write(#[from] WriteError),
     /// The directory can't be read.
     #[error("the data directory can't be read: {0}")]
