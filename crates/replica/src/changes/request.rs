@@ -51,6 +51,8 @@ pub struct Reading<'r> {
     pub may_read: &'r dyn Fn(&[u8]) -> bool,
     /// Pauses briefly for a commit or the exclusive gate. It returns false to give up.
     pub wait: &'r mut dyn FnMut() -> bool,
+    /// Whether the batch should end now, so that a slow node still replies before a timeout.
+    pub is_late: &'r dyn Fn() -> bool,
     /// Unix milliseconds.
     pub now_ms: u64,
 }

@@ -20,6 +20,8 @@ use crate::node_client::NodeClient;
 /// The longest wait of one fetch for commits and the exclusive gate.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 const WAIT_POLL: Duration = Duration::from_micros(200);
+/// A fetch stops reading after this long. With its waits, it must end within `LINK_TIMEOUT`.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 const LINK_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that failed is left alone for ten times as long as the failure took, within these limits.
 /// The other nodes' changes then flow most of the time.
@@ -61,14 +63,18 @@ impl ClusterLogs {
     }
 
     fn fetch_here(&mut self, request: &Request) -> Result<Fetched, FeedError> {
-        let mut waited = Duration::ZERO;
+        let (begun, mut waited) = (Instant::now(), Duration::ZERO);
+        let is_late = &|| begun.elapsed() >= BATCH_TIMEOUT;
         let wait = &mut || {
+            // On a busy machine, a sleep takes much longer than requested.
+            let before = Instant::now();
             thread::sleep(WAIT_POLL);
-            waited += WAIT_POLL;
+            waited += before.elapsed();
             waited < WAIT_TIMEOUT
         };
         let may_read = &self.login.readable_by("changes|read");
-        self.local.fetch(&self.node, request, &mut Reading { may_read, wait, now_ms: wall_ms() })
+        let reading = &mut Reading { may_read, wait, is_late, now_ms: wall_ms() };
+        self.local.fetch(&self.node, request, reading)
     }
 
     fn call(&mut self, to: NodeId, request: &Request) -> io::Result<Value> {

@@ -44,7 +44,8 @@ impl Fetch<'_, '_> {
             extent += copy.keys.iter().map(|(.., value)| value.extent()).sum::<u64>();
             copies.push(copy);
             // An element stands for up to 256 bytes.
-            if count >= self.query.count || extent >= self.query.bytes as u64 / 64 {
+            let is_full = count >= self.query.count || extent >= self.query.bytes as u64 / 64;
+            if is_full || (self.reading.is_late)() {
                 break;
             }
         }

@@ -192,7 +192,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
             || self.scanned_bytes >= SCANNED_BYTES_MAX
     }
 
-    /// Reads the committed records up to `end`, or fewer if `may_pause` and the batch is full.
+    /// Reads the committed records up to `end`, or fewer if `may_pause` and the batch is full or late.
     fn read<D: Disk>(
         &mut self,
         records: &mut Records<D>,
@@ -221,6 +221,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
             (self.lsn, self.part.time_ms) = (stamp.lsn, stamp.hlc.millis());
             self.next_tx = Some((stamp.lsn, origin));
             self.on_record(effects)?;
+            if may_pause && (self.reading.is_late)() {
+                break;
+            }
         }
         Ok(())
     }

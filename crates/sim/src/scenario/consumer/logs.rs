@@ -8,17 +8,23 @@ use trefoil_replica::changes::{FeedError, Fetched, LogReader, Reading, Request};
 use crate::world::{Host, Thread, World};
 
 /// The logs that one node can reach.
-pub(super) struct ReachableLogs<'w> {
+pub(in crate::scenario) struct ReachableLogs<'w> {
     world: &'w World,
     host: Host,
+    /// Every fetch is out of time from its start.
+    is_slow: bool,
     /// The nodes that have answered a request, and those that have refused one with GAP.
     pub(super) sources: Vec<Host>,
     pub(super) gaps: Vec<(Host, String)>,
 }
 
 impl<'w> ReachableLogs<'w> {
-    pub(super) fn of(world: &'w World, host: Host) -> ReachableLogs<'w> {
-        ReachableLogs { world, host, sources: Vec::new(), gaps: Vec::new() }
+    pub(in crate::scenario) fn of(
+        world: &'w World,
+        host: Host,
+        is_slow: bool,
+    ) -> ReachableLogs<'w> {
+        ReachableLogs { world, host, is_slow, sources: Vec::new(), gaps: Vec::new() }
     }
 }
 
@@ -45,7 +51,8 @@ impl Logs for ReachableLogs<'_> {
         let machine = &world.machines[host];
         let request = Request::decode(&request.encode()).expect("a request is valid");
         let now_ms = machine.clock.wall_ms(world.now);
-        let reading = &mut Reading { may_read: &|_| true, wait: &mut || false, now_ms };
+        let is_late = &|| self.is_slow;
+        let reading = &mut Reading { may_read: &|_| true, wait: &mut || false, is_late, now_ms };
         // The reader ends with the request, so it retains no log.
         let fetch = || LogReader::new(machine.disk.clone()).fetch(node, &request, reading);
         let result = machine.clock.during(world.now, fetch);

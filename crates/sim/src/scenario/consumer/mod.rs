@@ -16,12 +16,15 @@ use super::plan::Plan;
 use crate::invariants::{Mirror, client_keys, group_of};
 use crate::rng::Rng;
 use crate::world::{Host, MS, Micros, SECOND};
-use logs::{ReachableLogs, responsive};
+pub(super) use logs::ReachableLogs;
+use logs::responsive;
 
 /// After this long in a healed cluster, the consumer concludes that TRYAGAIN will not end.
 const STUCK_AFTER: Micros = 3 * SECOND;
 /// The most reads of one attempt to catch up.
 const CATCH_UP_READS: usize = 20;
+/// Reads with this count meet nodes that run out of time.
+const SLOW_COUNT: usize = 2;
 
 pub(super) struct Consumer {
     number: usize,
@@ -77,7 +80,7 @@ impl Consumer {
         if self.rng.one_in(self.reads_per_node) {
             self.host = self.rng.below(cluster.plan.nodes as u64) as Host;
         }
-        let count = self.rng.one_of([1, 2, 5, 20, 100]);
+        let count = self.rng.one_of([1, SLOW_COUNT, 5, 20, 100]);
         match self.read(cluster, count) {
             Some(sources) if self.rng.one_in(3) => _ = self.compare(cluster, &sources),
             Some(_) => {}
@@ -118,7 +121,7 @@ impl Consumer {
         let (world, host) = (&cluster.world, self.host);
         let node = responsive(world, host)
             .filter(|node| node.feature_level.allows(FeatureLevel::SUPPORTED))?;
-        let mut logs = ReachableLogs::of(world, host);
+        let mut logs = ReachableLogs::of(world, host, count == SLOW_COUNT);
         let result = world.machines[host].clock.during(world.now, || {
             let mut cursor = match &self.cursor {
                 Some(it) => Cursor::decode(it.encode().as_bytes()).expect("a cursor is valid"),

@@ -1,12 +1,14 @@
-//! The changes feed on a witness, and when the source of a migration loses the end of its log.
+//! The changes feed on a witness, on a slow node, and when the source of a migration loses the end of its log.
 
 use trefoil_clock::ShardId;
+use trefoil_replica::changes::Query;
+use trefoil_replica::changes::feed::{self, Start};
 use trefoil_store::slot::slot_of;
 
 use super::Script;
 use crate::invariants::client_keys;
 use crate::scenario::Topology;
-use crate::scenario::consumer::Consumer;
+use crate::scenario::consumer::{Consumer, ReachableLogs};
 use crate::world::SECOND;
 
 /// Moves slots away from a leader whose followers miss its last writes, and then kills it. A consumer that has not read
@@ -69,4 +71,31 @@ fn a_witness_does_not_reject_a_cursor_as_foreign() {
     let error = consumer.read_from(&mut script.cluster, 2);
     assert_eq!(script.cluster.checker.violation(), None);
     assert!(error.is_some_and(|error| error.is_transient()), "{error:?}");
+}
+
+#[test]
+fn a_node_that_is_out_of_time_sends_every_change_in_short_batches() {
+    let mut script = Script::new(1);
+    for key in ["a", "b", "c"] {
+        assert_eq!(script.call(0, &format!("SET {key} value")), "OK");
+    }
+    let world = &script.cluster.world;
+    let node = world.machines[0].node().expect("it runs");
+    let batch_sizes = |start, is_slow| {
+        let logs = &mut ReachableLogs::of(world, 0, is_slow);
+        let (mut cursor, mut sizes) = (feed::start(node, logs, start).unwrap(), Vec::new());
+        loop {
+            let batch = feed::read(node, logs, &mut cursor, &Query::default()).unwrap();
+            sizes.extend((batch.count > 0).then_some(batch.count));
+            if !batch.has_more {
+                return sizes;
+            }
+        }
+    };
+    world.machines[0].clock.during(world.now, || {
+        for start in [Start::Beginning, Start::Snapshot] {
+            assert_eq!(batch_sizes(start, false), [3]);
+            assert_eq!(batch_sizes(start, true), [1, 1, 1]);
+        }
+    });
 }
