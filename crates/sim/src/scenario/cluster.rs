@@ -195,14 +195,15 @@ impl Cluster {
         let has_failed_sync =
             machine.disk_faults.fail_sync.is_some_and(|at| at <= machine.disk.syncs_done());
         let disk_full = io::Error::from(io::ErrorKind::StorageFull).to_string();
-        let is_full = machine.disk_faults.capacity_bytes.is_some();
+        // A log without space may fail a start or a shutdown, but a serving node must go on.
+        let may_lack_space = machine.disk_faults.capacity_bytes.is_some() && !machine.is_serving();
         match exit {
             _ if has_failed_sync => self.power_off(host),
             Exit::Stopped => self.kill(host),
             Exit::Failed(_) if machine.is_cut_off() => self.kill(host),
             Exit::Failed(error)
                 if error.contains(&disk_full)
-                    || (is_full && error.contains("the disk is full")) =>
+                    || (may_lack_space && error.contains("the disk is full")) =>
             {
                 self.note("exits on a full disk", host);
                 self.kill(host);

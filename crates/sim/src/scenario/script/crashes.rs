@@ -63,12 +63,15 @@ fn a_full_disk_does_not_excuse_another_failure() {
 }
 
 #[test]
-fn only_a_full_disk_excuses_a_log_without_space() {
+fn a_log_without_space_is_excused_only_on_a_full_disk_and_never_while_serving() {
     let error = trefoil_log::WriteError::NoSpace { file: "spare.log".to_owned(), bytes: 1 };
-    for capacity in [Some(0), None] {
+    for (capacity, is_serving) in [(Some(0), false), (Some(0), true), (None, false)] {
         let mut cluster = Script::new(1).cluster;
+        if !is_serving {
+            cluster.kill(1);
+        }
         cluster.world.machines[1].plan_disk(|faults| faults.capacity_bytes = capacity);
         cluster.on_exit(1, &Exit::Failed(error.to_string()));
-        assert_eq!(cluster.checker.violation().is_none(), capacity.is_some());
+        assert_eq!(cluster.checker.violation().is_none(), capacity.is_some() && !is_serving);
     }
 }
