@@ -218,7 +218,7 @@ detects! {
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 2, ["P2", "P3:"];
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
     detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 195, ["P3/P4"];
-    detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 2, ["state is history"];
+    detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 74, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 5, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
     detects_a_forgotten_session: Manual, SessionForgotten, 41, ["P7"];
@@ -237,7 +237,7 @@ detects! {
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 19, ["P3/P4", "P9"];
     detects_an_election_that_ignores_zones: Zones, ZonesCounted, 28, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
-    detects_an_unsynced_vote: Managed, VoteNotSynced, 2, ["control log", "agreement"];
+    detects_an_unsynced_vote: Managed, VoteNotSynced, 4, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 4, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 170, ["P5: max-loss"];
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 8, ["honest errors"];
