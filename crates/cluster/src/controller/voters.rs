@@ -132,7 +132,14 @@ impl Controller {
 
     /// Demotes a voter that is barred or surplus.
     pub(super) fn fewer_voters(&self, input: &ControllerInput<'_>) -> Option<Config> {
-        let is_spare = |node: &NodeId| *node != self.own && self.has_majority_without(input, *node);
+        // A voter that has just died still counts as alive, but misses the latest entries. A change
+        // that needs its vote could be neither committed nor withdrawn.
+        let is_current =
+            |row: &ProgressRow| input.has_responded(row) && row.matched >= input.committed;
+        let can_vote = |voter| voter == self.own || input.row(voter).is_some_and(is_current);
+        let is_spare = |node: &NodeId| {
+            *node != self.own && without(input.config, *node).quorum().is_met(can_vote)
+        };
         let spares = || input.config.voters.iter().copied().filter(is_spare);
         if let Some(node) = spares().find(|node| input.state.barred.contains(node)) {
             return Some(without(input.config, node));

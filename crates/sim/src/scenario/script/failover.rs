@@ -156,3 +156,21 @@ fn a_node_that_has_emptied_its_log_for_a_full_sync_is_not_elected() {
     assert_eq!(script.wait_for_successor(3_000, 0), 1);
     assert_eq!(script.call(1, "GET k"), "kept");
 }
+
+#[test]
+fn a_demotion_does_not_rely_on_a_voter_that_has_just_died() {
+    // Demotions are decided every 500 ms.
+    for offset_ms in [0, 125, 250, 375] {
+        let mut script = Script::new(1);
+        let (raft_leader, other) = script.followers();
+        script.run(offset_ms);
+        script.kill(0);
+        let _request =
+            script.send(raft_leader, &format!("CLUSTER DEMOTE-VOTER {}", script.id(other)));
+        script.run(5_000);
+        let view = script.cluster.checker.agreed.newest().expect("the cluster has formed");
+        assert!(view.state.is_barred(script.id(other)));
+        assert_eq!(script.call(raft_leader, "KEYSPACE ALTER default failover-timeout 3000"), "OK");
+        assert_eq!(script.call(raft_leader, "SET k v"), "OK");
+    }
+}
