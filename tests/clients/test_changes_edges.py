@@ -66,7 +66,10 @@ def test_a_repair_reaches_the_readers_of_the_damaged_replica(tmp_path):
         world.origin.ask("SET", "string", "GOOD")
         corrupt(world, world.entry, {"GOOD": "EVIL"})
         feed = Feed(world.entry, "SNAPSHOT")
-        assert [event["value"] for event in feed.read()] == [b"EVIL"]
+        events = feed.read()
+        while feed.in_snapshot:
+            events += feed.read()
+        assert [event["value"] for event in events] == [b"EVIL"]
         code, output = repair(world.origin)
         assert code == 0, output
         world.entry.ask("SET", "end", 1)

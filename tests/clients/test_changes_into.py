@@ -136,8 +136,13 @@ def test_slots_do_not_feed_each_other(node):
         assert [it["key"] for it in caught_up(client)] == ["out", *(f"k:{at}" for at in range(2_000))]
         caught_up(other_db, "short")
     assert (other_db.xlen("short"), slot(one, "t")["maxlen"]) == (3, 3)
-    events = one.client().execute_command("CHANGES", "READ", start, "MATCH", "[os]*", "COUNT", 100_000)[1]
-    assert {(it["db"], it["key"]) for it in map(pairs, events)} == {(1, "out"), (0, "out"), (1, "short")}
+    client.set("stop", 1)
+    reader, events = one.client(), []
+    while not any(it["key"] == "stop" for it in events):
+        start, batch, _ = reader.execute_command("CHANGES", "READ", start, "MATCH", "[os]*", "BLOCK", 20_000)
+        assert batch
+        events += map(pairs, batch)
+    assert {(it["db"], it["key"]) for it in events} == {(1, "out"), (0, "out"), (1, "short"), (0, "stop")}
 
 
 def test_the_slot_continues_after_a_flush_or_swap(node):
