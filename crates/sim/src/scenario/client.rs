@@ -346,3 +346,38 @@ impl Client {
         checker.on_read(Read { host, key, fresh_as_of, ended_at, is_bounded, guarantee, elements });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+    use crate::scenario::cluster::Cluster;
+    use crate::world::Keep;
+
+    #[test]
+    fn an_unknown_outcome_is_excused_only_for_a_script_with_quorums() {
+        for (level, is_script, is_excused) in [
+            (Level::Quorum, true, true),
+            (Level::Quorum, false, false),
+            (Level::Eventual, true, false),
+        ] {
+            let mut rng = Rng::new(1);
+            let plan = Plan::draw(Topology::Regions, &mut rng);
+            let Cluster { plan, mut world, mut checker, .. } =
+                Cluster::new(plan, World::new(rng, Keep::Hash));
+            let connection = Some(Connection::open(&world.network, 1, 0));
+            let sent_at = 60 * SECOND;
+            let mut client =
+                Client { level, connection, sent_at, ..Client::new(0, &mut world, &plan) };
+            let id = checker.history.begin_write(vec![0]);
+            let request = Request::Append { id, keys: vec![0], is_script };
+            client.on_error(
+                &mut world,
+                &mut checker,
+                &request,
+                "UNKNOWN a forwarded command was cut off",
+            );
+            assert_eq!(checker.violation().map(|it| &it[..3]), (!is_excused).then_some("P19"));
+        }
+    }
+}
