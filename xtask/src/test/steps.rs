@@ -279,6 +279,8 @@ pub(super) fn shuttle(env: &[(&str, &str)]) -> Result<Tally> {
 fn shuttle_tests(package: &str) -> Result<Command> {
     let mut build = cargo(&["rustc", "--locked", "-p", package, "--lib", "--profile=test"]);
     build.args(["--message-format=json-render-diagnostics", "--", "--cfg", "shuttle"]);
+    // These builds run on one core, and optimizing takes longer than the tests.
+    build.arg("-Copt-level=0");
     let executable = workspace::output_of(&mut build)?.lines().find_map(|line| {
         let message: serde_json::Value = serde_json::from_str(line).ok()?;
         message["executable"].as_str().map(PathBuf::from)
