@@ -37,6 +37,8 @@ pub use sabotage::Defect;
 const START_MS: u64 = 1_000_000;
 /// Rounds within which all have to agree once everything is well: many states may have to go around by then.
 const ROUNDS_MAX: u64 = 6_000;
+/// The same with a planted defect, where several runs use up all rounds.
+const DEFECT_ROUNDS_MAX: u64 = 1_000;
 const ROUND_MS: u64 = 60;
 /// So much clocks differ that nobody looks after, milliseconds.
 const BAD_CLOCK_MS: u64 = 8_000;
@@ -512,7 +514,8 @@ impl World {
             self.go_on_changing()?;
         }
         self.links.iter_mut().for_each(|link| link.sever(0));
-        for _ in 0..ROUNDS_MAX {
+        let rounds = if self.defect == Defect::None { ROUNDS_MAX } else { DEFECT_ROUNDS_MAX };
+        for _ in 0..rounds {
             self.pass(ROUND_MS);
             self.go_round(3_000)?;
             self.serve()?;
