@@ -6,10 +6,10 @@
 use trefoil_clock::NodeId;
 use trefoil_fuzz::fuzz_target;
 use trefoil_log::control::{
-    CONTROL_LOG, ControlLog, ControlLogError, ControlLogOptions, ControlRecord, Recovered,
-    decode_records, encode_records,
+    CONTROL_LOG, CONTROL_LOG_COPY, ControlLog, ControlLogError, ControlLogOptions, ControlRecord,
+    Mirrored, Recovered, decode_records, encode_records,
 };
-use trefoil_log::{Disk, DiskFile, FaultDisk, write_all_at};
+use trefoil_log::{Disk, DiskFile, FaultDisk, mirror, replace_small_file, write_all_at};
 
 const NODE: NodeId = NodeId(1);
 const OPTIONS: ControlLogOptions = ControlLogOptions { rewrite_bytes: 512, preallocate_bytes: 256 };
@@ -63,9 +63,23 @@ fn good() -> (Vec<u8>, usize) {
     (disk.contents(CONTROL_LOG).expect("there"), used)
 }
 
+/// Restores the bytes as a log beside a good copy, and parses them as the name of a copy.
+fn beside_copy(bytes: &[u8]) {
+    let name = String::from_utf8_lossy(bytes);
+    assert!(name.starts_with(mirror::original(&name)));
+    let disk = FaultDisk::new();
+    replace_small_file(&disk, CONTROL_LOG, bytes).expect("written");
+    replace_small_file(&disk, CONTROL_LOG_COPY, &good().0).expect("written");
+    if Mirrored(disk.clone()).restore(NODE).is_ok() {
+        assert_eq!(disk.contents(CONTROL_LOG), disk.contents(CONTROL_LOG_COPY));
+        open(&disk).expect("a restored log opens");
+    }
+}
+
 fuzz_target!(|data: &[u8]| {
     as_records(data);
     as_file(data);
+    beside_copy(data);
     let (mut bytes, used) = good();
     as_file(&[&bytes[..used], data].concat());
     for change in data.chunks_exact(3) {
@@ -73,4 +87,5 @@ fuzz_target!(|data: &[u8]| {
         bytes[at] ^= change[2];
     }
     as_file(&bytes);
+    beside_copy(&bytes);
 });

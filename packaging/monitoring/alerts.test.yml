@@ -443,3 +443,65 @@ tests:
               summary: Node a has archived writes that may have been acknowledged.
               action: Run `trefoil diverged list` against the node, then apply or drop each archive.
       - { eval_time: 70m, alertname: TrefoilDivergedWrites, exp_alerts: [] }
+
+  - name: TrefoilDataMismatch
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a",cause="data-mismatch"}
+        values: 0 1 0
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilDataMismatch, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilDataMismatch
+        exp_alerts:
+          - exp_labels: { instance: a, cause: data-mismatch, severity: critical }
+            exp_annotations:
+              summary: Node a has found replicas with the same writes but different data.
+              action: Run `trefoil repair --dry-run` to list the differences, then `trefoil repair`.
+      - { eval_time: 2m, alertname: TrefoilDataMismatch, exp_alerts: [] }
+
+  - name: TrefoilDamagedFile
+    interval: 1m
+    input_series:
+      - series: trefoil_scrub_faults{instance="a",check="files"}
+        values: 0 1 0x70
+      - series: trefoil_scrub_faults_found_total{instance="b",check="files"}
+        values: 0 1x71
+      - series: trefoil_scrub_faults_found_total{instance="c",check="files"}
+        values: _ 1x71
+      - series: trefoil_start_time_seconds{instance="c"}
+        values: _ 0x71
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilDamagedFile, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilDamagedFile
+        exp_alerts:
+          - exp_labels: { instance: a, check: files, severity: warning }
+            exp_annotations:
+              summary: Node a has a damaged file, or has found one in the last hour.
+              action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+          - exp_labels: { instance: b, check: files, severity: warning }
+            exp_annotations:
+              summary: Node b has a damaged file, or has found one in the last hour.
+              action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+          - exp_labels: { instance: c, check: files, severity: warning }
+            exp_annotations:
+              summary: Node c has a damaged file, or has found one in the last hour.
+              action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+      - { eval_time: 70m, alertname: TrefoilDamagedFile, exp_alerts: [] }
+
+  - name: TrefoilScrubOverdue
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a",cause="scrub-overdue"}
+        values: 0 1 0
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilScrubOverdue, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilScrubOverdue
+        exp_alerts:
+          - exp_labels: { instance: a, cause: scrub-overdue, severity: warning }
+            exp_annotations:
+              summary: Node a has not verified its files or data for over twice scrub-interval.
+              action: Run `trefoil scrub` to see what it cannot check, or raise `scrub-bandwidth`.
+      - { eval_time: 2m, alertname: TrefoilScrubOverdue, exp_alerts: [] }

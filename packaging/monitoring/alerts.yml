@@ -173,7 +173,7 @@ groups:
           action: Read `/readyz` on the node for the reason.
 
       - alert: TrefoilNeedsAttention
-        expr: trefoil_problem{severity="degraded"} == 1
+        expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch"} == 1
         for: 1m
         labels:
           severity: warning
@@ -217,3 +217,31 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has archived writes that may have been acknowledged.
           action: Run `trefoil diverged list` against the node, then apply or drop each archive.
+
+      - alert: TrefoilDataMismatch
+        expr: trefoil_problem{cause="data-mismatch"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} has found replicas with the same writes but different data.
+          action: Run `trefoil repair --dry-run` to list the differences, then `trefoil repair`.
+
+      # Most files are repaired between two scrapes, or before the first one.
+      - alert: TrefoilDamagedFile
+        expr: |
+          trefoil_scrub_faults{check="files"} > 0
+          or increase(trefoil_scrub_faults_found_total{check="files"}[1h]) > 0
+          or (trefoil_scrub_faults_found_total{check="files"} > 0 and ignoring (check) time() - trefoil_start_time_seconds < 3600)
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has a damaged file, or has found one in the last hour.
+          action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+
+      - alert: TrefoilScrubOverdue
+        expr: trefoil_problem{cause="scrub-overdue"} == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has not verified its files or data for over twice scrub-interval.
+          action: Run `trefoil scrub` to see what it cannot check, or raise `scrub-bandwidth`.

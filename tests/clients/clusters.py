@@ -117,6 +117,11 @@ class Node(Server):
     def says(self, text):
         return text in self.log.read_text(errors="replace")
 
+    def remove_copy(self, name: str) -> None:
+        """Makes the next start take a small file as it is."""
+        for path in self.data.glob(f"{name}.copy*"):
+            path.unlink()
+
     def files(self, prefix=""):
         return sorted(path.name for path in self.data.iterdir() if path.name.startswith(prefix))
 

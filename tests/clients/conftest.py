@@ -8,7 +8,7 @@ Fixtures:
 * `server` is one server with default options for all tests of a file.
 * `client` is an empty `server` seen through redis-py, once in RESP2 and once in RESP3.
 
-A panic or an unexpected exit of any server fails the test (crashes.py), and clients do not retry.
+A panic, an unexpected exit or a data mismatch of any server fails the test (crashes.py), and clients do not retry.
 """
 
 import collections
@@ -202,6 +202,7 @@ def client(server, protocol):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "trefoil: of Trefoil's own, Valkey has no equal")
+    config.addinivalue_line("markers", "data_mismatch: makes replicas differ on purpose")
     # Makes xdist hand out files in the order of collection, not by their number of tests.
     config.option.loadscopereorder = False
     config.stash[CRASH_LOG] = crashes.CrashLog()
@@ -213,8 +214,8 @@ def pytest_runtest_call(item):
     try:
         return (yield)
     finally:
-        if reports := item.config.stash[CRASH_LOG].new_reports():
-            pytest.fail(f"a server crashed:\n{reports}")
+        if reports := item.config.stash[CRASH_LOG].new_reports(bool(item.get_closest_marker("data_mismatch"))):
+            pytest.fail(f"a server crashed or found that replicas differ:\n{reports}")
 
 
 pytest_runtest_teardown = pytest_runtest_call

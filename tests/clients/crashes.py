@@ -3,6 +3,9 @@
 `subprocess.Popen` is replaced, so a test has nothing to register. A server's exit is expected if the test signals it
 while it runs, or waits for it. A panic or a fatal signal such as SIGSEGV is never expected.
 
+Nodes also scrub continuously, and report each line of their log that contains "data mismatch". Only a test with the
+marker `data_mismatch` may cause one.
+
 Reports go to the file that TEST_TREFOIL_CRASH_LOG names. The executable appends its own panics there, and a scenario
 that runs in another Python process appends what it sees.
 """
@@ -17,6 +20,8 @@ from pathlib import Path
 from typing import Any
 
 VARIABLE = "TEST_TREFOIL_CRASH_LOG"
+SCRUB_VARIABLE = "TEST_TREFOIL_SCRUB_INTERVAL"
+SCRUB_SECONDS = 5
 RUST_PANIC_STATUS = 101
 FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV, signal.SIGTRAP)
 CRASH_STATUSES = {RUST_PANIC_STATUS, *(-number for number in FATAL_SIGNALS)}
@@ -24,6 +29,7 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGKILL, signal.SIGTERM)
 # These run until they are stopped. A tool ends by itself, and its test checks the result.
 SERVING_COMMANDS = {"server", "proxy", "witness", "memcached"}
 PANIC = re.compile(r".*panicked at .*\n?.*")
+MISMATCH = re.compile(r"^process \d+: .*data mismatch.*\n", re.MULTILINE)
 QUOTED_LINES = 20
 
 _watched: set["WatchedProcess"] = set()
@@ -41,8 +47,9 @@ class WatchedProcess(subprocess.Popen):
         name = getattr(options.get("stderr"), "name", None)
         self.log = Path(name).absolute() if isinstance(name, str) and os.path.isfile(name) else None
         self.log_start = self.log_checked = self.log.stat().st_size if self.log else 0
-        if options.get("env") is not None and VARIABLE in os.environ:
-            options["env"] = {**options["env"], VARIABLE: os.environ[VARIABLE]}
+        if options.get("env") is not None:
+            inherited = {name: os.environ[name] for name in (VARIABLE, SCRUB_VARIABLE) if name in os.environ}
+            options["env"] = {**options["env"], **inherited}
         super().__init__(args, *more, **options)
         if runs_trefoil(self.words):
             _watched.add(self)
@@ -107,10 +114,12 @@ class CrashLog:
     def __init__(self) -> None:
         self.file = tempfile.NamedTemporaryFile(prefix="trefoil-crashes-", buffering=0)
         os.environ[VARIABLE] = self.file.name
+        os.environ.setdefault(SCRUB_VARIABLE, str(SCRUB_SECONDS))
 
-    def new_reports(self) -> str:
+    def new_reports(self, expects_mismatch: bool = False) -> str:
         check_processes()
-        return self.file.read().decode(errors="replace")
+        reports = self.file.read().decode(errors="replace")
+        return MISMATCH.sub("", reports) if expects_mismatch else reports
 
     def close(self) -> None:
         del os.environ[VARIABLE]

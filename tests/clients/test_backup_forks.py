@@ -406,7 +406,7 @@ def test_a_fork_of_one_shard_leaves_the_others_alone(tmp_path, store, sharded):
     archived(first, second)
     # The other shard's node would refuse a member whose control log has gone back too.
     assert second.terminate() == 0
-    for name in ("control.log", "node.generation"):
+    for name in second.files("control.log") + second.files("node.generation"):
         shutil.copy(second.data / name, second.folder / "snapshot")
     roll_back([second])
     write("-n")

@@ -146,6 +146,19 @@ def test_follow_survives_a_failover_and_acknowledges_on_a_signal(trio, tmp_path)
     assert changes(successor, "--slot", "pipe")[0] == []
 
 
+def test_follow_reports_that_it_continues_after_a_failed_acknowledgement(lone, tmp_path):
+    created = lone.ask("CHANGES", "SLOT", "CREATE", "pipe")
+    lone.ask("SET", "key", 1)
+    lone.ask("CONFIG", "SET", "min-replicas-to-write", 1)
+    output, errors = tmp_path / "output", tmp_path / "errors"
+    with background([binary(), "changes", "--follow", "--slot", "pipe", "-p", lone.port], output, errors):
+        until(lambda: "NOREPLICAS" in errors.read_text(), "a refused acknowledgement")
+        lone.ask("CONFIG", "SET", "min-replicas-to-write", 0)
+        until(lambda: slots(lone)["pipe"]["cursor"] != created, "an acknowledgement")
+        assert "continuing on" in errors.read_text()
+    assert keys_in(output) == ["key"]
+
+
 def test_follow_waits_for_its_only_node_to_restart(lone, tmp_path):
     output, errors = tmp_path / "output", tmp_path / "errors"
     lone.ask("SET", "old", 1)

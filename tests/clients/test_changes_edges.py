@@ -60,6 +60,7 @@ def test_a_lagging_follower_does_not_continue_a_snapshot_from_older_values(node)
     slow.close()
 
 
+@pytest.mark.data_mismatch
 def test_a_repair_reaches_the_readers_of_the_damaged_replica(tmp_path):
     with deploy("leaderless", tmp_path) as world:
         await_feed(*world.nodes)

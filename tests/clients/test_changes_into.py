@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
+from change_feeds import Feed
 from clusters import node, pairs, until
 from live_members import fleet, trefoil
 from raw_client import Client
@@ -127,7 +128,7 @@ def test_a_consumer_group_gets_each_change(node):
 def test_slots_do_not_feed_each_other(node):
     one = node()
     client, other_db = one.one(decode_responses=True), one.one(decode_responses=True, db=1)
-    start = client.execute_command("CHANGES", "READ", "$")[0]
+    feed = Feed(one)
     create(one, "INTO", "out")
     other_db.execute_command("CHANGES", "SLOT", "CREATE", "t", "INTO", "short", "MAXLEN", 3)
     other_db.set("out", "not the stream")
@@ -137,12 +138,8 @@ def test_slots_do_not_feed_each_other(node):
         caught_up(other_db, "short")
     assert (other_db.xlen("short"), slot(one, "t")["maxlen"]) == (3, 3)
     client.set("stop", 1)
-    reader, events = one.client(), []
-    while not any(it["key"] == "stop" for it in events):
-        start, batch, _ = reader.execute_command("CHANGES", "READ", start, "MATCH", "[os]*", "BLOCK", 20_000)
-        assert batch
-        events += map(pairs, batch)
-    assert {(it["db"], it["key"]) for it in events} == {(1, "out"), (0, "out"), (1, "short"), (0, "stop")}
+    events = feed.through(b"stop", "MATCH", "[os]*")
+    assert {(it["db"], it["key"]) for it in events} == {(1, b"out"), (0, b"out"), (1, b"short")}
 
 
 def test_the_slot_continues_after_a_flush_or_swap(node):

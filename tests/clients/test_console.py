@@ -202,6 +202,8 @@ def test_slots_of_the_changes_feed_are_listed_with_their_patterns_as_text(page, 
     node = world.add(changes_max_retained_log="1mb")
     visit(page, node)
     expect_health(page, "Healthy")
+    node.ask("REPLICATION", "SCRUB")
+    expect(page.locator("#scrub .state.good")).to_have_text("verified")
     expect(page.locator("#changes-slots")).to_be_hidden()
     until(lambda: node.ask("CHANGES", "SLOT", "CREATE", "search", "MATCH", HOSTILE_KEY), "a slot")
     expect(page.locator("#changes-slots .literal")).to_have_text(["search", HOSTILE_KEY])

@@ -8,6 +8,7 @@ import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import binary, free_port
+from live_members import refusal
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 from topologies import SIZES, Deployment, fingerprint, flags_of, unpack
 
@@ -75,17 +76,42 @@ def test_directories_of_release_0_1_0_refuse_wrong_flags_and_open_whole(tmp_path
     assert_opens_without_flags(deployment)
 
 
-def test_a_damaged_manifest_is_refused_and_can_be_rebuilt(tmp_path, cleanup):
+def test_a_damaged_manifest_without_a_copy_is_refused_and_can_be_rebuilt(tmp_path, cleanup):
     deployment = Deployment(tmp_path, "regions", static=True)
     cleanup(deployment.kill)
-    manifest = deployment.start()[0].data / "manifest"
+    first = deployment.start()[0]
+    manifest = first.data / "manifest"
     deployment.fill()
     deployment.stop()
+    first.remove_copy("manifest")
     manifest.write_text(manifest.read_text().replace("region us", "region eu"))
-    assert "`manifest` is damaged" in deployment.refusal(0, {})
+    assert "`manifest` is damaged" in deployment.refusal(0, {"on_corruption": "exit"})
     manifest.unlink()
     deployment.start()
     deployment.assert_whole()
+
+
+def test_a_lone_node_restores_its_small_files_and_keeps_its_data_without_a_control_log(node):
+    one = node()
+    one.ask("SET", "key", "value")
+    until(lambda: "feature-level 4" in (one.data / "manifest").read_text(), "the feature level")
+    one.kill()
+    identity = (one.data / "node.id").read_text()
+    names = ["node.id", "manifest", "node.generation", "log.boot", "replication.role", "control.log"]
+    for name in names:
+        (one.data / name).unlink()
+    one.start()
+    assert all(one.says(f"`{name}` was damaged, missing or outdated") for name in names)
+    assert (one.data / "node.id").read_text() == identity
+    one.kill()
+
+    for name in one.files("control.log"):
+        (one.data / name).write_text("damaged")
+    command = "rm -f control.log* node.generation*"
+    assert command in refusal(one.data)
+    subprocess.run(["sh", "-c", command], cwd=one.data, check=True)
+    one.start()
+    assert one.one().get("key") == b"value"
 
 
 @pytest.mark.parametrize("promoted", [False, True])
@@ -99,6 +125,7 @@ def test_a_single_leader_copy_of_a_region_opens_without_a_manifest(tmp_path, cle
         copy.lead()
     copy.terminate()
     (copy.data / "manifest").unlink()
+    copy.remove_copy("manifest")
     copy.start()
     until(lambda: copy.local().get("ready"), "the copied data")
     assert pairs(copy.ask("KEYSPACE", "INFO"))["mode"] == "single-leader"

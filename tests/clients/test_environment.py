@@ -8,6 +8,7 @@ import subprocess
 import pytest
 import redis
 from conftest import binary
+from crashes import SCRUB_VARIABLE
 from memcached_client import Text
 from ports import CLUSTER_PORT_OFFSETS, free_base_port, free_port
 from test_local_cluster import local_cluster
@@ -47,7 +48,9 @@ def connect(port, **options):
     return redis.Redis(port=port, decode_responses=True, socket_timeout=60, **options)
 
 
-def test_a_node_and_its_tools_need_no_flags(tmp_path):
+def test_a_node_and_its_tools_need_no_flags(tmp_path, monkeypatch):
+    # CONFIG REWRITE would save the interval of the tests.
+    monkeypatch.delenv(SCRUB_VARIABLE)
     config, password = tmp_path / "trefoil.conf", tmp_path / "password"
     config.write_text("timeout 100\nhz 11\nmaxclients 11\n")
     password.write_text("sesame\n")

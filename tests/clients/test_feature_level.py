@@ -15,6 +15,7 @@ import redis
 from clusters import Node, cluster, node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
 from live_members import fleet  # noqa: F401
+from member_checks import compare_members
 from peer_network import logs, node_id
 from peer_probe import crc32c, hello
 from test_peer_security import exchange
@@ -36,6 +37,7 @@ def reach_new_level(nodes):
 
 def set_manifest_head(one, *head):
     """Replaces the format version and the levels in a stopped node's manifest."""
+    one.remove_copy("manifest")
     path = one.data / "manifest"
     kept = [line for line in path.read_text().splitlines()[1:-1] if not line.startswith("feature-level ")]
     body = "\n".join([*head, *kept])
@@ -90,6 +92,8 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         for rule in ("-@json", "+json.get", "(~* +delex)", "+client|capa"):
             with pytest.raises(redis.ResponseError, match=r"'ACL rule for .*' needs feature level 3"):
                 others[0].ask("ACL", "SETUSER", "app", "+get", rule)
+        with pytest.raises(redis.ResponseError, match=r"'ACL rule for replication\|scrub' needs feature level 4"):
+            others[0].ask("ACL", "SETUSER", "app", "+json.get", "+replication|scrub")
         seen = status(others[0])
         assert (seen["upgrade"]["finished"], len(seen["upgrade"]["waiting-for"])) == (False, 1)
         (alert,) = [it for it in seen["alerts"] if it["kind"] == "versions"]
@@ -116,6 +120,7 @@ def test_removing_an_absent_member_lets_the_level_rise(fleet):
         one.start()
     assert_held_back(others)
     assert [row["node"] for row in waits_for(others[0])] == [node_id(absent)]
+    assert '"b": the comparison needs feature level 4' in compare_members(others[0])[0]["unverified"]
     until(lambda: others[0].ask("MEMBER", "REMOVE", "c", "FORCE"), "the removal")
     reach_new_level(others)
 

@@ -83,6 +83,15 @@ def test_a_crash_in_a_local_cluster_is_reported(request, tmp_path):
             cluster.terminate()
 
 
+@pytest.mark.trefoil
+@pytest.mark.parametrize("is_expected", [False, True])
+def test_a_mismatch_in_the_server_log_is_reported_unless_it_is_expected(request, start_server, tmp_path, is_expected):
+    # The server logs the path of its data directory.
+    start_server(data_dir=tmp_path / "data mismatch", logfile=tmp_path / "own.log").terminate()
+    assert "data mismatch" in (tmp_path / "own.log").read_text()
+    assert bool(request.config.stash[CRASH_LOG].new_reports(is_expected)) != is_expected
+
+
 def test_a_client_does_not_repeat_a_command_after_a_dropped_connection(server):
     with server.client(single_connection_client=True) as client:
         server.client().client_kill_filter(_id=client.client_id())

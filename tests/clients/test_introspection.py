@@ -222,6 +222,6 @@ def test_what_tools_set_is_accepted(client, name, value):
 
 @trefoil
 def test_what_is_not_there_is_refused_with_the_reason(client):
-    with pytest.raises(redis.ResponseError, match="active defragmentation is not supported"):
-        client.config_set("activedefrag", "yes")
-    assert client.config_set("activedefrag", "no") is True
+    with pytest.raises(redis.ResponseError, match="set the OOM score in the service manager"):
+        client.config_set("oom-score-adj", "yes")
+    assert client.config_set("oom-score-adj", "no") is True

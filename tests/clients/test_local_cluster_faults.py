@@ -63,10 +63,12 @@ def test_a_delay_holds_writes_back_and_ends_with_the_run(tmp_path):
     assert not (tmp_path / "data/control.sock").exists()
     with local_cluster(tmp_path, port, "--faults"):
         assert run("faults") == "no faults"
-        run("pause-replication", 1)
-        until(lambda: client(port).set("key", "held"), "a write")
-        assert client(port + 1).get("key") == "held"
-        assert local_value(port + 1, "key") == "late"
+        # The leader may have handed over while both nodes were stopping.
+        leader, follower = (port, port + 1) if role(port) == "master" else (port + 1, port)
+        run("pause-replication", follower)
+        until(lambda: client(leader).set("key", "held"), "a write")
+        assert client(follower).get("key") == "held"
+        assert local_value(follower, "key") == "late"
 
 
 def test_a_region_is_partitioned_as_a_whole(tmp_path):

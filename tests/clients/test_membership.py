@@ -191,6 +191,7 @@ def test_wrong_flags_and_commands_are_refused(fleet, tmp_path):
         with pytest.raises(redis.ResponseError, match=text):
             us.ask(*command.split())
     us.kill()
+    us.remove_copy("members")
     (us.data / "members").write_bytes(b"damaged")
     assert "`members` is damaged" in refusal(us.data)
     (us.data / "members").unlink()

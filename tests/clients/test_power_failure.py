@@ -24,6 +24,7 @@ def power_failure_after(node: Node) -> Iterator[None]:
     node.kill()
     shutil.rmtree(node.data)
     copy.rename(node.data)
+    node.remove_copy("log.boot")
     marker = node.data / "log.boot"
     marker.write_text(re.sub(r"^boot \S+", "boot earlier", marker.read_text()))
 

@@ -138,6 +138,7 @@ def test_it_presents_a_writable_server_and_is_no_member(sharded, proxy, shards):
     assert raw("CONFIG GET maxmemory-policy").endswith("allkeys-lru")
     for line in ("CONFIG SET maxmemory 1", "SAVE", "MONITOR", "REPLICAOF NO ONE", "SESSION ROUTING REDIRECT"):
         assert "is not available through a proxy" in raw(line), line
+    assert "is not available through a proxy" in raw("REPLICATION SCRUB")
     if shards > 1:
         assert raw("RENAME a b").startswith("-CROSSSLOT")
     assert len(group.ask("CLUSTER", "MEMBERS")) == len(group.nodes)

@@ -191,6 +191,14 @@ def test_daemonize_returns_when_ready_or_reports_the_failure(node):
     until(lambda: not pidfile.exists(), "a clean stop")
 
 
+@pytest.mark.needs("namespaces")
+def test_daemonize_works_where_the_session_leader_is_in_another_pid_namespace(node):
+    # The namespace, and the daemon with it, ends with the foreground process.
+    words = ["unshare", "--user", "--map-root-user", "--pid", "--fork", *node.command("daemonize yes", ())]
+    ran = subprocess.run(words, cwd=node.folder, capture_output=True, text=True, timeout=60)
+    assert ran.returncode == 0 and ran.stdout.startswith("ready"), ran.stderr
+
+
 def test_a_supervised_node_stays_in_the_foreground(node):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(node.folder / "notify"))

@@ -54,6 +54,19 @@ def test_the_job_gets_current_data_and_the_original_is_kept(kind, start_redis, t
     assert (server.data / "dump.rdb.original").read_bytes() == (source.data / "dump.rdb").read_bytes()
 
 
+def test_a_node_that_lost_its_data_does_not_load_the_original_again(start_redis, take_over):
+    source = start_redis("valkey")
+    source.ask("SET", "outdated", 1)
+    server = take_over(source)
+    server.ask("DEL", "outdated")
+    server.kill()
+    for path in [*server.data.glob("snap-*"), *server.data.glob("wal-*")]:
+        path.unlink()
+    assert "lost records 1 to 2" in trefoil("log", "repair", "--data-dir", server.data).stdout
+    server.restart()
+    assert (server.files("dump"), server.ask("DBSIZE")) == (["dump.rdb"], 0)
+
+
 def test_a_follower_saves_a_point_in_time_under_writes(start_redis, node):
     leader, follower, keys = node(), node(dbfilename="dump.rdb"), [b"key:%d" % at for at in range(40)]
     fill(leader, 10_000)

@@ -46,6 +46,10 @@ def assert_cluster_client_reads(cluster):
         assert [client.get(f"log:key:{at}") for at in range(8)] == [str(at) for at in range(8)]
 
 
+def listed_ports(node):
+    return {int(address.rpartition(":")[2]) for address in node.ask("CLUSTER NODES")}
+
+
 def assert_topology(kind, nodes):
     if kind == "sharded":
         cluster = Sharded(start=None, size=2, options={})
@@ -53,6 +57,9 @@ def assert_topology(kind, nodes):
         cluster.await_nodes()
         assert [len(cluster.members(shard)) for shard in (0, 1)] == [2, 2]
         assert pairs(nodes[0].ask("KEYSPACE", "INFO"))["acks"] == "semi-sync:1"
+        # A node lists a moved peer at its former address until that peer has registered again.
+        ports = {node.port for node in nodes}
+        until(lambda: all(listed_ports(node) == ports for node in nodes), "the new addresses")
         retry(lambda: assert_cluster_client_reads(cluster))
     else:
         members = table(settle(nodes)[0])

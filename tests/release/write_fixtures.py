@@ -105,6 +105,8 @@ def write_fixture(form, folder, archive):
             node.kill()
     (folder / "expected.json").write_text(json.dumps(expected, indent=1))
     # The id of this machine's boot is replaced, so that a fixture opens in the same way on every machine.
+    for copy in list(folder.rglob("log.boot.copy-*")):
+        copy.unlink()
     for marker in folder.rglob("log.boot"):
         marker.write_text(re.sub(r"^boot \S+", "boot earlier", marker.read_text()))
     # Log segments are preallocated, and tar skips their unused space only if it is a hole.

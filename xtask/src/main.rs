@@ -7,6 +7,7 @@
 
 mod book;
 mod dist;
+mod endurance;
 mod lab;
 mod release_check;
 mod sim;
@@ -53,6 +54,8 @@ enum Task {
     Failover(lab::Arguments),
     /// Partition two regions under load, heal the partition and account for every write
     Drill(lab::Arguments),
+    /// Run a long mixed workload and check that memory, disk and descriptors stay bounded
+    Endurance(lab::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
         Task::Book(options) => book::run(&options),
         Task::Deny => tools::deny(),
         Task::Dist(options) => dist::run(&options),
+        Task::Endurance(_) => endurance::take_over(),
         Task::Bench(_)
         | Task::Quorums(_)
         | Task::Gossip(_)

@@ -14,7 +14,7 @@ use clap::{ValueEnum, value_parser};
 
 use crate::terminal::heading;
 use crate::test::{pytest, run_pytest};
-use crate::{dist, lab, peers, sim, tools, workspace};
+use crate::{dist, endurance, lab, peers, sim, tools, workspace};
 
 /// The releases from which a rolling upgrade must work, and their commits.
 const EARLIER_RELEASES: [(&str, &str); 2] = [("0.3.0", "b224bbb1"), ("0.2.0", "2f5ffcc5")];
@@ -28,6 +28,12 @@ const CONTAINER_TESTS: [&str; 2] =
 
 /// A longer chaos run than those of CI, with another size and policy.
 const CHAOS: [&str; 5] = ["chaos", "--seed=2", "--minutes=1", "--nodes=5", "--acks=sync"];
+
+/// A fixed amount of work on small nodes, so that a slow machine also reaches a verdict.
+/// A node that restarts this often keeps its log for forwarded replies, up to `max-retained-log`. The
+/// default of that limit is more than the run writes, so the log would seem to grow without bound.
+const ENDURANCE: [&str; 4] =
+    ["--cycles=12", "--maxmemory=16mb", "--rate=4mb", "--set=max-retained-log=64mb"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Step {
@@ -47,8 +53,12 @@ enum Step {
     Upgrades,
     /// The container image and the Helm chart
     Containers,
+    /// Every kind of damaged file, on every role in every mode
+    Damage,
     /// A longer fault injection run
     Chaos,
+    /// Bounded memory, disk and descriptors under a mixed workload, in every topology
+    Endurance,
 }
 
 /// Options of `cargo xtask release-check`.
@@ -98,7 +108,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.includes(Step::Packages) {
         builds::committed_head()?;
     }
-    if [Step::Packages, Step::Upgrades, Step::Containers].iter().any(|it| options.includes(*it)) {
+    if [Step::Packages, Step::Upgrades, Step::Containers, Step::Damage, Step::Endurance]
+        .iter()
+        .any(|it| options.includes(*it))
+    {
         peers::run(&peers::Options::with_kubernetes(options.includes(Step::Containers)))?;
     }
     let (mut summary, mut failed) = (Vec::new(), Vec::new());
@@ -129,9 +142,13 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
         Step::Packages => test_packages(&options.server()?),
         Step::Upgrades => test_upgrades(&options.server()?),
         Step::Containers => test_containers(&options.server()?),
+        Step::Damage => test_damage(&options.server()?),
         Step::Chaos => {
             workspace::run(lab::command().args(CHAOS).arg("--binary").arg(options.server()?))
         }
+        Step::Endurance => workspace::run(
+            endurance::command()?.args(ENDURANCE).arg("--binary").arg(options.server()?),
+        ),
     }
 }
 
@@ -153,6 +170,12 @@ fn test_upgrades(binary: &Path) -> Result<()> {
             .with_context(|| format!("from release {version}"))?;
     }
     Ok(())
+}
+
+fn test_damage(binary: &Path) -> Result<()> {
+    let mut tests = pytest()?;
+    tests.args(["-n", "4", "tests/clients/test_damaged_files.py"]).env("ALL_DAMAGE_CASES", "1");
+    run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 /// Runs one test at a time, because each Kubernetes test starts a control plane of its own.

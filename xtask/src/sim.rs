@@ -31,13 +31,16 @@ pub(crate) struct Options {
 /// Builds the simulator and runs it.
 pub(crate) fn run(options: &Options) -> Result<()> {
     workspace::run(
-        Command::new(build()?).args(arguments_of(options)).current_dir(workspace::root()),
+        Command::new(build("sweep", "sweep")?)
+            .args(arguments_of(options))
+            .current_dir(workspace::root()),
     )
 }
 
-/// Runs each mode for `minutes`, from a seed that no earlier sweep has used.
+/// Runs each mode for `minutes`, from a seed that no earlier sweep has used. It shares the tests'
+/// build, because an optimized one would take longer than the sweep.
 pub(crate) fn sweep_new_seeds(minutes: u64) -> Result<()> {
-    let simulator = build()?;
+    let simulator = build("dev", "debug")?;
     let help = workspace::output_of(Command::new(&simulator).arg("-h"))?;
     let seed = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
     let mut failed = Vec::new();
@@ -65,14 +68,14 @@ fn modes_in(help: &str) -> Option<Vec<&str>> {
     Some(values.split_once(']')?.0.split(',').map(str::trim).collect())
 }
 
-fn build() -> Result<PathBuf> {
+fn build(profile: &str, folder: &str) -> Result<PathBuf> {
     heading("building the simulator");
     let arguments =
-        ["build", "--profile", "sweep", "--locked", "-p", "trefoil-sim", "--bin", "trefoil-sim"];
+        ["build", "--profile", profile, "--locked", "-p", "trefoil-sim", "--bin", "trefoil-sim"];
     workspace::run(&mut workspace::cargo(&arguments))?;
     let target = std::env::var_os("CARGO_TARGET_DIR").map(Into::into);
     let target = target.unwrap_or_else(|| workspace::root().join("target"));
-    Ok(target.join("sweep/trefoil-sim"))
+    Ok(target.join(folder).join("trefoil-sim"))
 }
 
 /// What the simulator is told.

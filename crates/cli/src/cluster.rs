@@ -138,6 +138,7 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
         None => {}
     }
     let mut options = options.clone();
+    stored::restore(&options)?;
     stored::complete(&mut options);
     if options.round_trip > 0 && options.regions.is_empty() && !options.leaderless {
         bail!("--round-trip needs --regions or --leaderless");

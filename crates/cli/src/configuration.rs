@@ -2,11 +2,15 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use trefoil_config::settings::Settings;
 use trefoil_config::{Loader, environment};
 use trefoil_server::terminal::print_error;
+
+/// Replaces the default of `scrub-interval` for a test harness. The name lacks the prefix of
+/// parameters, so that `trefoil cluster` passes it on and older releases do not warn about it.
+const TEST_SCRUB_INTERVAL: &str = "TEST_TREFOIL_SCRUB_INTERVAL";
 
 /// How a node starts.
 #[derive(Args, Clone, Default, Debug)]
@@ -116,7 +120,11 @@ pub(crate) fn without_secrets(program: &Program, options: &ServerOptions) -> Res
     if asked.help {
         bail!(HelpRequested);
     }
-    let settings = Settings::default();
+    let mut settings = Settings::default();
+    if let Ok(seconds) = std::env::var(TEST_SCRUB_INTERVAL) {
+        let seconds: u32 = seconds.parse().context(TEST_SCRUB_INTERVAL)?;
+        *settings.scrub.interval_s.get_mut() = seconds.into();
+    }
     let mut loader = Loader::new(&settings);
     if let Some(file) = options.config.clone().or(asked.file.take()) {
         loader.file(&file);

@@ -38,6 +38,7 @@ pub(crate) struct ConvertOptions {
 pub(crate) fn run(options: &ConvertOptions) -> Result<()> {
     let member = Member::founder(&options.mode, &options.region, options.n.as_deref())?;
     let old = options.data_dir.display();
+    crate::small_files::restore(&options.data_dir)?;
     let identity = identity::of_dir(&options.data_dir)
         .with_context(|| format!("{old} is not a data directory: it has no valid node.id"))?;
     let disk = FsDisk::open(&options.data_dir)?;

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use trefoil_log::{Frame, FrameBody, FsDisk, LogScan, Note, Verdict, repair, verify};
+use trefoil_log::{BootId, Frame, FrameBody, FsDisk, LOSS_ADVICE, LogScan, Note, Verdict, verify};
 use trefoil_replica::diverged::line;
 use trefoil_replica::identity;
+use trefoil_replica::recovery::{AcceptedLoss, accept_loss, has_all_records};
 use trefoil_store::record::Effect;
 
 #[derive(Subcommand, Debug)]
@@ -19,7 +20,7 @@ pub(crate) enum LogCommand {
     Show(ShowOptions),
     /// Check the whole log and summarize its contents.
     Verify(LogOptions),
-    /// Truncate a log at the first damaged frame. The removed data is kept in `.cut` files.
+    /// Accept the loss of damaged or missing records, so that the node can start. Nothing is deleted.
     Repair(LogOptions),
 }
 
@@ -164,6 +165,12 @@ fn print_verification(options: &LogOptions) -> Result<()> {
     for archive in &report.archives {
         println!("{archive}: archived by an earlier repair");
     }
+    if let Some(identity) = identity::of_dir(&options.data_dir)
+        && !matches!(report.verdict, Verdict::Damaged(_))
+        && !has_all_records(&disk, identity, current_boot())?
+    {
+        bail!("the log and the snapshot lack records that this node had. {LOSS_ADVICE}");
+    }
     match report.verdict {
         Verdict::End => println!("the log is intact"),
         Verdict::Torn(torn) => println!(
@@ -176,13 +183,20 @@ fn print_verification(options: &LogOptions) -> Result<()> {
     Ok(())
 }
 
+fn current_boot() -> BootId {
+    BootId::of(trefoil_server::boot_id().as_deref())
+}
+
 fn run_repair(options: &LogOptions) -> Result<()> {
     if !options.data_dir.is_dir() {
         bail!("there is no directory {}", options.data_dir.display());
     }
+    crate::small_files::restore(&options.data_dir)?;
     let disk = FsDisk::open(&options.data_dir)?;
-    let report = repair(&disk, identity::of_dir(&options.data_dir))?;
+    let loss = accept_loss(&disk, current_boot())?;
+    let report = &loss.log;
     match &report.verdict {
+        Verdict::End if loss.was_damaged => {}
         Verdict::End => println!("the log is intact; nothing was changed"),
         Verdict::Torn(torn) => {
             println!("truncated a torn write in {} at byte {}", torn.file, torn.offset);
@@ -196,10 +210,46 @@ fn run_repair(options: &LogOptions) -> Result<()> {
     }
     println!("the log ends with frame {}", report.last_good);
     if !report.archives.is_empty() {
-        println!("{} bytes were archived; nothing was discarded:", report.bytes_archived);
+        let size = |name| std::fs::metadata(options.data_dir.join(name)).map(|it| it.len());
+        let bytes = report.archives.iter().map(size).sum::<io::Result<u64>>()?;
+        println!("{bytes} bytes were archived; nothing was discarded:");
     }
     for archive in &report.archives {
         println!("  {}", options.data_dir.join(archive).display());
     }
+    if loss.was_damaged {
+        print_loss(&loss);
+    }
     Ok(())
+}
+
+fn print_loss(loss: &AcceptedLoss) {
+    if loss.kept < loss.reached {
+        println!("this node has lost records {} to {}", loss.kept.next(), loss.reached);
+    }
+    if let Some(lsn) = loss.partial_to {
+        println!(
+            "its snapshot has some of the changes up to {lsn}, so transactions may be partial"
+        );
+    }
+    if loss.is_emptied {
+        println!(
+            "no usable data remains: the node starts empty, and its files are kept as aside-*"
+        );
+    }
+    if loss.is_alone {
+        println!(
+            "it knows no follower, and will lead with this data: at once under `acks async`, and \
+             otherwise after REPLICAOF NO ONE. If another node has a copy, run that command there, \
+             and point this node at it"
+        );
+    } else {
+        println!("it counts in no election or quorum until it has caught up");
+    }
+    if loss.merges && loss.kept < loss.reached {
+        println!(
+            "other members may refuse a leaderless node or a one-node region that has lost records; \
+             if its status shows lost-data, run `trefoil cluster replace`"
+        );
+    }
 }

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod all_nodes;
 mod backup;
 mod changes;
 mod cluster;
@@ -12,7 +13,6 @@ mod config;
 mod configuration;
 mod connection;
 mod convert;
-mod crash_log;
 mod diverged;
 mod failover;
 mod generate;
@@ -32,7 +32,9 @@ mod progress;
 mod proxy;
 mod repair;
 mod reply_json;
+mod scrub;
 mod sharding;
+mod small_files;
 mod status;
 mod target;
 #[cfg(test)]
@@ -50,7 +52,7 @@ use configuration::{HelpRequested, ServerOptions};
 use options::{Command, CommandLine};
 
 fn main() -> ExitCode {
-    crash_log::record_panics();
+    trefoil_server::crash_log::record_panics();
     trefoil_admin::install_commands();
     let result = match run(CommandLine::parse_or_exit().command) {
         Err(error) if error.is::<HelpRequested>() => options::print_server_help(),
@@ -80,6 +82,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Diverged(options)) => diverged::run(&options),
         Some(Command::Receipts(options)) => diverged::run_receipts(&options),
         Some(Command::Repair(options)) => Ok(repair::run(&options)),
+        Some(Command::Scrub(options)) => Ok(scrub::run(&options)),
         Some(Command::Backup(command)) => backup::run(&command),
         Some(Command::Import(options)) => transfer::import::run(&options),
         Some(Command::Export(options)) => transfer::export::run(&options),

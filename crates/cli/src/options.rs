@@ -68,8 +68,10 @@ pub(crate) enum Command {
     Diverged(crate::diverged::DivergedOptions),
     /// List past truncations of diverged writes and the acknowledgement policy at the time.
     Receipts(crate::diverged::ReceiptsOptions),
-    /// Compare all replicas of a multi-leader or leaderless cluster and fix the differences.
+    /// Compare all replicas of the data and fix the differences.
     Repair(crate::repair::RepairOptions),
+    /// Check the files of all nodes and compare their data now.
+    Scrub(crate::scrub::ScrubOptions),
     /// Take, inspect and restore backups, or undo a mistaken write.
     #[command(subcommand)]
     Backup(crate::backup::BackupCommand),

@@ -86,6 +86,10 @@ impl View {
         self.state.names()
     }
 
+    pub(super) fn read_replicas(&self) -> Vec<String> {
+        self.state.read_replicas()
+    }
+
     /// The members' ids and client addresses.
     pub(super) fn addresses(&self) -> Vec<(String, String)> {
         self.state.members.iter().map(|it| (it.node.clone(), it.address.clone())).collect()

@@ -113,6 +113,12 @@ defects! {
     FeedReadsUncommitted,
     /// The handler of HSET panics. The worker catches the panic and replies with an error.
     HandlerPanics,
+    /// A node with damaged files rejoins with empty ones, but under its old id.
+    RejoinKeepsIdentity,
+    /// A node starts from a shortened log as if it were complete.
+    ShortLogAccepted,
+    /// A new snapshot replaces the older snapshot and log without being read back.
+    SnapshotNotReadBack,
 }
 
 thread_local! {

@@ -118,6 +118,8 @@ pub(crate) enum Message {
     Removed(raft::Index),
     /// One [`Message::Silence`] for each of several shards. It needs feature level 0.3.
     Silences(Vec<Silence>),
+    /// Like `Join`, from a new node that replaces this damaged member. It needs feature level 0.4.
+    JoinReplacing(Join, NodeId),
 }
 
 /// A request to renew a lease. See the `lease` module.

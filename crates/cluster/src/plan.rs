@@ -85,8 +85,8 @@ impl fmt::Display for Fitness {
             Fitness::OtherRegion => "manual failover only: it is in another region",
             Fitness::NotWhole => "not now: its data is incomplete",
             Fitness::Doubtful => {
-                "needs confirmation from other nodes: it lost power or began a full sync, and has \
-                 not caught up since"
+                "needs confirmation from other nodes: it lost power, was repaired or began a full \
+                 sync, and has not caught up since"
             }
             Fitness::Sick => "last resort: its disk is failing or its event loop is stalled",
             Fitness::Barred => {

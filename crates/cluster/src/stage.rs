@@ -98,8 +98,8 @@ impl fmt::Display for ElectionBlocker {
             ElectionBlocker::Doubtful { have, need } => write!(
                 f,
                 "{have} of the electable nodes are known to have intact logs, {need} are \
-                 needed; others lost power or began a full sync, so all must report or an \
-                 operator must force the failover"
+                 needed; others lost power, were repaired or began a full sync, so all must \
+                 report or an operator must force the failover"
             ),
             ElectionBlocker::NoCandidate => f.write_str("no electable node is reachable"),
             ElectionBlocker::Asked(node) => {

@@ -1,6 +1,6 @@
 //! What a caller can do wrong, and the one place that turns it into Redis's own words.
 
-use trefoil_store::txn::{RecordTooLong, WrongType};
+use trefoil_store::txn::{OverBudget, RecordTooLong, WrongType};
 use trefoil_wire::resp::ReplyTooLong;
 
 /// A mistake of the caller. Nothing was changed.
@@ -57,6 +57,12 @@ pub enum CommandError {
 }
 
 impl CommandError {
+    /// Whether the command was refused for lack of memory.
+    #[must_use]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.text().starts_with("OOM ")
+    }
+
     /// The refusal of a ONCE or XADD IDMP whose earlier attempt has an unknown outcome.
     pub const IN_DOUBT: CommandError = CommandError::Other(
         "TRYAGAIN a former primary may have run this request; its outcome is known once every \
@@ -111,6 +117,15 @@ impl CommandError {
 impl From<RecordTooLong> for CommandError {
     fn from(_: RecordTooLong) -> CommandError {
         CommandError::RecordTooLong
+    }
+}
+
+impl From<OverBudget> for CommandError {
+    fn from(OverBudget { available }: OverBudget) -> CommandError {
+        CommandError::Detailed(format!(
+            "OOM writing this value at once needs more than the {available} bytes that are left \
+             below the memory limit. Write it in parts, or raise the limit."
+        ))
     }
 }
 

@@ -3,6 +3,35 @@
 use std::borrow::Cow;
 
 use trefoil_store::Kind;
+use trefoil_wire::resp::SharedBytes;
+
+/// The approximate size of one part of a large value, once it is encoded.
+pub(crate) const PART_BYTES: usize = 64 << 10;
+/// The approximate size of an event without its key and its own fields.
+pub(crate) const EVENT_BYTES: usize = 200;
+
+/// Emits a bounded part of an array. Every call emits the same words.
+pub type WordsPart = Box<dyn Fn(&mut dyn FnMut(&[u8])) + Send>;
+/// Emits a bounded number of small operations. Every call emits the same ones.
+pub type OperationsPart = Box<dyn Fn(&mut dyn FnMut(Operation<'_>)) + Send>;
+
+/// A [`Detail`] that refers to a large value.
+pub enum LargeDetail {
+    /// A string.
+    Bytes(SharedBytes),
+    /// An integer.
+    Number(u64),
+    /// An array of strings.
+    List(Vec<WordsPart>),
+}
+
+/// Operations that share a large value with the store, so that they can be encoded a part at a time.
+pub enum Streamed {
+    /// One operation of any size: its name, its key's type and its fields.
+    Large(&'static str, Kind, Vec<(&'static str, LargeDetail)>),
+    /// Some small operations.
+    Small(OperationsPart),
+}
 
 /// The value of a field of an operation.
 #[derive(Clone, Copy, Debug)]

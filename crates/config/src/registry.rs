@@ -13,6 +13,7 @@ mod process;
 mod proxy;
 mod replication;
 mod scripting;
+mod scrub;
 mod sharding;
 mod timing;
 mod uniform;
@@ -119,6 +120,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Encodings", ENCODINGS),
     ("Slow log and latency", TIMING),
     ("Scripting", SCRIPTING),
+    ("Self-repair", scrub::SCRUB),
     ("Backups", backup::BACKUP),
     ("Migration from Redis", migration::MIGRATION),
     ("Memcached and cache mode", MEMCACHE),
@@ -439,7 +441,14 @@ const EXPIRY: &[Parameter] = &[
         Shape::Integer(1, 10),
         Place::Number(|s| &s.active_expire_effort),
         "1",
-        "Effort spent on finding expired keys in the background.",
+        "Least effort spent on finding expired keys. It rises with the backlog.",
+    ),
+    parameter(
+        "activedefrag",
+        YES_NO,
+        Place::Flag(|s| &s.active_defrag),
+        "yes",
+        "Defragment memory in the background.",
     ),
     parameter(
         "hz",

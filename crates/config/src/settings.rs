@@ -15,6 +15,7 @@ pub(crate) mod presentation;
 mod process;
 mod proxy;
 mod replication;
+mod scrub;
 pub mod secrets;
 mod sharding;
 mod timing;
@@ -48,6 +49,7 @@ pub use proxy::ProxySettings;
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
 };
+pub use scrub::ScrubSettings;
 pub use sharding::ShardingSettings;
 pub use timing::TimingSettings;
 pub use websocket::WebSocketSettings;
@@ -96,6 +98,8 @@ pub struct Settings {
     pub hz: AtomicU64,
     /// How hard active expiry tries, 1 to 10.
     pub active_expire_effort: AtomicU64,
+    /// `activedefrag`.
+    pub active_defrag: AtomicBool,
     /// DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: AtomicBool,
     /// The logarithmic factor of the LFU counters.
@@ -164,6 +168,8 @@ pub struct Settings {
     pub migration: MigrationSettings,
     /// Log archiving and scheduled base backups.
     pub backup: BackupSettings,
+    /// Scrubbing, and the response to damaged files.
+    pub scrub: ScrubSettings,
     /// The limits of the process's cgroup.
     pub limits: LimitSettings,
     /// The server process.
@@ -322,6 +328,7 @@ impl Default for Settings {
             acl_pubsub_default: AtomicU8::new(0),
             snapshots: AtomicBool::new(true),
             hz: AtomicU64::new(10),
+            active_defrag: AtomicBool::new(true),
             active_expire_effort: AtomicU64::new(1),
             active_expire: AtomicBool::new(true),
             lfu_log_factor: AtomicU64::new(10),
@@ -357,6 +364,7 @@ impl Default for Settings {
             postgres: PostgresSettings::default(),
             migration: MigrationSettings::default(),
             backup: BackupSettings::default(),
+            scrub: ScrubSettings::default(),
             limits: LimitSettings::default(),
             process: ProcessSettings::default(),
             databases: AtomicU64::new(16),

@@ -5,7 +5,8 @@
 /// Tuning directives, and what applies instead. Names are glob patterns.
 const TUNING: &[(&str, &str)] = &[
     ("appendonly", "The write-ahead log is always on; `fsync` sets how often it is synced."),
-    ("activedefrag active-defrag-* disable-thp", "The allocator is mimalloc."),
+    ("active-defrag-*", "Defragmentation paces itself."),
+    ("disable-thp", "Transparent huge pages are always off."),
     (
         "oom-score-adj* server?cpulist bio?cpulist aof?rewrite?cpulist bgsave?cpulist",
         "Set CPU affinity and the OOM score in the service manager.",

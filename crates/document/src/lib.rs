@@ -12,6 +12,7 @@
 mod admission;
 mod diff;
 mod error;
+mod footprint;
 pub mod lib0;
 mod live;
 #[cfg(test)]

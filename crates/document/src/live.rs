@@ -8,6 +8,7 @@ use yrs::{ClientID, Doc, OffsetKind, Options, ReadTxn as _, StateVector};
 use yrs::{Transact as _, TransactionMut};
 
 use crate::admission::{Outline, Plan};
+use crate::footprint::{Footprint, Roots};
 use crate::text::{Layout, Splice};
 use crate::update::{self, Block, Deletion, Form, Update};
 use crate::{Error, PARTS_MAX, diff};
@@ -15,16 +16,17 @@ use crate::{Error, PARTS_MAX, diff};
 /// Blocks or deleted ranges that are applied between two checks of the time limit.
 const STEP_LEN: usize = 64;
 
-/// Approximate bytes of an empty document in yrs, and of the block that a deletion splits off.
-const EMPTY_BYTES: usize = 1_200;
-const DELETION_BYTES: usize = 180;
+/// Approximate bytes of an empty document in yrs.
+const EMPTY_BYTES: usize = 1_500;
+/// The bytes that a commit may allocate to merge one chain of adjacent blocks.
+const MERGED_BYTES_MAX: usize = 1 << 20;
 
 /// A document with all its shared types.
 pub struct LiveDocument {
     doc: Doc,
     outline: Outline,
     /// An estimate that grows with each update, and is corrected when the whole state is encoded.
-    memory: usize,
+    footprint: Footprint,
 }
 
 /// The conditions for a client's update.
@@ -59,7 +61,7 @@ impl LiveDocument {
             ..Options::with_guid_and_client_id("".into(), ClientID::new(client.into()))
         };
         let (doc, outline) = (Doc::with_options(options), Outline::default());
-        LiveDocument { doc, outline, memory: EMPTY_BYTES }
+        LiveDocument { doc, outline, footprint: Footprint::default() }
     }
 
     /// Whether the document has content from this Yjs client id.
@@ -71,7 +73,38 @@ impl LiveDocument {
     /// Approximate bytes of memory.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.memory + self.outline.memory()
+        EMPTY_BYTES + self.footprint.bytes() + self.outline.memory()
+    }
+
+    /// The part of [`LiveDocument::memory`] that holds content which has not been deleted.
+    #[must_use]
+    pub fn content_memory(&self) -> usize {
+        self.footprint.content
+    }
+
+    /// The approximate bytes that [`LiveDocument::apply`] allocates at its peak.
+    #[must_use]
+    pub fn memory_to_apply(&self, bytes: &[u8]) -> usize {
+        self.forecast(bytes, PARTS_MAX)
+    }
+
+    /// The approximate bytes that [`LiveDocument::load`] allocates at its peak.
+    #[must_use]
+    pub fn memory_to_load(&self, bytes: &[u8]) -> usize {
+        self.forecast(bytes, usize::MAX)
+    }
+
+    fn forecast(&self, bytes: &[u8], parts_max: usize) -> usize {
+        let (mut added, mut roots, mut parsed) = (Footprint::default(), Roots::new(), 0);
+        let deletions = update::scan(bytes, parts_max, |block| {
+            parsed += size_of_val(&block);
+            if block.end() > self.outline.clock(block.id.client) {
+                added.add_block(&block, &mut roots);
+            }
+        });
+        let Ok(deletions) = deletions else { return parsed };
+        added.add_splits(deletions.len());
+        added.bytes() + parsed + bytes.len()
     }
 
     /// Applies a client's update.
@@ -106,8 +139,8 @@ impl LiveDocument {
 
     /// The whole document as one update, without deleted content.
     pub fn state(&mut self) -> Result<Vec<u8>, Error> {
-        let (state, memory) = self.encode(&StateVector::default())?;
-        self.memory = EMPTY_BYTES + memory;
+        let (state, measured) = self.encode(&StateVector::default())?;
+        self.footprint.correct(measured);
         Ok(state)
     }
 
@@ -138,7 +171,7 @@ impl LiveDocument {
         })?;
         let mut update = update::read(&encoded, usize::MAX).map_err(|_| Error::Inconsistent)?;
         let plan = self.outline.plan(&mut update);
-        self.record(&update, plan, update.deletions.len());
+        self.record(&update, plan, &update.deletions);
         applied(&sections_of(&update), &update.deletions, Form::Unwrapped, true)
     }
 
@@ -155,45 +188,49 @@ impl LiveDocument {
         plan: Plan,
         is_overdue: &dyn Fn() -> bool,
     ) -> Result<Vec<Deletion>, Error> {
-        let runs = plan.runs.iter().flat_map(|run| update.blocks[run.clone()].chunks(STEP_LEN));
-        let steps = runs.map(|blocks| update::write(&[blocks], &[], Form::Wrapped)).chain(
-            update.deletions.chunks(STEP_LEN).map(|it| update::write(&[], it, Form::Wrapped)),
-        );
-        let deletions: Vec<Deletion> = self.transact(|txn| {
-            for (index, step) in steps.enumerate() {
-                if index > 1 && is_overdue() {
-                    return Err(Error::TooSlow);
+        let (mut deletions, mut steps_done) = (Vec::new(), 0);
+        let mut transactions = transactions_of(update, &plan).into_iter().peekable();
+        while let Some(runs) = transactions.next() {
+            let deleted = if transactions.peek().is_none() { &update.deletions[..] } else { &[] };
+            let blocks = runs.iter().flat_map(|run| run.chunks(STEP_LEN));
+            let steps = blocks
+                .map(|blocks| update::write(&[blocks], &[], Form::Wrapped))
+                .chain(deleted.chunks(STEP_LEN).map(|it| update::write(&[], it, Form::Wrapped)));
+            self.transact(|txn| {
+                for step in steps {
+                    if steps_done > 1 && is_overdue() {
+                        return Err(Error::TooSlow);
+                    }
+                    let step = step.ok().and_then(|step| yrs::Update::decode_v1(&step).ok());
+                    let is_applied = step.is_some_and(|step| txn.apply_update(step).is_ok());
+                    if !is_applied || txn.has_missing_updates() {
+                        return Err(Error::Inconsistent);
+                    }
+                    steps_done += 1;
                 }
-                let step = step.ok().and_then(|step| yrs::Update::decode_v1(&step).ok());
-                let is_applied = step.is_some_and(|step| txn.apply_update(step).is_ok());
-                if !is_applied || txn.has_missing_updates() {
-                    return Err(Error::Inconsistent);
+                for (client, ranges) in txn.delete_set().iter() {
+                    deletions.extend(ranges.iter().map(|clocks| (client.get(), clocks.clone())));
                 }
-            }
-            let mut deletions = Vec::new();
-            for (client, ranges) in txn.delete_set().iter() {
-                deletions.extend(ranges.iter().map(|clocks| (client.get(), clocks.clone())));
-            }
-            Ok(deletions)
-        })?;
-        self.record(update, plan, deletions.len());
+                Ok(())
+            })?;
+        }
+        deletions.sort_unstable_by_key(|(client, clocks)| (*client, clocks.start));
+        self.record(update, plan, &deletions);
         Ok(deletions)
     }
 
-    fn record(&mut self, update: &Update<'_>, plan: Plan, deletions: usize) {
+    fn record(&mut self, update: &Update<'_>, plan: Plan, deletions: &[Deletion]) {
         let blocks = plan.sections.iter().flat_map(|section| &update.blocks[section.clone()]);
-        let is_live = |block: &&Block<'_>| !matches!(block.content, update::Content::Deleted);
-        self.memory += blocks.filter(is_live).map(Block::memory).sum::<usize>();
-        self.memory += deletions * DELETION_BYTES;
+        self.footprint.add_update(update, blocks, deletions);
         self.outline.extend(plan);
     }
 
     /// The update since `vector`, and the memory of its blocks.
-    fn encode(&mut self, vector: &StateVector) -> Result<(Vec<u8>, usize), Error> {
+    fn encode(&mut self, vector: &StateVector) -> Result<(Vec<u8>, Footprint), Error> {
         let encoded = self.transact(|txn| Ok(txn.encode_diff_v1(vector)))?;
-        let update = update::read(&encoded, usize::MAX).map_err(|_| Error::Inconsistent)?;
-        let state = update::write(&sections_of(&update), &update.deletions, Form::Unwrapped)?;
-        Ok((state, update.blocks.iter().map(Block::memory).sum()))
+        let (mut measured, mut roots) = (Footprint::default(), Roots::new());
+        let state = update::unwrap(&encoded, |block| measured.add_block(block, &mut roots))?;
+        Ok((state, measured))
     }
 
     /// Runs a yrs transaction, and turns a panic into an error.
@@ -210,6 +247,31 @@ impl LiveDocument {
         }));
         result.unwrap_or(Err(Error::Inconsistent))
     }
+}
+
+/// Divides the planned runs into transactions, of which there is usually one.
+///
+/// A commit merges a chain of adjacent blocks from right to left, and frees them only at the end.
+/// That takes quadratic memory, so a long chain is committed in parts.
+fn transactions_of<'u, 'a>(update: &'u Update<'a>, plan: &Plan) -> Vec<Vec<&'u [Block<'a>]>> {
+    let (mut transactions, mut runs) = (Vec::new(), Vec::new());
+    for run in &plan.runs {
+        let (mut start, mut chain_len, mut copied) = (run.start, 0, 0);
+        for at in run.start + 1..run.end {
+            (chain_len, copied) = match update.blocks[at].merged_bytes(&update.blocks[at - 1]) {
+                Some(bytes) => (chain_len + 1, copied + (chain_len + 1) * bytes),
+                None => (0, 0),
+            };
+            if copied > MERGED_BYTES_MAX {
+                runs.push(&update.blocks[start..at]);
+                transactions.push(std::mem::take(&mut runs));
+                (start, chain_len, copied) = (at, 0, 0);
+            }
+        }
+        runs.push(&update.blocks[start..run.end]);
+    }
+    transactions.push(runs);
+    transactions
 }
 
 fn sections_of<'u, 'a>(update: &'u Update<'a>) -> Vec<&'u [Block<'a>]> {

@@ -40,6 +40,19 @@ fn encode(blocks: &[Block<'_>]) -> Vec<u8> {
 }
 
 #[test]
+fn an_update_that_is_committed_in_parts_is_logged_whole() {
+    let mut blocks = vec![block(1, 0, Parent::Root("text"), Content::String("a".into()))];
+    blocks.extend((1..5_000).map(|clock| Block {
+        origin: Some(Id { client: 1, clock: clock - 1 }),
+        ..block(1, clock, Parent::Inherited, Content::String("b".into()))
+    }));
+    let typed = update::write(&[&blocks], &[(1, 2..4_999)], Form::Unchanged).expect("an update");
+    let mut server = LiveDocument::new(2);
+    assert_eq!(server.apply(&typed, STRICT).expect("an update").update, Some(typed));
+    assert_eq!(text(&mut server), "abb");
+}
+
+#[test]
 fn words_typed_concurrently_at_one_place_do_not_interleave() {
     let (mut one, mut other) = (LiveDocument::new(1), LiveDocument::new(2));
     let hello: Vec<_> = (1..=5).map(|len| set(&mut one, &"hello"[..len])).collect();

@@ -12,7 +12,12 @@ const INDEXED_LOOKUP: usize = 4;
 
 /// The remaining units of work. A unit is about the cost of visiting one value.
 #[derive(Debug)]
-pub struct Budget(usize);
+pub struct Budget {
+    units: usize,
+    /// The bytes that have been declared, and their limit.
+    memory: usize,
+    memory_max: usize,
+}
 
 /// The budget has run out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,13 +27,36 @@ impl Budget {
     /// A budget of so many units.
     #[must_use]
     pub fn new(units: usize) -> Budget {
-        Budget(units)
+        Budget::with_memory(units, usize::MAX)
+    }
+
+    /// A budget that also runs out when more than `memory_max` bytes are declared.
+    #[must_use]
+    pub fn with_memory(units: usize, memory_max: usize) -> Budget {
+        Budget { units, memory: 0, memory_max }
+    }
+
+    /// The declared bytes and their limit, if they exceed it.
+    #[must_use]
+    pub fn excess_memory(&self) -> Option<(usize, usize)> {
+        (self.memory > self.memory_max).then_some((self.memory, self.memory_max))
+    }
+
+    /// The bytes that may still be declared.
+    #[must_use]
+    pub fn memory_left(&self) -> usize {
+        self.memory_max.saturating_sub(self.memory)
     }
 
     /// The units that have not been spent.
     #[must_use]
     pub fn left(&self) -> usize {
-        self.0
+        self.units
+    }
+
+    /// Sets [`Budget::left`].
+    pub fn set_left(&mut self, units: usize) {
+        self.units = units;
     }
 
     /// Spends units.
@@ -36,7 +64,7 @@ impl Budget {
     /// # Errors
     /// Fewer are left. The same holds for the other methods.
     pub fn spend(&mut self, units: usize) -> Result<(), OverBudget> {
-        self.0 = self.0.checked_sub(units).ok_or(OverBudget)?;
+        self.units = self.units.checked_sub(units).ok_or(OverBudget)?;
         Ok(())
     }
 
@@ -45,8 +73,16 @@ impl Budget {
         self.spend(1 + bytes / BYTES_PER_UNIT)
     }
 
+    /// Declares memory that costs no units.
+    pub fn allocate(&mut self, bytes: usize) -> Result<(), OverBudget> {
+        self.memory = self.memory.saturating_add(bytes);
+        if self.memory > self.memory_max { Err(OverBudget) } else { Ok(()) }
+    }
+
     /// Pays for memory that is held until the command ends.
     pub fn keep(&mut self, bytes: usize) -> Result<(), OverBudget> {
+        // A list that grows needs its old and its new allocation.
+        self.allocate(bytes.saturating_mul(2))?;
         self.spend(bytes.div_ceil(KEPT_BYTES_PER_UNIT))
     }
 

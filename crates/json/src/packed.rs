@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Kind, Name, Value, scan};
+use crate::{Kind, Name, Text, Value, scan};
 
 /// A container of more bytes than this is indexed.
 pub(crate) const SCAN_MAX: usize = 2048;
@@ -23,7 +23,7 @@ enum Form {
 
 #[derive(Debug)]
 struct Indexed {
-    text: Box<str>,
+    text: Text,
     /// Ascending by `start`.
     tables: Box<[Table]>,
     memory: usize,
@@ -49,6 +49,14 @@ pub struct Span<'a> {
     index: Option<&'a Indexed>,
 }
 
+impl Text {
+    /// The value. Lookups in it take linear time; see [`Packed`].
+    #[must_use]
+    pub fn value(&self) -> Span<'_> {
+        Span::unindexed(self.as_str())
+    }
+}
+
 impl Packed {
     /// Copies and indexes `text`, which must be a valid value without whitespace. Otherwise this or a
     /// later read may panic.
@@ -57,10 +65,30 @@ impl Packed {
         if text.len() <= SCAN_MAX {
             return Packed(Form::Small(text.into()));
         }
-        let tables = tables_of(text.as_bytes());
+        Packed::indexed(Text::of_canonical(text.into()))
+    }
+
+    /// Indexes a text. A large one is shared instead of copied.
+    #[must_use]
+    pub fn of(text: &Text) -> Packed {
+        match text.as_str() {
+            small if small.len() <= SCAN_MAX => Packed::new(small),
+            _ => Packed::indexed(text.clone()),
+        }
+    }
+
+    /// About the most bytes that indexing this JSON allocates.
+    #[must_use]
+    pub fn memory_to_index(json: &[u8]) -> usize {
+        let commas = || json.iter().filter(|byte| **byte == b',').count();
+        if json.len() <= SCAN_MAX { 0 } else { 3 * size_of::<u32>() * commas() }
+    }
+
+    fn indexed(text: Text) -> Packed {
+        let tables = tables_of(text.as_str().as_bytes());
         let sizes = tables.iter().map(|it| size_of_val(&*it.children) + size_of_val(&*it.names));
         let memory = size_of::<Indexed>() + size_of_val(&*tables) + sizes.sum::<usize>();
-        Packed(Form::Large(Arc::new(Indexed { text: text.into(), tables, memory })))
+        Packed(Form::Large(Arc::new(Indexed { text, tables, memory })))
     }
 
     /// The value.
@@ -68,7 +96,7 @@ impl Packed {
     pub fn value(&self) -> Span<'_> {
         match &self.0 {
             Form::Small(text) => Span::unindexed(text),
-            Form::Large(index) => Span { text: &index.text, start: 0, index: Some(index) },
+            Form::Large(index) => Span { text: index.text.as_str(), start: 0, index: Some(index) },
         }
     }
 
@@ -83,7 +111,7 @@ impl Packed {
     pub fn memory(&self) -> usize {
         match &self.0 {
             Form::Small(text) => text.len(),
-            Form::Large(index) => index.text.len() + index.memory,
+            Form::Large(index) => index.text.as_str().len() + index.memory,
         }
     }
 }
@@ -233,7 +261,6 @@ mod tests {
     use serde_json::Value as Model;
 
     use super::*;
-    use crate::Text;
 
     fn models() -> impl Strategy<Value = Model> {
         let string = || prop_oneof![r#"[a,:"\\\[\]{}é\n]{0,20}"#, r#"[a"\\]{300,900}"#];

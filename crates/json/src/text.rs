@@ -5,16 +5,19 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
+use std::sync::Arc;
 
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Name, Number, Span, scan};
+use crate::{Name, Number, scan};
 
 /// The most containers that may be nested in a document.
 pub const DEPTH_MAX: usize = 128;
 /// Offsets into a text have 32 bits, and the canonical form of a number can be five times as long.
 const BYTES_MAX: usize = 768 << 20;
+/// A text of this many bytes is shared between its clones.
+const SHARED_BYTES_MIN: usize = 64 << 10;
 
 /// Invalid JSON. The message has the line and column.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -23,9 +26,28 @@ pub struct ParseError(String);
 
 /// One value in canonical text.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Text(String);
+pub struct Text(Form);
+
+/// The length alone decides the form, so equal texts have equal forms.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Form {
+    Owned(String),
+    /// An `Arc<str>` would copy the text.
+    Shared(Arc<String>),
+}
 
 impl Text {
+    /// Takes text that is canonical already, because it was put together from parts of other texts.
+    #[must_use]
+    pub fn of_canonical(text: String) -> Text {
+        if text.len() < SHARED_BYTES_MIN {
+            return Text(Form::Owned(text));
+        }
+        // The store keeps this allocation, and shrinking it in place might free nothing.
+        let is_tight = text.capacity() - text.len() <= text.len() / 8;
+        Text(Form::Shared(Arc::new(if is_tight { text } else { text.as_str().into() })))
+    }
+
     /// Parses one value. Of members with the same name, the first gives the place and the last the value.
     ///
     /// # Errors
@@ -45,40 +67,40 @@ impl Text {
         let json = str::from_utf8(json).map_err(|error| ParseError(error.to_string()))?;
         let mut parser = serde_json::Deserializer::from_str(json);
         parser.disable_recursion_limit();
-        let out = String::with_capacity(json.len());
+        // A few numbers that get longer must not double the allocation.
+        let out = String::with_capacity(json.len() + json.len() / 64);
         let mut writer = Writer { out, depth_left: depth, hashes: Vec::with_capacity(32) };
         let parsed = writer.deserialize(&mut parser).and_then(|()| parser.end());
-        parsed.map(|()| Text(writer.out)).map_err(|error| ParseError(error.to_string()))
+        parsed
+            .map(|()| Text::of_canonical(writer.out))
+            .map_err(|error| ParseError(error.to_string()))
     }
 
     /// A JSON string with these characters.
     #[must_use]
     pub fn of_string(plain: &str) -> Text {
-        Text(format!("\"{}\"", Name::new(plain).escaped()))
+        Text::of_canonical(format!("\"{}\"", Name::new(plain).escaped()))
     }
 
     /// A copy of a value.
     #[must_use]
     pub fn of_value<'a>(value: impl crate::Value<'a>) -> Text {
-        Text(value.text().into_owned())
+        Text::of_canonical(value.text().into_owned())
     }
 
     /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
-    /// The value. Lookups in it take linear time; see [`crate::Packed`].
-    #[must_use]
-    pub fn value(&self) -> Span<'_> {
-        Span::unindexed(&self.0)
+        match &self.0 {
+            Form::Owned(text) => text,
+            Form::Shared(text) => text,
+        }
     }
 
     /// Whether the value nests at most `depth` containers.
     #[must_use]
     pub fn fits_depth(&self, depth: usize) -> bool {
-        let (text, mut at, mut open) = (self.0.as_bytes(), 0, 0);
+        let (text, mut at, mut open) = (self.as_str().as_bytes(), 0, 0);
         while at < text.len() && open <= depth {
             match text[at] {
                 b'"' => at = scan::string_end(text, at) - 1,
@@ -94,7 +116,7 @@ impl Text {
 
 impl From<Number> for Text {
     fn from(number: Number) -> Text {
-        Text(number.to_string())
+        Text::of_canonical(number.to_string())
     }
 }
 
@@ -230,7 +252,8 @@ mod tests {
     use super::*;
 
     fn canonical(json: &str) -> String {
-        Text::parse(json.as_bytes()).map_or_else(|error| error.to_string(), |text| text.0)
+        Text::parse(json.as_bytes())
+            .map_or_else(|error| error.to_string(), |text| text.as_str().into())
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod hosts;
 mod ports;
 mod process;
 mod quorums;
+mod role;
 mod wait;
 
 use std::process::ExitCode;

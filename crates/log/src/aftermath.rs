@@ -139,7 +139,8 @@ fn search<D: Disk>(
 ) -> Result<(), ScanError> {
     let read_error = |source| ScanError::read(&file.name, source);
     let handle = disk.open(&file.name).map_err(read_error)?;
-    let end = find_frames(handle, mix, from, expected, |header, body| after.witness(header, body));
+    let end =
+        find_frames(handle, mix, from, expected, |_, header, body| after.witness(header, body));
     after.bytes += end.map_err(read_error)?.map_or(0, |end| end - from);
     Ok(())
 }

@@ -16,6 +16,7 @@ mod batch;
 mod contents;
 mod error;
 mod header;
+mod mirrored;
 mod read;
 mod record;
 mod rewrite;
@@ -29,11 +30,12 @@ use self::batch::Kind;
 use self::contents::Contents;
 use self::read::Scanned;
 use self::rewrite::{CurrentFile, publish, remove_part, write_part};
-use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
+use crate::disk::{Disk, DiskFile, read_all, write_all_at};
 
 pub use self::contents::{Disorder, Recovered};
 pub use self::error::{ControlFault, ControlLogError};
 pub use self::header::CONTROL_LOG_VERSION;
+pub use self::mirrored::{CONTROL_LOG_COPY, Mirrored, MirroredFile};
 pub use self::record::{ControlRecord, decode_records, encode_records};
 
 /// The name of the file.
@@ -288,14 +290,6 @@ impl<D: Disk> ControlLog<D> {
         self.stopped |= result.as_ref().is_err_and(ControlLogError::is_final);
         result
     }
-}
-
-fn read_all(file: &impl DiskFile) -> io::Result<Vec<u8>> {
-    let size = usize::try_from(file.size()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    let mut bytes = vec![0; size];
-    let filled = read_full_at(file, &mut bytes, 0)?;
-    bytes.truncate(filled);
-    Ok(bytes)
 }
 
 /// Cuts the torn tail and makes the rest durable. Returns the file's length.

@@ -9,7 +9,12 @@
 //! * A full disk is `io::ErrorKind::StorageFull`, a missing file `NotFound`.
 //! * Bytes between the old and the new end of a grown file read as zeros.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Arc, Mutex};
+
+/// The contents of the [mirrored](crate::mirror) files by name, each under its own lock.
+pub type FileMemory = Mutex<BTreeMap<String, Arc<Mutex<Option<Vec<u8>>>>>>;
 
 /// A directory of files that one process owns. Clones are the same directory.
 pub trait Disk: Clone + Send + Sync {
@@ -21,6 +26,11 @@ pub trait Disk: Clone + Send + Sync {
 
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Self::File>;
+
+    /// Opens an existing file for reads that bypass the page cache. Each one waits for the device.
+    fn open_uncached(&self, name: &str) -> io::Result<Self::File> {
+        self.open(name)
+    }
 
     /// Renames a file, replacing the target if there is one.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -36,6 +46,9 @@ pub trait Disk: Clone + Send + Sync {
 
     /// Bytes that can still be allocated.
     fn available(&self) -> io::Result<u64>;
+
+    /// The memory from which this directory's small files are repaired. Clones share it.
+    fn memory(&self) -> &FileMemory;
 }
 
 /// An open file. Offsets and lengths are bytes.
@@ -48,6 +61,11 @@ pub trait DiskFile: Send + Sync {
 
     /// The file's length.
     fn size(&self) -> io::Result<u64>;
+
+    /// Whether the file is known to have been deleted or replaced since it was opened.
+    fn is_unlinked(&self) -> bool {
+        false
+    }
 
     /// Allocates blocks so that the file is at least `size` long and writes below it cannot run out of space.
     fn preallocate(&self, size: u64) -> io::Result<()>;
@@ -80,6 +98,15 @@ pub fn write_all_at(file: &impl DiskFile, bytes: &[u8], offset: u64) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Reads a whole file.
+pub(crate) fn read_all(file: &impl DiskFile) -> io::Result<Vec<u8>> {
+    let size = usize::try_from(file.size()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
+    let mut bytes = vec![0; size];
+    let filled = read_full_at(file, &mut bytes, 0)?;
+    bytes.truncate(filled);
+    Ok(bytes)
 }
 
 /// Fills as much of `buf` as the file has from `offset` on and returns how much that was.

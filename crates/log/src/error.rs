@@ -7,7 +7,12 @@ use std::io;
 use thiserror::Error;
 use trefoil_clock::{Epoch, Lsn};
 
+use crate::end_mark::Reach;
 use crate::position::{FrameSeq, Identity, Stream};
+
+/// The operator's options when a node's files lack records.
+pub const LOSS_ADVICE: &str = "Nothing was changed. Restore the files from a copy or a backup, or \
+    accept the loss with `trefoil log repair --data-dir DIR`";
 
 /// Why no frame could be read at some place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -27,6 +32,9 @@ pub enum Fault {
     /// The segment's own header is damaged.
     #[error("the segment's header is damaged")]
     SegmentHeader,
+    /// The frames are valid, but are not the ones that were written to this segment.
+    #[error("another segment of the same name has replaced it")]
+    Replaced,
     /// Records are missing between two whole frames.
     #[error("{stream}: expected record {expected}, found {found}")]
     LsnGap {
@@ -88,11 +96,7 @@ impl fmt::Display for Damage {
         for lost in &self.lost {
             write!(f, "; unreachable: {lost}")?;
         }
-        write!(
-            f,
-            ". Nothing was changed. Restore the file from a copy, or run \
-             `trefoil log repair --data-dir D` to keep the good part and archive the rest"
-        )
+        write!(f, ". {LOSS_ADVICE}")
     }
 }
 
@@ -131,10 +135,23 @@ pub enum ScanError {
         /// Its version.
         version: u32,
     },
+    /// The log ends before the position in `log.end`.
+    #[error(
+        "records are missing: the data ends at record {} of epoch {}, but the log had reached \
+         record {} of epoch {}. A wal-* or snap-* file was damaged, truncated, deleted or replaced \
+         by an older copy. {LOSS_ADVICE}",
+        found.lsn, found.epoch, required.lsn, required.epoch
+    )]
+    Short {
+        /// The end of the valid frames.
+        found: Reach,
+        /// The recorded end.
+        required: Reach,
+    },
     /// The log does not reach back, or not forward, to where the snapshot needs it.
     #[error(
         "{stream}: records from {needed} on are needed, the log has {found}; a segment or a newer snapshot \
-         is missing from the data directory"
+         is missing from the data directory. {LOSS_ADVICE}"
     )]
     Missing {
         /// The stream.

@@ -9,6 +9,7 @@
 //! * The same calls and seeds give the same bytes.
 //! * A failed sync makes nothing durable.
 
+mod damage;
 mod dice;
 mod file;
 
@@ -18,12 +19,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::dice::Dice;
 use self::file::Inode;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, FileMemory};
+
+/// The error number of a failed read.
+const EIO: i32 = 5;
 
 /// A simulated disk. Clones are the same disk; so are handles that were opened before a crash.
 #[derive(Clone, Debug, Default)]
 pub struct FaultDisk {
     state: Arc<Mutex<State>>,
+    memory: Arc<FileMemory>,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +42,8 @@ struct State {
     /// Changes of names since the last `sync_dir`, in order.
     pending: Vec<NameChange>,
     plan: FaultPlan,
+    /// The next write to a file with this prefix is corrupted.
+    corrupted_prefix: Option<String>,
     writes_done: u64,
     syncs_done: u64,
     changes_done: u64,
@@ -141,16 +148,6 @@ impl FaultDisk {
         state.plan = FaultPlan::default();
     }
 
-    /// Flips one bit of a stored file, live and durable.
-    ///
-    /// # Panics
-    /// If there is no such file or byte.
-    pub fn flip_bit(&self, name: &str, byte: u64, bit: u8) {
-        let mut state = self.lock();
-        let inode = *state.names.get(name).expect("a bit of an existing file is flipped");
-        state.inodes[inode].flip_bit(byte as usize, bit);
-    }
-
     /// A file's bytes as programs see them; `None` if there is no such file.
     #[must_use]
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
@@ -185,6 +182,11 @@ impl State {
         change.apply(&mut self.names);
         self.pending.push(change);
         Ok(())
+    }
+
+    fn sync_names(&mut self) {
+        self.pending.clear();
+        self.durable_names.clone_from(&self.names);
     }
 
     fn count_change(&mut self) -> io::Result<()> {
@@ -262,9 +264,12 @@ impl Disk for FaultDisk {
     fn sync_dir(&self) -> io::Result<()> {
         let state = &mut *self.lock();
         state.count_sync()?;
-        state.pending.clear();
-        state.durable_names.clone_from(&state.names);
+        state.sync_names();
         Ok(())
+    }
+
+    fn memory(&self) -> &FileMemory {
+        &self.memory
     }
 
     fn available(&self) -> io::Result<u64> {
@@ -285,6 +290,9 @@ impl DiskFile for FaultFile {
         let live = state.inodes[self.inode].live();
         let from = live.get(offset as usize..).unwrap_or_default();
         let count = from.len().min(buf.len());
+        if !state.inodes[self.inode].is_readable(offset as usize, count) {
+            return Err(io::Error::from_raw_os_error(EIO));
+        }
         buf[..count].copy_from_slice(&from[..count]);
         Ok(count)
     }
@@ -292,12 +300,16 @@ impl DiskFile for FaultFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let state = &mut *self.disk.lock();
         let count = state.admit_write(self.inode, bytes.len(), offset)?;
-        state.inodes[self.inode].write(&bytes[..count], offset as usize);
+        state.store(self.inode, &bytes[..count], offset as usize);
         Ok(count)
     }
 
     fn size(&self) -> io::Result<u64> {
         Ok(self.disk.lock().inodes[self.inode].live().len() as u64)
+    }
+
+    fn is_unlinked(&self) -> bool {
+        !self.disk.lock().names.values().any(|inode| *inode == self.inode)
     }
 
     fn preallocate(&self, size: u64) -> io::Result<()> {

@@ -7,16 +7,20 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl, fstatvfs};
 use thiserror::Error;
 
-use crate::disk::{Disk, DiskFile, write_all_at};
+use crate::disk::{Disk, DiskFile, FileMemory, write_all_at};
 
 const LOCK_NAME: &str = "LOCK";
+
+/// The alignment of the buffer, offset and length of a direct read.
+const DIRECT_ALIGN: usize = 4096;
+const DIRECT_READ_MAX: usize = 256 << 10;
 
 /// The data directory cannot be used.
 #[derive(Debug, Error)]
@@ -50,6 +54,7 @@ pub struct FsDisk {
 struct Inner {
     dir: PathBuf,
     handle: File,
+    memory: FileMemory,
     /// Held for its lock only; `None` for readers.
     _lock: Option<File>,
 }
@@ -104,7 +109,8 @@ impl FsDisk {
     }
 
     fn with_lock(dir: &Path, lock: Option<File>) -> io::Result<FsDisk> {
-        let inner = Inner { dir: dir.to_owned(), handle: File::open(dir)?, _lock: lock };
+        let memory = FileMemory::default();
+        let inner = Inner { dir: dir.to_owned(), handle: File::open(dir)?, memory, _lock: lock };
         Ok(FsDisk { inner: Arc::new(inner) })
     }
 
@@ -124,7 +130,7 @@ impl Disk for FsDisk {
 
     fn create(&self, name: &str) -> io::Result<FsFile> {
         let file = private_file().read(true).write(true).create_new(true).open(self.path(name))?;
-        Ok(FsFile { file })
+        Ok(FsFile { file, is_direct: false })
     }
 
     fn open(&self, name: &str) -> io::Result<FsFile> {
@@ -135,7 +141,21 @@ impl Disk for FsDisk {
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => File::open(&path)?,
             other => other?,
         };
-        Ok(FsFile { file })
+        Ok(FsFile { file, is_direct: false })
+    }
+
+    fn open_uncached(&self, name: &str) -> io::Result<FsFile> {
+        let direct = FsFile { file: File::open(self.path(name))?, is_direct: true };
+        if fcntl_setfl(&direct.file, OFlags::DIRECT).is_ok() {
+            match direct.read_at(&mut [0], 0) {
+                Err(e) if e.kind() == io::ErrorKind::InvalidInput => {}
+                probed => return probed.map(|_| direct),
+            }
+        }
+        // Without direct I/O, the best that can be done is to evict the file's clean pages.
+        let file = File::open(self.path(name))?;
+        let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        Ok(FsFile { file, is_direct: false })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -167,6 +187,10 @@ impl Disk for FsDisk {
         self.inner.handle.sync_all()
     }
 
+    fn memory(&self) -> &FileMemory {
+        &self.inner.memory
+    }
+
     fn available(&self) -> io::Result<u64> {
         let stat = fstatvfs(&self.inner.handle)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
@@ -177,11 +201,12 @@ impl Disk for FsDisk {
 #[derive(Debug)]
 pub struct FsFile {
     file: File,
+    is_direct: bool,
 }
 
 impl DiskFile for FsFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.file.read_at(buf, offset)
+        if self.is_direct { self.read_direct(buf, offset) } else { self.file.read_at(buf, offset) }
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
@@ -190,6 +215,10 @@ impl DiskFile for FsFile {
 
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn is_unlinked(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
     }
 
     fn preallocate(&self, size: u64) -> io::Result<()> {
@@ -212,6 +241,19 @@ impl DiskFile for FsFile {
 }
 
 impl FsFile {
+    /// Reads whole blocks into an aligned buffer, and copies the requested part.
+    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let skip = (offset % DIRECT_ALIGN as u64) as usize;
+        let length = (skip + buf.len().min(DIRECT_READ_MAX)).next_multiple_of(DIRECT_ALIGN);
+        let mut space = vec![0; length + DIRECT_ALIGN];
+        let padding = space.as_ptr().addr().wrapping_neg() % DIRECT_ALIGN;
+        let blocks = &mut space[padding..padding + length];
+        let read = self.file.read_at(blocks, offset - skip as u64)?;
+        let count = read.saturating_sub(skip).min(buf.len());
+        buf[..count].copy_from_slice(&blocks[skip..skip + count]);
+        Ok(count)
+    }
+
     /// Allocates on file systems that cannot do so without writing.
     fn fill_with_zeros(&self, size: u64) -> io::Result<()> {
         static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];

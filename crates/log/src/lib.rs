@@ -17,13 +17,16 @@
 mod aftermath;
 pub mod control;
 mod cursor;
+mod damaged;
 mod disk;
 mod diverged;
+mod end_mark;
 mod error;
 mod fault_disk;
 mod frame;
 mod frame_kind;
 mod fs_disk;
+pub mod mirror;
 mod note;
 mod position;
 mod recover;
@@ -33,6 +36,7 @@ mod run;
 mod run_list;
 mod scan;
 mod segment;
+mod segment_check;
 mod small_file;
 mod snapshot;
 mod tail;
@@ -42,9 +46,11 @@ mod voids;
 mod writer;
 
 pub use aftermath::{Torn, Verdict};
-pub use disk::{Disk, DiskFile, PartialWrite, read_full_at, write_all_at};
+pub use damaged::{is_media_error, remove_damaged, set_damaged_aside};
+pub use disk::{Disk, DiskFile, FileMemory, PartialWrite, read_full_at, write_all_at};
 pub use diverged::{ArchiveError, DivergedName, DivergedReader, list_diverged, remove_diverged};
-pub use error::{Damage, Fault, Lost, RecoverError, ScanError, WriteError};
+pub use end_mark::{BootId, EndMark, LOG_END, Reach, read_log_end, reset_log_end};
+pub use error::{Damage, Fault, LOSS_ADVICE, Lost, RecoverError, ScanError, WriteError};
 pub use fault_disk::{FaultDisk, FaultFile, FaultPlan};
 pub use frame::{
     FRAME_BODY_MAX, FRAME_HEADER_BYTES, Frame, FrameBody, FrameHeader, FrameMix, Runs,
@@ -54,11 +60,12 @@ pub use frame_kind::FrameKind;
 pub use fs_disk::{DirError, FsDisk, FsFile, create_private_dir, private_file};
 pub use note::{EpochCause, EpochEntry, Note};
 pub use position::{ClusterId, FrameSeq, Identity, Positions, SegmentNo, Stream};
-pub use recover::{LogEnd, Recovered, recover, recover_up_to};
-pub use repair::{RepairReport, repair};
+pub use recover::{LogEnd, Recovered, Required, recover, recover_up_to};
+pub use repair::{RepairReport, archive_log, repair, rewrite_file, skip_covered_damage};
 pub use reseed::{
     Aside, Attachment, OldData, OlderRecords, Replacement, Reseed, ReseedError, Reseeded,
-    is_reseeding, keep_used_epoch, list_aside, remove_aside, resume_if_interrupted, used_epoch,
+    is_reseeding, keep_used_epoch, list_aside, remove_aside, resume_if_interrupted,
+    scrub_used_epoch, used_epoch,
 };
 pub use run::{RecordView, Run, RunBuilder, RunError, RunHeader, RunReader, put_record};
 pub use run_list::{RunList, put_run};
@@ -67,12 +74,13 @@ pub use segment::{
     HeaderError, LsnRange, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, parse_segment_name,
     segment_name,
 };
+pub use segment_check::SegmentCheck;
 pub use small_file::{read_small_file, replace_small_file};
 pub use snapshot::{
-    PieceHead, PieceRef, SnapshotEnd, SnapshotError, SnapshotFooter, SnapshotHeader, SnapshotName,
-    SnapshotReader, SnapshotWriter, decode_piece, forget_seeds, highest_snapshot_epoch,
-    import_snapshot, list_snapshots, newest_valid, remove_unfinished, seeded_until,
-    void_snapshots_after,
+    PieceHead, PieceRef, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotFooter, SnapshotHeader,
+    SnapshotName, SnapshotReader, SnapshotWriter, decode_piece, forget_seeds,
+    highest_snapshot_epoch, import_snapshot, list_snapshots, newest_valid, remove_unfinished,
+    seeded_until, void_snapshots_after,
 };
 pub use tail::{TailError, TailRead, TailReader};
 pub use verify::{VerifyReport, verify};

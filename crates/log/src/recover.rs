@@ -13,10 +13,11 @@ use trefoil_clock::{Epoch, Hlc, ShardId};
 
 use crate::aftermath::{Torn, Verdict, judge};
 use crate::disk::{Disk, DiskFile};
+use crate::end_mark::Reach;
 use crate::error::{RecoverError, ScanError};
 use crate::frame::Frame;
 use crate::note::EpochEntry;
-use crate::position::{FrameSeq, Identity, Positions, SegmentNo};
+use crate::position::{FrameSeq, Identity, Positions, SegmentNo, Stream};
 use crate::scan::{LogScan, SegmentFile, Stop, Tally, is_needed, read_header};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentInfo, parse_spare_name};
 use crate::voids::Voids;
@@ -74,21 +75,28 @@ pub fn recover<D: Disk>(
     from: &Positions,
     sink: impl FnMut(&Frame<'_>) -> Result<(), Box<dyn Error + Send + Sync>>,
 ) -> Result<Recovered, RecoverError> {
-    recover_up_to(disk, identity, from, &Positions::new(), sink)
+    recover_up_to(disk, identity, from, &Required::default(), sink)
 }
 
-/// [`recover`] of a log that is known to have been durable up to `floor`: a snapshot that ends there
-/// was completed.
+/// The evidence from other files about how far a log has reached.
+#[derive(Default)]
+pub struct Required {
+    /// The end of a completed snapshot, up to which the log was durable.
+    pub floor: Positions,
+    /// The end of one stream according to `log.end`.
+    pub end: Option<(Stream, Reach)>,
+}
+
+/// Like [`recover`], but the log must reach as far as `required`.
 ///
 /// # Errors
-/// The same, and [`ScanError::Missing`] if the log ends below `floor`, or below what its own notes say
-/// there was, whatever it looks like there.
-/// Then nothing was changed.
+/// Also [`ScanError::Short`] or [`ScanError::Missing`] if it ends earlier, or before a position that
+/// its own notes record. Nothing was changed then.
 pub fn recover_up_to<D: Disk>(
     disk: &D,
     identity: Identity,
     from: &Positions,
-    floor: &Positions,
+    required: &Required,
     mut sink: impl FnMut(&Frame<'_>) -> Result<(), Box<dyn Error + Send + Sync>>,
 ) -> Result<Recovered, RecoverError> {
     let list_error = |source| ScanError::read(".", source);
@@ -108,7 +116,13 @@ pub fn recover_up_to<D: Disk>(
         Verdict::Torn(torn) => Some(torn),
         Verdict::Damaged(damage) => return Err(RecoverError::Damaged(damage)),
     };
-    for (stream, needed) in floor.iter().chain(scan.tally().claimed.iter()) {
+    if let Some((stream, required)) = required.end {
+        let found = scan.tally().reach(stream, from.get(stream));
+        if found.is_short_of(required) {
+            return Err(ScanError::Short { found, required }.into());
+        }
+    }
+    for (stream, needed) in required.floor.iter().chain(scan.tally().claimed.iter()) {
         let positions = &scan.tally().positions;
         // A log that does not mention the stream may have none of its records left to hold.
         let mentions = if positions.contains(stream) { positions } else { from };

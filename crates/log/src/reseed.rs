@@ -25,6 +25,8 @@ pub use self::attachment::Attachment;
 use self::marker::Marker;
 pub use self::staging::OlderRecords;
 use crate::disk::Disk;
+use crate::end_mark::{LOG_END, reset_log_end};
+use crate::mirror::{Scrubbed, original};
 use crate::position::Identity;
 use crate::segment::digits_between;
 use crate::snapshot::{SnapshotError, SnapshotName, own, place};
@@ -126,6 +128,9 @@ impl<D: Disk> Reseed<D> {
     ) -> Result<Option<SnapshotName>, ReseedError> {
         let Reseed { disk, marker, .. } = self;
         keep_used_epoch(&disk, marker.used_epoch)?;
+        if disk.list()?.iter().any(|name| name == LOG_END) {
+            reset_log_end(&disk, marker.identity)?;
+        }
         let snapshot = marker.seed.as_ref().map(|(_, end_lsn)| SnapshotName::ending_at(*end_lsn));
         match &marker.seed {
             // It has its name already, so the old data is gone for certain.
@@ -187,20 +192,47 @@ pub fn keep_used_epoch<D: Disk>(disk: &D, epoch: Epoch) -> io::Result<()> {
     if used_epoch(disk)? >= epoch {
         return Ok(());
     }
-    disk.create(&format!("{USED_EPOCH}{:020}", epoch.0))?;
-    disk.sync_dir()?;
+    create_markers(disk, epoch)?;
     for name in disk.list()? {
-        if digits_between(&name, USED_EPOCH, "").is_some_and(|older| older < epoch.0) {
+        if digits_between(original(&name), USED_EPOCH, "").is_some_and(|older| older < epoch.0) {
             disk.remove(&name)?;
         }
     }
     Ok(())
 }
 
+fn markers(epoch: Epoch) -> [String; 2] {
+    ["", ".copy"].map(|suffix| format!("{USED_EPOCH}{:020}{suffix}", epoch.0))
+}
+
+fn create_markers<D: Disk>(disk: &D, epoch: Epoch) -> io::Result<()> {
+    for name in markers(epoch) {
+        match disk.create(&name) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    disk.sync_dir()
+}
+
+/// Restores the marker of the used epoch from its copy, or the copy from the marker.
+pub fn scrub_used_epoch<D: Disk>(disk: &D) -> Scrubbed {
+    let mut was_damaged = false;
+    let result = disk.list().and_then(|names| {
+        let epochs = names.iter().filter_map(|name| digits_between(original(name), USED_EPOCH, ""));
+        let Some(epoch) = epochs.max().map(Epoch) else { return Ok(()) };
+        let [has_marker, has_copy] = markers(epoch).map(|name| names.contains(&name));
+        // The copy is also missing after an upgrade, and while another thread creates both.
+        was_damaged = !has_marker;
+        if has_marker && has_copy { Ok(()) } else { create_markers(disk, epoch) }
+    });
+    Scrubbed { was_damaged, error: result.err().map(|error| error.to_string()) }
+}
+
 /// The highest epoch that was used by data which is not there any more.
 pub fn used_epoch<D: Disk>(disk: &D) -> io::Result<Epoch> {
     let names = disk.list()?;
-    let epochs = names.iter().filter_map(|name| digits_between(name, USED_EPOCH, ""));
+    let epochs = names.iter().filter_map(|name| digits_between(original(name), USED_EPOCH, ""));
     Ok(Epoch(epochs.max().unwrap_or_default()))
 }
 

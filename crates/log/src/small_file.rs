@@ -22,14 +22,21 @@ pub fn read_small_file<D: Disk>(disk: &D, name: &str) -> io::Result<Option<Vec<u
 
 /// Replaces a file durably. After a crash it has either its old or its new contents.
 pub fn replace_small_file<D: Disk>(disk: &D, name: &str, bytes: &[u8]) -> io::Result<()> {
+    disk.rename(&stage(disk, name, bytes)?, name)?;
+    disk.sync_dir()
+}
+
+/// Writes and syncs the next contents of a file under a temporary name, which it returns.
+pub(crate) fn stage<D: Disk>(disk: &D, name: &str, bytes: &[u8]) -> io::Result<String> {
     let part = format!("{name}.part");
     match disk.remove(&part) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+        // Otherwise a crash could keep only the rename, which would publish the leftover.
+        Ok(()) => disk.sync_dir()?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
     }
     let file = disk.create(&part)?;
     write_all_at(&file, bytes, 0).map_err(|partial| partial.source)?;
     file.sync_data()?;
-    disk.rename(&part, name)?;
-    disk.sync_dir()
+    Ok(part)
 }

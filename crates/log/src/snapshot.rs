@@ -9,6 +9,7 @@
 //! * Whether the log covers a snapshot's end LSN is for the caller to check.
 
 mod catalog;
+mod check;
 mod format;
 mod import;
 mod reader;
@@ -19,6 +20,7 @@ pub use self::catalog::{
     void_snapshots_after,
 };
 pub(crate) use self::catalog::{is_snapshot_name, is_unfinished_name, snapshot_name};
+pub use self::check::SnapshotCheck;
 pub use self::format::{PieceHead, SnapshotEnd, SnapshotFooter, SnapshotHeader};
 pub use self::import::{forget_seeds, import_snapshot, seeded_until};
 pub(crate) use self::import::{is_seed_mark, own, place};

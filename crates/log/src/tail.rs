@@ -315,8 +315,13 @@ impl<D: Disk> TailReader<D> {
             }
             place.scan.advance()
         };
-        let stepped =
-            advance(place).map_err(|source| read_error(&segment_name(first_seq), source))?;
+        let is_continued =
+            || self.next > first_seq && self.disk.open(&segment_name(self.next)).is_ok();
+        let stepped = match advance(place) {
+            // The frame starts the next segment, so the failed read was of unused space.
+            Err(_) if place.sealed && is_continued() => Err(Fault::Absent),
+            result => result.map_err(|source| read_error(&segment_name(first_seq), source))?,
+        };
         place.on_frame = stepped.is_ok();
         Ok(stepped)
     }
@@ -373,6 +378,7 @@ impl<D: Disk> TailReader<D> {
     fn leave_frame(&mut self) {
         if let Some(place) = &mut self.place {
             place.on_frame = false;
+            place.scan.release_frame();
         }
         self.next = self.next.next();
     }

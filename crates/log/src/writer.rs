@@ -12,8 +12,10 @@
 //! * After a failed sync every call is refused.
 
 mod cut;
+mod discard;
 mod extent;
 mod growth;
+mod marking;
 mod retain;
 mod rotate;
 mod spares;
@@ -25,9 +27,10 @@ mod waypoint;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use trefoil_clock::{Hlc, Lsn};
+use trefoil_clock::{Epoch, Hlc, Lsn};
 
 pub use self::extent::{LogLayout, StreamFloor, WrittenEnd};
+use self::marking::Marker;
 pub use self::retain::Retained;
 use self::rotate::Current;
 pub use self::spares::Prepared;
@@ -38,6 +41,7 @@ pub use self::upkeep::{Upkeep, UpkeepDone};
 use self::waypoint::Place;
 pub(crate) use self::waypoint::Waypoints;
 use crate::disk::{Disk, write_all_at};
+use crate::end_mark::BootId;
 use crate::error::WriteError;
 use crate::frame::{
     FRAME_BODY_MAX, FRAME_HEADER_BYTES, FrameHeader, FrameMix, RUN_PREFIX_BYTES, put_run_prefix,
@@ -89,6 +93,8 @@ pub struct WriterOptions {
     pub recycled_max: usize,
     /// Bytes that are collected before `append` writes by itself.
     pub buffer_bytes: usize,
+    /// The current boot, for a node. Offline tools have none, and keep no end mark.
+    pub boot: Option<BootId>,
 }
 
 impl Default for WriterOptions {
@@ -99,6 +105,7 @@ impl Default for WriterOptions {
             allocate: Allocate::default(),
             recycled_max: 2,
             buffer_bytes: 256 << 10,
+            boot: None,
         }
     }
 }
@@ -128,6 +135,8 @@ pub struct Writer<D: Disk> {
     voids: Voids,
     /// Stamp for the next segment's header.
     last_hlc: Hlc,
+    highest_epoch: Epoch,
+    marker: Option<Marker<D::File>>,
     /// Whether the current segment's name may not be durable yet.
     name_unsynced: bool,
     sync_running: bool,
@@ -161,6 +170,8 @@ impl<D: Disk> Writer<D> {
             streams: StreamTable::starting_at(&end.positions),
             voids: end.voids,
             last_hlc: end.last_hlc,
+            highest_epoch: Epoch::default(),
+            marker: None,
             name_unsynced: false,
             sync_running: false,
             stopped: false,
@@ -198,6 +209,7 @@ impl<D: Disk> Writer<D> {
             current.info.note_run(run.header.stream(), run.header.base_lsn, run.header.last_lsn());
             self.streams.append(run.header.stream(), run.header.last_lsn());
             self.last_hlc = self.last_hlc.max(run.header.base_hlc);
+            self.highest_epoch = self.highest_epoch.max(run.header.epoch);
         }
         if header.frame_bytes() >= DIRECT_BYTES {
             self.mark_written();
@@ -218,6 +230,9 @@ impl<D: Disk> Writer<D> {
         self.appended = header.seq;
         self.current.as_mut().expect("a frame was admitted to a segment").info.last_seq =
             header.seq;
+        if let Note::EpochStart { entry, .. } = note {
+            self.highest_epoch = self.highest_epoch.max(entry.epoch);
+        }
         if let Note::Truncate { shard, lsn } = note {
             let stream = Stream::leader(*shard);
             self.streams.truncate(stream, *lsn);
@@ -251,6 +266,10 @@ impl<D: Disk> Writer<D> {
         self.sync()?;
         self.append_note(&Note::CleanStop { ends: self.streams.appended_all() })?;
         self.sync()?;
+        if let Some(marker) = &mut self.marker {
+            marker.reopen(&self.disk);
+            marker.sync();
+        }
         self.stopped = true;
         Ok(())
     }
@@ -397,5 +416,6 @@ impl<D: Disk> Writer<D> {
             let end = Place { segment, bytes, next: self.written.next() };
             self.streams.mark_written(end, self.options.segment_bytes / WAYPOINTS);
         }
+        self.mark_end();
     }
 }

@@ -68,6 +68,8 @@ pub enum Message {
     Wait(String),
     /// A new node with a configured name sends this before each `Join`.
     Name(NodeName),
+    /// Like `Join`, from a new node that replaces this damaged one. It needs feature level 0.4.
+    JoinReplacing(JoinRequest, NodeId),
 }
 
 /// A message between nodes that have a table.

@@ -87,9 +87,11 @@ fn warn_if_too_large(settings: &Settings, keyspace: &Keyspace) {
 pub fn discard_incomplete(disk: &FsDisk) -> io::Result<()> {
     let names = disk.list()?;
     if names.iter().any(|name| name == MARKER) {
+        // These would show that the log is missing.
+        let is_mark = |name: &str| name == trefoil_log::LOG_END || name.starts_with("log.boot");
         names
             .iter()
-            .filter(|name| parse_segment_name(name).is_some())
+            .filter(|name| parse_segment_name(name).is_some() || is_mark(name))
             .try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
         disk.remove(MARKER)?;

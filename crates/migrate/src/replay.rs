@@ -155,6 +155,7 @@ impl<'k> Replayer<'k> {
             return self.skips.skip(&failure(unknown, &UNSUPPORTED));
         }
         let mut txn = Txn::exclusive(self.keyspace, &mut self.writer, 0);
+        txn.ignore_headroom();
         for command in on_keys {
             execute(&mut txn, command)
                 .or_else(|error| self.skips.skip(&failure(command, &error)))?;

@@ -97,6 +97,7 @@ impl LocalAuth {
         let mut clusters = vec![node.replication.identity().cluster];
         clusters.extend(plane.view().map(|view| view.state.cluster));
         clusters.extend(plane.live.view().map(|view| view.table.cluster));
+        clusters.extend(node.rejoin.predecessor.get().map(|former| former.cluster));
         clusters.dedup();
         let users = node.users();
         let has_remote_writes = node.keyspace.standing().is_some_and(|progress| {

@@ -28,7 +28,8 @@ pub struct TestNode {
     /// Its workers, which the test drives.
     pub workers: Vec<Worker>,
     outbox: Arc<Outbox>,
-    now_ms: u64,
+    /// The time of the next turn.
+    pub now_ms: u64,
     next_slot: u32,
 }
 

@@ -99,6 +99,8 @@ pub(crate) struct Export {
     pub(crate) from: Lsn,
     /// The last record to export.
     pub(crate) end: Lsn,
+    /// The number of saved snapshots at the start. Only a later one has just been read back.
+    pub(crate) snapshots_saved: u64,
     pub(crate) has_requested_snapshot: bool,
     pub(crate) used_ms: u64,
     pub(crate) files: Option<ExportFiles>,
@@ -108,6 +110,7 @@ pub(crate) struct Export {
 pub(crate) struct ExportFiles {
     /// Stays readable even if a newer snapshot replaces it.
     pub(crate) snapshot: FsFile,
+    pub(crate) snapshot_name: String,
     pub(crate) snapshot_end: Position,
     pub(crate) offset: u64,
     pub(crate) keys: u64,

@@ -1,12 +1,12 @@
 //! Replication state in the data directory, such as the configured role and the electable set. Each
-//! item is a small text file that is replaced atomically.
+//! item is a small text file that is replaced atomically, and has a copy.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 
 use trefoil_clock::{Identity, NodeId, ShardId};
-use trefoil_log::{Disk, Stream, read_small_file, replace_small_file};
+use trefoil_log::{Disk, Stream, mirror, read_small_file};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 /// The shard in log records and snapshots. It is the same in every shard of a cluster, so that a
@@ -22,19 +22,34 @@ pub fn stream() -> Stream {
 /// The file that a snapshot is received into.
 pub const INCOMING: &str = "incoming.part";
 
+/// Exists while a REPLICAOF leader lacks damaged records that another node may have.
+pub const LOG_SHORTENED: &str = "log.shortened";
+
+/// Creates [`LOG_SHORTENED`], and puts the log in doubt. The file is removed when the doubt ends.
+pub fn mark_shortened<D: Disk>(disk: &D) -> io::Result<()> {
+    save_boot(disk, &Boot::Doubtful)?;
+    trefoil_log::replace_small_file(disk, LOG_SHORTENED, &[])
+}
+
+/// Whether a repaired leader must wait for an operator, because it knows no follower to recover from.
+/// Under synchronous `acks` other nodes have its lost records, and would truncate them to follow it.
+pub fn awaits_promotion<D: Disk>(disk: &D, members: &SavedMembers, acks: Acks) -> bool {
+    members.nodes.is_empty() && acks != Acks::Async && disk.open(LOG_SHORTENED).is_ok()
+}
+
 /// The table of the piece that holds the databases' names instead of entries.
 pub const NAMES_TABLE: u8 = 255;
 
 /// The table of the pieces that hold replication progress and the conflict log.
 pub const PROGRESS_TABLE: u8 = 254;
 
-const ROLE: &str = "replication.role";
-const MEMBERS: &str = "replication.members";
-const FORMER: &str = "replication.former";
+pub(crate) const ROLE: &str = "replication.role";
+pub(crate) const MEMBERS: &str = "replication.members";
+pub(crate) const FORMER: &str = "replication.former";
 const POLICY: &str = "replication.policy";
-const GENERATION: &str = "node.generation";
-const BOOT: &str = "log.boot";
-const MEMBER_KIND: &str = "node.kind";
+pub(crate) const GENERATION: &str = "node.generation";
+pub(crate) const BOOT: &str = "log.boot";
+pub(crate) const MEMBER_KIND: &str = "node.kind";
 
 /// A leader's network address.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -150,8 +165,11 @@ pub fn save_members<D: Disk>(disk: &D, members: &SavedMembers) -> io::Result<()>
 ///
 /// The file is unreadable or malformed.
 pub fn load_generation<D: Disk>(disk: &D) -> io::Result<u64> {
-    let parse = |text: &str| text.strip_prefix("generation ")?.trim().parse().ok();
-    Ok(load(disk, GENERATION, parse)?.unwrap_or(0))
+    Ok(load(disk, GENERATION, parse_generation)?.unwrap_or(0))
+}
+
+pub(crate) fn parse_generation(text: &str) -> Option<u64> {
+    text.strip_prefix("generation ")?.trim().parse().ok()
 }
 
 /// Stores the number of starts.
@@ -313,7 +331,7 @@ fn load<D: Disk, T>(
 }
 
 fn save<D: Disk>(disk: &D, name: &str, text: &str) -> io::Result<()> {
-    replace_small_file(disk, name, text.as_bytes())
+    mirror::write(disk, name, text.as_bytes())
 }
 
 #[cfg(test)]

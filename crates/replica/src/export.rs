@@ -102,6 +102,7 @@ pub fn begin(replica: &Replica, client: u64, at_least: Lsn, now_ms: u64) -> io::
         role_generation,
         from: replica.keyspace.sequencer().last_lsn(),
         end: at_least,
+        snapshots_saved: replica.log.integrity.lock().snapshots_saved,
         has_requested_snapshot: false,
         used_ms: now_ms,
         files: None,
@@ -174,7 +175,9 @@ impl Export {
         let Some(log) = &mut files.log else {
             let mut log =
                 TailReader::new(self.disk.clone(), replica.replication.identity(), stream());
-            log.seek(&written, self.from).map_err(io::Error::other)?;
+            log.seek(&written, self.from)
+                .inspect_err(|it| replica.on_log_error(it))
+                .map_err(io::Error::other)?;
             files.log = Some(log);
             return Ok(Piece::Log(Vec::new()));
         };
@@ -185,7 +188,7 @@ impl Export {
                     run.records().flatten().fold(files.last_hlc, |max, it| max.max(it.hlc));
                 put_run(&run, &mut runs);
             });
-            read.map_err(io::Error::other)?;
+            read.inspect_err(|it| replica.on_log_error(it)).map_err(io::Error::other)?;
             files.pending = runs.into();
         }
         if !files.pending.is_empty() || log.after() < self.end {
@@ -194,7 +197,8 @@ impl Export {
             ));
         }
         let mut bytes = vec![0; PIECE_BYTES];
-        let count = read_full_at(&files.snapshot, &mut bytes, files.offset)?;
+        let count = read_full_at(&files.snapshot, &mut bytes, files.offset)
+            .inspect_err(|_| replica.suspect_file(&files.snapshot_name))?;
         if count == 0 {
             let position = replica.replication.epochs().position(self.end);
             // The snapshot's timestamp may be that of a record that a failover has removed.
@@ -209,7 +213,8 @@ impl Export {
     fn await_snapshot(&mut self, replica: &Replica) -> io::Result<()> {
         let status = &replica.snapshots;
         let was_idle = !status.in_progress();
-        if self.has_requested_snapshot && status.covered() >= self.from {
+        let is_fresh = replica.log.integrity.lock().snapshots_saved > self.snapshots_saved;
+        if is_fresh && status.covered() >= self.from {
             // This fails if a newer snapshot replaces the file meanwhile. The next call finds that.
             self.files = self.open_snapshot(replica);
         }
@@ -236,6 +241,7 @@ impl Export {
         self.end = self.end.max(footer.end.lsn);
         Some(ExportFiles {
             snapshot,
+            snapshot_name: name,
             snapshot_end: replica.replication.epochs().position(footer.end.lsn),
             offset: 0,
             keys: footer.records,

@@ -50,13 +50,13 @@ pub fn of_log(replica: &Replica, after: Lsn, last: Lsn) -> Option<Fingerprint> {
     let disk = crate::diverged::disk(&replica.settings).ok()?;
     let written = replica.log.written_end()?;
     let mut reader = TailReader::new(disk, replica.replication.identity(), stream());
-    reader.seek(&written, after).ok()?;
+    reader.seek(&written, after).inspect_err(|it| replica.on_log_error(it)).ok()?;
     let (mut fingerprinter, mut has_more) = (Fingerprinter::default(), true);
     while has_more {
         let read = reader.read(&written, last, u64::MAX, |run| {
             run.records().flatten().for_each(|record| fingerprinter.add(&record));
         });
-        has_more = read.ok()?.more;
+        has_more = read.inspect_err(|it| replica.on_log_error(it)).ok()?.more;
     }
     fingerprinter.finish().filter(|_| reader.after() == last)
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use trefoil_clock::{ClusterId, Identity, NodeId};
-use trefoil_log::{Disk, read_small_file};
+use trefoil_log::{Disk, FsDisk, mirror, read_small_file};
 
 /// The file's name.
 pub const FILE: &str = "node.id";
@@ -20,10 +20,12 @@ pub fn read<D: Disk>(disk: &D) -> io::Result<Option<Identity>> {
     read_small_file(disk, FILE)?.map(|bytes| parse(&bytes).ok_or_else(malformed)).transpose()
 }
 
-/// The identity in a data directory, if it has a valid one. It needs neither a lock nor write access.
+/// The identity in a data directory, if the file or its copy is valid. It needs neither a lock nor
+/// write access.
 #[must_use]
 pub fn of_dir(dir: &Path) -> Option<Identity> {
-    parse(&fs::read(dir.join(FILE)).ok()?)
+    let copy = || mirror::verified(&FsDisk::open_unlocked(dir).ok()?, FILE).ok()?;
+    parse(&fs::read(dir.join(FILE)).unwrap_or_default()).or_else(|| parse(&copy()?))
 }
 
 fn parse(bytes: &[u8]) -> Option<Identity> {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use trefoil_clock::FeatureLevel;
 use trefoil_cluster::feature_level::Report;
 
+use crate::rejoin::Recorder;
 use crate::replica::Replica;
 
 /// How often the members and their reports are evaluated during an upgrade.
@@ -37,6 +38,8 @@ pub struct LevelPoller {
     polls: BTreeMap<String, Latest>,
     /// The last attempt to store the levels has failed, which is logged only once.
     has_failed: bool,
+    /// It shares this driver's thread, which may wait for the disk.
+    recorder: Recorder,
     deadline_ms: u64,
 }
 
@@ -59,6 +62,7 @@ impl LevelPoller {
             tracing::error!("cannot store the feature level, retrying: {error}");
         }
         self.has_failed = stored.is_err();
+        self.recorder.step(replica, now_ms, leader_address.as_deref());
         let follows_manually =
             !replica.control_plane.is_managed() && replica.replication.leader().is_some();
         let owes_reports = follows_manually && replica.feature_level.leader_is_waiting();

@@ -20,6 +20,7 @@ pub mod diverged;
 pub mod exclusive;
 pub mod export;
 pub mod fingerprint;
+pub mod follower_comparison;
 pub mod follower_view;
 pub mod health;
 pub mod host;
@@ -32,6 +33,7 @@ pub mod link;
 pub mod lost_record;
 pub mod manifest;
 pub mod membership;
+pub mod metadata;
 pub mod multi_leader;
 pub mod naming;
 pub mod notify;
@@ -43,9 +45,13 @@ pub mod readiness;
 pub mod recovery;
 pub mod redis_links;
 pub mod regions;
+pub mod rejoin;
+pub mod rejoin_state;
 pub mod removal;
 mod replica;
 pub mod replication;
+mod scrub;
+pub mod scrub_status;
 pub mod sessions;
 pub mod single_leader;
 pub mod slots;
@@ -57,10 +63,4 @@ pub mod wal_tasks;
 pub mod watchdog;
 pub mod witness_users;
 
-use std::io;
-use std::thread::{Builder, JoinHandle};
-
 pub use replica::{FeatureLevels, Held, Replica, Sharding, WriteQuorum, good_followers};
-
-/// Starts a long-lived thread. The process supplies it, because it knows its allocator.
-pub type Spawn = fn(Builder, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
+use trefoil_membership::StoredError;
 
 use crate::control::storage::recorded_regions;
 use crate::identity;
@@ -15,6 +16,15 @@ use crate::manifest::{Manifest, ManifestError, reconcile};
 pub struct FlagsError {
     dir: PathBuf,
     source: ManifestError,
+}
+
+impl FlagsError {
+    /// Whether the cause is a damaged or missing file, and not a flag.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        use ManifestError::{Damaged, Members, NoMembers};
+        matches!(self.source, Damaged | NoMembers | Members(StoredError::Damaged))
+    }
 }
 
 /// Completes `settings` with the stored topology and policies, and returns the manifest that the

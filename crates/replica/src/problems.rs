@@ -32,6 +32,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     if replica.redis.rdb_saves.last_failed() {
         found.push(Cause::RdbFailed.because("the last save failed, so the RDB file is outdated"));
     }
+    found.extend(replica.scrub.problems());
     found.extend(redis_source(replica, now_ms));
     found.extend(slow_for_timers(replica));
     found.extend(replica.vitals.limit_problems());
@@ -39,12 +40,15 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
 }
 
 fn out_of_memory(replica: &Replica) -> Option<Problem> {
-    let (keyspace, limit) = (&replica.keyspace, replica.settings.maxmemory.load(Relaxed));
+    let (keyspace, limit) = (&replica.keyspace, replica.settings.data_limit());
     let is_full = match replica.settings.eviction_policy() {
         None if keyspace.memory() > limit => true,
         _ => replica.vitals.is_out_of_memory() && keyspace.used_memory() > limit,
     };
     let takes_writes = replica.replication.is_leading() && !replica.follows_redis();
+    if takes_writes && keyspace.headroom() == 0 {
+        return Some(Cause::OutOfMemory.because("the process has reached its memory limit"));
+    }
     (limit > 0 && is_full && takes_writes).then(|| {
         Cause::OutOfMemory.because("memory use is above maxmemory, and nothing can be evicted")
     })

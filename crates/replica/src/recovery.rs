@@ -4,33 +4,40 @@
 //! * Nothing is served until replay reaches the snapshot's end (safety rule 13).
 //! * A snapshot that is damaged or ends after the log is reported and skipped for an older one.
 //!   It is then invalid for good, because its LSNs will be reused.
-//! * A snapshot's file name proves that the log was durable up to its end, exposing a short log.
+//! * The log must reach the end in `log.end`, and the end in the newest snapshot's file name.
 //! * Corruption causes no change on disk.
 //! * Truncated records are not applied, and no epoch found on disk is reused.
 
 mod attempt;
 mod epochs;
+mod loss;
 mod pieces;
+mod salvage;
 #[cfg(test)]
 mod tests;
 
 use trefoil_clock::{Epoch, EpochTable, Hlc, Lsn};
 use trefoil_log::{
-    Disk, EpochCause, Identity, RecoverError, Recovered, WriteError, Writer, WriterOptions,
-    forget_seeds, void_snapshots_after,
+    Disk, EpochCause, Identity, LOG_END, LOSS_ADVICE, RecoverError, Recovered, ScanError,
+    WriteError, Writer, WriterOptions, forget_seeds, is_media_error, list_snapshots,
+    void_snapshots_after,
 };
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 use self::attempt::Attempts;
 use self::epochs::Epochs;
-use crate::data_dir::stream;
+pub use self::loss::{AcceptedLoss, accept_loss, has_all_records};
+use crate::data_dir::{Boot, load_boot, save_boot, stream};
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log can't be read or is damaged.
     #[error(transparent)]
-    Log(#[from] RecoverError),
+    Log(RecoverError),
+    /// The disk cannot read a part of the log.
+    #[error("{0}. {LOSS_ADVICE}")]
+    Unreadable(RecoverError),
     /// The log can't be written.
     #[error("the log was read but cannot be opened for writing")]
     Write(#[from] WriteError),
@@ -38,19 +45,64 @@ pub enum StartError {
     #[error("the data directory can't be read: {0}")]
     Io(#[from] std::io::Error),
     /// The log ends before the snapshot does.
-    #[error(
-        "records {0} to {1} are neither in a valid snapshot nor in the log; nothing was changed. \
-         Restore the missing files, or start with an empty data directory"
-    )]
+    #[error("records {0} to {1} are neither in a valid snapshot nor in the log. {LOSS_ADVICE}")]
     Hole(Lsn, Lsn),
+    /// A node that has run before has neither a log nor a snapshot.
+    #[error("all wal-* and snap-* files and {LOG_END} are missing. {LOSS_ADVICE}")]
+    NoFiles,
     /// No snapshot could be used, and the log alone does not begin early enough.
     #[error("{log}. These snapshots are also unusable: {}", list(.rejected))]
     NoSnapshot {
         /// The error from reading the log.
-        log: Box<RecoverError>,
+        log: Box<StartError>,
         /// The rejected snapshots.
         rejected: Vec<Rejected>,
     },
+}
+
+impl From<ScanError> for StartError {
+    fn from(error: ScanError) -> StartError {
+        RecoverError::from(error).into()
+    }
+}
+
+impl From<RecoverError> for StartError {
+    fn from(error: RecoverError) -> StartError {
+        match &error {
+            RecoverError::Scan(ScanError::Io { source, .. }) if is_media_error(source) => {
+                StartError::Unreadable(error)
+            }
+            _ => StartError::Log(error),
+        }
+    }
+}
+
+impl StartError {
+    fn has_bad_sector(&self) -> bool {
+        match self {
+            StartError::NoSnapshot { log, .. } => log.has_bad_sector(),
+            other => matches!(other, StartError::Unreadable(_)),
+        }
+    }
+
+    /// Whether the node's own files are damaged or missing. Other errors, such as wrong permissions
+    /// or a newer format, leave the data usable.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StartError::Log(log) => matches!(
+                log,
+                RecoverError::Damaged(_)
+                    | RecoverError::Scan(ScanError::Missing { .. } | ScanError::Short { .. })
+            ),
+            StartError::NoSnapshot { log, rejected } => {
+                log.is_damage() && rejected.iter().all(|it| it.is_damaged)
+            }
+            StartError::Hole(..) | StartError::NoFiles | StartError::Unreadable(_) => true,
+            StartError::Io(error) => is_media_error(error),
+            StartError::Write(_) => false,
+        }
+    }
 }
 
 /// A snapshot that recovery could not use.
@@ -60,6 +112,8 @@ pub struct Rejected {
     pub name: String,
     /// What is wrong with it.
     pub reason: String,
+    /// False if another user or a later release could read it.
+    pub is_damaged: bool,
 }
 
 fn list(rejected: &[Rejected]) -> String {
@@ -149,7 +203,17 @@ pub fn load_into<D: Disk>(
     disk: D,
     options: &StartOptions,
 ) -> Result<Loaded<D>, StartError> {
-    let load = || Attempts::new(keyspace, &disk, options).run();
+    let (identity, boot) = (options.identity, options.log.boot.unwrap_or_default());
+    let required = loss::required_end(&disk, identity, boot)?;
+    let attempt = || Attempts::new(keyspace, &disk, options).run(required.unwrap_or_default());
+    let load = || match attempt() {
+        Err(error)
+            if error.has_bad_sector() && loss::drop_unused_bad_sectors(&disk, identity, boot)? =>
+        {
+            attempt()
+        }
+        result => result,
+    };
     let (snapshot, log, rejected) = match keyspace.standing() {
         None => load(),
         // Other threads free the replayed CRDT metadata later. The allocator can release its pages
@@ -160,12 +224,21 @@ pub fn load_into<D: Disk>(
     let end = log.end.positions.get(stream());
     keyspace.sequencer().resume(end, log.end.last_hlc.max(snapshot.end.1));
     let seed_end = if snapshot.is_seed { snapshot.end.0 } else { Lsn::ZERO };
+    if required.is_none() {
+        tracing::warn!("{LOG_END} is missing or damaged, so the log may lack its latest records");
+    }
+    let is_passed_over = list_snapshots(&disk)?.iter().any(|it| it.end_lsn > end.max(seed_end));
+    if (required.is_none() || is_passed_over) && options.log.boot.is_some() {
+        save_boot(&disk, &Boot::Doubtful)?;
+    }
     let voided = void_snapshots_after(&disk, end.max(seed_end))?;
     if end >= seed_end {
         forget_seeds(&disk)?;
     }
     // An older snapshot and its log give a past state of the data, but not necessarily the latest.
-    let is_newest = rejected.is_empty() && voided.is_empty();
+    let is_newest = rejected.is_empty()
+        && voided.is_empty()
+        && !matches!(load_boot(&disk), Ok(Some(Boot::Doubtful)));
     let Epochs { table: epochs, next: next_epoch } =
         Epochs::find(&disk, &snapshot.epochs, seed_end, &log)?;
     let cause = match epochs.last() {
@@ -174,7 +247,8 @@ pub fn load_into<D: Disk>(
         Some(_) if log.clean_stop && is_newest => EpochCause::CleanRestart,
         Some(_) => EpochCause::DirtyRestart,
     };
-    let writer = Writer::open(disk, options.identity, log.end.clone(), options.log.clone())?;
+    let mut writer = Writer::open(disk, options.identity, log.end.clone(), options.log.clone())?;
+    writer.keep_end_mark(stream(), log.highest_epoch)?;
     let report = Report {
         snapshot_keys: snapshot.keys,
         snapshot_lsn: snapshot.start_lsn,

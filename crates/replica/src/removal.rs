@@ -5,6 +5,7 @@
 
 use std::io;
 
+use trefoil_log::mirror::original;
 use trefoil_log::{Disk, read_small_file, replace_small_file};
 
 use crate::identity;
@@ -13,9 +14,10 @@ use crate::manifest::read_members;
 pub(crate) const MARKER: &str = "node.removed";
 
 /// A node's own files, which may also end in `.part`. The directory can hold an operator's files too.
-const OWN_FILES: &str = "control.log diverged incoming log.boot manifest members node.clock node.fenced \
-    node.generation node.id node.kind receipt replication.former replication.members \
-    replication.policy replication.role reseed witness.users";
+const OWN_FILES: &str = "control.log damaged.segment damaged.snapshot diverged incoming log.boot \
+    log.end log.shortened manifest members node.clock node.fenced node.generation node.id node.kind \
+    node.peers node.rejoin node.replicated receipt replication.former replication.members replication.policy \
+    replication.role reseed scrub.progress witness.users";
 /// Its other files have one of these prefixes, followed by a number.
 const OWN_PREFIXES: &str = "aside- diverged- incoming-wal- seeded- snap- spare- used-epoch- wal-";
 
@@ -23,7 +25,7 @@ fn is_own(name: &str) -> bool {
     let is_numbered = |prefix| {
         name.strip_prefix(prefix).is_some_and(|it| it.starts_with(|c: char| c.is_ascii_digit()))
     };
-    OWN_FILES.split(' ').any(|own| own == name.trim_end_matches(".part"))
+    OWN_FILES.split(' ').any(|own| own == original(name.trim_end_matches(".part")))
         || OWN_PREFIXES.split(' ').any(is_numbered)
 }
 
@@ -59,13 +61,20 @@ pub fn set_aside<D: Disk>(disk: &D) -> io::Result<String> {
     let node = read_small_file(disk, MARKER)?.unwrap_or_default();
     let digits = node.iter().take_while(|it| it.is_ascii_hexdigit()).take(8);
     let prefix = format!("removed-{}-", digits.copied().map(char::from).collect::<String>());
-    for name in disk.list()? {
-        if is_own(&name) {
-            disk.rename(&name, &format!("{prefix}{name}"))?;
-        }
-    }
-    disk.sync_dir()?;
+    rename_own_files(disk, &prefix, |_| false)?;
     disk.remove(MARKER)?;
     disk.sync_dir()?;
     Ok(prefix)
+}
+
+/// Durably puts `prefix` before the names of the node's files, except those that stay.
+pub(crate) fn rename_own_files<D: Disk>(
+    disk: &D,
+    prefix: &str,
+    stays: impl Fn(&str) -> bool,
+) -> io::Result<()> {
+    for name in disk.list()?.iter().filter(|name| is_own(name) && !stays(name)) {
+        disk.rename(name, &format!("{prefix}{name}"))?;
+    }
+    disk.sync_dir()
 }

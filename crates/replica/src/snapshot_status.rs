@@ -36,6 +36,8 @@ struct State {
     /// Another snapshot is scheduled after the running one.
     again: bool,
     stop: bool,
+    /// The scrubber has new work.
+    is_woken: bool,
     /// Snapshots are suspended because the data is about to be replaced.
     held: bool,
     begun: u64,
@@ -101,9 +103,26 @@ impl SnapshotStatus {
         state.wanted && !state.held
     }
 
+    /// Wakes the snapshot thread for the scrubber.
+    pub(crate) fn wake(&self) {
+        self.lock().is_woken = true;
+        self.asked.notify_one();
+    }
+
+    /// Returns whether the snapshot thread was woken since the last call.
+    pub fn take_wakeup(&self) -> bool {
+        std::mem::take(&mut self.lock().is_woken)
+    }
+
+    /// Whether snapshots are suspended because the data is being replaced.
+    pub(crate) fn is_held(&self) -> bool {
+        self.lock().held
+    }
+
     /// For the snapshot thread: waits up to `patience` for a request. Returns false if the thread must exit.
     pub fn wait(&self, patience: Duration) -> bool {
-        let idle = |state: &mut State| (!state.wanted || state.held) && !state.stop;
+        let idle =
+            |state: &mut State| (!state.wanted || state.held) && !state.stop && !state.is_woken;
         let waited = self.asked.wait_timeout_while(self.lock(), patience, idle);
         !waited.unwrap_or_else(PoisonError::into_inner).0.stop
     }
@@ -146,7 +165,7 @@ impl SnapshotStatus {
         self.last_success_s.store(now_ms / 1_000, Relaxed);
     }
 
-    /// Stops the snapshot thread, aborting any running snapshot.
+    /// Stops the snapshot thread, aborting a running snapshot unless a repair needs it.
     pub fn stop(&self) {
         self.lock().stop = true;
         self.asked.notify_all();
@@ -164,13 +183,6 @@ impl SnapshotStatus {
     pub fn release(&self) {
         self.lock().held = false;
         self.asked.notify_all();
-    }
-
-    /// Whether the running snapshot must be aborted.
-    #[must_use]
-    pub fn is_cancelled(&self) -> bool {
-        let state = self.lock();
-        state.stop || state.held
     }
 
     /// Whether the snapshot thread must exit.

@@ -10,15 +10,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_log::{
-    ArchiveError, Disk, OldData, OlderRecords, Replacement, Reseed, SnapshotReader, WriteError,
-    Writer, is_reseeding, list_snapshots, seeded_until,
+    ArchiveError, Disk, LOSS_ADVICE, OldData, OlderRecords, Replacement, Reseed, SnapshotReader,
+    WriteError, Writer, is_media_error, is_reseeding, list_snapshots, parse_segment_name,
+    seeded_until,
 };
 use trefoil_store::record::codec::TABLES;
 
 use crate::data_dir::{INCOMING, SHARD, save_identity, stream};
 use crate::diverged::{Cut, file_receipt};
-use crate::recovery::{Report, StartOptions, load_into};
+use crate::recovery::{Report, StartError, StartOptions, load_into};
 use crate::replica::Replica;
+use crate::scrub_status::Check;
 use crate::wal::{LogDriver, LogFailure, Outcome, Progress, Task, Turn};
 
 /// With this many bytes in the log's queue, writes may be waiting for room.
@@ -43,6 +45,7 @@ impl<D: Disk> LogTasks<D> {
         report: &Report,
         on_progress: impl Fn(Progress, bool) + Send + 'static,
     ) -> LogDriver<D> {
+        self.replica.log.integrity.lock().on_loaded(report);
         let (replica, acknowledged) = (Arc::clone(&self.replica), Cell::new(Lsn::ZERO));
         let on_progress = move |progress| {
             let before = acknowledged.replace(replica.acknowledged());
@@ -85,11 +88,9 @@ fn carry_out<D: Disk>(
     options: &mut StartOptions,
 ) -> Result<Outcome, LogFailure> {
     match task {
-        Task::BeginEpoch { entry, cause } => {
-            driver.begin_epoch(entry, cause).map(|()| Outcome::Done)
-        }
+        Task::BeginEpoch { entry, cause } => driver.begin_epoch(entry, cause),
         Task::Cut { to, rebuild } => cut(to, rebuild, driver, (replica, disk), options),
-        Task::Install { identity, is_foreign, fork } => {
+        Task::Install { identity, is_foreign, is_repair, fork } => {
             let has_diverged = !is_foreign && fork < replica.log.appended();
             // Diverged records that have left the log remain only in the old snapshot.
             let mut keeps_files = is_foreign || (has_diverged && fork < replica.log.state().floor);
@@ -97,7 +98,7 @@ fn carry_out<D: Disk>(
                 tracing::warn!("the diverged records are kept only as aside-* files: {error}");
                 keeps_files = true;
             }
-            let old = if keeps_files { OldData::Aside } else { OldData::Remove };
+            let old = if keeps_files || is_repair { OldData::Aside } else { OldData::Remove };
             let part = Some(INCOMING.to_owned());
             let with = Replacement { part, identity, used_epoch: used_epoch(replica), old };
             replace(&with, driver, (replica, disk), options)
@@ -126,24 +127,65 @@ pub(crate) fn cut<D: Disk>(
     }
     // The log that came with an abandoned seed has not diverged. If in doubt, archive it too.
     let seed_start = incomplete_seed_start(disk, driver.writer_mut().appended(stream()));
-    if let Err(error) = archive(to.max(seed_start.unwrap_or(to)), driver, (replica, disk)) {
-        return Ok(Outcome::Failed(error.to_string()));
+    match archive(to.max(seed_start.unwrap_or(to)), driver, (replica, disk)) {
+        Ok(()) => {}
+        Err(error) if !is_damage(&error) => return Ok(Outcome::Failed(error.to_string())),
+        Err(_) if !rebuild => return Ok(Outcome::NeedsRebuild),
+        Err(error) => {
+            on_unusable_files(replica, &error);
+            return start_empty(driver, (replica, disk), options);
+        }
     }
     if !leaves_something {
-        // All snapshots end later and the log does not reach back to the start, so the remaining history can't be
-        // loaded. Set it aside, and let the leader send everything.
-        let (identity, old) = (options.identity, OldData::Aside);
-        let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
-        return replace(&with, driver, (replica, disk), options);
+        // All snapshots end later, and the log does not reach back to the start.
+        return start_empty(driver, (replica, disk), options);
     }
+    replica.log.integrity.lock().on_replacing();
     if let Err(error) = driver.writer_mut().truncate_stream(SHARD, to) {
         return Err(driver.lost(error));
     }
-    if rebuild {
-        return Ok(reload(driver, (replica, disk), options));
+    if !rebuild {
+        driver.continue_after(to);
+        return Ok(Outcome::Done);
     }
-    driver.continue_after(to);
-    Ok(Outcome::Done)
+    match reload(driver, (replica, disk), options) {
+        Err(error) if error.is_damage() => {
+            on_unusable_files(replica, &error);
+            start_empty(driver, (replica, disk), options)
+        }
+        reloaded => Ok(reloaded.unwrap_or_else(|error| reload_failed(&error))),
+    }
+}
+
+/// Sets aside a history that cannot be loaded, so that the leader sends everything. The peer thread
+/// has already recorded that the log is not intact.
+fn start_empty<D: Disk>(
+    driver: &mut LogDriver<D>,
+    (replica, disk): (&Replica, &D),
+    options: &mut StartOptions,
+) -> Result<Outcome, LogFailure> {
+    let (identity, old) = (options.identity, OldData::Aside);
+    let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
+    replace(&with, driver, (replica, disk), options)
+}
+
+fn is_damage(error: &ArchiveError) -> bool {
+    match error {
+        ArchiveError::Io { file, source } if parse_segment_name(file).is_some() => {
+            source.kind() == io::ErrorKind::NotFound || is_media_error(source)
+        }
+        other => matches!(other, ArchiveError::Damaged { .. }),
+    }
+}
+
+/// Reports damage that a truncation has met. Memory cannot replace those files, because it may
+/// include the diverged records.
+fn on_unusable_files(replica: &Replica, error: &dyn std::error::Error) {
+    let cause = error.to_string().replace(LOSS_ADVICE, "");
+    tracing::error!("keeping the files as aside-* and copying the leader's data, because {cause}");
+    replica
+        .scrub
+        .update(Check::Files, |it| (it.found, it.repaired) = (it.found + 1, it.repaired + 1));
 }
 
 /// The start of the snapshot from another node, if the log, which ends at `end`, has not reached that snapshot's end.
@@ -216,8 +258,11 @@ fn replace<D: Disk>(
     if with.identity.cluster != options.identity.cluster && replica.control_plane.is_managed() {
         archive_own_history(driver, (replica, disk));
     }
+    // Without its end mark, an emptied directory would look like one that has lost its files.
+    driver.writer_mut().repair_end_mark();
     let replaced = match Reseed::begin(disk, with) {
         Ok(reseed) => {
+            replica.log.integrity.lock().on_replacing();
             log_older_records(reseed.older_records());
             reseed.finish(|identity| save_identity(disk, identity))
         }
@@ -230,7 +275,7 @@ fn replace<D: Disk>(
         return Err(driver.lost(WriteError::Io { file, source }));
     }
     options.identity = with.identity;
-    Ok(reload(driver, (replica, disk), options))
+    Ok(reload(driver, (replica, disk), options).unwrap_or_else(|error| reload_failed(&error)))
 }
 
 fn log_older_records(older: &OlderRecords) {
@@ -250,14 +295,15 @@ fn reload<D: Disk>(
     driver: &mut LogDriver<D>,
     (replica, disk): (&Replica, &D),
     options: &StartOptions,
-) -> Outcome {
-    match load_into(&replica.keyspace, disk.clone(), options) {
-        Err(error) => Outcome::Failed(format!("cannot reload the data from disk: {error}")),
-        Ok(loaded) => {
-            driver.continue_with(loaded.writer, loaded.report.epoch);
-            Outcome::Reloaded(Box::new(loaded.report))
-        }
-    }
+) -> Result<Outcome, StartError> {
+    let loaded = load_into(&replica.keyspace, disk.clone(), options)?;
+    replica.log.integrity.lock().on_loaded(&loaded.report);
+    driver.continue_with(loaded.writer, loaded.report.epoch);
+    Ok(Outcome::Reloaded(Box::new(loaded.report)))
+}
+
+fn reload_failed(error: &StartError) -> Outcome {
+    Outcome::Failed(format!("cannot reload the data from disk: {error}"))
 }
 
 #[cfg(all(test, not(shuttle)))]

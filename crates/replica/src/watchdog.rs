@@ -13,6 +13,7 @@ use trefoil_config::settings::Fsync;
 use crate::health::{Cause, Problem};
 use crate::replica::Replica;
 use crate::replication::Role;
+use crate::scrub_status::Check;
 use crate::wal::LogHealth;
 
 /// The limits under the default `failover-timeout`. A thread gets longer than the disk, because a
@@ -23,6 +24,8 @@ const THREAD_MS: u64 = 5_000;
 const AVOID_WORKER_MS: u64 = 1_000;
 /// A refused connection is reported for this long.
 const REFUSAL_MS: u64 = 10_000;
+/// A pass of the scrub is overdue after two intervals and this long.
+const SCRUB_GRACE_MS: u64 = 3_600_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
@@ -37,6 +40,7 @@ enum Part {
     Acks,
     SlotMove,
     Refusals,
+    Scrub(usize),
 }
 
 /// The progress of a node's parts, as of the last sample.
@@ -65,6 +69,7 @@ impl Watchdog {
         found.extend(self.check_workers(replica, thread_ms));
         found.extend(self.check_replication_threads(replica, thread_ms));
         found.extend(self.check_acks(replica, thread_ms));
+        found.extend(Check::ALL.into_iter().filter_map(|check| self.check_scrub(replica, check)));
         let is_frozen = replica.sharding.table().is_some_and(|table| table.is_holding());
         let is_frozen = is_frozen && replica.replication.is_leading();
         if self.unchanged_ms(Part::SlotMove, is_frozen.then_some(0)) >= thread_ms {
@@ -91,6 +96,22 @@ impl Watchdog {
         let ms = same.map_or(0, |(_, ms)| ms + self.elapsed_ms);
         self.parts.insert(part, (counter, ms));
         ms
+    }
+
+    fn check_scrub(&mut self, replica: &Replica, check: Check) -> Option<Problem> {
+        let interval_ms = replica.settings.scrub.interval_ms();
+        let verified_ms = replica.scrub.update(check, |it| it.applies.then_some(it.verified_ms));
+        let verified_ms = verified_ms.filter(|_| interval_ms > 0);
+        let mut waited_ms = self.unchanged_ms(Part::Scrub(check as usize), verified_ms);
+        // A region's new leader does not know when its predecessor compared the members.
+        if check != Check::Members && waited_ms >= SCRUB_GRACE_MS && verified_ms > Some(0) {
+            waited_ms = waited_ms.max(crate::clock::now_ms().saturating_sub(verified_ms?));
+        }
+        (waited_ms >= 2 * interval_ms + SCRUB_GRACE_MS).then(|| {
+            let (name, hours) = (check.name(), waited_ms / 3_600_000);
+            Cause::ScrubOverdue
+                .because(format!("the scrub has not verified its {name} for {hours} h"))
+        })
     }
 
     fn check_log(&mut self, replica: &Replica, limit_ms: u64) -> Option<Problem> {
@@ -209,6 +230,21 @@ mod tests {
         assert!(replica.vitals.is_worker_stuck(1) && !replica.vitals.is_worker_stuck(0));
         assert_eq!(run(&mut watchdog, &replica, 1_000, &[0]), Some(Cause::ThreadStalled));
         assert_eq!(run(&mut watchdog, &replica, 250, &[0, 1]), None);
+    }
+
+    #[test]
+    fn a_scrub_is_overdue_only_while_it_is_scheduled_and_completes_no_pass() {
+        let replica = Replica::for_tests(NoHost);
+        let mut watchdog = Watchdog { elapsed_ms: 3_600_000, ..Watchdog::default() };
+        let mut hours_until_overdue =
+            || (0..100).position(|_| watchdog.check_scrub(&replica, Check::Members).is_some());
+        assert_eq!(hours_until_overdue(), None);
+        replica.scrub.update(Check::Members, |it| it.applies = true);
+        assert_eq!(hours_until_overdue(), Some(49));
+        replica.scrub.update(Check::Members, |it| it.verified_ms = 1);
+        assert_eq!(hours_until_overdue(), Some(49));
+        replica.settings.scrub.interval_s.store(0, Relaxed);
+        assert_eq!(hours_until_overdue(), None);
     }
 
     #[test]

@@ -4,10 +4,10 @@
 
 use std::io::{self, ErrorKind};
 
-use trefoil_log::{Disk, DiskFile as _, read_full_at, replace_small_file};
+use trefoil_log::{Disk, DiskFile as _, mirror, read_full_at};
 use trefoil_store::catalog::{Catalog, Namespace};
 
-const FILE: &str = "witness.users";
+pub(crate) const FILE: &str = "witness.users";
 /// The magic and the format version.
 const HEADER: &[u8] = b"TREFOILU\x01";
 
@@ -19,7 +19,7 @@ fn encode(users: &[u8]) -> Vec<u8> {
 
 /// Stores the output of [`Catalog::encode_some`] for the users.
 pub(crate) fn save<D: Disk>(disk: &D, users: &[u8]) -> io::Result<()> {
-    replace_small_file(disk, FILE, &encode(users))
+    mirror::write(disk, FILE, &encode(users))
 }
 
 /// Loads the stored users, if there are any, into the catalog.
@@ -57,7 +57,7 @@ mod tests {
     fn version_1_is_read_and_any_damage_is_refused() {
         let read = |bytes: &[u8]| {
             let (disk, catalog) = (FaultDisk::new(), Catalog::default());
-            replace_small_file(&disk, FILE, bytes).expect("writable");
+            mirror::write(&disk, FILE, bytes).expect("writable");
             load(&disk, &catalog).map(|()| catalog.get(Namespace::Users, b"a"))
         };
         assert_eq!(read(VERSION_1).expect("valid").as_deref(), Some(&b"x"[..]));

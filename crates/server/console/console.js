@@ -23,6 +23,7 @@ const PANELS = {
   nodes: views.nodes,
   links: views.links,
   "changes-slots": views.changesSlots,
+  scrub: details.scrub,
   guarantee: details.guarantee,
   failovers: details.failovers,
   conflicts: details.conflicts,

@@ -1,9 +1,9 @@
-// The panels about the data: guarantee, failovers, conflicts, hints, backups and shard placement.
+// The panels about the data: guarantee, failovers, conflicts, hints, backups, scrubbing and shard placement.
 
-/** @import { Failover, Group, Receipt, Shard, Status } from "./status.js" */
+/** @import { Failover, Group, Receipt, ScrubCheck, Shard, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
 import { badge, empty, heading, html, literal, table, withAttributes } from "./dom.js";
-import { bytes, count, date, displayName, duration, plural } from "./format.js";
+import { UNKNOWN, bytes, count, date, displayName, duration, plural } from "./format.js";
 
 /**
  * @param {number | null} records
@@ -178,6 +178,36 @@ export function backups(status) {
     rows.length
       ? table(["Source", "State", ">Archive lag", ">Newest write", ">Base backup"], rows)
       : empty("No reachable node archives its log. To take backups, start the nodes with ", html("code", "--backup-to LOCATION"), "."),
+  ];
+}
+
+/** @type {Map<string, Tone>} */
+const SCRUB_TONES = new Map([["verified", "good"], ["pending", "plain"], ["faulty", "bad"]]);
+
+/** @param {ScrubCheck} check */
+function scrubCells(check) {
+  const age = check["verified-age-ms"];
+  const reasons = [...check.faults, check.unverified].map((text) => text && html("small", literal(text)));
+  return [
+    check.check,
+    [html(`span.state.${SCRUB_TONES.get(check.state) ?? "warn"}`, check.state), ...reasons],
+    age == null ? "never" : `${duration(age)} ago`,
+    check.total ? `${Math.min(Math.floor((100 * check.position) / check.total), 100)} %` : UNKNOWN,
+    count(check.found),
+    count(check.repaired),
+  ];
+}
+
+/** @param {Status} status */
+export function scrub({ nodes }) {
+  if (nodes.every((node) => !node.scrub)) return null;
+  const unknown = [UNKNOWN, html("span.state.warn", "unknown"), UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN];
+  const rows = nodes.flatMap((node) =>
+    (node.scrub?.map(scrubCells) ?? [unknown]).map((cells) => [literal(node["display-name"]), ...cells]),
+  );
+  return [
+    heading("Scrub", "Checks of files and replicas"),
+    table(["Node", "Check", "State", ">Last complete pass", ">Current pass", ">Faults found", ">Repaired"], rows),
   ];
 }
 

@@ -76,6 +76,19 @@ export interface Member {
   memory: number | null;
   clients: number | null;
   keys: number | null;
+  scrub: ScrubCheck[] | null;
+}
+
+export interface ScrubCheck {
+  check: string;
+  state: string;
+  position: number;
+  total: number;
+  "verified-age-ms": number | null;
+  unverified: string | null;
+  faults: string[];
+  found: number;
+  repaired: number;
 }
 
 export interface Link {

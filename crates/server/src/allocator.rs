@@ -1,149 +1,138 @@
-//! Returns freed memory to the operating system.
-//!
-//! mimalloc keeps a heap for each thread and tidies it only when that thread allocates. A thread
-//! that built up CRDT metadata and then went idle would keep the pages, so each such thread
-//! watches the metadata and collects its own heap once it has been dropped. Threads that only pass
-//! records through buffers collect theirs when a burst has ended.
+//! The process's allocator, jemalloc: its options, statistics and controls. See ADR 4.
 
-use std::ffi::{c_int, c_long};
-use std::io;
-use std::sync::{Mutex, PoisonError, mpsc};
-use std::thread::{Builder, JoinHandle};
-use std::time::{Duration, Instant};
+use std::ffi::{CStr, c_char, c_void};
+use std::ptr::{NonNull, null, null_mut};
 
-use trefoil_store::Keyspace;
+use tikv_jemalloc_sys::{mallctl, mallctlbymib, mallctlnametomib, malloc_stats_print};
+use trefoil_node::node::{Allocator, AllocatorStats};
+use trefoil_store::mover::Pages;
 
-/// Less metadata than this is not worth a collection.
-const PEAK_BYTES_MIN: u64 = 4 << 20;
-/// By then, other threads have freed the buffers that this one filled during a catch-up.
-const REPEAT_AFTER: Duration = Duration::from_secs(3);
-/// Fewer page faults than this, 4 MB in pages of 4 KB, are not worth a collection.
-const BURST_FAULTS_MIN: u64 = 1_024;
-/// A burst has ended when an interval passes with fewer page faults than this.
-const QUIET_FAULTS_MAX: u64 = 64;
-const BURST_INTERVAL: Duration = Duration::from_secs(1);
-/// `mi_option_max_segment_reclaim`: the percentage of ownerless segments that a thread tries to adopt.
-const MAX_SEGMENT_RECLAIM: c_int = 21;
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-// SAFETY: these are their signatures in mimalloc, the allocator of this program. Any thread may
-// collect at any time. An option is one word, and either value that a racing reader sees is valid.
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-    safe fn mi_option_get(option: c_int) -> c_long;
-    safe fn mi_option_set(option: c_int, value: c_long);
-}
+/// jemalloc reads these options when it starts, and then `_RJEM_MALLOC_CONF` from the environment.
+// SAFETY: it overrides jemalloc's weak symbol of this name, a pointer to a C string.
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static OPTIONS: &u8 = &concat!(
+    // Any thread can reuse what another has freed.
+    "narenas:1,",
+    // A thread caches less than 1 MB.
+    "tcache_ncached_max:1-256:64|257-1024:16|1025-4096:4|4097-32768:2,",
+    // Free pages go back to the kernel within a second. Until then they serve any request.
+    "dirty_decay_ms:1000,muzzy_decay_ms:0,lg_extent_max_active_fit:12,",
+    // Transparent huge pages make resident memory unpredictable.
+    "thp:never\0",
+)
+.as_bytes()[0];
 
-/// Starts a thread with an empty heap. Use it for every long-lived thread that starts after recovery.
-///
-/// A new thread would otherwise adopt a segment of up to 32 MB that the recovery threads filled.
-/// If it is mostly idle, as the acceptor is, memory freed there is never reused or released.
-pub(crate) fn spawn_with_empty_heap<T: Send + 'static>(
-    builder: Builder,
-    body: impl FnOnce() -> T + Send + 'static,
-) -> io::Result<JoinHandle<T>> {
-    static SPAWNING: Mutex<()> = Mutex::new(());
-    let _spawning = SPAWNING.lock().unwrap_or_else(PoisonError::into_inner);
-    let percent = mi_option_get(MAX_SEGMENT_RECLAIM);
-    mi_option_set(MAX_SEGMENT_RECLAIM, 0);
-    let (starting, started) = mpsc::sync_channel::<()>(0);
-    let thread = builder.spawn(move || {
-        let _first_block = std::hint::black_box(Box::new(0u8));
-        drop(starting);
-        body()
-    });
-    _ = started.recv();
-    mi_option_set(MAX_SEGMENT_RECLAIM, percent);
-    thread
-}
+/// A slab is sparse if at least one of this many places is free.
+const SPARSE_ONE_IN: usize = 16;
 
-/// Releases the free pages of the calling thread, and those of threads that have ended.
-pub(crate) fn collect() {
-    mi_collect(true);
-}
+/// The controls that commands use.
+pub(crate) struct Jemalloc;
 
-/// One thread's view of the size of the CRDT metadata.
-#[derive(Default)]
-pub(crate) struct MetadataWatch {
-    /// The largest size since the last collection.
-    peak_bytes: u64,
-    last_bytes: u64,
-    /// The last collection found some metadata left, which may have pinned many pages.
-    was_partial: bool,
-    repeat_at: Option<Instant>,
-}
+impl Allocator for Jemalloc {
+    fn name(&self) -> &'static str {
+        "jemalloc"
+    }
 
-impl MetadataWatch {
-    /// Collects the calling thread's heap if most metadata has been dropped.
-    pub(crate) fn poll(&mut self, keyspace: &Keyspace) {
-        if self.is_due(keyspace.metadata_memory(), || keyspace.memory()) {
-            collect();
-            self.repeat_at = Some(Instant::now() + REPEAT_AFTER);
-        } else if self.repeat_at.take_if(|at| *at <= Instant::now()).is_some() {
-            collect();
+    fn stats(&self) -> AllocatorStats {
+        // SAFETY: these are the types of the controls. Writing `epoch` refreshes the statistics.
+        let [allocated, active, resident] = unsafe {
+            write(c"epoch", 1u64);
+            [c"stats.allocated", c"stats.active", c"stats.resident"]
+                .map(|name| read::<usize>(name) as u64)
+        };
+        AllocatorStats { allocated, active, resident }
+    }
+
+    fn report(&self) -> String {
+        unsafe extern "C" fn append(text: *mut c_void, piece: *const c_char) {
+            // SAFETY: `text` is the string below, and jemalloc passes a C string.
+            unsafe { (*text.cast::<String>()).push_str(&CStr::from_ptr(piece).to_string_lossy()) };
         }
+        let mut text = String::new();
+        // SAFETY: `append` runs only during this call.
+        unsafe { malloc_stats_print(Some(append), (&raw mut text).cast(), null()) };
+        text
     }
 
-    fn is_due(&mut self, bytes: u64, data_bytes: impl FnOnce() -> u64) -> bool {
-        self.peak_bytes = self.peak_bytes.max(bytes);
-        let is_steady = std::mem::replace(&mut self.last_bytes, bytes) == bytes || bytes == 0;
-        let has_shrunk = self.peak_bytes >= PEAK_BYTES_MIN && bytes <= self.peak_bytes / 8;
-        // A collection visits every page, so its cost grows with the data.
-        let is_due = (is_steady && has_shrunk && self.peak_bytes >= data_bytes() / 16)
-            || (self.was_partial && bytes == 0);
-        if is_due {
-            (self.peak_bytes, self.was_partial) = (bytes, bytes > 0);
-        }
-        is_due
+    fn purge(&self) {
+        flush_thread_cache();
+        // Index 4096 means all arenas.
+        trigger(c"arena.4096.purge");
     }
 }
 
-/// Releases the buffers that a thread has freed during a burst of work, such as a catch-up.
-///
-/// Page faults measure how much memory the thread has touched, whatever it was used for.
-#[derive(Default)]
-pub(crate) struct BurstWatch {
-    /// The thread's page faults at the last collection and at the last check.
-    collected_faults: u64,
-    checked_faults: u64,
-    check_at: Option<Instant>,
+/// Releases the free pages that are due. jemalloc does so by itself only while threads allocate.
+pub(crate) fn decay() {
+    trigger(c"arena.4096.decay");
 }
 
-impl BurstWatch {
-    /// Call it before the thread sleeps. Shortens `timeout` so that a check follows the last work.
-    pub(crate) fn before_sleep(&mut self, timeout: Option<Duration>) -> Option<Duration> {
-        let now = Instant::now();
-        if *self.check_at.get_or_insert(now + BURST_INTERVAL) <= now {
-            if self.is_due(page_faults()) {
-                collect();
-            }
-            self.check_at = self.is_in_burst().then(|| now + BURST_INTERVAL);
-        }
-        timeout.into_iter().chain(self.check_at.map(|at| at - now)).min()
-    }
+/// Gives up the calling thread's cached blocks, each of which can keep a slab in use.
+pub(crate) fn flush_thread_cache() {
+    trigger(c"thread.tcache.flush");
+}
 
-    fn is_due(&mut self, faults: u64) -> bool {
-        let recent = faults - std::mem::replace(&mut self.checked_faults, faults);
-        let is_due = self.is_in_burst() && recent < QUIET_FAULTS_MAX;
-        if is_due {
-            self.collected_faults = faults;
-        }
-        is_due
-    }
+/// Asks jemalloc how full its slabs are.
+pub(crate) struct Slabs {
+    query: [usize; 3],
+}
 
-    fn is_in_burst(&self) -> bool {
-        self.checked_faults - self.collected_faults >= BURST_FAULTS_MIN
+impl Slabs {
+    /// Turns the calling thread's cache off, so that a moved block does not land in the place that the
+    /// previous one left. jemalloc then fills its oldest slabs first, and the newest become empty.
+    pub(crate) fn for_this_thread() -> Slabs {
+        let (mut query, mut len) = ([0; 3], 3);
+        let name = c"experimental.utilization.batch_query";
+        // SAFETY: the control is a `bool`, and `query` has room for `len` numbers.
+        let error = unsafe {
+            write(c"thread.tcache.enabled", false);
+            mallctlnametomib(name.as_ptr(), query.as_mut_ptr(), &raw mut len)
+        };
+        assert_eq!(error, 0, "jemalloc has no {name:?}");
+        Slabs { query }
     }
 }
 
-/// The minor page faults of the calling thread so far.
-fn page_faults() -> u64 {
-    // SAFETY: `rusage` consists of integers, and the call only writes to it.
-    let usage = unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
-        usage
-    };
-    usage.ru_minflt as u64
+impl Pages for Slabs {
+    unsafe fn is_sparse(&self, mut address: NonNull<u8>) -> bool {
+        let mut answer = [0usize; 3];
+        let mut len = size_of_val(&answer);
+        let (output, input) = (answer.as_mut_ptr().cast(), (&raw mut address).cast());
+        // SAFETY: the control reads one pointer into a live allocation, and writes three numbers.
+        unsafe {
+            mallctlbymib(self.query.as_ptr(), 3, output, &raw mut len, input, size_of::<usize>())
+        };
+        let [free, places, _bytes] = answer;
+        free > 0 && free * SPARSE_ONE_IN >= places
+    }
+}
+
+/// Runs a control that has no value. It fails only if there is nothing to do.
+fn trigger(name: &CStr) {
+    // SAFETY: the call passes no memory but the name.
+    unsafe { mallctl(name.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
+}
+
+/// # Safety
+/// `T` is the type of the control.
+unsafe fn read<T: Default>(name: &CStr) -> T {
+    let (mut value, mut len) = (T::default(), size_of::<T>());
+    // SAFETY: jemalloc writes one `T`.
+    let error =
+        unsafe { mallctl(name.as_ptr(), (&raw mut value).cast(), &raw mut len, null_mut(), 0) };
+    assert_eq!(error, 0, "cannot read jemalloc's {name:?}");
+    value
+}
+
+/// # Safety
+/// `T` is the type of the control.
+unsafe fn write<T>(name: &CStr, mut value: T) {
+    let input = (&raw mut value).cast();
+    // SAFETY: jemalloc reads one `T`.
+    let error = unsafe { mallctl(name.as_ptr(), null_mut(), null_mut(), input, size_of::<T>()) };
+    assert_eq!(error, 0, "cannot write jemalloc's {name:?}");
 }
 
 #[cfg(test)]
@@ -151,24 +140,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_collection_follows_a_burst() {
-        let due = |faults: &[u64]| {
-            let mut watch = BurstWatch::default();
-            (0..faults.len()).filter(|at| watch.is_due(faults[*at])).collect::<Vec<_>>()
-        };
-        assert_eq!(due(&[10, 3_000, 6_000, 6_010, 6_010, 8_000, 8_000]), [3, 6]);
-        assert!(due(&[10, 900, 900, 900]).is_empty());
+    fn the_options_are_in_force() {
+        assert!(Jemalloc.report().contains("opt.narenas: 1\n"));
+        let AllocatorStats { allocated, active, resident } = Jemalloc.stats();
+        assert!(allocated > 0 && active > 0 && resident > 0);
     }
 
     #[test]
-    fn a_collection_follows_a_large_drop() {
-        let due = |sizes_mb: &[u64], data_mb: u64| {
-            let mut watch = MetadataWatch::default();
-            let is_due = |at: &usize| watch.is_due(sizes_mb[*at] << 20, || data_mb << 20);
-            (0..sizes_mb.len()).filter(is_due).collect::<Vec<_>>()
-        };
-        assert_eq!(due(&[40, 30, 30, 2, 1, 1, 1, 0, 0], 10), [5, 7]);
-        assert!(due(&[2, 0, 0], 10).is_empty());
-        assert!(due(&[40, 0, 0], 10_000).is_empty());
+    fn a_slab_becomes_sparse_when_its_neighbours_are_freed() {
+        let slabs = Slabs::for_this_thread();
+        // SAFETY: each vector is a live allocation.
+        let is_sparse = |it: &&Vec<u8>| unsafe { slabs.is_sparse(NonNull::from(&it[0])) };
+        let blocks = vec![vec![1u8; 440]; 10_000];
+        assert!(blocks.iter().filter(is_sparse).count() < 2_000);
+        let blocks = Vec::from_iter(blocks.into_iter().step_by(2));
+        assert!(blocks.iter().filter(is_sparse).count() > 4_000);
     }
 }

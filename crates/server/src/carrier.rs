@@ -1,7 +1,7 @@
 //! Runs a [`LinkDriver`] on the calling thread, over a blocking socket.
 //!
 //! A driver that waits for its peer costs one system call for each message. Its deadline may then be
-//! missed by up to [`SOCKET_TIMEOUT`].
+//! missed by up to [`SOCKET_TIMEOUT`], unless it sets [`Link::has_work`].
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -18,6 +18,8 @@ use crate::clock::wall_ms;
 
 /// The longest that one read or write blocks.
 const SOCKET_TIMEOUT: Duration = Duration::from_millis(50);
+/// The longest that a read blocks while the driver has other work.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// Wakes or stops the carriers of a group of drivers.
 #[derive(Default)]
@@ -65,6 +67,7 @@ pub(crate) struct Connection {
     transport: Transport,
     /// Bytes that arrived together with the handshake.
     early: Vec<u8>,
+    read_timeout: Duration,
 }
 
 impl Connection {
@@ -73,11 +76,19 @@ impl Connection {
         socket.set_nonblocking(false)?;
         socket.set_read_timeout(Some(SOCKET_TIMEOUT))?;
         socket.set_write_timeout(Some(SOCKET_TIMEOUT))?;
-        Ok(Connection { transport, early: Vec::new() })
+        Ok(Connection { transport, early: Vec::new(), read_timeout: SOCKET_TIMEOUT })
     }
 
     pub(crate) fn authenticated(stream: PeerStream) -> io::Result<Connection> {
         Ok(Connection { early: stream.unread, ..Connection::new(stream.transport)? })
+    }
+
+    fn read(&mut self, link: &mut Link) -> io::Result<usize> {
+        let timeout = if link.has_work { SHORT_TIMEOUT } else { SOCKET_TIMEOUT };
+        if std::mem::replace(&mut self.read_timeout, timeout) != timeout {
+            SockRef::from(&*self.transport.stream_mut()).set_read_timeout(Some(timeout))?;
+        }
+        self.transport.read(link.space())
     }
 
     /// Writes or reads once. Returns false if the link needs neither.
@@ -92,7 +103,7 @@ impl Connection {
             link.feed(&std::mem::take(&mut self.early));
             Ok(())
         } else {
-            self.transport.read(link.space()).map(|count| match count {
+            self.read(link).map(|count| match count {
                 0 => link.on_closed(Disconnect::Eof),
                 count => link.filled(count),
             })

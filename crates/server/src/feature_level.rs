@@ -1,5 +1,6 @@
 //! The thread of the [`LevelPoller`], and the level links on which reports are exchanged.
 
+use std::sync::mpsc::RecvTimeoutError::Timeout;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -21,9 +22,14 @@ const ANSWERING_MAX: usize = 64;
 /// How often a starting node checks whether it has its cluster's level.
 const START_POLL: Duration = Duration::from_millis(5);
 
+enum Order {
+    Step,
+    Stop,
+}
+
 /// The thread that raises the feature level.
 pub(crate) struct LevelThread {
-    stop: mpsc::Sender<()>,
+    orders: mpsc::Sender<Order>,
     thread: JoinHandle<()>,
 }
 
@@ -31,6 +37,9 @@ impl LevelThread {
     /// Starts the thread. A node without other members is at the newest level when this returns.
     pub(crate) fn start(node: &Arc<Node>, connector: &Connector) -> Result<LevelThread> {
         answer_level_links(node, connector);
+        let (orders, queued) = mpsc::channel();
+        let waker = orders.clone();
+        node.rejoin.on_change.set(move || _ = waker.send(Order::Step));
         let (node, connector) = (Arc::clone(node), connector.clone());
         let (mut poller, (results, finished)) = (LevelPoller::default(), mpsc::channel());
         let mut turn = move || {
@@ -50,17 +59,17 @@ impl LevelThread {
             }
             Duration::from_millis(poller.deadline().saturating_sub(uptime_ms()))
         };
-        let (mut pause, (stop, stopped)) = (turn(), mpsc::channel());
+        let mut pause = turn();
         let thread = spawn("feature-level".into(), move || {
-            while stopped.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
+            while let Ok(Order::Step) | Err(Timeout) = queued.recv_timeout(pause) {
                 pause = turn();
             }
         })?;
-        Ok(LevelThread { stop, thread })
+        Ok(LevelThread { orders, thread })
     }
 
     pub(crate) fn stop(self) -> Result<()> {
-        drop(self.stop);
+        _ = self.orders.send(Order::Stop);
         join(self.thread)
     }
 }

@@ -8,6 +8,8 @@ mod clock;
 mod clock_sync;
 mod combiner;
 mod control;
+pub mod crash_log;
+mod defrag;
 mod feature_level;
 mod front;
 mod http;
@@ -39,10 +41,6 @@ mod worker_thread;
 
 pub use http::HealthCheck;
 pub use logging::report_fatal;
-pub use serve::{serve, serve_gateways, serve_in_process, serve_proxy};
+pub use serve::{boot_id, serve, serve_gateways, serve_in_process, serve_proxy};
 pub use trefoil_node::proxy::has_parameter as is_proxy_parameter;
 pub use trefoil_transport::pem;
-
-/// [`allocator`] tunes and collects this allocator's heaps.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

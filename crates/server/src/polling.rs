@@ -9,8 +9,6 @@ use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_status::{Answer, Contact};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 
-use crate::allocator::spawn_with_empty_heap;
-
 /// The release of the node at a peer address.
 pub(crate) enum Release {
     /// It has level and clock links.
@@ -21,7 +19,7 @@ pub(crate) enum Release {
 
 /// Runs `body` on a new thread, and returns whether that could be started.
 pub(crate) fn detach(name: &str, body: impl FnOnce() + Send + 'static) -> bool {
-    spawn_with_empty_heap(Builder::new().name(name.into()), body).is_ok()
+    Builder::new().name(name.into()).spawn(body).is_ok()
 }
 
 /// Answers the links of one kind. Further ones are closed while `links_max` are being answered.

@@ -10,8 +10,9 @@ use std::sync::{Arc, OnceLock, PoisonError};
 use anyhow::{Context as _, Result};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use trefoil_clock::Epoch;
 use trefoil_config::settings::Settings;
-use trefoil_log::{EpochCause, FsDisk};
+use trefoil_log::FsDisk;
 use trefoil_migrate::outbound::{Client, Primary, start_saving};
 use trefoil_migrate::{Context, Link, Stream, first_start, inbound};
 use trefoil_node::clients::{Detached, Mark};
@@ -22,8 +23,6 @@ use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
 use trefoil_transport::pem::NamedFile;
 use trefoil_transport::socket::Transport;
-
-use crate::allocator::spawn_with_empty_heap;
 
 static PRIMARY: OnceLock<Primary> = OnceLock::new();
 /// Whether this start has loaded the data of a Redis server.
@@ -36,7 +35,8 @@ pub(crate) fn lead(
     keyspace: &Keyspace,
     loaded: &mut Loaded<FsDisk>,
 ) -> Result<()> {
-    let can_load = loaded.report.cause == EpochCause::FirstStart && keyspace.standing().is_none();
+    // A node that `trefoil log repair` has emptied has no epochs either, but has used some.
+    let can_load = loaded.report.next_epoch == Epoch(1) && keyspace.standing().is_none();
     match first_start::find(settings, disk.dir()).filter(|_| can_load) {
         Some(path) => {
             first_start::load(&path, settings, disk, keyspace, loaded)
@@ -93,8 +93,8 @@ pub(crate) fn start(node: &Node, disk: FsDisk, client_port: u16) -> io::Result<A
     };
     let context = Arc::new(Context::new(Arc::clone(&node.replica), disk, client_port, start_tls));
     PRIMARY.get_or_init(|| Primary::new(Arc::clone(&context)));
-    inbound::start(&context, spawn_with_empty_heap)?;
-    start_saving(&context, spawn_with_empty_heap)?;
+    inbound::start(&context)?;
+    start_saving(&context)?;
     Ok(context)
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn serve(
         is_authorized: Box::new(move || registration.is_open()),
     };
     let thread = std::thread::Builder::new().name("redis-replica".into());
-    spawn_with_empty_heap(thread, move || primary.serve(client)).map(drop)
+    thread.spawn(move || primary.serve(client)).map(drop)
 }
 
 /// A transport whose socket is in blocking mode.

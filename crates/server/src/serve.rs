@@ -5,6 +5,7 @@
 mod cache;
 mod diskless;
 mod proxy;
+mod rejoin;
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,17 +17,16 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use trefoil_backup::archiver::{Archiver, configured_location};
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, Identity};
 use trefoil_config::settings::Settings;
 use trefoil_log::{EpochCause, FsDisk, WriterOptions};
 use trefoil_node::event_loop::Mailboxes;
 use trefoil_node::node::Node;
 use trefoil_node::shutdown::Handover;
-use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started};
+use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started, StartupError};
 use trefoil_replica::regions::Home;
 use trefoil_transport::{Connector, PeerListener, announce, text};
 
-use crate::allocator::spawn_with_empty_heap;
 use crate::clock::{uptime_ms, wall_ms};
 use crate::clock_sync::ClockThread;
 use crate::feature_level::{LevelThread, await_first_level};
@@ -104,11 +104,30 @@ fn recover_and_run(
     let http = Http::start(&settings)?;
     systemd::report_phases(&http)?;
     let peers = http.while_resolving(|| PeerListener::bind(&settings))?;
+    let disk = FsDisk::open(&PathBuf::from(text(&settings.data_dir)))?;
+    load_and_run(settings, disk.clone(), listeners, &http, peers, serve).or_else(
+        |error| match error.downcast_ref() {
+            Some(StartupError::DamagedMember(member)) => rejoin::run(member, &disk, &http),
+            _ => Err(error),
+        },
+    )
+}
+
+fn load_and_run(
+    settings: Settings,
+    disk: FsDisk,
+    listeners: Vec<Listener>,
+    http: &Http,
+    peers: PeerListener,
+    serve: impl FnOnce(&Node, &Mailboxes),
+) -> Result<()> {
     let workers = worker_count(&settings);
-    let mut opened = open_data_dir(settings, workers)?;
-    let Opened { settings, disk, identity, manifest, is_new, .. } = &mut opened;
+    let mut opened = open_data_dir(settings, disk, workers)?;
+    let Opened { settings, disk, identity, manifest, is_new, succession, .. } = &mut opened;
+    // Peers without a secret may accept only a node that knows their cluster's id.
+    let cluster = succession.as_ref().map_or(identity.cluster, |it| it.predecessor().cluster);
     let level = (!*is_new).then_some(manifest.levels.required);
-    let peers = peers.start(settings, *identity, level, |accept| {
+    let peers = peers.start(settings, Identity { cluster, ..*identity }, level, |accept| {
         spawn("peer-acceptor".into(), || or_exit(accept())).map(drop)
     })?;
     let clients: Vec<_> =
@@ -159,10 +178,9 @@ fn recover_and_run(
     run(started, wiring, Listeners { clients: listeners, http, peers }, &clock, admitted, serve)
 }
 
-/// Locks the data directory and checks it against the settings.
-fn open_data_dir(settings: Settings, workers: usize) -> Result<Opened<FsDisk>> {
+/// Checks the data directory against the settings.
+fn open_data_dir(settings: Settings, disk: FsDisk, workers: usize) -> Result<Opened<FsDisk>> {
     let dir = PathBuf::from(text(&settings.data_dir));
-    let disk = FsDisk::open(&dir)?;
     crate::restore::discard_incomplete(&disk)?;
     let environment = Environment {
         uptime_ms,
@@ -181,15 +199,16 @@ fn open_data_dir(settings: Settings, workers: usize) -> Result<Opened<FsDisk>> {
 }
 
 /// The id that the kernel gives to the current boot of the machine.
-fn boot_id() -> Option<String> {
+#[must_use]
+pub fn boot_id() -> Option<String> {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(id.trim().to_owned()).filter(|id| !id.is_empty())
 }
 
 /// The listeners for clients, HTTP and peers.
-struct Listeners {
+struct Listeners<'a> {
     clients: Vec<Listener>,
-    http: Http,
+    http: &'a Http,
     peers: Connector,
 }
 
@@ -197,7 +216,7 @@ struct Listeners {
 fn run(
     started: Started<FsDisk>,
     wiring: Wiring,
-    listeners: Listeners,
+    listeners: Listeners<'_>,
     clock: &ClockThread,
     admitted: Option<Admitted>,
     serve: impl FnOnce(&Node, &Mailboxes),
@@ -215,10 +234,10 @@ fn run(
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
     let feature_level = LevelThread::start(&node, &connector)?;
     crate::proxy::answer_proxies(&node, &connector);
-    let archiver = Archiver::start(&node.replica, spawn_with_empty_heap)?;
+    let archiver = Archiver::start(&node.replica)?;
     clock.await_first_check();
     await_first_level(&node);
-    let accepting = (!stop::is_requested()).then(|| open(&node, clients, &http, &mailboxes));
+    let accepting = (!stop::is_requested()).then(|| open(&node, clients, http, &mailboxes));
     let accepting = accepting.transpose()?;
     serve(&node, &mailboxes);
     stop::abandon_reload(&node)?;
@@ -275,6 +294,7 @@ fn open(
     http: &Http,
     mailboxes: &Arc<Mailboxes>,
 ) -> Result<Accepting> {
+    crate::defrag::start(node)?;
     crate::limits::watch(node)?;
     let tls = match listeners.iter().any(|listener| listener.tls) {
         true => Some(front::server_config(&node.settings)?),

@@ -11,7 +11,6 @@ use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
 use trefoil_replica::snapshot::{CHECK_INTERVAL, Pace, Snapshotter};
 
-use crate::allocator::MetadataWatch;
 use crate::background::make_room_for_others;
 use meter::Meter;
 use pacer::Pacer;
@@ -19,22 +18,17 @@ use pacer::Pacer;
 /// Runs until the node stops.
 pub(crate) fn run(replica: &Replica, mut snapshotter: Snapshotter<FsDisk>) {
     make_room_for_others();
-    // A snapshot compacts the metadata that it writes, which allocates on this thread.
-    let mut metadata = MetadataWatch::default();
     while replica.snapshots.wait(CHECK_INTERVAL) {
         if snapshotter.step() != Pace::Idle {
-            complete(replica, &mut snapshotter, &mut metadata);
+            complete(replica, &mut snapshotter);
         }
-        metadata.poll(&replica.keyspace);
     }
+    // Damaged files can be repaired only while the data is still in memory.
+    complete(replica, &mut snapshotter);
 }
 
-/// Advances the running snapshot until it has ended.
-fn complete(
-    replica: &Replica,
-    snapshotter: &mut Snapshotter<FsDisk>,
-    metadata: &mut MetadataWatch,
-) {
+/// Advances the running snapshot and the scrubber until both are idle.
+fn complete(replica: &Replica, snapshotter: &mut Snapshotter<FsDisk>) {
     let mut pacer = Pacer::new(meter::capacity(&replica.settings));
     let mut meter = Meter::start(&replica.log);
     let mut overslept = Duration::ZERO;
@@ -44,7 +38,6 @@ fn complete(
         while pace == Pace::Working && begun.elapsed() < slice {
             pace = snapshotter.step();
         }
-        metadata.poll(&replica.keyspace);
         if let Some(usage) = meter.sample() {
             pacer.on_usage(usage);
         }

@@ -5,8 +5,6 @@ use std::thread::{self, JoinHandle};
 use anyhow::{Result, anyhow};
 use trefoil_replica::wal::LogFailure;
 
-use crate::allocator::spawn_with_empty_heap;
-
 /// A log that can't be written any more ends the process.
 pub(crate) fn give_up(error: &LogFailure) -> ! {
     tracing::error!("{error}");
@@ -30,7 +28,7 @@ pub(crate) fn spawn<T: Send + 'static>(
         let _guard = AbortOnPanic;
         body()
     };
-    Ok(spawn_with_empty_heap(thread::Builder::new().name(name), guarded)?)
+    Ok(thread::Builder::new().name(name).spawn(guarded)?)
 }
 
 /// Exits the process if a thread's work has failed, so that the node can be restarted.

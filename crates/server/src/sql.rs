@@ -12,7 +12,6 @@ use trefoil_node::sql_login::{AccessError, SqlLogin};
 use trefoil_sql::{Backend, Denied, Login, Server, Status};
 use trefoil_transport::certificates::Reloadable;
 
-use crate::allocator::spawn_with_empty_heap;
 use crate::clock::wall_ms;
 use crate::front::{self, Listener};
 
@@ -25,7 +24,7 @@ pub(crate) fn start(
     // Accepted sockets inherit keepalive, without which dead clients would keep their places.
     front::tune(&listener.socket, &node.settings)?;
     let backend = NodeBackend { node: Arc::clone(node), address: listener.address, tls };
-    Server::start(listener.socket.into(), Arc::new(backend), spawn_with_empty_heap)
+    Server::start(listener.socket.into(), Arc::new(backend))
         .context("cannot start the SQL endpoint")
 }
 

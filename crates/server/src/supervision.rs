@@ -20,8 +20,12 @@ pub(crate) fn daemonize(settings: &ProcessSettings) -> Result<bool> {
         return Ok(false);
     }
     if std::env::var_os(IS_DAEMON).is_some() {
-        rustix::process::setsid().context("cannot detach from the terminal")?;
-        return Ok(false);
+        // EPERM: a node that has restarted itself to rejoin already leads its session. Asking
+        // `getsid` first would fail in a PID namespace that does not contain the session's leader.
+        return match rustix::process::setsid() {
+            Ok(_) | Err(rustix::io::Errno::PERM) => Ok(false),
+            Err(error) => Err(error).context("cannot detach from the terminal"),
+        };
     }
     let (output, writer) = io::pipe()?;
     let mut daemon = Command::new(std::env::current_exe()?)

@@ -2,7 +2,6 @@
 //!
 //! They end in the order of who gives work to whom, so that nothing that was begun is left undone.
 
-use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -22,7 +21,6 @@ use trefoil_replica::wal::Syncer;
 use trefoil_replica::wal_tasks::LogTasks;
 use trefoil_transport::Connector;
 
-use crate::allocator::{BurstWatch, MetadataWatch};
 use crate::background::make_room_for_others;
 use crate::clock::{uptime_ms, wall_ms};
 use crate::combiner::{Combiner, SharedDriver};
@@ -225,14 +223,10 @@ pub(crate) fn start_workers(
     Ok(workers)
 }
 
-/// An applier that wakes waiting readers and releases the memory of metadata that it has dropped.
+/// An applier that wakes waiting readers.
 fn new_applier(node: &Arc<Node>, mailboxes: &Arc<Mailboxes>) -> Applier {
-    let (watched, wake) = (Arc::clone(node), Arc::clone(mailboxes));
-    let metadata = RefCell::new(MetadataWatch::default());
-    let on_applied = move || {
-        wake.on_applied();
-        metadata.borrow_mut().poll(&watched.keyspace);
-    };
+    let wake = Arc::clone(mailboxes);
+    let on_applied = move || wake.on_applied();
     Applier::new(Arc::clone(&node.replica), Box::new(on_applied))
 }
 
@@ -272,7 +266,6 @@ fn log_driver(
 
 /// The log thread.
 fn run_log(mut tasks: LogTasks<FsDisk>, combiner: &Combiner) {
-    let mut heap = BurstWatch::default();
     loop {
         let mut driver = combiner.driver.lock().unwrap_or_else(PoisonError::into_inner);
         if !tasks.turn(&mut driver).unwrap_or_else(|error| give_up(&error)) {
@@ -280,7 +273,7 @@ fn run_log(mut tasks: LogTasks<FsDisk>, combiner: &Combiner) {
         }
         let patience = driver.patience();
         drop(driver);
-        combiner.queue.wait(heap.before_sleep(patience));
+        combiner.queue.wait(patience);
         // Before the next turn, which may wait for the disk.
         combiner.run(|| ());
     }

@@ -16,7 +16,6 @@ use trefoil_transport::socket::Transport;
 use trefoil_transport::{Connector, Ends, tcp};
 use trefoil_wire::peer::Credentials;
 
-use crate::allocator::MetadataWatch;
 use crate::carrier::{Connection, Signal, carry, now};
 use crate::combiner::Combiner;
 use crate::peers::connect;
@@ -45,7 +44,6 @@ struct ThreadHost<'c> {
     carrier: &'c Carrier,
     /// The addresses of the last connection.
     ends: &'c Cell<Option<Ends>>,
-    metadata: MetadataWatch,
 }
 
 impl WalReceivers {
@@ -95,7 +93,7 @@ impl Carrier {
 
     fn receive(&self, peer: RegionId) {
         let ends = &Cell::new(None);
-        let host = ThreadHost { carrier: self, ends, metadata: MetadataWatch::default() };
+        let host = ThreadHost { carrier: self, ends };
         let replica = Arc::clone(&self.node.replica);
         let mut receiver = WalReceiver::new(replica, peer, self.client_port, host);
         carry(&mut receiver, None, &self.signal, |target| self.dial(target, ends));
@@ -131,9 +129,5 @@ impl ReceiverHost for ThreadHost<'_> {
 
     fn write_after(&mut self, work: impl FnOnce()) {
         self.carrier.combiner.run(work);
-    }
-
-    fn before_tick(&mut self) {
-        self.metadata.poll(&self.carrier.node.keyspace);
     }
 }

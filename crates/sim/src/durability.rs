@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use trefoil_config::settings::Fsync;
-use trefoil_log::{FaultDisk, FaultPlan};
+use trefoil_log::{BootId, FaultDisk, FaultPlan};
 use trefoil_replica::recovery::{Report, StartError};
 
 use crate::life::{Life, Setting, WORKERS};
@@ -90,6 +90,7 @@ struct World {
     seed: u64,
     sabotage: Sabotage,
     disk: FaultDisk,
+    power_failures: u64,
     fsync: Fsync,
     now_ms: Arc<AtomicU64>,
     rng: Rng,
@@ -128,6 +129,7 @@ fn simulate(seed: u64, sabotage: Sabotage) -> Result<Coverage, Failure> {
         seed,
         sabotage,
         disk: FaultDisk::new(),
+        power_failures: 0,
         fsync,
         now_ms: Arc::new(AtomicU64::new(0)),
         rng,
@@ -179,13 +181,8 @@ impl World {
         self.coverage.from_snapshot += u64::from(report.snapshot_lsn.0 > 0);
         self.coverage.warnings += u64::from(said);
         self.coverage.records_lost += ceiling.saturating_sub(found);
-        // A damaged header of the last segment can look as if the segment had never been begun; then
-        // its records are missing without a word. Everything else has to be said.
-        let header_of_a_segment = flipped.as_ref().is_some_and(|(name, byte, _)| {
-            name.starts_with("wal-") && *byte < trefoil_log::SEGMENT_HEADER_BYTES as u64
-        });
-        let excused = flipped.is_some() && (said || header_of_a_segment);
-        if found > ceiling || (found < floor && !excused) {
+        // A flipped bit excuses no loss, because `log.end` exposes a damaged tail.
+        if found > ceiling || found < floor {
             return self.fail(format!(
                 "after {end:?} {flipped:?} the last record is {found}, it should be from {floor} to \
                  {ceiling}"
@@ -208,6 +205,7 @@ impl World {
     fn begin(&mut self) -> Result<(Life, Report), StartError> {
         let setting = Setting {
             fsync: self.fsync,
+            boot: Some(BootId::of(Some(&self.power_failures.to_string()))),
             now_ms: &self.now_ms,
             region: None,
             forgets_epochs: false,
@@ -352,6 +350,7 @@ impl World {
         let floor = match end {
             End::PowerLoss | End::PowerOff => {
                 self.disk.crash(self.rng.roll());
+                self.power_failures += 1;
                 // P1.
                 if self.fsync == Fsync::Always { acknowledged.max(durable.0) } else { durable.0 }
             }

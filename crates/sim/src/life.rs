@@ -8,7 +8,7 @@ use std::time::Duration;
 use trefoil_clock::{Hlc, Lsn, NodeId, Shards};
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::{Fsync, QUORUM, Settings};
-use trefoil_log::{ClusterId, FaultDisk, Identity, WriterOptions};
+use trefoil_log::{BootId, ClusterId, FaultDisk, Identity, WriterOptions};
 use trefoil_node::mail::{Mail, Post};
 use trefoil_node::node::Node;
 use trefoil_replica::data_dir::stream;
@@ -51,6 +51,8 @@ pub(crate) struct Place {
 #[derive(Clone, Copy)]
 pub(crate) struct Setting<'s> {
     pub(crate) fsync: Fsync,
+    /// The machine's boot. Without one, the node keeps no `log.end`.
+    pub(crate) boot: Option<BootId>,
     /// Its clock.
     pub(crate) now_ms: &'s Arc<AtomicU64>,
     /// As far as several regions write.
@@ -91,7 +93,7 @@ impl Life {
     /// Starts a node on what the disk holds.
     pub(crate) fn begin(
         disk: &FaultDisk,
-        Setting { fsync, now_ms, region, forgets_epochs }: Setting<'_>,
+        Setting { fsync, boot, now_ms, region, forgets_epochs }: Setting<'_>,
         rng: &mut Rng,
     ) -> Result<(Life, Report), StartError> {
         let number = region.map_or(0, |place| place.own);
@@ -102,6 +104,7 @@ impl Life {
         let log = WriterOptions {
             segment_bytes: 2_048 << rng.below(4),
             buffer_bytes: 1_024 << rng.below(6),
+            boot,
             ..WriterOptions::default()
         };
         let seed = rng.roll();

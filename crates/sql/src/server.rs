@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::thread::{Builder, JoinHandle};
+use std::thread::Builder;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -26,15 +26,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts serving on a listening socket, on a thread that `spawn` starts.
+    /// Starts serving on a listening socket, on a thread of its own.
     ///
     /// # Errors
     /// The thread or its runtime cannot be created.
-    pub fn start(
-        listener: std::net::TcpListener,
-        backend: Arc<dyn Backend>,
-        spawn: impl FnOnce(Builder, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>,
-    ) -> io::Result<Server> {
+    pub fn start(listener: std::net::TcpListener, backend: Arc<dyn Backend>) -> io::Result<Server> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .enable_time()
@@ -48,7 +44,7 @@ impl Server {
         runtime.spawn(accept(listener, backend));
         let (stop, stopped) = oneshot::channel();
         let thread = Builder::new().name("sql".into()).stack_size(STACK_BYTES);
-        spawn(thread, Box::new(move || _ = runtime.block_on(stopped)))?;
+        thread.spawn(move || _ = runtime.block_on(stopped))?;
         Ok(Server { _stop: stop })
     }
 }

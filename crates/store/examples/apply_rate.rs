@@ -12,7 +12,7 @@ use trefoil_store::txn::Writer;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const KEYS: u64 = 1_000_000;
 const BATCH: usize = 128;

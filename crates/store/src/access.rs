@@ -102,7 +102,7 @@ impl AccessMode {
     /// The LFU counter, decayed to now: OBJECT FREQ.
     #[must_use]
     pub fn frequency(&self, bits: u32, now_ms: u64) -> u32 {
-        let elapsed = minutes(now_ms).wrapping_sub(bits >> 8) & 0xffff;
+        let elapsed = elapsed(minutes(now_ms), bits >> 8, 0xffff);
         let periods = elapsed.checked_div(self.lfu_decay_minutes.load(Relaxed)).unwrap_or(0);
         (bits & 0xff).saturating_sub(periods)
     }
@@ -110,8 +110,15 @@ impl AccessMode {
     /// Milliseconds since the last use, to the second: OBJECT IDLETIME.
     #[must_use]
     pub fn idle_ms(&self, bits: u32, now_ms: u64) -> u64 {
-        u64::from(seconds(now_ms).wrapping_sub(bits) & 0x00ff_ffff) * 1000
+        u64::from(elapsed(seconds(now_ms), bits, 0x00ff_ffff)) * 1000
     }
+}
+
+/// The time since `then` on a clock that wraps after `mask`. Each worker has its own time, so a use
+/// can seem to be slightly in the future. That counts as now, not as the oldest use possible.
+fn elapsed(now: u32, then: u32, mask: u32) -> u32 {
+    const AHEAD_MAX: u32 = 60;
+    if then.wrapping_sub(now) & mask <= AHEAD_MAX { 0 } else { now.wrapping_sub(then) & mask }
 }
 
 fn seconds(now_ms: u64) -> u32 {
@@ -149,6 +156,14 @@ mod tests {
         let used = mode.past(PastUse::Frequency(7), now_ms).expect("entries remember how often");
         assert_eq!(mode.frequency(used, now_ms), 7);
         assert_eq!(mode.past(PastUse::SecondsAgo(30), now_ms), None);
+    }
+
+    #[test]
+    fn a_use_by_a_worker_with_a_later_time_is_recent() {
+        let mode = AccessMode::default();
+        assert_eq!(mode.idle_ms(mode.fresh(60_000), 59_999), 0);
+        mode.set_lfu();
+        assert_eq!(mode.frequency(mode.fresh(60_000), 59_999), LFU_INITIAL);
     }
 
     #[test]

@@ -135,6 +135,15 @@ pub(crate) struct LockedCatalog<'c> {
 }
 
 impl LockedCatalog<'_> {
+    /// Visits the name and value of each live entry.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(Namespace, &[u8], &[u8])) {
+        for namespace in Namespace::ALL {
+            for (name, register) in &self.registers[namespace as usize] {
+                register.value.iter().for_each(|value| visit(namespace, name, value));
+            }
+        }
+    }
+
     /// Returns whether `entry` wins over what is stored under its name.
     pub(crate) fn is_newer(&self, entry: &CatalogEntry<'_>) -> bool {
         let stored = self.registers[entry.namespace as usize].get(entry.name);

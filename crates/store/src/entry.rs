@@ -160,6 +160,22 @@ impl Entry {
         true
     }
 
+    /// Moves the entry to a new allocation.
+    ///
+    /// # Safety
+    /// The caller holds the stripe's lock, and replaces every handle by the result.
+    pub(crate) unsafe fn relocate(self) -> Entry {
+        let layout = layout(self.size());
+        // SAFETY: both allocations have this layout. The copy takes over the reference to a shared
+        // value, and the original is freed without dropping it.
+        unsafe {
+            let Some(moved) = NonNull::new(alloc(layout)) else { handle_alloc_error(layout) };
+            moved.copy_from_nonoverlapping(self.0, self.size());
+            dealloc(self.0.as_ptr(), layout);
+            Entry(moved)
+        }
+    }
+
     /// Frees the entry and its share of a shared value.
     ///
     /// # Safety

@@ -4,15 +4,21 @@
 //! small pool from one round to the next. Each eviction is a transaction of its own, logged as a
 //! delete, before the command that needs the memory takes its locks.
 
+use crate::entry::Entry;
 use crate::internal_keys::is_internal_key;
 use crate::keyspace::Keyspace;
 use crate::kind::Kind;
-use crate::record::codec::{TABLES, Table};
+use crate::record::codec::Table;
 use crate::txn::{Txn, Writer};
-use crate::walk::{Met, Population, sample};
+use crate::walk::{Population, Sampler};
 
-/// How often a table is sampled while the samples contain only replies of ONCE.
-const ATTEMPTS_AMONG_REPLIES: usize = 64;
+/// Keys that are sampled under one lock.
+const RUN: usize = 5;
+/// Bounds a round whose samples contain few keys that may be evicted, such as among replies of ONCE.
+const DRAWS_MAX: usize = 512;
+/// After this many draws without such a key, each takes a whole segment of the index.
+const SHORT_DRAWS: usize = 16;
+const LONG_RUN: usize = 256;
 
 /// Candidates kept between rounds.
 const POOL_LEN_MAX: usize = 16;
@@ -43,7 +49,9 @@ pub struct Policy {
 #[derive(Default)]
 pub struct Pool {
     candidates: Vec<Candidate>,
-    next_table: Table,
+    sampler: Sampler,
+    /// The policy that selected the candidates.
+    policy: Option<Policy>,
 }
 
 struct Candidate {
@@ -66,7 +74,9 @@ impl Pool {
         if writer.following_ms.is_some() {
             return false;
         }
-        if policy.ranking == Ranking::Random {
+        if self.policy != Some(policy) {
+            *self = Pool { policy: Some(policy), ..Pool::default() };
+        } else if policy.ranking == Ranking::Random {
             self.candidates.clear();
         }
         // A candidate may be gone by the time it is its turn; then look again.
@@ -76,11 +86,7 @@ impl Pool {
             }
             while let Some(candidate) = self.candidates.pop() {
                 let key = keyspace.key(&candidate.key);
-                let stripe = key.stripe() as u16;
-                if !keyspace.decides(stripe)
-                    || writer.hides(stripe)
-                    || writer.frozen.contains(&stripe)
-                {
+                if !writer.may_reclaim(keyspace, key.stripe() as u16) {
                     continue;
                 }
                 let mut txn = Txn::single_in_table(keyspace, writer, candidate.table, &key);
@@ -100,7 +106,7 @@ impl Pool {
         false
     }
 
-    /// Samples keys from every table that has some. Whether there is a candidate.
+    /// Adds a sample of keys to the candidates. Returns whether there is one.
     fn fill(
         &mut self,
         keyspace: &Keyspace,
@@ -108,47 +114,41 @@ impl Pool {
         policy: Policy,
         samples: usize,
     ) -> bool {
-        for _ in 0..TABLES {
-            let table = self.next_table;
-            self.next_table = (table + 1) % TABLES;
-            let population = match policy.population {
-                Population::AllKeys => keyspace.sum(|tally| tally.keys(table)),
-                Population::WithDeadline => keyspace.sum(|tally| tally.deadlines(table)),
-            };
-            if population <= 0 {
-                continue;
-            }
-            let (mut met, mut met_reply, now_ms) = (0, false, writer.now_ms);
-            for attempt in 0..samples.max(ATTEMPTS_AMONG_REPLIES) {
-                if met >= samples || (attempt >= samples && (met > 0 || !met_reply)) {
-                    break;
-                }
-                let candidates = &mut self.candidates;
-                sample(keyspace, writer, table, policy.population, |key, random| {
-                    if is_internal_key(key.key) {
-                        met_reply = true;
-                        return;
-                    }
+        let (run, wanted) = match policy.ranking {
+            Ranking::Random => (1, 1),
+            // One run may consist of hot keys only, so a pool starts with many.
+            _ if self.candidates.is_empty() => (RUN, samples.max(POOL_LEN_MAX * RUN)),
+            _ => (RUN, samples),
+        };
+        let (mut met, now_ms) = (0, writer.now_ms);
+        for draw in 0..DRAWS_MAX {
+            let run = if met == 0 && draw >= SHORT_DRAWS { LONG_RUN } else { run };
+            let consider = |table, _, entry: Entry| {
+                let is_exempt =
+                    policy.population != Population::AllKeys && entry.deadline().is_none();
+                if !is_exempt && !is_internal_key(entry.key()) {
                     met += 1;
-                    let score = score(keyspace, policy.ranking, &key, now_ms, random);
-                    offer(candidates, score, table, key.key);
-                });
-            }
-            if policy.ranking == Ranking::Random && !self.candidates.is_empty() {
-                return true;
+                    let score = score(keyspace, policy.ranking, entry, now_ms);
+                    offer(&mut self.candidates, score, table, entry.key());
+                }
+            };
+            if !self.sampler.draw(keyspace, writer, (policy.population, run), consider)
+                || met >= wanted
+            {
+                break;
             }
         }
         !self.candidates.is_empty()
     }
 }
 
-/// The higher, the sooner it goes.
-fn score(keyspace: &Keyspace, ranking: Ranking, met: &Met<'_>, now_ms: u64, random: u32) -> u64 {
+/// The key with the highest score is evicted first.
+fn score(keyspace: &Keyspace, ranking: Ranking, entry: Entry, now_ms: u64) -> u64 {
     match ranking {
-        Ranking::Lru => keyspace.access_mode().idle_ms(met.access, now_ms),
-        Ranking::Lfu => 255 - u64::from(keyspace.access_mode().frequency(met.access, now_ms)),
-        Ranking::Random => u64::from(random),
-        Ranking::Deadline => u64::MAX - met.deadline.unwrap_or(u64::MAX),
+        Ranking::Lru => keyspace.access_mode().idle_ms(entry.access(), now_ms),
+        Ranking::Lfu => 255 - u64::from(keyspace.access_mode().frequency(entry.access(), now_ms)),
+        Ranking::Random => 0,
+        Ranking::Deadline => u64::MAX - entry.deadline().unwrap_or(u64::MAX),
     }
 }
 

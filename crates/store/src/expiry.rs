@@ -5,6 +5,9 @@
 //! the caller's decision: it calls again while the answers say that it is worth it. Where expired keys
 //! are only hidden (on a follower, during a pause) there is nothing to do. In the merging modes, a key
 //! also stays hidden until its shard's [limit](crate::crdt::ExpiryLimit) allows the delete.
+//!
+//! The walk reaches every key, but may spend long among keys that live. [`ExpiryProbe`] therefore also
+//! deletes from random samples, which finds a backlog wherever it is, and lets all workers share it.
 
 use crate::entry::Entry;
 use crate::key::STRIPES;
@@ -12,6 +15,10 @@ use crate::keyspace::Keyspace;
 use crate::record::codec::TABLES;
 use crate::stripe::place_of;
 use crate::txn::{EXPIRED_PER_STEP, Txn, Writer};
+use crate::walk::{Population, Sampler};
+
+/// Keys in one random sample.
+const PROBE_KEYS: usize = 32;
 
 /// Where the walk stands. Every worker walks its own share of stripes.
 #[derive(Clone, Default, Debug)]
@@ -28,6 +35,8 @@ pub struct ExpiryStep {
     pub looked_at: usize,
     /// Keys, and fields of hashes, that were deleted.
     pub deleted: usize,
+    /// The memory that they took.
+    pub freed_bytes: u64,
     /// The walk came to the end and starts again.
     pub wrapped: bool,
 }
@@ -49,45 +58,19 @@ pub fn expire_step(
     }
     if !keyspace.has_table(cursor.table)
         || usize::from(cursor.stripe) % shares != share
-        || !keyspace.decides(cursor.stripe)
-        || writer.hides(cursor.stripe)
-        || writer.frozen.contains(&cursor.stripe)
+        || !writer.may_reclaim(keyspace, cursor.stripe)
         || keyspace.sum(|tally| tally.timed(cursor.table)) == 0
     {
         step.wrapped = cursor.skip(keyspace, share, shares);
         return step;
     }
-    let limits = keyspace.expiry_limits();
-    let shard = keyspace.shard_of(cursor.stripe.into());
-    let mut expired: Vec<(Vec<u8>, u64)> = Vec::new();
-    let next = {
-        let held = keyspace.hold(cursor.table, cursor.stripe);
-        held.state().deadlines.visit_bucket(cursor.place, place_of(keyspace.hasher()), |pointer| {
-            step.looked_at += 1;
-            let entry = Entry::from_pointer(pointer);
-            let first = entry.deadline().into_iter().chain(entry.soonest()).min();
-            let Some(first) = first.filter(|ms| *ms <= writer.now_ms) else { return };
-            limits.inspect(|limits| limits.on_expired_key());
-            let confirmed_ms =
-                limits.map_or(u64::MAX, |it| it.confirmed_ms(shard, entry.version()));
-            if first <= confirmed_ms {
-                expired.push((entry.key().to_vec(), confirmed_ms));
-            }
-        })
-    };
-    let mut is_left = false;
-    for (bytes, confirmed_ms) in expired {
-        writer.confirmed_ms = confirmed_ms;
-        let key = keyspace.key(&bytes);
-        let mut txn = Txn::single_in_table(keyspace, writer, cursor.table, &key);
-        // The key may have been renewed meanwhile.
-        let deleted = txn.delete_expired(&key);
-        txn.commit();
-        writer.confirmed_ms = u64::MAX;
-        step.deleted += deleted;
-        is_left |= deleted == EXPIRED_PER_STEP;
-    }
-    if is_left {
+    let mut batch = Batch::new(keyspace, writer);
+    let next = keyspace.hold(cursor.table, cursor.stripe).state().deadlines.visit_bucket(
+        cursor.place,
+        place_of(keyspace.hasher()),
+        |pointer| batch.consider(cursor.table, cursor.stripe, Entry::from_pointer(pointer)),
+    );
+    if !batch.delete(writer, &mut step) {
         return step;
     }
     match next {
@@ -95,6 +78,80 @@ pub fn expire_step(
         None => step.wrapped = cursor.next_stripe(shares, share),
     }
     step
+}
+
+/// The number of keys that have a deadline, or a field with one.
+#[must_use]
+pub fn timed_keys(keyspace: &Keyspace) -> usize {
+    let tables = (0..TABLES).filter(|table| keyspace.has_table(*table));
+    tables.map(|table| keyspace.sum(|tally| tally.timed(table)).max(0) as usize).sum()
+}
+
+/// Finds expired keys by sampling all stripes of all databases.
+#[derive(Default)]
+pub struct ExpiryProbe(Sampler);
+
+impl ExpiryProbe {
+    /// Deletes the expired keys in one sample. `wrapped` is set if there is nothing to sample.
+    pub fn step(&mut self, keyspace: &Keyspace, writer: &mut Writer) -> ExpiryStep {
+        let mut batch = Batch::new(keyspace, writer);
+        let consider = |table, stripe, entry| batch.consider(table, stripe, entry);
+        let wrapped = writer.following_ms.is_some()
+            || writer.hides_expired
+            || !self.0.draw(keyspace, writer, (Population::Timed, PROBE_KEYS), consider);
+        let mut step = ExpiryStep { wrapped, ..ExpiryStep::default() };
+        batch.delete(writer, &mut step);
+        step
+    }
+}
+
+/// Expired keys that are collected under a stripe's lock and deleted afterwards.
+struct Batch<'k> {
+    keyspace: &'k Keyspace,
+    now_ms: u64,
+    looked_at: usize,
+    /// The table, the key, and the time up to which its deadlines are confirmed.
+    expired: Vec<(u8, Vec<u8>, u64)>,
+}
+
+impl<'k> Batch<'k> {
+    fn new(keyspace: &'k Keyspace, writer: &Writer) -> Batch<'k> {
+        Batch { keyspace, now_ms: writer.now_ms, looked_at: 0, expired: Vec::new() }
+    }
+
+    fn consider(&mut self, table: u8, stripe: u16, entry: Entry) {
+        self.looked_at += 1;
+        let first = entry.deadline().into_iter().chain(entry.soonest()).min();
+        let Some(first) = first.filter(|ms| *ms <= self.now_ms) else { return };
+        let confirmed_ms = self.keyspace.expiry_limits().map_or(u64::MAX, |limits| {
+            limits.on_expired_key();
+            limits.confirmed_ms(self.keyspace.shard_of(stripe.into()), entry.version())
+        });
+        if first <= confirmed_ms {
+            self.expired.push((table, entry.key().to_vec(), confirmed_ms));
+        }
+    }
+
+    /// Returns false if a hash may have more expired fields.
+    fn delete(self, writer: &mut Writer, step: &mut ExpiryStep) -> bool {
+        let (keyspace, mut is_complete) = (self.keyspace, true);
+        let own_bytes = &keyspace.tally(writer.worker).bytes;
+        let bytes_before = own_bytes.get();
+        for (table, bytes, confirmed_ms) in self.expired {
+            writer.confirmed_ms = confirmed_ms;
+            let key = keyspace.key(&bytes);
+            let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
+            // The key may have been renewed meanwhile.
+            let deleted = txn.delete_expired(&key);
+            txn.commit();
+            writer.confirmed_ms = u64::MAX;
+            step.deleted += deleted;
+            is_complete &= deleted != EXPIRED_PER_STEP;
+        }
+        step.looked_at = self.looked_at;
+        step.freed_bytes = u64::try_from(bytes_before - own_bytes.get()).unwrap_or(0);
+        is_complete
+    }
 }
 
 impl ExpiryCursor {

@@ -6,6 +6,7 @@
 //! Lock order: (table, stripe) ascending. Whoever holds the node's exclusive gate, or at most one
 //! stripe at a time, need not care. A transaction takes any other stripe only if it is free.
 
+mod headroom;
 pub(crate) mod release;
 
 use std::sync::Arc;
@@ -41,6 +42,10 @@ pub struct Keyspace {
     names_version: AtomicU64,
     /// How often a table was emptied or swapped in this process.
     flushes: AtomicU64,
+    /// The LSN at which a leader last sampled a stripe. It is set under that stripe's lock.
+    pub(crate) sampled_at: AtomicU64,
+    /// The highest version among the entries that were loaded from a snapshot.
+    pub(crate) loaded_version: AtomicU64,
     hasher: KeyHasher,
     sequencer: Sequencer,
     tallies: Box<[CachePadded<Tally>]>,
@@ -55,8 +60,9 @@ pub struct Keyspace {
     /// The most rows that a transaction has touched; only in debug builds.
     most_rows: AtomicU64,
     /// Collections that are gone, and not freed yet.
-    lazy_free: Arc<LazyFreeQueue>,
+    pub(crate) lazy_free: Arc<LazyFreeQueue>,
     caches: Arc<Caches>,
+    headroom: AtomicU64,
     /// Several regions write it, or what it was made for: values of lists have positions.
     is_merged: bool,
     /// Some: several regions write it, and it is remembered who wrote what.
@@ -72,6 +78,8 @@ impl Keyspace {
             names: std::array::from_fn(|db| AtomicU8::new(db as u8)),
             names_version: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
+            sampled_at: AtomicU64::new(0),
+            loaded_version: AtomicU64::new(0),
             hasher,
             sequencer,
             tallies: (0..workers).map(|_| CachePadded::default()).collect(),
@@ -84,6 +92,7 @@ impl Keyspace {
             most_rows: AtomicU64::new(0),
             lazy_free: Arc::default(),
             caches: Arc::default(),
+            headroom: AtomicU64::new(u64::MAX),
             is_merged: false,
             crdt: None,
         }
@@ -127,6 +136,7 @@ impl Keyspace {
         other.encodings = self.encodings.clone();
         other.lazy_free = Arc::clone(&self.lazy_free);
         other.caches = Arc::clone(&self.caches);
+        other.set_headroom(self.headroom());
         other.is_merged = self.is_merged;
         let (tables, version) = self.names();
         other.restore_names(tables, version);
@@ -313,6 +323,11 @@ impl Keyspace {
         self.flushes.load(Relaxed)
     }
 
+    /// Whether the keyspace may already reflect the record `lsn`, which is being replayed, or a later one.
+    pub(crate) fn may_have_version_from(&self, lsn: Lsn) -> bool {
+        self.loaded_version.load(Relaxed) >= lsn.0 || self.sequencer.last_lsn().0 + 1 != lsn.0
+    }
+
     pub(crate) fn count_flush(&self) {
         self.flushes.fetch_add(1, Relaxed);
     }
@@ -336,6 +351,10 @@ impl Keyspace {
     pub fn reset(&self) {
         self.observer.on_all_changed();
         release::drop_entries(self);
+        // The data that is loaded next needs the memory.
+        self.free_lazily(usize::MAX);
+        self.sampled_at.store(0, Relaxed);
+        self.loaded_version.store(0, Relaxed);
         self.catalog.reset();
         if let Some(crdt) = self.crdt() {
             crdt.reset();
@@ -348,7 +367,7 @@ impl Keyspace {
     }
 
     #[inline]
-    fn stripes(&self, table: u8) -> &[Stripe] {
+    pub(crate) fn stripes(&self, table: u8) -> &[Stripe] {
         self.tables[usize::from(table)]
             .get_or_init(|| (0..STRIPES).map(|_| Stripe::default()).collect())
     }

@@ -1,7 +1,7 @@
 //! The allocator's size classes.
 
 /// The allocator's good size for `len` bytes: steps of 16 up to 128, then four steps an octave, as
-/// in mimalloc. An overwrite within one class needs no new allocation.
+/// in jemalloc. An overwrite within one class needs no new allocation.
 #[inline]
 #[must_use]
 pub fn size_class(len: usize) -> usize {

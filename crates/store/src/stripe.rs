@@ -1,23 +1,28 @@
 //! A stripe: 16 slots of one table under one lock.
 
+pub(crate) mod capture;
+
 use std::ptr::NonNull;
+use std::sync::Weak;
 
 use crate::entry::Entry;
 use crate::index::{Hint, Index};
-use crate::key::KeyHasher;
+use crate::key::{Key, KeyHasher};
 use crate::sync::{Mutex, MutexGuard, lock, try_lock};
+use crate::tally::{Footprint, StripeCounts, Tally};
 
-/// One of a table's stripes. A cache line of its own.
-#[repr(align(64))]
+/// One of a table's stripes. Reads and overwrites touch only its first cache line.
+#[repr(C, align(128))]
 #[derive(Default)]
 pub(crate) struct Stripe {
     /// For prefetching without the lock.
     pub(crate) hint: Hint,
     state: Mutex<StripeState>,
+    pub(crate) counts: StripeCounts,
 }
 
 #[cfg(not(shuttle))]
-const _: () = assert!(size_of::<Stripe>() == 64);
+const _: () = assert!(std::mem::offset_of!(Stripe, counts) == 64);
 
 /// What the lock protects.
 #[derive(Default)]
@@ -28,6 +33,19 @@ pub(crate) struct StripeState {
     pub(crate) deadlines: Index,
     /// Version of the last delete: what a read that found nothing has seen.
     pub(crate) last_delete: u64,
+    /// Set while the stripe is being hashed for a comparison.
+    pub(crate) capture: Option<Weak<Mutex<capture::Capture>>>,
+}
+
+impl StripeState {
+    /// Lets a running comparison hash an entry before it can change.
+    #[cold]
+    pub(crate) fn preserve(&mut self, key: &Key<'_>, entry: Entry) {
+        match self.capture.as_ref().and_then(Weak::upgrade) {
+            Some(capture) => lock(&capture).preserve(key, entry),
+            None => self.capture = None,
+        }
+    }
 }
 
 // SAFETY: entries are plain memory owned by the index they are in; no thread-local state.
@@ -54,6 +72,17 @@ impl Stripe {
 }
 
 impl Held<'_> {
+    /// Counts a change of this stripe's entries.
+    #[inline(always)]
+    pub(crate) fn count(&self, tally: &Tally, change: Footprint) {
+        self.stripe.counts.add(tally, self.table, change);
+    }
+
+    /// The sum of all counted changes.
+    pub(crate) fn footprint(&self) -> Footprint {
+        self.stripe.counts.total()
+    }
+
     #[inline(always)]
     pub(crate) fn state(&self) -> &StripeState {
         &self.guard

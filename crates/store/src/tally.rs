@@ -29,6 +29,60 @@ pub struct Tally {
     pub records: Count,
 }
 
+/// What some entries add to the counters, or the change of that.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Footprint {
+    pub(crate) keys: i64,
+    pub(crate) deadlines: i64,
+    pub(crate) timed: i64,
+    pub(crate) bytes: i64,
+}
+
+impl Footprint {
+    #[inline(always)]
+    pub(crate) fn of_bytes(bytes: i64) -> Footprint {
+        Footprint { keys: 0, deadlines: 0, timed: 0, bytes }
+    }
+
+    #[inline(always)]
+    pub(crate) fn negated(self) -> Footprint {
+        let Footprint { keys, deadlines, timed, bytes } = self;
+        Footprint { keys: -keys, deadlines: -deadlines, timed: -timed, bytes: -bytes }
+    }
+}
+
+/// The contents of one stripe. The holder of its lock writes them, and sampling reads them without it.
+#[derive(Default)]
+pub(crate) struct StripeCounts {
+    pub(crate) keys: Count,
+    pub(crate) deadlines: Count,
+    pub(crate) timed: Count,
+    bytes: Count,
+}
+
+impl StripeCounts {
+    pub(crate) fn total(&self) -> Footprint {
+        let [keys, deadlines, timed, bytes] =
+            [&self.keys, &self.deadlines, &self.timed, &self.bytes].map(Count::get);
+        Footprint { keys, deadlines, timed, bytes }
+    }
+
+    /// Counts a change here and in a worker's tally, so that the sums of both stay equal.
+    #[inline(always)]
+    pub(crate) fn add(&self, tally: &Tally, table: u8, change: Footprint) {
+        let add = |own: &Count, workers: &Count, by: i64| {
+            if by != 0 {
+                own.add(by);
+                workers.add(by);
+            }
+        };
+        add(&self.keys, tally.keys(table), change.keys);
+        add(&self.deadlines, tally.deadlines(table), change.deadlines);
+        add(&self.timed, tally.timed(table), change.timed);
+        add(&self.bytes, &tally.bytes, change.bytes);
+    }
+}
+
 /// A counter with one writer.
 #[derive(Default)]
 pub struct Count(AtomicI64);
@@ -41,6 +95,7 @@ impl Count {
     }
 
     /// The value.
+    #[inline]
     #[must_use]
     pub fn get(&self) -> i64 {
         self.0.load(Relaxed)

@@ -11,7 +11,7 @@ use trefoil_store::txn::{Deadline, Txn, Writer};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const WORKERS: usize = 4;
 const KEYS: u32 = 50_000;

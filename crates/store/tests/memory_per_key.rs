@@ -9,7 +9,7 @@ use trefoil_store::txn::{Deadline, Txn, Writer};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 #[test]
 fn a_million_keys_of_16_bytes_with_values_of_64_take_at_most_112_bytes_each() {

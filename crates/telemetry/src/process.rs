@@ -41,6 +41,11 @@ pub fn resident_bytes() -> u64 {
     kilobytes("/proc/self/status", "VmRSS:")
 }
 
+/// The part of [`resident_bytes`] that no file backs, so that the kernel cannot drop it.
+pub fn anonymous_bytes() -> u64 {
+    kilobytes("/proc/self/status", "RssAnon:")
+}
+
 /// RAM of the host, bytes.
 pub fn total_bytes() -> u64 {
     kilobytes("/proc/meminfo", "MemTotal:")

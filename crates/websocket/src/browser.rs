@@ -124,6 +124,11 @@ impl Browser {
         }
     }
 
+    /// The bytes of its buffers.
+    pub(crate) fn memory(&self) -> usize {
+        self.out.capacity() + self.reader.memory() + self.stalled.as_ref().map_or(0, Vec::len)
+    }
+
     /// Whether all that the client has sent has been handled.
     pub(crate) fn is_drained(&self) -> bool {
         !self.is_readable && self.stalled.is_none() && self.reader.unread().is_empty()

@@ -46,6 +46,10 @@ impl Reader {
         &self.input[self.consumed..]
     }
 
+    pub(crate) fn memory(&self) -> usize {
+        self.input.capacity() + self.fragments.as_ref().map_or(0, Vec::capacity)
+    }
+
     pub(crate) fn consume(&mut self, len: usize) {
         self.consumed += len;
         if self.consumed == self.input.len() {

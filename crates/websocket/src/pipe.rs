@@ -31,6 +31,8 @@ struct Buffers {
     requests: Vec<u8>,
     requests_read: usize,
     replies: Vec<u8>,
+    /// The bytes that the hub holds for the pipe's owner.
+    owner_bytes: usize,
     /// One of the two ends has been dropped.
     is_closed: bool,
 }
@@ -107,6 +109,11 @@ impl Pipe {
         (replies, !buffers.is_closed)
     }
 
+    /// Makes the owner's buffers count as the memory of this connection.
+    pub(crate) fn report_memory(&self, bytes: usize) {
+        lock(&self.buffers).owner_bytes = bytes;
+    }
+
     fn signal(&self, readiness: Readiness) {
         lock(&self.pipes.0).for_loop.push(Event::Ready(self.token, readiness));
     }
@@ -143,6 +150,11 @@ impl Socket for LoopEnd {
         lock(&self.buffers).replies.extend_from_slice(bytes);
         lock(&self.pipes.0).for_hub.push(self.owner);
         Ok(bytes.len())
+    }
+
+    fn memory(&self) -> usize {
+        let buffers = lock(&self.buffers);
+        buffers.requests.len() + buffers.replies.len() + buffers.owner_bytes
     }
 }
 

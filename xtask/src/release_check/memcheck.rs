@@ -48,9 +48,9 @@ const SUITES: [Suite; 5] = [
     Suite { name: "server", target: "--lib", filters: &["allocator::", "background::"] },
 ];
 
-/// Valgrind does not see mimalloc's blocks. Only this crate may use it: its unsafe code calls
-/// mimalloc itself, and passes stack memory to the kernel.
-const USES_MIMALLOC: &str = "server";
+/// Valgrind does not see jemalloc's blocks. Only this crate may use it: its unsafe code calls
+/// jemalloc itself, and passes stack memory to the kernel.
+const USES_JEMALLOC: &str = "server";
 
 const VALGRIND_OPTIONS: [&str; 6] = [
     "--quiet",
@@ -92,11 +92,11 @@ impl Suite {
         for filter in self.filters {
             ensure!(listing.contains(filter), "no test of {name} matches `{filter}`");
         }
-        let has_mimalloc =
-            Command::new("grep").args(["-qF", "mi_malloc_aligned"]).arg(tests).status()?.success();
+        let has_jemalloc =
+            Command::new("grep").args(["-qF", "_rjem_sdallocx"]).arg(tests).status()?.success();
         ensure!(
-            has_mimalloc == (name == USES_MIMALLOC),
-            "only the tests of {USES_MIMALLOC} should link mimalloc; check the allocator of {name}"
+            has_jemalloc == (name == USES_JEMALLOC),
+            "only the tests of {USES_JEMALLOC} should link jemalloc; check the allocator of {name}"
         );
         Ok(())
     }

@@ -86,7 +86,7 @@ pub(super) enum Step {
     Tidy,
     /// cargo fmt --check
     Fmt,
-    /// ruff and eslint; mypy and tsc on the web console and the examples
+    /// ruff and eslint; mypy and tsc on the web console, the examples and the endurance test
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
@@ -185,13 +185,15 @@ fn lint(options: &Options) -> Result<()> {
     let tests = workspace::root().join("tests");
     let ruff = ["-m", "ruff", "check", "--config", "ruff.toml", ".."];
     workspace::run(Command::new(peers::python()?).args(ruff).current_dir(&tests))?;
-    // Parts of redis-py have no annotations.
+    // Parts of redis-py and of the client tests' modules have no annotations.
     let mypy = [
         "-m",
         "mypy",
         "--strict",
         "--allow-untyped-calls",
+        "--follow-imports=silent",
         "--cache-dir=target/mypy",
+        crate::endurance::PACKAGE,
         "examples/changes",
         "examples/python",
     ];

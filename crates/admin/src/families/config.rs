@@ -156,7 +156,9 @@ fn resetstat(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     node.counters.reset();
     node.acl.log.reset_counts();
-    node.clients.evicted.store(0, Relaxed);
+    for count in [&node.clients.evicted, &node.memory.defrag_hits, &node.memory.defrag_misses] {
+        count.store(0, Relaxed);
+    }
     node.keyspace.sum(|tally| {
         for count in
             [&tally.hits, &tally.misses, &tally.expired, &tally.expired_fields, &tally.evicted]

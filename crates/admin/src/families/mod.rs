@@ -23,6 +23,7 @@ pub(crate) mod keyspace;
 mod latency;
 mod member;
 mod memcached;
+mod memory;
 mod module;
 mod monitor;
 mod once;
@@ -46,8 +47,12 @@ use trefoil_commands::Command;
 use trefoil_node::worker::NodeHandler;
 
 /// Subcommands that need the node although their container is a data command, with that container's name.
-pub(crate) const DATA_SUBCOMMANDS: &[(&str, Command<NodeHandler>)] =
-    &[("memory", info::MEMORY_STATS)];
+pub(crate) const DATA_SUBCOMMANDS: &[(&str, Command<NodeHandler>)] = &[
+    ("memory", info::MEMORY_STATS),
+    ("memory", memory::DOCTOR),
+    ("memory", memory::MALLOC_STATS),
+    ("memory", memory::PURGE),
+];
 
 /// Every command that works on the connection or the node.
 pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {

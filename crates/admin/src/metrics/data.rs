@@ -51,6 +51,39 @@ pub(super) const METRICS: &[Metric] = &[
         out.put(seen.node.settings.maxmemory.load(Relaxed))
     })
     .bytes(),
+    gauge(
+        "trefoil_memory_allocator",
+        "The allocator's memory; each state includes the one before: allocated, active, resident.",
+        |seen, out| {
+            let stats = seen.node.memory.allocator_stats();
+            out.put_for(&["allocated"], stats.allocated)?;
+            out.put_for(&["active"], stats.active)?;
+            out.put_for(&["resident"], stats.resident)
+        },
+    )
+    .bytes()
+    .labels(&["state"]),
+    counter(
+        "trefoil_memory_defrag_moves",
+        "Allocations that defragmentation has moved.",
+        |seen, out| out.put(seen.node.memory.defrag_hits.load(Relaxed)),
+    ),
+    gauge(
+        "trefoil_memory_eviction_backlog",
+        "Data above the limit that is yet to be evicted.",
+        |seen, out| out.put(seen.node.eviction_backlog()),
+    )
+    .bytes(),
+    gauge(
+        "trefoil_memory_expired_ratio",
+        "Estimated share of expiring keys that wait to be deleted.",
+        |seen, out| out.put(seen.node.memory.expired_ratio()),
+    ),
+    gauge(
+        "trefoil_memory_lazyfree_pending",
+        "Deleted keys and values that wait to be freed.",
+        |seen, out| out.put(seen.node.keyspace.lazy_free().pending.load(Relaxed)),
+    ),
     gauge("trefoil_memory_system", "RAM of the host.", |_, out| out.put(process::total_bytes()))
         .bytes(),
     counter("trefoil_log_records", "Records appended to the write-ahead log.", |seen, out| {

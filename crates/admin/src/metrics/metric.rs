@@ -8,6 +8,7 @@ use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Unit;
 use trefoil_node::node::Node;
 use trefoil_replica::change_slots::SlotStatus;
+use trefoil_status::report::Scrub;
 use trefoil_status::{NodeStatus, Positions};
 use trefoil_telemetry::counters::Totals;
 
@@ -19,6 +20,7 @@ pub(super) struct Seen<'a> {
     pub(super) status: NodeStatus,
     pub(super) positions: Positions,
     pub(super) changes_slots: Vec<SlotStatus>,
+    pub(super) scrub: Scrub,
 }
 
 impl Seen<'_> {
@@ -30,6 +32,7 @@ impl Seen<'_> {
             status: NodeStatus::of(node, now_ms),
             positions: Positions::of(node),
             changes_slots: node.change_slot_statuses(),
+            scrub: Scrub::of(node, now_ms),
         }
     }
 }

@@ -15,6 +15,7 @@ mod proxy;
 mod redis_source;
 mod regions;
 mod replication;
+mod scrub;
 mod server;
 mod sharding;
 
@@ -36,6 +37,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("The clock", clock::METRICS),
     ("Clients and commands", server::METRICS),
     ("Data, log and snapshots", data::METRICS),
+    ("Scrubbing (`check` is `files`, `followers` or `members`)", scrub::METRICS),
     ("Backups (reported by a leader with `backup-to`)", backup::METRICS),
     ("Migration (reported by a leader that follows Redis)", redis_source::METRICS),
     ("Slots of the changes feed (reported by leaders and leaderless nodes)", changes::METRICS),

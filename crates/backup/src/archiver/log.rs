@@ -154,7 +154,8 @@ impl Shipper {
             return Ok(Shipped::Overtaken);
         }
         while self.archived < committed {
-            let read = self.read_segment(committed);
+            let read =
+                self.read_segment(committed).inspect_err(|it| context.replica.on_log_error(it));
             // After a role change, the log may hold other records under the same LSNs.
             if !self.is_current() {
                 return Ok(Shipped::Done);

@@ -22,7 +22,7 @@ use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_replica::slots::stored_holdings;
-use trefoil_replica::{Replica, Spawn, export};
+use trefoil_replica::{Replica, export};
 
 use crate::branch::Branches;
 use crate::error::{Error, Result};
@@ -74,7 +74,7 @@ impl Archiver {
     ///
     /// # Errors
     /// The location is invalid, or the thread cannot be started.
-    pub fn start(replica: &Arc<Replica>, spawn: Spawn) -> io::Result<Option<Archiver>> {
+    pub fn start(replica: &Arc<Replica>) -> io::Result<Option<Archiver>> {
         let Some(location) = configured_location(&replica.settings).map_err(io::Error::other)?
         else {
             return Ok(None);
@@ -99,7 +99,7 @@ impl Archiver {
             .run(&stopping);
             drop::<Sender<()>>(done);
         };
-        spawn(thread::Builder::new().name("archiver".into()), Box::new(run))?;
+        thread::Builder::new().name("archiver".into()).spawn(run)?;
         Ok(Some(Archiver { stop, stopped }))
     }
 }

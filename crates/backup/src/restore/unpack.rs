@@ -6,8 +6,7 @@ use std::ops::ControlFlow;
 use trefoil_clock::{Epoch, EpochEntry, Hlc, Identity, Lsn, Position};
 use trefoil_log::{
     Disk as _, EpochCause, FsDisk, Note, Positions, Run, RunBuilder, RunHeader, RunList,
-    SnapshotReader, Writer, WriterOptions, forget_seeds, import_snapshot, recover_up_to,
-    write_all_at,
+    SnapshotReader, Writer, WriterOptions, forget_seeds, import_snapshot, recover, write_all_at,
 };
 use trefoil_replica::data_dir::{SHARD, stream};
 use trefoil_replica::redis_links::{Cutover, POSITION, SOURCE};
@@ -163,8 +162,7 @@ impl NewLog {
         let reader = SnapshotReader::open(disk, snapshot).map_err(Error::rebuild)?;
         let header = reader.header();
         let start = Positions::from_iter([(stream(), header.start_lsn)]);
-        let empty =
-            recover_up_to(disk, identity, &start, &start, |_| Ok(())).map_err(Error::rebuild)?;
+        let empty = recover(disk, identity, &start, |_| Ok(())).map_err(Error::rebuild)?;
         let mut writer = Writer::open(disk.clone(), identity, empty.end, WriterOptions::default())
             .map_err(Error::rebuild)?;
         let epoch = header.epochs.last().map_or(Epoch(1), |entry| entry.epoch.next());

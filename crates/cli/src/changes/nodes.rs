@@ -48,6 +48,8 @@ pub(super) struct Nodes {
     current: usize,
     connection: Option<Connection>,
     has_reached_any: bool,
+    /// A failure was reported, possibly by an earlier call, and nothing has succeeded since.
+    is_retrying: bool,
 }
 
 /// Parses one address of `--cluster`.
@@ -69,7 +71,14 @@ impl Nodes {
             (target.host, target.port) = address.clone();
         }
         let door = target.door()?;
-        Ok(Nodes { door, targets, current: 0, connection: None, has_reached_any: false })
+        Ok(Nodes {
+            door,
+            targets,
+            current: 0,
+            connection: None,
+            has_reached_any: false,
+            is_retrying: false,
+        })
     }
 
     /// Runs a command that is safe to repeat. Returns `None` if `retry` gives up without an error.
@@ -78,7 +87,7 @@ impl Nodes {
         loop {
             let error = match self.attempt(words) {
                 Ok(reply) => {
-                    if failures > 0 {
+                    if std::mem::take(&mut self.is_retrying) {
                         print_error(&format!("continuing on {}", self.target().address()));
                     }
                     return Ok(Some(reply));
@@ -102,6 +111,7 @@ impl Nodes {
             if failures <= self.targets.len() {
                 print_error(&format!("{}: {reason}; retrying", self.target().address()));
             }
+            self.is_retrying = true;
             self.connection = None;
             self.current = (self.current + 1) % self.targets.len();
             match retry {

@@ -28,6 +28,7 @@ pub(super) struct RecoverOptions {
 
 pub(super) fn run(options: &RecoverOptions) -> Result<ExitCode> {
     let dir = options.data_dir.display();
+    crate::small_files::restore(&options.data_dir)?;
     let Some(identity) = identity::of_dir(&options.data_dir) else {
         bail!("{dir} is not a node's data directory: it has no readable node.id");
     };

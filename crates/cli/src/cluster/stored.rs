@@ -8,6 +8,7 @@ use trefoil_replica::clock::now_ms as wall_ms;
 use trefoil_replica::identity;
 use trefoil_replica::manifest::Manifest;
 use trefoil_replica::preflight::check_flags;
+use trefoil_replica::rejoin::{PeerRecord, Succession};
 
 use super::ClusterOptions;
 use super::layout::{Layout, node_dir};
@@ -15,12 +16,28 @@ use crate::configuration::{self, ServerOptions};
 
 /// Whether a node has run in this directory.
 pub(super) fn exists(node_dir: &Path) -> bool {
-    identity::of_dir(node_dir).is_some()
+    identity::of_dir(node_dir).is_some() || can_rejoin(node_dir)
+}
+
+/// Whether the node is a member that can rejoin after damage, or is doing so.
+pub(super) fn can_rejoin(node_dir: &Path) -> bool {
+    FsDisk::open_unlocked(node_dir).is_ok_and(|disk| {
+        PeerRecord::read(&disk).is_some() || matches!(Succession::read(&disk), Ok(Some(_)))
+    })
 }
 
 /// A node's manifest, if it has a valid one.
 pub(super) fn manifest(node_dir: &Path) -> Option<Manifest> {
     Manifest::read(&FsDisk::open_unlocked(node_dir).ok()?).ok()?
+}
+
+/// Restores the damaged small files of all nodes.
+pub(super) fn restore(options: &ClusterOptions) -> Result<()> {
+    (0..super::NODES_MAX).map(|node| node_dir(&options.data_dir, node)).try_for_each(|dir| {
+        // Such a node reports the error itself, and may repair it.
+        crate::small_files::restore(&dir)
+            .or_else(|error| can_rejoin(&dir).then_some(()).ok_or(error))
+    })
 }
 
 /// Fills in the omitted options with what is stored.
@@ -60,7 +77,10 @@ pub(super) fn check(layout: &Layout) -> Result<()> {
         let words = command.get_args().skip(1).map(|word| word.to_string_lossy().into()).collect();
         let settings = configuration::settings(&ServerOptions { config: None, words })?;
         let disk = FsDisk::open_unlocked(&layout.node_dir(node))?;
-        check_flags(&disk, disk.dir(), &settings, wall_ms()).context("no node was started")?;
+        match check_flags(&disk, disk.dir(), &settings, wall_ms()) {
+            Err(error) if error.is_damage() && can_rejoin(disk.dir()) => {}
+            checked => _ = checked.context("no node was started")?,
+        }
     }
     Ok(())
 }

@@ -21,11 +21,14 @@ use super::layout::Layout;
 use super::network::Network;
 use super::readiness::Readiness;
 use super::shards::Shards;
+use super::stored;
 
 /// Between two looks at the nodes.
 const PACE: Duration = Duration::from_millis(100);
 /// After so long the start goes on without those that have not caught up.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The longest that the other nodes of an existing cluster wait for the first one.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The end of each leader's log, by region and shard.
 type LeaderEnds = BTreeMap<(u16, Option<u32>), i64>;
@@ -56,7 +59,7 @@ impl Watched {
         self.reported = true;
         if !status.success() && !matches!(status.signal(), Some(SIGKILL | SIGTERM)) {
             let lines = self.process.last_lines().join("\n");
-            crate::crash_log::record(&format!(
+            trefoil_server::crash_log::record(&format!(
                 "node {} {}\n{lines}",
                 self.number,
                 describe(status)
@@ -89,7 +92,10 @@ impl<'a> Supervisor<'a> {
             supervisor.nodes.push(Watched::start(layout, *number)?);
         }
         let answers = |state: &Readiness| !matches!(state, Readiness::Started | Readiness::Busy(_));
-        if supervisor.wait(&mut display, None, answers)? {
+        // A member with damaged files answers only once the others run.
+        let may_rejoin = first.iter().all(|number| stored::can_rejoin(&layout.node_dir(*number)));
+        supervisor.wait(&mut display, may_rejoin.then_some(HEAD_START), answers)?;
+        if !supervisor.is_stop_asked() {
             for number in layout.members().filter(|number| !first.contains(number)) {
                 supervisor.nodes.push(Watched::start(layout, number)?);
             }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use trefoil_server::terminal::escape;
 use trefoil_status::record::{Record, text};
 
-use super::nodes::{Node, connect_all, reason};
+use crate::all_nodes::{Node, connect_all, reason};
 use crate::output::print;
 use crate::paint::{Look, usual};
 use crate::target::AskOptions;

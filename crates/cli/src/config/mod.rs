@@ -1,7 +1,6 @@
 //! `trefoil config`: shows and changes parameters on all nodes of a cluster.
 
 mod get;
-mod nodes;
 mod set;
 
 use std::process::ExitCode;

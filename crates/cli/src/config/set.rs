@@ -11,7 +11,7 @@ use trefoil_config::settings::Settings;
 use trefoil_config::{Change, ConfigError, Parameter, find, is_secret};
 use trefoil_status::record::text;
 
-use super::nodes::{Node, connect_all, reason};
+use crate::all_nodes::{Node, connect_all, reason};
 use crate::connection::{AskError, Connection, Door};
 use crate::progress::say;
 use crate::target::Target;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use redis::Cmd;
 use trefoil_status::record::Record;
-use trefoil_status::text::split_address;
+use trefoil_status::text::{address, split_address};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection, Door};
@@ -29,6 +29,7 @@ pub(super) struct Members {
 /// A connection is never reopened, because tokens are not valid across a restart.
 struct Member {
     name: String,
+    address: String,
     connection: Connection,
     /// Its reply to MEMBERS.
     view: Value,
@@ -40,7 +41,8 @@ impl Member {
         let connect = |host: &str, port| {
             let mut connection = door.open(host, port)?;
             let view = connection.ask(&["REPLICATION", "REPAIR", "MEMBERS"])?;
-            Ok::<_, AskError>(Member { name: Record::new(&view).text("name"), connection, view })
+            let (name, address) = (Record::new(&view).text("name"), address(host, port));
+            Ok::<_, AskError>(Member { name, address, connection, view })
         };
         let mut member = connect(host, port)?;
         if let Some((host, port)) = address_in(Record::new(&member.view)) {
@@ -123,6 +125,11 @@ impl Members {
 
     pub(super) fn name(&self, index: usize) -> &str {
         &self.reachable[index].name
+    }
+
+    /// The client addresses of the reachable members.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.reachable.iter().map(|member| member.address.clone()).collect()
     }
 
     pub(super) fn index_of(&self, name: &str) -> Result<usize> {

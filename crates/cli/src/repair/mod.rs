@@ -1,22 +1,28 @@
-//! `trefoil repair`: compares all replicas of a multi-leader or leaderless cluster, and fixes those
-//! that differ from the majority.
+//! `trefoil repair`: compares all replicas, and fixes those that differ from the majority.
 //!
+//! It starts with each leader's [`followers`], and goes on to the regions or leaderless nodes.
 //! [`scan`] finds keys whose digests differ. Most of them are only being replicated, so [`resolve`]
 //! samples each until [`verdict`] can tell lag from divergence.
 
+mod followers;
+mod group;
 mod members;
 mod resolve;
 mod scan;
 mod verdict;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use clap::Args;
+use trefoil_status::record::Record;
 
 use crate::progress::{Progress, say};
 use crate::target::Target;
+use followers::GroupRepair;
+use group::Group;
 use members::Members;
 use resolve::{Counts, Resolver};
 
@@ -68,8 +74,73 @@ pub(crate) fn run(options: &RepairOptions) -> ExitCode {
 }
 
 fn repair(options: &RepairOptions) -> Result<u8> {
-    let mut members = Members::discover(&options.target, &options.member)?;
-    let preferred = options.prefer.as_deref().map(|name| members.index_of(name)).transpose()?;
+    let (target, prefer) = (&options.target, options.prefer.as_deref());
+    let Some(node) = group::describe(target)? else {
+        return repair_members(options, Members::discover(target, &options.member)?, prefer);
+    };
+    let node = Record::new(&node);
+    if !node.flag("merges") {
+        let code = repair_groups(options, Group::of_shards(target, node)?, prefer)?;
+        return code.context("nothing to compare: no leader has a follower");
+    }
+    let members = Members::discover(target, &options.member)?;
+    let member = prefer.filter(|name| members.index_of(name).is_ok());
+    let addresses = members.addresses();
+    let leaders = addresses.iter().map(|address| target.at(address)).collect::<Result<Vec<_>>>()?;
+    let is_supported = |leader: &Target| !matches!(group::describe(leader), Ok(None));
+    let groups = leaders.into_iter().filter(is_supported).map(Group::open).collect();
+    let Some(first) = repair_groups(options, groups, prefer.filter(|_| member.is_none()))? else {
+        return repair_members(options, members, member);
+    };
+    // A region may have a new leader now.
+    let second = repair_members(options, Members::discover(target, &addresses)?, member)?;
+    Ok(if first == DIFFERENT || second == 0 { first } else { second })
+}
+
+/// Repairs followers and returns the exit code, or `None` if there are none.
+fn repair_groups(
+    options: &RepairOptions,
+    groups: Vec<Result<Group>>,
+    prefer: Option<&str>,
+) -> Result<Option<u8>> {
+    let find = |name| {
+        let found = groups.iter().flatten().filter_map(|group| group.names.find(name).ok());
+        let mut nodes = BTreeSet::from_iter(found.map(|it| it.node.clone()));
+        nodes.pop_first().filter(|_| nodes.is_empty()).with_context(|| {
+            format!("no reachable member is named '{name}', or several are; nothing was changed")
+        })
+    };
+    let mut repair = GroupRepair {
+        dry_run: options.dry_run,
+        preferred: prefer.map(find).transpose()?,
+        wait: Duration::from_secs(options.wait),
+        nodes: 0,
+        counts: Counts::default(),
+    };
+    for group in groups {
+        if let Err(error) = group.and_then(|mut group| repair.run(&mut group)) {
+            say(&format!("unverified: {error:#}"));
+            repair.counts.unverified += 1;
+        }
+    }
+    let (nodes, Counts { repaired, different, unverified }) = (repair.nodes, repair.counts);
+    if nodes + unverified == 0 {
+        return Ok(None);
+    }
+    say(&format!(
+        "Compared {nodes} leaders and followers: {repaired} repaired, {different} different, \
+         {unverified} unverified."
+    ));
+    Ok(Some(exit_code(different, unverified)))
+}
+
+/// Repairs the keys of regions or leaderless nodes, and returns the exit code.
+fn repair_members(
+    options: &RepairOptions,
+    mut members: Members,
+    prefer: Option<&str>,
+) -> Result<u8> {
+    let preferred = prefer.map(|name| members.index_of(name)).transpose()?;
     for (name, reason) in &members.unreachable {
         say(&format!("skipping {name}: {reason}"));
     }
@@ -114,9 +185,13 @@ fn summarize(members: &Members, counts: Counts, partial_stripes: usize) -> u8 {
             members.stripes
         ));
     }
+    exit_code(different, unverified + partial_stripes + members.unreachable.len())
+}
+
+fn exit_code(different: usize, unverified: usize) -> u8 {
     if different > 0 {
         DIFFERENT
-    } else if unverified + partial_stripes + members.unreachable.len() > 0 {
+    } else if unverified > 0 {
         INCOMPLETE
     } else {
         0

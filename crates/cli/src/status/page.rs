@@ -56,6 +56,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     section("CHANGES SLOTS", tables::changes_slots(status, look));
     section("FAULT TOLERANCE", tables::tolerance(status, look));
     section("FAILOVERS", tables::failovers(status, look));
+    section("SCRUB", tables::scrub(status, look));
     section("REDIS SOURCE", local.redis_source.as_ref().map(|source| line(source.summary())));
     section("BACKUPS", local.backup.as_ref().map(|backup| line(backup.summary())));
     section("CURRENT GUARANTEES", local.promise.as_ref().map(|it| said(it, &status.names)));
@@ -86,6 +87,7 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
     section("CHANGES SLOTS".into(), tables::changes_slots(status, look));
     section("FAULT TOLERANCE".into(), tables::tolerance(status, look));
     section("FAILOVERS".into(), tables::failovers(status, look));
+    section("SCRUB".into(), tables::scrub(status, look));
     let source = |group: &Group| {
         let line = format!("shard {}: {}", number(group), group.redis_source.as_ref()?.summary());
         Some(look.paint(Tone::Usual, &line) + "\n")

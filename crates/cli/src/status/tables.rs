@@ -1,5 +1,6 @@
 //! The cluster-wide tables of `trefoil status`. A table without rows is `None`.
 
+use trefoil_replica::scrub_status::Check;
 use trefoil_status::cluster::{Group, Hints, Link, Node, Status};
 use trefoil_status::report::{ChangesSlot, Failover, Shard};
 use trefoil_status::text::{bytes, span, utc};
@@ -122,6 +123,31 @@ pub(super) fn changes_slots(status: &Status, look: Look) -> Option<String> {
     };
     let rows: Vec<_> = status.changes_slots.iter().map(row).collect();
     table(look, ["name", "state", "lag", "log", "match", "into"], &rows)
+}
+
+/// When each node last read its files and compared its data.
+pub(super) fn scrub(status: &Status, look: Look) -> Option<String> {
+    let row = |node: &Node| {
+        let checks = || node.scrub.iter().flatten();
+        let [files, followers, members] = Check::ALL.map(|check| {
+            let Some(found) = checks().find(|it| it.check == check.name()) else {
+                return usual(if node.scrub.is_some() { "-" } else { "unknown" });
+            };
+            let tone = match found.state.as_str() {
+                "verified" => Tone::Good,
+                "pending" => Tone::Usual,
+                "faulty" => Tone::Bad,
+                _ => Tone::Warning,
+            };
+            (tone, found.summary())
+        });
+        let repaired = checks().map(|it| it.repaired).reduce(u64::saturating_add);
+        let repaired = optional(repaired, |count| count.to_string());
+        [usual(&node.display_name), files, followers, members, repaired]
+    };
+    status.nodes.iter().find(|node| node.scrub.is_some())?;
+    let rows: Vec<_> = status.nodes.iter().map(row).collect();
+    table(look, ["node", "files", "data of followers", "data of other members", "repaired"], &rows)
 }
 
 /// What would happen if more nodes failed now.

@@ -168,6 +168,7 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
         }
         Command::Join(ref member)
         | Command::JoinShard(ref member, _)
+        | Command::JoinReplacing(ref member, ..)
         | Command::JoinNamed(ref member, ..) => {
             let is_known = state.members.contains_key(&member.node);
             Some(if is_known { Event::MemberStarted } else { Event::MemberJoined }(member.node))

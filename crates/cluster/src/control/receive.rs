@@ -54,9 +54,8 @@ impl Control {
         let Some(Datagram { cluster, incarnation, from, to, synced, message }) = datagram else {
             return;
         };
-        if let Some((theirs, ours)) = incarnation.zip(self.incarnation())
-            && cluster == self.state.cluster
-        {
+        let is_ours = cluster == self.state.cluster;
+        if let Some((theirs, ours)) = incarnation.zip(self.incarnation()).filter(|_| is_ours) {
             // A node of a lost shard may still be a voter, until it has been removed. It cannot
             // fence this cluster by being recovered.
             let state = &self.state;
@@ -72,7 +71,7 @@ impl Control {
             }
         }
         let lost = self.synced_indexes.regressed_from(from, synced);
-        let is_for_this_member = cluster == self.state.cluster && to == Some(self.own.node);
+        let is_for_this_member = is_ours && to == Some(self.own.node);
         match message {
             // Only the Raft leader refuses an old copy, because another node's state may be stale.
             // The others redirect it, since it may not know the leader.
@@ -81,13 +80,14 @@ impl Control {
             }
             // The senders of the following messages may belong to another cluster.
             Message::Join(join) => self.on_join(now_ms, from, Some(address), join, out),
-            Message::Limit(limit) => {
-                self.controller.iter_mut().for_each(|it| it.on_limit(from, limit));
+            Message::JoinReplacing(join, former) => {
+                self.controller.iter_mut().for_each(|it| it.on_predecessor(from, former));
+                self.on_join(now_ms, from, Some(address), join, out);
             }
+            Message::Limit(max) => self.controller.iter_mut().for_each(|it| it.on_limit(from, max)),
             Message::Name(name) if let Some(it) = &mut self.controller => it.on_name(from, name),
-            Message::Name(_) => {}
             Message::Removed(index) if is_for_this_member => self.on_removed(index, out),
-            Message::Removed(_) => {}
+            Message::Name(_) | Message::Removed(_) => {}
             Message::Joined | Message::JoinRefused(_)
                 if to.is_some_and(|to| to != self.own.node) => {}
             Message::Joined => self.on_joined(cluster, out),
@@ -98,8 +98,7 @@ impl Control {
             }
             Message::Rejoin(node) => self.on_rejoin(now_ms, node, cluster, address, out),
             _ if cluster != self.state.cluster => self.on_foreign_member(address, out),
-            _ if to.is_some_and(|to| to != self.own.node) => {}
-            _ if self.registration.is_joining() => {}
+            _ if to.is_some_and(|to| to != self.own.node) || self.registration.is_joining() => {}
             // A restored node's votes and reports may contradict its earlier ones.
             message if lost.is_none() => {
                 self.synced_indexes.on_current(from);
@@ -139,6 +138,7 @@ impl Control {
             | Message::JoinRefused(_)
             | Message::Alone { .. }
             | Message::Fenced
+            | Message::JoinReplacing(..)
             | Message::Limit(_)
             | Message::Name(_)
             | Message::Removed(_)

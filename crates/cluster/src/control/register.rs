@@ -29,6 +29,8 @@ pub(super) struct Registration {
     refused: Option<JoinRefused>,
     /// This node's configured name, which it claims when it joins.
     name: Option<NodeName>,
+    /// The damaged member that this node replaces when it joins.
+    predecessor: Option<NodeId>,
     /// Whether [`Action::Removed`] has been issued.
     is_removed: bool,
 }
@@ -41,13 +43,14 @@ impl Registration {
             next_ms: now_ms,
             refused: None,
             name: None,
+            predecessor: None,
             is_removed: false,
         }
     }
 
     pub(super) fn join(&mut self, now_ms: u64, seeds: Vec<PeerAddress>) {
-        let name = self.name.take();
-        *self = Registration { seeds: Some(seeds), name, ..Registration::new(now_ms) };
+        let (name, predecessor) = (self.name.take(), self.predecessor);
+        *self = Registration { seeds: Some(seeds), name, predecessor, ..Registration::new(now_ms) };
     }
 
     pub(super) fn is_joining(&self) -> bool {
@@ -59,6 +62,11 @@ impl Control {
     /// Takes this node's name. Call it before [`Control::join`].
     pub fn set_name(&mut self, name: Option<NodeName>) {
         self.registration.name = name.filter(|it| it.is_configured);
+    }
+
+    /// Takes the member that this node replaces. Call it before [`Control::join`].
+    pub fn set_predecessor(&mut self, node: Option<NodeId>) {
+        self.registration.predecessor = node;
     }
 
     /// Whether this node belongs to no cluster and is asking to be admitted to one.
@@ -93,7 +101,11 @@ impl Control {
         let joins = self.registration.is_joining();
         let admission = if joins { self.new_admission() } else { Admission::Known };
         let shard = self.options.wanted_shard;
-        let message = Message::Join(Join { member: self.own.clone(), admission, shard });
+        let join = Join { member: self.own.clone(), admission, shard };
+        let message = match self.registration.predecessor.filter(|_| joins) {
+            Some(predecessor) => Message::JoinReplacing(join, predecessor),
+            None => Message::Join(join),
+        };
         let redirect = self.registration.redirect.take().map(|address| vec![address]);
         if let Some(addresses) = redirect.as_ref().or(self.registration.seeds.as_ref()) {
             for address in addresses {

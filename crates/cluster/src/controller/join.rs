@@ -24,7 +24,8 @@ impl Controller {
         let Join { member, admission, shard: wanted } = join;
         let limit = self.limits.remove(&from);
         let is_pending = self.joining.contains_key(&from) || self.removing.contains_key(&from);
-        if member.node != from || is_pending {
+        let former = self.predecessor(input, from);
+        if member.node != from || is_pending || former.is_some_and(|it| !self.is_dead(input, it)) {
             return;
         }
         let (known, name) = (input.state.members.get(&from), self.claimed_name(input, from));
@@ -72,6 +73,9 @@ impl Controller {
             self.placing.insert(from, (shard, member.location.zone.clone()));
         }
         let command = match (shard, name) {
+            _ if let Some(former) = former => {
+                Command::JoinReplacing(member, shard.unwrap_or(FIRST_SHARD), former)
+            }
             (shard, Some(name)) => Command::JoinNamed(member, shard.unwrap_or(FIRST_SHARD), name),
             (Some(shard), None) => Command::JoinShard(member, shard),
             (None, None) => Command::Join(member),
@@ -95,7 +99,8 @@ impl Controller {
         let there =
             state.members.values().filter(|it| it.addresses.peers == member.addresses.peers);
         let mut there = there.filter(|it| it.kind == MemberKind::Data).map(|it| it.node);
-        namesake.or_else(|| there.find(is_alike)).map(|lost| state.shard_of(lost))
+        let former = self.predecessor(input, member.node).filter(is_alike);
+        former.or(namesake).or_else(|| there.find(is_alike)).map(|lost| state.shard_of(lost))
     }
 
     /// A read replica goes to the shard that has the fewest in its zone.

@@ -70,6 +70,8 @@ pub(crate) struct Controller {
     limits: BTreeMap<NodeId, u64>,
     /// Their configured names.
     names: BTreeMap<NodeId, NodeName>,
+    /// The damaged members that they replace.
+    predecessors: BTreeMap<NodeId, NodeId>,
     /// Since when each new node has waited for its leader's memory use.
     awaiting_report: BTreeMap<NodeId, u64>,
     /// Members whose join has been proposed, and the index of that entry.
@@ -114,6 +116,7 @@ impl Controller {
             memories: BTreeMap::new(),
             limits: BTreeMap::new(),
             names: BTreeMap::new(),
+            predecessors: BTreeMap::new(),
             awaiting_report: BTreeMap::new(),
             joining: BTreeMap::new(),
             removing: BTreeMap::new(),

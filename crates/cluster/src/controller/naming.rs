@@ -18,6 +18,21 @@ impl Controller {
         }
     }
 
+    /// Records the member that a node's join requests replace, whatever their names are.
+    pub(crate) fn on_predecessor(&mut self, from: NodeId, former: NodeId) {
+        if self.predecessors.len() >= MEMBERS_MAX {
+            self.predecessors.clear();
+        }
+        self.predecessors.insert(from, former);
+    }
+
+    /// The member that a new node replaces by id. The node asks for that only after a member has
+    /// confirmed that the cluster is at feature level 0.4.
+    pub(super) fn predecessor(&self, input: &ControllerInput<'_>, node: NodeId) -> Option<NodeId> {
+        let is_member = |node: &NodeId| input.state.members.contains_key(node);
+        self.predecessors.get(&node).copied().filter(|it| is_member(it) && !is_member(&node))
+    }
+
     /// The name that a new node claims, if the cluster can record it.
     pub(super) fn claimed_name(
         &self,

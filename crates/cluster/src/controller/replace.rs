@@ -35,7 +35,11 @@ impl Controller {
         let replicas = input.state.read_replicas_of(lost).map(|member| member.node);
         let mut survivors = input.state.nodes_of(lost).chain(replicas).filter(|node| {
             controller.reports.get(node).is_some_and(|received| {
-                received.value.whole && input.now_ms < received.at_ms + input.alive_ms()
+                // A node with a full disk can have all data, and yet report that it cannot lead.
+                let report = &received.value;
+                let has_data = report.whole
+                    || (!report.healthy && report.fenced.is_some() && report.end.lsn.0 > 0);
+                has_data && input.now_ms < received.at_ms + input.alive_ms()
             })
         });
         if let Some(node) = survivors.next() {

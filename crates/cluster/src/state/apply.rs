@@ -106,9 +106,10 @@ impl ControlState {
                 self.found(member, *shard, *epoch, *policy)
             }
             Command::Advance { shard, epoch } => self.advance(*shard, *epoch),
-            Command::Join(member) => self.join(member, FIRST_SHARD, None),
-            Command::JoinShard(member, shard) => self.join(member, *shard, None),
-            Command::JoinNamed(member, shard, name) => self.join(member, *shard, Some(name)),
+            Command::Join(member) => self.join(member, FIRST_SHARD, None, None),
+            Command::JoinShard(member, shard) => self.join(member, *shard, None, None),
+            Command::JoinNamed(member, shard, name) => self.join(member, *shard, Some(name), None),
+            Command::JoinReplacing(new, shard, old) => self.join(new, *shard, None, Some(*old)),
             Command::SetName(node, name) => self.set_name(*node, name),
             Command::Shards(command) => Ok(self.change_shards(command)?),
             Command::Leave(node) => self.leave(*node),
@@ -290,6 +291,7 @@ impl ControlState {
         member: &Member,
         shard: ShardId,
         name: Option<&NodeName>,
+        replaced: Option<NodeId>,
     ) -> Result<(), Refusal> {
         check_names(member)?;
         name.map_or(Ok(()), super::names::check_length)?;
@@ -321,6 +323,8 @@ impl ControlState {
                 if let Some(name) = name.filter(|_| is_new) {
                     self.take_name(member.node, name);
                 }
+                let replaced = replaced.filter(|it| is_new && self.members.contains_key(it));
+                self.names.superseded.extend(replaced);
                 if is_placed {
                     self.place(member, shard);
                 }

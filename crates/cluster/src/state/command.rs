@@ -135,6 +135,8 @@ pub enum Command {
     /// Like `JoinShard`, for a new node with a configured name. It supersedes the members that have
     /// this name.
     JoinNamed(Member, ShardId, NodeName),
+    /// Like `JoinNamed`, but supersedes the member with this id. It needs feature level 0.4.
+    JoinReplacing(Member, ShardId, NodeId),
 }
 
 /// Why an epoch was revoked.
@@ -186,7 +188,7 @@ impl Command {
     pub fn member(&self) -> Option<&Member> {
         match self {
             Command::Join(member) | Command::JoinShard(member, _) => Some(member),
-            Command::JoinNamed(member, ..) => Some(member),
+            Command::JoinNamed(member, ..) | Command::JoinReplacing(member, ..) => Some(member),
             _ => None,
         }
     }

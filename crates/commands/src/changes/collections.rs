@@ -15,20 +15,11 @@ pub(super) fn value(content: Content<'_>, is_merged: bool, feed: &mut Feed<'_>) 
     let (mut words, mut positions) = (Vec::<Cow<'_, [u8]>>::new(), Vec::new());
     let mut expiring = Vec::new();
     for edit in Edit::of_content(content) {
+        element_words(edit, is_merged, |word| words.push(word));
         match edit {
-            Edit::Append(element) if is_merged => {
-                let (position, value) = split_placed(element);
-                positions.push(hex(position));
-                words.push(value.into());
-            }
-            Edit::Append(word) | Edit::Add(word) => words.push(word.into()),
-            Edit::Set(field, value) => words.extend([field.into(), value.into()]),
-            Edit::SetUntil(field, value, _) => {
-                words.extend([field.into(), value.into()]);
-                expiring.push(edit);
-            }
-            Edit::Score(member, score) => words.extend(scored(score, member)),
-            Edit::Insert(..) | Edit::Replace(..) | Edit::RemoveRange(..) | Edit::Remove(_) => {}
+            Edit::Append(element) if is_merged => positions.push(hex(split_placed(element).0)),
+            Edit::SetUntil(..) => expiring.push(edit),
+            _ => {}
         }
     }
     let words = slices(&words);
@@ -40,6 +31,24 @@ pub(super) fn value(content: Content<'_>, is_merged: bool, feed: &mut Feed<'_>) 
         feed.replace(&[elements, ("positions", Detail::List(&positions))]);
     }
     emit(expiring.into_iter(), is_merged, feed);
+}
+
+/// Emits the words of one element for the `elements` of `replace`.
+pub(super) fn element_words<'e>(
+    edit: Edit<'e>,
+    is_merged: bool,
+    mut out: impl FnMut(Cow<'e, [u8]>),
+) {
+    match edit {
+        Edit::Append(element) if is_merged => out(split_placed(element).1.into()),
+        Edit::Append(word) | Edit::Add(word) => out(word.into()),
+        Edit::Set(field, value) | Edit::SetUntil(field, value, _) => {
+            out(field.into());
+            out(value.into());
+        }
+        Edit::Score(member, score) => scored(score, member).into_iter().for_each(out),
+        Edit::Insert(..) | Edit::Replace(..) | Edit::RemoveRange(..) | Edit::Remove(_) => {}
+    }
 }
 
 /// Describes the edits of a collection.
@@ -69,7 +78,11 @@ pub(super) fn edits(edits: Edits<'_>, is_merged: bool, feed: &mut Feed<'_>) {
     emit(writes.chain(removed.into_iter().map(Edit::Remove)), is_merged, feed);
 }
 
-fn emit<'e>(edits: impl Iterator<Item = Edit<'e>>, is_merged: bool, feed: &mut Feed<'_>) {
+pub(super) fn emit<'e>(
+    edits: impl Iterator<Item = Edit<'e>>,
+    is_merged: bool,
+    feed: &mut Feed<'_>,
+) {
     let removal = match feed.kind {
         Kind::List => "ldel",
         Kind::Set => "srem",
@@ -109,7 +122,7 @@ fn emit<'e>(edits: impl Iterator<Item = Edit<'e>>, is_merged: bool, feed: &mut F
 }
 
 /// A list position as text, which clients that decode replies accept. It sorts like the bytes.
-fn hex(position: &[u8]) -> Cow<'static, [u8]> {
+pub(super) fn hex(position: &[u8]) -> Cow<'static, [u8]> {
     let digits = position.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect::<Vec<u8>>().into()
 }

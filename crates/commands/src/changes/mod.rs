@@ -4,6 +4,7 @@
 //! that have the record.
 
 mod collections;
+mod large;
 pub mod model;
 #[cfg(test)]
 mod tests;
@@ -12,9 +13,12 @@ use trefoil_store::Kind;
 use trefoil_store::record::{Edit, Effect};
 use trefoil_store::types::{ElementEdit, Registered};
 
-pub use crate::feed::{Described, Detail, Feed, Operation};
+pub use crate::feed::{
+    Described, Detail, Feed, LargeDetail, Operation, OperationsPart, Streamed, WordsPart,
+};
 use crate::feed::{expires, slices};
 use crate::types::spec_of;
+pub use large::{describe_in_parts, describe_value};
 
 /// Emits the operations for an effect on one key. Other effects emit nothing.
 ///

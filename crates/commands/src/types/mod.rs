@@ -3,6 +3,7 @@
 //! A type implements [`TypeSpec`] in its own folder, and has one line in [`spec_of`].
 
 mod document;
+mod headroom;
 mod json;
 mod stream;
 mod type_spec;

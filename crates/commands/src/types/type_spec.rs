@@ -2,12 +2,12 @@
 
 use trefoil_store::Key;
 use trefoil_store::record::{Edit, Edits};
-use trefoil_store::txn::{Txn, WrongType};
+use trefoil_store::txn::{Kept, Txn, WrongType};
 use trefoil_store::types::{ElementEdit, Elements};
 use trefoil_wire::Args;
 
 use crate::call::DataHandler;
-use crate::feed::{Described, Detail, Feed};
+use crate::feed::{Described, Detail, Feed, OperationsPart};
 use crate::rdb_format::input::Input;
 use crate::spec::Command;
 use crate::words::Words;
@@ -121,6 +121,12 @@ pub trait TypeSpec: Sync {
         let pairs = value.to_pairs();
         let words: Vec<&[u8]> = pairs.iter().flat_map(|(name, value)| [&**name, value]).collect();
         out.replace(&[("elements", Detail::List(&words))]);
+    }
+
+    /// If `feed_value` emits an empty `replace` and then small operations, returns those in parts of
+    /// bounded size. Each event takes `event_bytes` beside its own fields.
+    fn feed_parts(&self, _value: &Kept, _event_bytes: usize) -> Option<Vec<OperationsPart>> {
+        None
     }
 
     /// Describes the edits of an existing key for the changes feed.

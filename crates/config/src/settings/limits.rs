@@ -15,7 +15,9 @@ pub struct LimitSettings {
     pub memory: AtomicU64,
     /// The resident size from which the process is about to be killed; 0 without a limit.
     pub ceiling: AtomicU64,
-    /// The process has reached the ceiling.
+    /// The used memory that fits below the ceiling at present; 0 without a limit.
+    pub data_cap: AtomicU64,
+    /// The process has almost reached the ceiling.
     pub is_exhausted: AtomicBool,
     /// The node has loaded data from a feature level whose releases derive no `maxmemory`.
     pub is_upgraded: AtomicBool,
@@ -37,6 +39,22 @@ impl LimitSettings {
 }
 
 impl Settings {
+    /// The limit on used memory: `maxmemory`, or less while the process is near its ceiling. 0 for none.
+    #[inline]
+    #[must_use]
+    pub fn data_limit(&self) -> u64 {
+        match (self.maxmemory.load(Relaxed), self.limits.data_cap.load(Relaxed)) {
+            (limit, 0) | (0, limit) => limit,
+            (maxmemory, cap) => maxmemory.min(cap),
+        }
+    }
+
+    /// Whether keys may be evicted. A policy without `maxmemory` evicts nothing.
+    #[must_use]
+    pub fn evicts(&self) -> bool {
+        self.maxmemory.load(Relaxed) != 0 && self.eviction_policy().is_some()
+    }
+
     /// Sets `maxmemory`, unless it is configured. Returns whether it did.
     pub fn derive_maxmemory(&self, bytes: u64) -> bool {
         // The lock keeps a concurrent CONFIG SET from being overwritten.

@@ -17,8 +17,8 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use input::Input;
-pub(crate) use read::{read, read_vector};
-pub(crate) use write::{Form, write, write_vector};
+pub(crate) use read::{read, read_vector, scan};
+pub(crate) use write::{Form, unwrap, write, write_vector};
 
 const GC: u8 = 0;
 const DELETED: u8 = 1;
@@ -96,7 +96,8 @@ pub(crate) type Deletion = (u64, Range<u32>);
 #[derive(Default, Debug)]
 pub(crate) struct Update<'a> {
     pub(crate) blocks: Vec<Block<'a>>,
-    /// The blocks of each client, which has one section at most. Clocks ascend, and may have gaps.
+    /// The blocks of each client, which has one section at most. Clients descend. Clocks ascend,
+    /// and may have gaps.
     pub(crate) sections: Vec<Range<usize>>,
     /// Sorted, disjoint and not empty.
     pub(crate) deletions: Vec<Deletion>,
@@ -137,19 +138,33 @@ impl Block<'_> {
         self.parent = Parent::Inherited;
     }
 
-    /// Approximate bytes that yrs allocates for it.
-    pub(crate) fn memory(&self) -> usize {
-        match &self.content {
-            Content::Collected => 24,
-            Content::Deleted => 180,
-            Content::String(text) => 180 + text.len(),
-            Content::Binary(bytes) | Content::Subdocument(bytes) => 200 + bytes.len(),
-            Content::Embed(json) => 260 + json.len(),
-            Content::Format(name, json) => 260 + name.len() + json.len(),
-            Content::Type(_, name) => 500 + name.map_or(0, str::len),
-            Content::Values(values) => 260 + 56 * self.len as usize + values.len(),
+    /// Whether it was inserted between two consecutive units of one client.
+    pub(crate) fn is_within_run(&self) -> bool {
+        self.origin.is_some_and(|it| self.right_origin == Some(Id { clock: it.clock + 1, ..it }))
+    }
+
+    /// The bytes that yrs copies to merge it into the client's `previous` block, if it can.
+    pub(crate) fn merged_bytes(&self, previous: &Block<'_>) -> Option<usize> {
+        let last = Id { clock: previous.end() - 1, ..previous.id };
+        match (&previous.content, &self.content) {
+            _ if self.origin != Some(last) || self.right_origin != previous.right_origin => None,
+            (Content::String(_), Content::String(text)) => Some(text.len()),
+            (Content::Values(_), Content::Values(_)) => {
+                Some(size_of::<yrs::Any>() * self.len as usize)
+            }
+            _ => None,
         }
-        .saturating_add(self.key.map_or(0, str::len))
+    }
+}
+
+impl Update<'_> {
+    /// Whether one of its blocks starts at `id`, or ends just before it.
+    pub(crate) fn has_boundary(&self, id: Id) -> bool {
+        let order = |it: &Range<usize>| id.client.cmp(&self.blocks[it.start].id.client);
+        let Ok(section) = self.sections.binary_search_by(order) else { return false };
+        let blocks = &self.blocks[self.sections[section].clone()];
+        let block = blocks.get(blocks.partition_point(|block| block.end() < id.clock));
+        block.is_some_and(|block| block.id == id || block.end() == id.clock)
     }
 }
 

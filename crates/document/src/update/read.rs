@@ -17,7 +17,7 @@ pub(crate) fn read(bytes: &[u8], parts_max: usize) -> Result<Update<'_>, Error> 
     let (mut input, mut update) = (Input::new(bytes, parts_max), Update::default());
     for _ in 0..input.number()? {
         let start = update.blocks.len();
-        read_section(&mut input, &mut update.blocks)?;
+        read_section(&mut input, |block| update.blocks.push(block))?;
         if start < update.blocks.len() {
             update.sections.push(start..update.blocks.len());
         }
@@ -31,6 +31,19 @@ pub(crate) fn read(bytes: &[u8], parts_max: usize) -> Result<Update<'_>, Error> 
     input.finish().map(|()| update)
 }
 
+/// Visits the blocks of an update without keeping them, and returns its deletions.
+pub(crate) fn scan<'a>(
+    bytes: &'a [u8],
+    parts_max: usize,
+    mut visit: impl FnMut(Block<'a>),
+) -> Result<Vec<Deletion>, Error> {
+    let mut input = Input::new(bytes, parts_max);
+    for _ in 0..input.number()? {
+        read_section(&mut input, &mut visit)?;
+    }
+    read_deletions(&mut input)
+}
+
 pub(crate) fn read_vector(bytes: &[u8]) -> Result<BTreeMap<u64, u32>, Error> {
     let (mut input, mut vector) = (Input::new(bytes, crate::PARTS_MAX), BTreeMap::new());
     for _ in 0..input.number()? {
@@ -41,7 +54,7 @@ pub(crate) fn read_vector(bytes: &[u8]) -> Result<BTreeMap<u64, u32>, Error> {
     input.finish().map(|()| vector)
 }
 
-fn read_section<'a>(input: &mut Input<'a>, blocks: &mut Vec<Block<'a>>) -> Result<(), Error> {
+fn read_section<'a>(input: &mut Input<'a>, mut visit: impl FnMut(Block<'a>)) -> Result<(), Error> {
     let (count, mut id) = (input.number()?, input.id()?);
     for _ in 0..count {
         input.count_part()?;
@@ -50,7 +63,7 @@ fn read_section<'a>(input: &mut Input<'a>, blocks: &mut Vec<Block<'a>>) -> Resul
             info => {
                 let block = read_block(input, id, info)?;
                 let len = block.len;
-                blocks.push(block);
+                visit(block);
                 len
             }
         };

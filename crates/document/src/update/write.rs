@@ -4,12 +4,14 @@
 //! bigints into numbers, and drops subdocument options and the names of XML hooks. It therefore
 //! gets each value wrapped in a string or in bytes, which it keeps as they are.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::input::{BYTES, Input};
 use super::{
     ANY, BINARY, Block, Content, DELETED, Deletion, EMBED, FORMAT, GC, HAS_KEY, HAS_ORIGIN,
-    HAS_RIGHT_ORIGIN, Id, Parent, STRING, SUBDOCUMENT, TYPE, XML_ELEMENT,
+    HAS_RIGHT_ORIGIN, Id, Parent, STRING, SUBDOCUMENT, TYPE, XML_ELEMENT, scan,
 };
 use crate::Error;
 use crate::lib0::{put_bytes, put_number};
@@ -37,17 +39,52 @@ pub(crate) fn write(
         put_id(&mut out, blocks[0].id);
         blocks.iter().try_for_each(|block| put_block(&mut out, block, form))?;
     }
+    put_deletions(&mut out, deletions);
+    Ok(out)
+}
+
+/// Unwraps an update that yrs has encoded, and visits its blocks. It parses one block at a time,
+/// because a parsed block can be thirty times as large as its encoding.
+pub(crate) fn unwrap<'a>(
+    encoded: &'a [u8],
+    mut visit: impl FnMut(&Block<'a>),
+) -> Result<Vec<u8>, Error> {
+    // The first id of each section, its number of blocks, and their bytes.
+    let mut sections = Vec::<(Id, u64, Range<usize>)>::new();
+    let (mut blocks, mut written) = (Vec::with_capacity(encoded.len()), Ok(()));
+    let deletions = scan(encoded, usize::MAX, |block| {
+        visit(&block);
+        let start = blocks.len();
+        written = written.and(put_block(&mut blocks, &block, Form::Unwrapped));
+        match sections.last_mut().filter(|(first, ..)| first.client == block.id.client) {
+            Some((_, count, bytes)) => (*count, bytes.end) = (*count + 1, blocks.len()),
+            None => sections.push((block.id, 1, start..blocks.len())),
+        }
+    });
+    let deletions = written.and(deletions.map_err(|_| Error::Inconsistent))?;
+    sections.sort_unstable_by_key(|(first, ..)| Reverse(first.client));
+    let mut out = Vec::with_capacity(encoded.len());
+    put_number(&mut out, sections.len() as u64);
+    for (first, count, bytes) in sections {
+        put_number(&mut out, count);
+        put_id(&mut out, first);
+        out.extend_from_slice(&blocks[bytes]);
+    }
+    put_deletions(&mut out, &deletions);
+    Ok(out)
+}
+
+fn put_deletions(out: &mut Vec<u8>, deletions: &[Deletion]) {
     let by_client = deletions.chunk_by(|one, next| one.0 == next.0);
-    put_number(&mut out, by_client.clone().count() as u64);
+    put_number(out, by_client.clone().count() as u64);
     for of_client in by_client.rev() {
-        put_number(&mut out, of_client[0].0);
-        put_number(&mut out, of_client.len() as u64);
+        put_number(out, of_client[0].0);
+        put_number(out, of_client.len() as u64);
         for (_, clocks) in of_client {
-            put_number(&mut out, clocks.start.into());
-            put_number(&mut out, clocks.len() as u64);
+            put_number(out, clocks.start.into());
+            put_number(out, clocks.len() as u64);
         }
     }
-    Ok(out)
 }
 
 pub(crate) fn write_vector(vector: &BTreeMap<u64, u32>) -> Vec<u8> {

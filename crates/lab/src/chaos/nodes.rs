@@ -157,6 +157,7 @@ impl Nodes {
             command.args(["--join", &format!("127.0.0.1:{}", self.nodes[member].peer_port)]);
         } else if let Some(leader) = follow {
             // REPLICAOF to a port for nodes: only so every link between two nodes is one of ours.
+            crate::role::forget(dir)?;
             let role = dir.join("replication.role");
             let port = links[leader].port();
             fs::write(&role, format!("follower 127.0.0.1 {port} peers adopts\n"))

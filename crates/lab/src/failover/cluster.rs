@@ -150,11 +150,7 @@ impl Cluster {
 
     /// A node forgets which role it had: the next start is a first one as far as that goes.
     pub(crate) fn forget_role(&self, node: usize) -> Result<()> {
-        let role = node_dir(&self.dir, node).join("replication.role");
-        if role.exists() {
-            fs::remove_file(&role).with_context(|| format!("cannot remove {}", role.display()))?;
-        }
-        Ok(())
+        crate::role::forget(&node_dir(&self.dir, node))
     }
 
     /// SIGSTOP, SIGCONT or SIGTERM.

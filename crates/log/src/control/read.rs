@@ -66,7 +66,7 @@ pub(super) fn scan(bytes: &[u8], node: NodeId) -> Result<Scanned, ControlLogErro
         return Err(damaged(ControlFault::Batch { missing: seq, found }));
     }
     let tail = &bytes[if marked { at + HEADER_BYTES } else { at }..];
-    let torn_bytes = tail.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
+    let torn_bytes = used_bytes(tail) as u64;
     let has_tail = torn_bytes > 0;
     Ok(Scanned { mix, contents, next_seq: seq, end: at, last, marked, has_tail, torn_bytes })
 }
@@ -82,10 +82,20 @@ fn apply(contents: &mut Contents, frame: &Frame<'_>, at: usize) -> Result<(), Co
     Ok(())
 }
 
+/// The length without trailing zeros. Most of the file is preallocated, so blocks are compared first.
+fn used_bytes(mut bytes: &[u8]) -> usize {
+    while let Some(rest) = bytes.strip_suffix(&[0; 512]) {
+        bytes = rest;
+    }
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
+}
+
 /// The number of a frame that could only be written after `missing` had been synced.
 fn whole_frame_behind(bytes: &[u8], mix: Mix, missing: u64) -> Option<u64> {
     // More batches than that do not fit, so most bytes that look like a number are not worth a checksum.
     let most = missing.saturating_add((bytes.len() / HEADER_BYTES) as u64 + 1);
     let later = |seq| seq > missing && seq <= most;
-    (0..bytes.len()).find_map(|at| Frame::decode(&bytes[at..], mix, later)).map(|frame| frame.seq)
+    (0..used_bytes(bytes))
+        .find_map(|at| Frame::decode(&bytes[at..], mix, later))
+        .map(|frame| frame.seq)
 }

@@ -65,8 +65,9 @@ pub(super) fn write_part<D: Disk>(
     Ok(CurrentFile { file, mix, end, allocated })
 }
 
-/// Gives the new file its name. After an error of the sync either file may have it, with the same contents.
+/// Gives the new file its name. After an error either file may have it, with the same contents. A
+/// failed rename is final too, because it may have replaced the log but not its copy.
 pub(super) fn publish<D: Disk>(disk: &D) -> Result<(), ControlLogError> {
-    disk.rename(PART, CONTROL_LOG).map_err(ControlLogError::io)?;
+    disk.rename(PART, CONTROL_LOG).map_err(ControlLogError::sync)?;
     disk.sync_dir().map_err(ControlLogError::sync)
 }

@@ -15,6 +15,8 @@ pub(super) struct Inode {
     dirty: BTreeSet<usize>,
     /// The last sector written since the last sync; only it may be torn.
     last_written: Option<usize>,
+    /// Sectors whose reads fail.
+    unreadable: BTreeSet<usize>,
 }
 
 impl Inode {
@@ -27,7 +29,9 @@ impl Inode {
         self.grow(end);
         self.live[offset..end].copy_from_slice(bytes);
         if end > offset {
-            self.dirty.extend(offset / SECTOR_BYTES..=(end - 1) / SECTOR_BYTES);
+            let sectors = offset / SECTOR_BYTES..=(end - 1) / SECTOR_BYTES;
+            self.unreadable.retain(|sector| !sectors.contains(sector));
+            self.dirty.extend(sectors);
             self.last_written = Some((end - 1) / SECTOR_BYTES);
         }
     }
@@ -43,6 +47,7 @@ impl Inode {
     pub(super) fn truncate(&mut self, size: usize) {
         if size < self.live.len() {
             self.live.truncate(size);
+            self.unreadable.retain(|sector| sector * SECTOR_BYTES < size);
             self.mark_from(size);
         }
     }
@@ -63,6 +68,15 @@ impl Inode {
         if let Some(durable) = self.durable.get_mut(byte) {
             *durable ^= 1 << bit;
         }
+    }
+
+    pub(super) fn fail_reads(&mut self, byte: usize) {
+        self.unreadable.insert(byte / SECTOR_BYTES);
+    }
+
+    pub(super) fn is_readable(&self, offset: usize, count: usize) -> bool {
+        let sectors = offset / SECTOR_BYTES..(offset + count).div_ceil(SECTOR_BYTES);
+        count == 0 || !self.unreadable.iter().any(|sector| sectors.contains(sector))
     }
 
     /// Draws what the platter holds. A length that was not synced is either the old or the new one.

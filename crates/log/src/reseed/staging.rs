@@ -11,7 +11,7 @@ use std::ops::Range;
 use trefoil_clock::{Epoch, Lsn};
 
 use super::attachment::Attached;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, FileMemory};
 use crate::frame::FrameBody;
 use crate::note::{EpochCause, Note};
 use crate::position::{Identity, Positions, Stream};
@@ -215,6 +215,10 @@ impl<D: Disk> Disk for Staged<D> {
 
     fn sync_dir(&self) -> io::Result<()> {
         self.0.sync_dir()
+    }
+
+    fn memory(&self) -> &FileMemory {
+        self.0.memory()
     }
 
     fn available(&self) -> io::Result<u64> {

@@ -6,10 +6,11 @@ use std::ops::Range;
 use crate::disk::{DiskFile, read_full_at};
 use crate::error::Fault;
 use crate::frame::{FRAME_HEADER_BYTES, Frame, FrameBody, FrameHeader, FrameMix, checksum_holds};
+use crate::is_media_error;
 use crate::position::{FrameSeq, Identity, SegmentNo};
 use crate::segment::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 
-const WINDOW_BYTES: usize = 1 << 20;
+const WINDOW_BYTES: usize = 256 << 10;
 
 /// Enough for the header and the first frames of most segments.
 const GLANCE_BYTES: usize = 4 << 10;
@@ -47,7 +48,15 @@ impl<F: DiskFile> Window<F> {
                 self.bytes = Vec::new();
             }
             self.bytes.resize(wanted, 0);
-            let filled = read_full_at(&self.file, &mut self.bytes, self.base + offset)?;
+            let read = read_full_at(&self.file, &mut self.bytes, self.base + offset);
+            let filled = match read.inspect_err(|_| self.bytes.clear()) {
+                // The bad sector may be in the unused space after the last frame.
+                Err(error) if wanted > count && is_media_error(&error) => {
+                    self.ahead_bytes = wanted / 2;
+                    return self.load(offset, count);
+                }
+                read => read?,
+            };
             self.bytes.truncate(filled);
             self.start = offset;
             if filled < count {
@@ -145,6 +154,11 @@ impl<F: DiskFile> SegmentScan<F> {
         self.offset
     }
 
+    /// The offset after the current frame.
+    pub(crate) fn frame_end(&self) -> u64 {
+        self.offset + self.found.as_ref().map_or(0, |(header, _)| header.frame_bytes())
+    }
+
     /// Steps onto the next frame, or says why there is none.
     pub(crate) fn advance(&mut self) -> io::Result<Result<(), Fault>> {
         if let Some((header, _)) = self.found.take() {
@@ -169,6 +183,13 @@ impl<F: DiskFile> SegmentScan<F> {
         Ok(Ok(()))
     }
 
+    /// Frees the memory of a large frame that is no longer needed. The next frame may be long in coming.
+    pub(crate) fn release_frame(&mut self) {
+        if self.window.bytes.len() > 2 * WINDOW_BYTES {
+            self.window.bytes = Vec::new();
+        }
+    }
+
     /// The frame that the scan stands on; `None` if its body cannot be decoded.
     pub(crate) fn frame(&self) -> Option<Frame<'_>> {
         let (header, range) = self.found.as_ref()?;
@@ -185,14 +206,14 @@ pub(crate) fn find_frames<F: DiskFile>(
     mix: FrameMix,
     mut offset: u64,
     from_seq: FrameSeq,
-    mut found: impl FnMut(&FrameHeader, &[u8]),
+    mut found: impl FnMut(u64, &FrameHeader, &[u8]),
 ) -> io::Result<Option<u64>> {
     let mut window = Window::open(file)?;
     let mut last_end = None;
     while let Some((at, header, range)) = window.find_candidate(offset, from_seq)? {
         let frame = &window.bytes[range];
         if checksum_holds(frame, mix) {
-            found(&header, &frame[FRAME_HEADER_BYTES..]);
+            found(at, &header, &frame[FRAME_HEADER_BYTES..]);
             offset = at + header.frame_bytes();
             last_end = Some(offset);
         } else {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::{Epoch, Hlc, Lsn, ShardId};
 
+use crate::end_mark::Reach;
 use crate::error::{Fault, ScanError};
 use crate::frame::{Frame, FrameBody, Runs};
 use crate::note::{EpochEntry, Note};
@@ -39,7 +40,7 @@ pub struct Tally {
     /// Whether the frame read last is a clean stop that agrees with `positions`.
     pub clean_stop: bool,
     /// How far notes say that streams had got: a log that ends below that has lost records.
-    pub(crate) claimed: Positions,
+    pub claimed: Positions,
     /// The durable mark of the frame read last.
     pub durable: FrameSeq,
     last_seq: FrameSeq,
@@ -62,6 +63,13 @@ impl Tally {
     #[must_use]
     pub fn last_seq(&self) -> FrameSeq {
         self.last_seq
+    }
+
+    /// The end of the log so far. `stream` ends at `start` if no frame mentions it.
+    #[must_use]
+    pub fn reach(&self, stream: Stream, start: Lsn) -> Reach {
+        let lsn = if self.positions.contains(stream) { self.positions.get(stream) } else { start };
+        Reach { frame: self.last_seq, lsn, epoch: self.highest_epoch }
     }
 
     pub(crate) fn start_at(&mut self, first_seq: FrameSeq) {

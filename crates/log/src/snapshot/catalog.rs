@@ -116,7 +116,7 @@ pub fn highest_snapshot_epoch<D: Disk>(disk: &D) -> io::Result<Epoch> {
                 let epochs = header.epochs.iter().map(|entry| entry.epoch);
                 highest = epochs.fold(highest, Epoch::max);
             }
-            Err(SnapshotError::Io(e)) => return Err(e),
+            Err(SnapshotError::Io(e)) if !crate::damaged::is_media_error(&e) => return Err(e),
             Err(_) => {}
         }
     }

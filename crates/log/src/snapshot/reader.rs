@@ -54,13 +54,13 @@ pub struct PieceRef {
 /// An open snapshot with a valid header and footer.
 #[derive(Debug)]
 pub struct SnapshotReader<F> {
-    file: F,
+    pub(super) file: F,
     header: SnapshotHeader,
     footer: SnapshotFooter,
     /// Where the first piece starts, bytes.
-    pieces_start: u64,
+    pub(super) pieces_start: u64,
     /// Where the footer starts, bytes.
-    pieces_end: u64,
+    pub(super) pieces_end: u64,
 }
 
 impl<F: DiskFile> SnapshotReader<F> {
@@ -69,7 +69,11 @@ impl<F: DiskFile> SnapshotReader<F> {
         disk: &D,
         name: &str,
     ) -> Result<SnapshotReader<F>, SnapshotError> {
-        let file = disk.open(name)?;
+        SnapshotReader::from_file(disk.open(name)?)
+    }
+
+    /// Like [`SnapshotReader::open`], for a file that is already open.
+    pub fn from_file(file: F) -> Result<SnapshotReader<F>, SnapshotError> {
         let (header, pieces_start) = SnapshotReader::read_header(&file)?;
         let size = file.size()?;
         let pieces_end = size.checked_sub(FOOTER_BYTES as u64).filter(|end| *end >= pieces_start);
@@ -118,6 +122,11 @@ impl<F: DiskFile> SnapshotReader<F> {
         &self.footer
     }
 
+    /// The name that a file with these contents must have.
+    pub fn file_name(&self) -> String {
+        super::snapshot_name(self.footer.end.lsn)
+    }
+
     /// Bytes of all pieces together, to show progress.
     pub fn pieces_bytes(&self) -> u64 {
         self.pieces_end - self.pieces_start
@@ -144,7 +153,7 @@ impl<F: DiskFile> SnapshotReader<F> {
         if adds_up { Ok(index) } else { Err(SnapshotError::Count) }
     }
 
-    fn covers(&self, lsn: Lsn) -> bool {
+    pub(super) fn covers(&self, lsn: Lsn) -> bool {
         (self.header.start_lsn..=self.footer.end.lsn).contains(&lsn)
     }
 

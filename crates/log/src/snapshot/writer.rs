@@ -93,10 +93,21 @@ impl<D: Disk> SnapshotWriter<D> {
     /// # Errors
     /// There is no snapshot then, or only one whose name may not survive a power loss.
     pub fn finish(mut self, end: SnapshotEnd) -> io::Result<String> {
+        self.seal(end)?;
+        self.publish(end)
+    }
+
+    /// Writes the footer and syncs the file. Returns its temporary name, for reading it back.
+    pub fn seal(&mut self, end: SnapshotEnd) -> io::Result<&str> {
         let footer = SnapshotFooter { end, pieces: self.pieces, records: self.records };
         self.buffer.extend_from_slice(&footer.encode());
         self.flush()?;
         self.sync()?;
+        Ok(&self.part)
+    }
+
+    /// Durably gives a sealed file its final name, and returns that.
+    pub fn publish(self, end: SnapshotEnd) -> io::Result<String> {
         let name = snapshot_name(end.lsn);
         self.disk.rename(&self.part, &name)?;
         self.disk.sync_dir()?;

@@ -40,16 +40,16 @@ impl<D: Disk> Writer<D> {
         needed_after: &Positions,
     ) -> Result<Option<Upkeep<D>>, WriteError> {
         self.check_running()?;
-        let first_seq =
-            self.segments().next().map_or(self.appended.next(), |first| first.first_seq);
-        self.voids.forget_before(first_seq);
-        let may_go = |oldest: &&SegmentInfo| {
-            oldest.last_seq <= self.durable && !is_needed(oldest, needed_after)
-        };
-        let Some(oldest) = self.sealed.front().filter(may_go) else { return Ok(None) };
+        let Some(oldest) = self.retirable(needed_after) else { return Ok(None) };
         let ready_max = if self.is_busy() { self.options.recycled_max } else { 0 };
         let step = self.spares.start_retire(oldest.name(), ready_max);
         Ok(Some(self.upkeep(step)))
+    }
+
+    /// The oldest segment, if it is synced and has no record after `needed_after`.
+    pub fn retirable(&self, needed_after: &Positions) -> Option<&SegmentInfo> {
+        let oldest = self.sealed.front()?;
+        (oldest.last_seq <= self.durable && !is_needed(oldest, needed_after)).then_some(oldest)
     }
 }
 

@@ -1,5 +1,6 @@
 //! From one segment to the next.
 
+use std::io;
 use std::sync::Arc;
 
 use super::{Writer, WriterOptions};
@@ -36,18 +37,23 @@ impl<D: Disk> Writer<D> {
         if self.name_unsynced {
             self.sync_names()?;
         }
+        if let Some(marker) = &mut self.marker {
+            marker.reopen(&self.disk);
+        }
         let needed = SEGMENT_HEADER_BYTES as u64 + frame_bytes;
         self.was_busy = self.is_busy();
         let WriterOptions { segment_bytes, first_bytes, .. } = self.options;
         let usual = if self.was_busy { segment_bytes } else { first_bytes };
+        self.spares.drop_lost();
         let spare = self.spares.take(needed, usual)?;
         let first_seq = self.appended.next();
         let number = self.spares.number_for(&spare);
         let info = SegmentInfo::empty(number, first_seq);
         if let Err(source) = self.disk.rename(&spare.name(), &info.name()) {
-            let failed = WriteError::new(&info.name(), 0, source);
-            self.spares.put_back(spare);
-            return Err(failed);
+            if source.kind() != io::ErrorKind::NotFound {
+                self.spares.put_back(spare);
+            }
+            return Err(WriteError::new(&info.name(), 0, source));
         }
         self.name_unsynced = true;
         let header = SegmentHeader {

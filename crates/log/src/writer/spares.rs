@@ -135,6 +135,21 @@ impl<D: Disk> SparePool<D> {
         self.last_used
     }
 
+    /// Drops the spares that were deleted, replaced or truncated, and returns their names.
+    pub(super) fn drop_lost(&mut self) -> Vec<String> {
+        let mut lost = Vec::new();
+        self.ready.retain(|spare| {
+            let is_short = spare.file.size().is_ok_and(|size| size < spare.size);
+            let is_lost = is_short || spare.file.is_unlinked();
+            if is_lost {
+                discard(&self.disk, spare.number);
+                lost.push(spare.name());
+            }
+            !is_lost
+        });
+        lost
+    }
+
     /// Returns a spare that was taken but not used.
     pub(super) fn put_back(&mut self, spare: Spare<D::File>) {
         self.ready.push_front(spare);
@@ -195,7 +210,10 @@ pub(super) fn retire<D: Disk>(
     number: Option<SegmentNo>,
     options: &WriterOptions,
 ) -> io::Result<Option<Spare<D::File>>> {
-    let file = disk.open(name)?;
+    let file = match disk.open(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
     let size = file.size()?;
     let Some(number) = number.filter(|_| size == options.segment_bytes) else {
         disk.remove(name)?;

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::Writer;
+use super::{Marker, Writer};
 use crate::disk::{Disk, DiskFile};
 use crate::error::WriteError;
 use crate::position::FrameSeq;
@@ -73,6 +73,7 @@ impl<D: Disk> Writer<D> {
         let dir = self.name_unsynced.then(|| self.disk.clone());
         self.sync_running = true;
         self.streams.mark_syncing();
+        self.marker.iter_mut().for_each(Marker::on_sync_started);
         SyncTicket { files, dir, up_to: self.written, named: self.current_first() }
     }
 
@@ -88,6 +89,7 @@ impl<D: Disk> Writer<D> {
         }
         self.durable = self.durable.max(done.up_to);
         self.streams.mark_durable();
+        self.marker.iter_mut().for_each(Marker::on_synced);
         // A segment that was begun while the sync ran has a name of its own to be synced.
         if done.named == self.current_first() {
             self.name_unsynced = false;

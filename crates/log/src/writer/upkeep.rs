@@ -7,6 +7,7 @@ use std::io;
 
 use super::spares::{self, Spare};
 use super::{Retained, Writer, WriterOptions};
+use crate::damaged::set_damaged_aside;
 use crate::disk::Disk;
 use crate::error::WriteError;
 use crate::position::{FrameSeq, SegmentNo};
@@ -27,6 +28,8 @@ pub(super) enum Step<F> {
     Prepare(SegmentNo, Option<Spare<F>>),
     /// Removes the named segment, or recycles it as the spare with this number.
     Retire(String, Option<SegmentNo>),
+    /// Takes the named segment, which is damaged, out of the log.
+    SetAside(String),
     SyncNames,
 }
 
@@ -69,6 +72,10 @@ impl<D: Disk> Upkeep<D> {
                 }
                 Err(source) => (Outcome::Failed(WriteError::new(&name, 0, source)), number),
             },
+            Step::SetAside(name) => match set_damaged_aside(&disk, &name) {
+                Ok(()) => (Outcome::Retired(None, disk.sync_dir()), None),
+                Err(source) => (Outcome::Failed(WriteError::new(&name, 0, source)), None),
+            },
             Step::SyncNames => (Outcome::NamesSynced(disk.sync_dir()), None),
         };
         UpkeepDone { outcome, unused, current }
@@ -106,7 +113,9 @@ impl<D: Disk> Writer<D> {
         match outcome {
             Outcome::Prepared(spare) => self.spares.add(spare, &self.options),
             Outcome::Retired(spare, synced) => {
-                self.sealed.pop_front();
+                if let Some(retired) = self.sealed.pop_front() {
+                    self.voids.forget_before(retired.last_seq.next());
+                }
                 self.on_names_synced(synced, current)?;
                 match spare {
                     Some(spare) => {

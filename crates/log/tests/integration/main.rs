@@ -6,6 +6,7 @@ mod control_decoding;
 mod control_faults;
 mod control_fixture;
 mod control_golden;
+mod copies;
 mod fixture;
 mod fs_disk;
 mod golden;

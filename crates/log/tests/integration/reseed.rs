@@ -218,7 +218,8 @@ fn the_highest_used_epoch_is_kept() {
     }
     assert_eq!(
         disk.list().expect("a listing").iter().filter(|name| name.starts_with("used")).count(),
-        1
+        2,
+        "one marker and its copy"
     );
 }
 

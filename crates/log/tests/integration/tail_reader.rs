@@ -88,6 +88,28 @@ fn every_position_of_a_long_log_can_be_sought() {
 }
 
 #[test]
+fn a_bad_sector_fails_a_reader_only_if_it_holds_a_frame() {
+    let mut unused = 0;
+    for (bytes, sector) in (2_400..2_560).flat_map(|bytes| (0..8).map(move |at| (bytes, at * 512)))
+    {
+        let disk = FaultDisk::new();
+        let mut writer = reopen(&disk);
+        for _ in 0..8 {
+            append(&mut writer, 1, bytes).expect("appended");
+        }
+        writer.write().expect("written");
+        let first = writer.layout().segments[0].clone();
+        disk.fail_reads(&first.name(), sector);
+        let mut reader = reader(&disk);
+        let read = seek(&mut reader, &writer, 0).and_then(|()| read_all(&mut reader, &writer));
+        let expected = (sector >= first.bytes).then(|| Vec::from_iter(1..=8));
+        unused += usize::from(expected.is_some());
+        assert_eq!(read.ok().as_ref().map(lsns), expected, "{bytes} bytes, sector at {sector}");
+    }
+    assert!(unused > 0);
+}
+
+#[test]
 fn what_is_not_written_yet_is_not_read_and_comes_later() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);

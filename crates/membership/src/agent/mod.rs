@@ -175,6 +175,12 @@ impl Agent {
                 }
                 self.send_table(from);
             }
+            Message::JoinReplacing(request, former) => {
+                match self.remove_predecessor(from, former) {
+                    Some(reason) => self.output.messages.push((from, Message::Wait(reason))),
+                    None => self.on_message(now_ms, from, Message::Join(request)),
+                }
+            }
             Message::Limit(limit) => self.on_limit(from, limit),
             Message::Name(name) => self.on_claim(from, name),
             Message::Wait(_) => {}

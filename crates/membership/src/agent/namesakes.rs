@@ -1,4 +1,4 @@
-//! Removes a dead node when a new one asks to join under its configured name.
+//! Removes a dead node when a new one asks to join under its configured name, or in its place.
 //!
 //! This takes the same steps as an operator would. It leaves the decision to one if a shard would
 //! lose its last replica.
@@ -42,14 +42,24 @@ impl Agent {
         claim.member = Some(candidate.name.clone());
         let name = claim.name.clone();
         let (id, node) = self.namesake(candidate, &name)?;
-        Some(match self.removal_of(id, node) {
-            Err(obstacle) => format!("node {node} is also called {}, {obstacle}", name.text),
+        Some(self.remove_former(id, node, &format!("also called {}", name.text)))
+    }
+
+    /// Like [`Self::remove_namesake`], for a new node that names its damaged predecessor by id.
+    pub(super) fn remove_predecessor(&mut self, new: NodeId, former: NodeId) -> Option<String> {
+        let (id, _) = self.table().member_of(former).filter(|_| new != former)?;
+        Some(self.remove_former(id, former, "this node's predecessor"))
+    }
+
+    fn remove_former(&mut self, id: ReplicaId, node: NodeId, relation: &str) -> String {
+        match self.removal_of(id, node) {
+            Err(obstacle) => format!("node {node} is {relation}, {obstacle}"),
             Ok(_) if self.raft.leader().is_none() => crate::table::Refusal::NoMajority.to_string(),
             Ok(command) => {
                 self.propose(command, Some(self.table().version.revision));
-                format!("removing node {node}, which was also called {}", name.text)
+                format!("removing node {node}, which was {relation}")
             }
-        })
+        }
     }
 
     /// Regions can use the same names for their nodes. A leaderless node can come back in another

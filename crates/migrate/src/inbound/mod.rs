@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
-use trefoil_replica::Spawn;
 use trefoil_replica::redis_links::SourceStatus;
 
 use crate::context::Context;
@@ -27,11 +26,11 @@ use ingest::Ingest;
 const POLL: Duration = Duration::from_millis(100);
 
 /// Starts the threads. They stay idle until REPLICAOF names a Redis server.
-pub fn start(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
+pub fn start(context: &Arc<Context>) -> io::Result<()> {
     context.replica.redis.enable_probes();
     for (name, body) in [("redis-link", run as fn(&Context)), ("redis-monitor", monitor::run)] {
         let context = Arc::clone(context);
-        spawn(thread::Builder::new().name(name.into()), Box::new(move || body(&context)))?;
+        thread::Builder::new().name(name.into()).spawn(move || body(&context))?;
     }
     Ok(())
 }

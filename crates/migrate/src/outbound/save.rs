@@ -17,7 +17,6 @@ use trefoil_commands::rdb::Flavor;
 use trefoil_commands::rdb::file::parse_header;
 use trefoil_config::settings::{SaveRdb, Settings};
 use trefoil_log::Disk as _;
-use trefoil_replica::Spawn;
 use trefoil_replica::snapshot::save_point_reached;
 
 use super::snapshot;
@@ -41,7 +40,7 @@ const TEMPORARY: &str = "rdb.incomplete";
 ///
 /// # Errors
 /// `save-rdb` asks for files that this node cannot write.
-pub fn start_saving(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
+pub fn start_saving(context: &Arc<Context>) -> io::Result<()> {
     let (replica, dir) = (&context.replica, context.disk.dir());
     let (settings, policy) = (&replica.settings, replica.settings.migration.save_rdb());
     let path = first_start::rdb_path(settings, dir);
@@ -67,8 +66,7 @@ pub fn start_saving(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
     replica.redis.rdb_saves.on_start(wall_ms(), Lsn::ZERO);
     replica.redis.writes_rdb.store(true, Relaxed);
     let context = Arc::clone(context);
-    let body = Box::new(move || run(&context));
-    spawn(thread::Builder::new().name("rdb-save".into()), body).map(drop)
+    thread::Builder::new().name("rdb-save".into()).spawn(move || run(&context)).map(drop)
 }
 
 fn run(context: &Context) {

@@ -87,7 +87,10 @@ impl<'c> Tail<'c> {
             .ok_or_else(|| io::Error::other("the log is not open"))?;
         let mut reader =
             TailReader::new(context.disk.clone(), context.replica.replication.identity(), stream());
-        reader.seek(&written, after).map_err(io::Error::other)?;
+        reader
+            .seek(&written, after)
+            .inspect_err(|it| context.replica.on_log_error(it))
+            .map_err(io::Error::other)?;
         Ok(Tail { log, reader })
     }
 
@@ -114,6 +117,7 @@ impl<'c> Tail<'c> {
                 });
             }
         });
+        let read = read.inspect_err(|it| self.log.context.replica.on_log_error(it));
         result?;
         Ok(read.map_err(io::Error::other)?.bytes)
     }

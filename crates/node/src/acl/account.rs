@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::{Arc, PoisonError};
 
+use trefoil_clock::FeatureLevel;
 use trefoil_config::settings::Settings;
 use trefoil_store::catalog::Change;
 
@@ -91,11 +92,12 @@ impl Account {
         Change { name: self.name.to_vec(), value: Some(value) }
     }
 
-    /// A command or category in a change's rules for which release 0.2.0 would disable the user.
-    pub fn level_3_name(change: &Change) -> Option<String> {
+    /// A command or category in a change's rules for which an older release would disable the user,
+    /// with the feature level that it needs.
+    pub fn newest_name(change: &Change) -> Option<(FeatureLevel, String)> {
         let rules = Account::decode(&change.name, change.value.as_ref()?).user.describe();
-        super::commands::level_3_name(&rules)
-            .map(|name| name.escape_ascii().to_string().replace(')', ""))
+        super::commands::newest_name(&rules)
+            .map(|(level, name)| (level, name.escape_ascii().to_string().replace(')', "")))
     }
 
     /// Decodes a catalog entry. An entry that cannot be read gives a user without any permission.

@@ -1,5 +1,6 @@
 //! The commands that a selector allows: `+get`, `-@admin`, `+config|get`, `+select|0`.
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::families::memcached_equivalents;
 use trefoil_commands::{Flags, Group, Spec};
 use trefoil_wire::Args;
@@ -37,15 +38,23 @@ pub const CATEGORIES: [&str; 22] = [
 const SINCE_LEVEL_3: &str = "@json changes client|capa cluster|replace-shard commandlog \
     debug|type-sample debug|types delex digest doc json once replication|accept-clock replication|clock \
     replication|drain session|outcome xackdel xdelex xnack";
+/// The same for release 0.3.0.
+const SINCE_LEVEL_4: &str = "replication|scrub";
 
-/// The first name in a user's description that needs feature level 3.
-pub(super) fn level_3_name(description: &[u8]) -> Option<&[u8]> {
+/// The name in a user's description that needs the highest feature level, with that level.
+pub(super) fn newest_name(description: &[u8]) -> Option<(FeatureLevel, &[u8])> {
+    [(FeatureLevel::V0_4, SINCE_LEVEL_4), (FeatureLevel::V0_3, SINCE_LEVEL_3)]
+        .into_iter()
+        .find_map(|(level, listed)| Some((level, first_name_among(description, listed)?)))
+}
+
+fn first_name_among<'d>(description: &'d [u8], listed: &str) -> Option<&'d [u8]> {
     let words = description.split(|byte| *byte == b' ');
     let words = words.map(|word| word.strip_prefix(b"(").unwrap_or(word));
     let mut names = words.filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
     names.find(|name| {
         let rest = |new: &str| name.strip_prefix(new.as_bytes());
-        SINCE_LEVEL_3.split(' ').any(|new| matches!(rest(new), Some([] | [b'.' | b'|' | b')', ..])))
+        listed.split(' ').any(|new| matches!(rest(new), Some([] | [b'.' | b'|' | b')', ..])))
     })
 }
 

@@ -5,6 +5,7 @@ use trefoil_cluster::control::{Action, ControlStart};
 use trefoil_cluster::state::{ControlState, PeerAddress};
 use trefoil_replica::control::discovery::Discovery;
 use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
+use trefoil_replica::rejoin;
 
 use super::users::USERS_CHANNEL;
 use super::{ControlDriver, ControlError, setup};
@@ -27,6 +28,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             }
             GOSSIP_CHANNEL => self.on_gossip_message(*node, body),
             USERS_CHANNEL => self.on_users_message(message),
+            rejoin::CHANNEL => self.on_rejoin_message(message),
             Discovery::CHANNEL => self.discovery.on_message(&mut self.network, message),
             _ => {}
         }

@@ -13,6 +13,7 @@ mod health;
 mod messages;
 mod policy;
 mod proposals;
+mod rejoin;
 pub(crate) mod setup;
 mod users;
 
@@ -32,6 +33,7 @@ use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
 use trefoil_replica::control::storage::StorageJob;
 use trefoil_replica::manifest::ManifestFile;
 use trefoil_replica::naming::own_name;
+use trefoil_replica::sync::lock;
 use trefoil_replica::watchdog::Watchdog;
 
 use crate::node::Node;
@@ -106,6 +108,7 @@ pub struct ControlDriver<N> {
     name: Option<NodeName>,
     /// Whether this process has been a member.
     was_member: bool,
+    place: Option<rejoin::Place>,
     /// The control log entry whose slot map the node routes by.
     slot_map_at: Option<(ClusterId, Index)>,
 }
@@ -140,6 +143,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             Control::new(options, start, now_ms, &mut out).map_err(ControlError::Start)?;
         let name = own_name(&node.settings);
         control.set_name(name.clone());
+        control.set_predecessor(node.rejoin.predecessor.get().map(|it| it.node));
         if is_joining {
             control.set_memory(node.joining_memory());
             control.join(now_ms, seeds.clone(), &mut out);
@@ -170,6 +174,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             record_request: None,
             name,
             was_member: false,
+            place: None,
             slot_map_at: None,
         };
         driver.execute(out)?;
@@ -213,6 +218,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
         self.submit_proposals()?;
         self.check_health()?;
+        self.jobs.extend(lock(&self.node.control_plane.log_check).take().map(StorageJob::Scrub));
         if self.control.deadline().is_some_and(|at_ms| at_ms <= self.now_ms) {
             let mut out = Vec::new();
             self.control.on_timeout(self.now_ms, &mut out);
@@ -220,6 +226,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
         self.step_gossip();
         self.poll_users();
+        self.note_place();
         self.publish_lease();
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(super) struct Connection {
     pub(super) active_s: u32,
     /// In the list of connections to be written to.
     pub(super) in_flush_list: bool,
-    /// In the queue of subscribers with pending messages.
+    /// In the queue of subscribers with pending messages, which also continues [`Sent::Yielded`].
     pub(super) in_subscriber_list: bool,
     /// In the list of connections to be read from.
     pub(super) in_ready_list: bool,
@@ -177,6 +177,8 @@ pub(super) enum Sent {
     All,
     /// Output remains, which waits for the peer or for the log.
     Pending,
+    /// More output can be sent, after the other connections have had their turn.
+    Yielded,
     /// The connection must be closed.
     Closed,
 }
@@ -375,7 +377,8 @@ impl Connection {
         if self.socket.has_unsent() && self.socket.send_unsent().is_err() {
             return Sent::Closed;
         }
-        let upto = self.sendable(released);
+        let sendable = self.sendable(released);
+        let upto = self.out.round_end(sendable);
         while self.out.sent() < upto {
             match self.write_some(upto) {
                 Ok(0) => return Sent::Closed,
@@ -388,7 +391,9 @@ impl Connection {
                 Err(_) => return Sent::Closed,
             }
         }
-        if !self.out.is_empty() || self.socket.has_unsent() {
+        if upto < sendable {
+            Sent::Yielded
+        } else if !self.out.is_empty() || self.socket.has_unsent() {
             Sent::Pending
         } else if self.closing && !self.is_forwarding() {
             Sent::Closed

@@ -73,8 +73,8 @@ pub trait Environment {
     /// client leaves the registry unless this calls [`crate::clients::Clients::detach`].
     fn on_close(&mut self, _socket: Box<dyn Socket>, _replica: Option<Session>) {}
 
-    /// Runs periodic work on the loop's thread. The times are seconds since the loop's first turn.
-    fn on_tick(&mut self, _now_s: u32, _last_input_s: u32) {}
+    /// Runs periodic work on the loop's thread.
+    fn on_tick(&mut self) {}
 
     /// Returns the pending events. The loop calls it while a busy script keeps a turn from ending.
     fn poll(&mut self) -> Vec<Event> {

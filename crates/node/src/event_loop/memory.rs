@@ -13,7 +13,8 @@ impl Connection {
     /// behind exceeds `state_bytes_max`.
     pub(super) fn measure(&self, state_bytes_max: u64) -> bool {
         let state = self.session.memory() as u64;
-        let buffers = self.input.capacity() + self.out.memory().max(self.out.len());
+        let buffers =
+            self.input.capacity() + self.out.memory().max(self.out.len()) + self.socket.memory();
         self.session.record.memory_bytes.store(state + buffers as u64, Relaxed);
         if state > state_bytes_max {
             tracing::warn!(

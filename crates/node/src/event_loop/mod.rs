@@ -64,8 +64,7 @@ pub use mailbox::{Mailbox, Mailboxes, ProcessHooks, Waker};
 pub use message::{Endpoints, ListenerKind, Message, Origin, PeerSocket};
 pub use socket::{Socket, write_some};
 
-/// The interval at which the caller must deliver [`Event::Tick`].
-pub const TICK: Duration = Duration::from_millis(100);
+pub use crate::worker::TICK;
 
 /// Serves the connections and forwarding links of one worker.
 pub struct EventLoop {

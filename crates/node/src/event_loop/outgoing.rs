@@ -64,6 +64,12 @@ impl EventLoop {
             match sent {
                 Sent::All if !connection.congested => {}
                 Sent::All | Sent::Pending => self.on_pending(key),
+                Sent::Yielded => {
+                    if !std::mem::replace(&mut connection.in_subscriber_list, true) {
+                        self.subscribers.push_back(key);
+                    }
+                    self.on_pending(key);
+                }
                 Sent::Closed => self.close(key),
             }
         }
@@ -107,9 +113,6 @@ impl EventLoop {
     /// Adds this turn's traffic to the counters for INFO.
     fn count_traffic(&mut self, sent_bytes: u64) {
         let received_bytes = std::mem::take(&mut self.turn.received);
-        if received_bytes > 0 {
-            self.timers.last_input_s = self.timers.now_s;
-        }
         let traffic = self.worker.node.counters.traffic(self.worker.index);
         traffic.turns.add(1);
         traffic.input_bytes.add(received_bytes as i64);

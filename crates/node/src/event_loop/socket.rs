@@ -53,6 +53,11 @@ pub trait Socket: Any + Send {
     /// Sends a mark beside the data, if this is a stream of a forwarding link.
     fn mark(&mut self, _bytes: &[u8]) {}
 
+    /// The bytes that a gateway holds for this client outside the event loop.
+    fn memory(&self) -> usize {
+        0
+    }
+
     /// Frees the buffers that an idle connection does not need.
     fn release_buffers(&mut self) {}
 }

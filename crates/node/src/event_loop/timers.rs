@@ -22,8 +22,6 @@ pub(super) struct Timers {
     origin_s: u64,
     /// Seconds since, as of the last turn.
     pub(super) now_s: u32,
-    /// When a client last sent a request, on the same clock.
-    pub(super) last_input_s: u32,
     is_tick_due: bool,
     phase: usize,
 }
@@ -31,7 +29,7 @@ pub(super) struct Timers {
 impl Timers {
     /// The first turn counts as a tick.
     pub(super) fn new() -> Timers {
-        Timers { origin_s: 0, now_s: 0, last_input_s: 0, is_tick_due: true, phase: 0 }
+        Timers { origin_s: 0, now_s: 0, is_tick_due: true, phase: 0 }
     }
 
     pub(super) fn on_tick(&mut self) {
@@ -68,7 +66,7 @@ impl EventLoop {
                 self.evict_for_memory();
             }
             self.sweep(now_ms);
-            self.environment.on_tick(self.timers.now_s, self.timers.last_input_s);
+            self.environment.on_tick();
             self.check_slow_peers();
             self.fail_overdue_replies(now_ms);
         }

@@ -4,6 +4,7 @@ mod broadcast;
 mod census;
 mod gossip;
 mod host;
+mod memory;
 mod proxy;
 mod slot_errors;
 mod taps;
@@ -34,6 +35,7 @@ use crate::tracking::Tracking;
 use crate::waiters::{State, Waiters};
 
 pub use broadcast::Relay;
+pub use memory::{Allocator, AllocatorStats, MemoryState};
 pub use proxy::{Proxy, ProxyView};
 pub use slot_errors::SlotErrors;
 pub use taps::{Tap, Taps};
@@ -55,6 +57,8 @@ pub struct Node {
     pub post: Arc<dyn Post>,
     /// Statistics for INFO and the metrics.
     pub counters: Counters,
+    /// The allocator, and the progress of the work that frees memory.
+    pub memory: MemoryState,
     /// The connections in MONITOR mode.
     pub monitors: Arc<Monitors>,
     /// A random id of this process: 40 hexadecimal digits.
@@ -156,6 +160,7 @@ impl Node {
             slot_errors: SlotErrors::default(),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
+            memory: MemoryState::default(),
             waiters: Waiters::default(),
             streams: Streams::default(),
             http: std::sync::OnceLock::new(),

@@ -30,6 +30,8 @@ pub struct Freshness {
     pub waits_since_ms: Option<u64>,
     /// The node that has this connection's forwarded commands and watched keys.
     pub(crate) at: Option<NodeId>,
+    /// Those commands are a proxy's reads on a follower, which have a stream of their own.
+    pub(crate) reads_on_follower: bool,
     /// The command that is about to be forwarded.
     pub(crate) forwarded: Option<ForwardedRequest>,
     /// The number of forwarded commands without a reply.

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use trefoil_clock::Lsn;
 use trefoil_replica::diverged::{Diff, Reapply};
 use trefoil_replica::redis_links::Handshake;
+use trefoil_replica::rejoin_state::SoleCopyPermit;
 use trefoil_wire::resp::{Protocol, ProtocolError};
 
 use crate::clients::{ClientRecord, Mark, NO_COMMAND};
@@ -127,6 +128,8 @@ pub struct Session {
     pub reapply: Option<Box<Reapply>>,
     /// The progress of REPLICATION DIVERGED DIFF.
     pub diff: Option<Box<Diff>>,
+    /// The number of the request to compare followers that a command waits for.
+    pub comparison: Option<u64>,
     /// What WAIT, WAITAOF, BLPOP and others wait for.
     pub waiting: Option<Box<Waiting>>,
     /// The pending result of a long command; goes with [`Restrictions::WAITS`].
@@ -145,6 +148,8 @@ pub struct Session {
     pub redis_handshake: Option<Box<Handshake>>,
     /// Consistency settings, the session clock and forwarding state.
     pub freshness: Option<Box<Freshness>>,
+    /// Held if the connection's last write waited for no other member.
+    pub(crate) sole_copies: Option<SoleCopyPermit>,
     routes: Option<Box<Routes>>,
     /// Set on a forwarding stream whose replies are logged.
     pub(crate) journal: Option<Box<Journal>>,
@@ -277,6 +282,7 @@ impl Session {
             is_script_postponed: false,
             reapply: None,
             diff: None,
+            comparison: None,
             waiting: None,
             promised: None,
             migration: None,
@@ -286,6 +292,7 @@ impl Session {
             tracking: None,
             redis_handshake: None,
             freshness: None,
+            sole_copies: None,
             routes: None,
             journal: None,
             history: clock::HistoryMarks::default(),

@@ -4,18 +4,21 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{ClusterId, Hlc, Identity, Lsn, NodeId, VersionVector};
+use trefoil_clock::{ClusterId, FeatureLevel, Hlc, Identity, Lsn, NodeId, VersionVector};
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 use trefoil_replica::data_dir::{
-    LeaderAddress, PortKind, SavedRole, load_role, save_identity, save_role,
+    LeaderAddress, PortKind, SavedMembers, SavedRole, load_role, mark_shortened, save_identity,
+    save_role,
 };
 use trefoil_replica::manifest::Manifest;
-use trefoil_replica::recovery::{Loaded, StartOptions, load_into};
+use trefoil_replica::recovery::{Loaded, StartOptions, accept_loss, load_into};
 use trefoil_replica::regions::handlers_of;
+use trefoil_replica::rejoin::Succession;
 use trefoil_replica::{identity, removal};
+use trefoil_replication::single_leader::OnLost;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{Keyspace, Sequencer};
 
@@ -61,6 +64,7 @@ pub(super) fn check_owner<D: Disk>(
 pub(super) fn load_identity<D: Disk>(
     disk: &D,
     environment: &mut Environment,
+    succession: Option<&Succession>,
 ) -> Result<Identity, StartupError> {
     let path = environment.dir.join(identity::FILE);
     let stored = identity::read(disk).map_err(|error| match error.kind() {
@@ -71,6 +75,7 @@ pub(super) fn load_identity<D: Disk>(
         return Ok(identity);
     }
     let node = NodeId(environment.random_u128());
+    let node = succession.map_or(node, |it| it.successor(node));
     let identity = Identity { node, cluster: ClusterId(environment.random_u128()) };
     save_identity(disk, identity)?;
     Ok(identity)
@@ -80,11 +85,15 @@ pub(super) fn load_identity<D: Disk>(
 pub(super) fn saved_role<D: Disk>(
     settings: &Settings,
     disk: &D,
+    succession: Option<&Succession>,
 ) -> Result<SavedRole, StartupError> {
     if let Some(role) = load_role(disk)? {
         return Ok(role);
     }
     let role = match settings.replication.replicaof() {
+        _ if let Some(leader) = succession.and_then(Succession::leader) => {
+            SavedRole::Follower { leader, adopts: true }
+        }
         None => SavedRole::Leader,
         Some((host, port)) => {
             let leader = LeaderAddress { host, port, door: PortKind::Clients };
@@ -95,8 +104,37 @@ pub(super) fn saved_role<D: Disk>(
     Ok(role)
 }
 
+/// Loads the data. A REPLICAOF leader cannot rejoin, since no other node takes over. If its followers
+/// have all acknowledged writes, it keeps the sound part of its log and recovers the rest from them.
+pub(super) fn load<D: Disk>(
+    settings: &Settings,
+    disk: &D,
+    options: &StartOptions,
+    role: &SavedRole,
+    members: &SavedMembers,
+    level: FeatureLevel,
+) -> Result<(Keyspace, Loaded<D>), StartupError> {
+    // Below this level, a follower does not report that it has lost records itself.
+    let can_recover = *role == SavedRole::Leader
+        && level >= FeatureLevel::V0_4
+        && settings.scrub.rejoins()
+        && settings.policy().on_lost != OnLost::Degrade
+        && members.acks.needed(members.nodes.len()).is_some_and(|followers| followers > 0);
+    match load_keyspace(settings, disk, options, role) {
+        Err(StartupError::Recovery(error)) if can_recover && error.is_damage() => {
+            mark_shortened(disk)?;
+            let kept = accept_loss(disk, options.log.boot.unwrap_or_default())?.kept;
+            tracing::warn!(
+                "this leader's files are damaged; it asks its followers for the records after {kept}"
+            );
+            load_keyspace(settings, disk, options, role)
+        }
+        other => other,
+    }
+}
+
 /// Loads the data directory into a new keyspace, and checks the result against the settings.
-pub(super) fn load_keyspace<D: Disk>(
+fn load_keyspace<D: Disk>(
     settings: &Settings,
     disk: &D,
     options: &StartOptions,

@@ -14,6 +14,9 @@ use trefoil_replication::single_leader::Acks;
 /// Why a node does not start. Print it together with its chain of sources.
 #[derive(Debug, thiserror::Error)]
 pub enum StartupError {
+    /// A member's files are damaged, and it may be able to rejoin.
+    #[error("{}", .0.damage.cause)]
+    DamagedMember(Box<super::DamagedMember>),
     /// A flag contradicts the manifest.
     #[error(transparent)]
     Flags(#[from] FlagsError),

@@ -7,10 +7,12 @@
 //! 2. [`Opened::recover`] opens the control log and loads the data. The caller may then import data.
 //! 3. [`Recovered::into_node`] builds the node. The caller then constructs its drivers.
 //!
-//! Invariants: no file changes before the flags have been checked, except those of a removed node; the manifest is written only after
-//! the data has loaded; the node is in `Role::Loading` until the replication driver gives it a role.
+//! Invariants: no file changes before the flags have been checked, except damaged ones and those of
+//! a removed or replaced node; the manifest is written only after the data has loaded; the node is
+//! in `Role::Loading` until the replication driver gives it a role.
 
 mod control;
+mod damage;
 mod data;
 mod diskless;
 mod error;
@@ -21,13 +23,17 @@ use std::sync::Arc;
 use trefoil_clock::{ClusterId, Identity};
 use trefoil_cluster::state::{Addresses, PeerAddress};
 use trefoil_config::settings::{Fsync, Settings};
-use trefoil_log::{Allocate, Disk, EpochCause, WriterOptions, resume_if_interrupted};
+use trefoil_log::{Allocate, BootId, Disk, EpochCause, WriterOptions, resume_if_interrupted};
 use trefoil_replica::control::storage::ControlStorage;
-use trefoil_replica::data_dir::{SavedMembers, SavedRole, load_members, save_identity, stream};
+use trefoil_replica::data_dir::{
+    SavedMembers, SavedRole, awaits_promotion, load_members, save_identity, stream,
+};
 use trefoil_replica::manifest::{Manifest, ManifestFile};
+use trefoil_replica::metadata;
 use trefoil_replica::policy;
 use trefoil_replica::preflight::check_flags;
 use trefoil_replica::recovery::{Loaded, Report, StartOptions};
+use trefoil_replica::rejoin::{self, Succession};
 use trefoil_replica::single_leader::PeersOptions;
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace};
@@ -36,6 +42,7 @@ use crate::control::ControlSetup;
 use crate::mail::Post;
 use crate::node::{Node, load_users};
 pub use control::join_addresses;
+pub use damage::DamagedMember;
 pub use data::check_databases;
 pub use diskless::diskless_node;
 pub use error::StartupError;
@@ -95,6 +102,8 @@ pub struct Opened<D> {
     pub manifest: Manifest,
     /// This start has created the node.
     pub is_new: bool,
+    /// Set while the node replaces a damaged one.
+    pub succession: Option<Succession>,
     environment: Environment,
 }
 
@@ -108,17 +117,13 @@ impl<D: Disk + 'static> Opened<D> {
         disk: D,
         mut environment: Environment,
     ) -> Result<Self, StartupError> {
-        data::start_over_if_removed(&settings, &disk)?;
-        let mut manifest =
-            check_flags(&disk, &environment.dir, &settings, (environment.wall_ms)())?;
-        data::check_owner(&disk, &environment.dir, &manifest)?;
-        if resume_if_interrupted(&disk, |identity| save_identity(&disk, identity))?.is_some() {
-            tracing::info!("completed a full sync that the last shutdown had interrupted");
-        }
-        let is_new = matches!(trefoil_replica::identity::read(&disk), Ok(None));
-        let identity = data::load_identity(&disk, &mut environment)?;
-        manifest.node = Some(identity.node);
-        Ok(Opened { settings, disk, identity, manifest, is_new, environment })
+        let succession = Succession::resume(&disk, &settings, join_addresses(&settings)?)?;
+        let (manifest, identity, is_new) =
+            match identify(&settings, &disk, &mut environment, succession.as_ref()) {
+                Ok(found) => found,
+                Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
+            };
+        Ok(Opened { settings, disk, identity, manifest, is_new, succession, environment })
     }
 
     /// Starts a new generation, opens the control log, loads the data and writes the manifest.
@@ -126,13 +131,24 @@ impl<D: Disk + 'static> Opened<D> {
     /// # Errors
     /// The node is fenced, its files are damaged, or the settings do not fit their contents.
     pub fn recover(self, endpoints: Endpoints) -> Result<Recovered<D>, StartupError> {
-        let Opened { settings, disk, identity, manifest, is_new, mut environment } = self;
-        let (control, control_storage) =
-            control::open(&settings, &disk, identity.node, endpoints, (environment.wall_ms)())?;
+        let Opened { settings, disk, identity, manifest, is_new, succession, mut environment } =
+            self;
+        let (control, control_storage) = match control::open(
+            &settings,
+            &disk,
+            identity.node,
+            endpoints,
+            (environment.wall_ms)(),
+        ) {
+            Ok(opened) => opened,
+            Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
+        };
         let (members, role) = match control.is_managed() {
             // The control plane assigns the role at each start, so this one is never acted on.
             true => (SavedMembers::default(), SavedRole::Leader),
-            false => (load_members(&disk)?, data::saved_role(&settings, &disk)?),
+            false => {
+                (load_members(&disk)?, data::saved_role(&settings, &disk, succession.as_ref())?)
+            }
         };
         let allocate = match settings.fsync() {
             Fsync::Always => Allocate::ZeroFill,
@@ -142,15 +158,27 @@ impl<D: Disk + 'static> Opened<D> {
             identity,
             hasher: KeyHasher::new(environment.random_u128() as u64),
             tallies: environment.workers + 1,
-            log: WriterOptions { allocate, ..environment.log.clone() },
+            log: WriterOptions {
+                allocate,
+                boot: Some(BootId::of(environment.boot.as_deref())),
+                ..environment.log.clone()
+            },
         };
-        let (keyspace, loaded) = data::load_keyspace(&settings, &disk, &options, &role)?;
+        let level = manifest.levels.agreed;
+        let (keyspace, loaded) =
+            match data::load(&settings, &disk, &options, &role, &members, level) {
+                Ok(loaded) => loaded,
+                Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
+            };
         let manifest =
             ManifestFile::create(disk.clone(), manifest).map_err(StartupError::SaveManifest)?;
         // After a crash, a leader with followers must first fetch the records that only they have.
         let has_whole_log =
             members.nodes.is_empty() || loaded.report.cause == EpochCause::CleanRestart;
-        let needs_epoch = role == SavedRole::Leader && has_whole_log && !control.is_managed();
+        let needs_epoch = role == SavedRole::Leader
+            && has_whole_log
+            && !control.is_managed()
+            && !awaits_promotion(&disk, &members, settings.policy().acks);
         Ok(Recovered {
             settings,
             disk,
@@ -165,8 +193,29 @@ impl<D: Disk + 'static> Opened<D> {
             control_storage,
             needs_epoch,
             is_new,
+            succession,
         })
     }
+}
+
+/// Returns the manifest to write, the identity, and whether this start has created the node.
+fn identify<D: Disk>(
+    settings: &Settings,
+    disk: &D,
+    environment: &mut Environment,
+    succession: Option<&Succession>,
+) -> Result<(Manifest, Identity, bool), StartupError> {
+    metadata::restore(disk, |warning| tracing::warn!("{warning}"))?;
+    data::start_over_if_removed(settings, disk)?;
+    let mut manifest = check_flags(disk, &environment.dir, settings, (environment.wall_ms)())?;
+    data::check_owner(disk, &environment.dir, &manifest)?;
+    if resume_if_interrupted(disk, |identity| save_identity(disk, identity))?.is_some() {
+        tracing::info!("completed a full sync that the last shutdown had interrupted");
+    }
+    let is_new = matches!(trefoil_replica::identity::read(disk), Ok(None));
+    let identity = data::load_identity(disk, environment, succession)?;
+    manifest.node = Some(identity.node);
+    Ok((manifest, identity, is_new))
 }
 
 /// A node's data in memory, before anything can read or change it.
@@ -184,6 +233,7 @@ pub struct Recovered<D: Disk> {
     control_storage: ControlStorage<D>,
     /// The node leads on its own authority, and has not started or resumed its epoch yet.
     needs_epoch: bool,
+    succession: Option<Succession>,
     is_new: bool,
 }
 
@@ -230,6 +280,12 @@ impl<D: Disk + 'static> Recovered<D> {
         node.control_plane.lease.set_clock(environment.uptime_ms);
         node.control_plane.set_managed(control.is_managed());
         policy::apply(&node).map_err(StartupError::SaveManifest)?;
+        metadata::protect(&self.disk);
+        if let Some(succession) = &self.succession {
+            node.rejoin.predecessor.get_or_init(|| succession.predecessor());
+        }
+        let is_empty = self.is_new && loaded.report.cause == EpochCause::FirstStart;
+        rejoin::attach(&node, self.disk.clone(), is_empty && !control.is_managed())?;
         let client_port = control.own.addresses.client_port;
         Ok(Started {
             peers: peers_options(environment, &loaded.report, client_port),

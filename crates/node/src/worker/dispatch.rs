@@ -114,7 +114,7 @@ impl Worker {
                         return self.deny(entry, session, MISCONF, out);
                     }
                 }
-                let limit = self.node.settings.maxmemory.load(Relaxed);
+                let limit = self.node.settings.data_limit();
                 if limit != 0 && self.pass.is_inside() {
                     match self.make_room_for(entry, args, limit) {
                         Room::Enough => {}

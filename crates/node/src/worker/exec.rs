@@ -166,7 +166,7 @@ impl Worker {
 
     /// Whether there is memory for a write, after evicting what the policy allows.
     pub(super) fn room(&mut self) -> Room {
-        let limit = self.node.settings.maxmemory.load(Relaxed);
+        let limit = self.node.settings.data_limit();
         if limit != 0 && self.pass.is_inside() { self.make_room(limit) } else { Room::Enough }
     }
 
@@ -267,6 +267,11 @@ impl Worker {
         Reply::new(out, session.protocol).array(queue.len());
         for call in queue.calls() {
             let (start, begun) = (out.position(), self.stopwatch.last());
+            // A lack of memory discards the transaction, which is possible until it has an effect.
+            let is_reversible = txn.stamp().is_none() && matches!(call.entry.run, Run::Data(..));
+            if !is_reversible {
+                txn.ignore_headroom();
+            }
             let allowed = self.authorize_queued(session, call.entry, call.args);
             let result = allowed.and_then(|()| self.run_in_transaction(session, &call, txn, out));
             if result == Ok(Flow::Close) {
@@ -278,6 +283,10 @@ impl Worker {
                 Err(error @ CommandError::ReplyTooLong) => {
                     out.truncate_to(reply_start);
                     too_long = Some(error);
+                }
+                Err(error) if is_reversible && error.is_out_of_memory() => {
+                    self.fail(call.entry, session, &aborted(&error.text()), reply_start, out);
+                    return flow;
                 }
                 Err(error) => {
                     self.fail(call.entry, session, &error, start, out);

@@ -1,8 +1,5 @@
 //! `maxmemory`: keys are evicted, or writes refused, before a command takes its locks.
 //!
-//! Work per command is bounded: what is still above the limit then is left to the next one, and the
-//! command runs, as in Redis.
-//!
 //! CRDT metadata counts too (see `regions::pressure`). Eviction can't free all of it, so it may
 //! displace data only down to half of `maxmemory`.
 
@@ -11,16 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_replica::change_slots::Checkpoint;
 use trefoil_replica::regions::Metadata;
-use trefoil_replica::wal::LogHealth;
 use trefoil_telemetry::timing::Event;
 use trefoil_wire::Args;
 
 use super::Worker;
 use super::errors::OUT_OF_MEMORY;
 use crate::table::Entry;
-
-/// Keys evicted before one command at most.
-const EVICTIONS_MAX: usize = 64;
 
 /// How long an unused cache stays, normally and when memory is nearly full.
 const CACHE_IDLE_MS: u64 = 10_000;
@@ -33,7 +26,7 @@ const CACHE_BYTES_PER_TICK: u64 = 16 << 20;
 pub(super) enum Room {
     /// There is enough memory, or eviction is making room.
     Enough,
-    /// CRDT metadata is about to be dropped: a write should be retried in a later turn.
+    /// CRDT metadata is about to be dropped, or eviction lags: a write should be retried in a later turn.
     Soon,
     /// Memory is full and nothing may be evicted.
     None,
@@ -43,6 +36,9 @@ impl Worker {
     /// Evicts keys while more than `limit` bytes are in use. Only outside of any transaction.
     pub(super) fn make_room(&mut self, limit: u64) -> Room {
         let room = self.free_memory(limit);
+        let is_at_ceiling =
+            self.node.keyspace.headroom() == 0 && self.writer.following_ms.is_none();
+        let room = if is_at_ceiling { Room::None } else { room };
         self.node.vitals.set_out_of_memory(room == Room::None);
         room
     }
@@ -95,6 +91,9 @@ impl Worker {
         let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
         let bytes = keyspace.metadata_memory();
         match &self.node.regions {
+            _ if keyspace.headroom() == 0 || self.node.settings.data_limit() != limit => {
+                format!("{OUT_OF_MEMORY} The process has reached its memory limit.").into()
+            }
             Some(regions) if bytes > 0 && keyspace.memory() <= limit => {
                 let reason = regions.retention_reason();
                 format!("{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}").into()
@@ -112,7 +111,7 @@ impl Worker {
         // A cache can be rebuilt, so it goes before any key does and before a write is refused.
         let caches = self.node.keyspace.caches();
         if caches.memory() > 0 {
-            caches.drop_idle(self.writer.now_ms, 0, excess);
+            caches.shed(excess);
             if self.memory() <= limit {
                 return Room::Enough;
             }
@@ -124,55 +123,25 @@ impl Worker {
     }
 
     /// Bytes of data: this worker's now, the others' at the start of the turn.
-    fn memory(&mut self) -> u64 {
-        let own = self.node.keyspace.tally(self.index).bytes.get();
+    pub(super) fn memory(&mut self) -> u64 {
+        let own = self.own_bytes();
         let node = &self.node;
         let others =
             *self.others_bytes.get_or_insert_with(|| node.keyspace.sum(|tally| &tally.bytes) - own);
         u64::try_from(own + others).unwrap_or(0) + node.keyspace.caches().memory()
     }
 
-    /// Drops the decoded documents that no command has needed lately.
-    pub(super) fn drop_idle_caches(&self) {
+    /// Drops the decoded documents that no command has needed lately, and allows the others what the
+    /// data leaves of `maxmemory`.
+    pub(super) fn limit_caches(&self) {
         let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
         let used = keyspace.memory() + keyspace.caches().memory();
         let is_tight = limit != 0 && used > limit / 10 * 9;
         let idle_ms = if is_tight { TIGHT_CACHE_IDLE_MS } else { CACHE_IDLE_MS };
         keyspace.caches().drop_idle(self.writer.now_ms, idle_ms, CACHE_BYTES_PER_TICK);
-    }
-
-    #[cold]
-    fn evict(&mut self, limit: u64) -> Room {
-        // An eviction is a write, so it is skipped while writes are refused, delayed, paused or forwarded.
-        let log = &self.node.log;
-        if self.writer.following_ms.is_some()
-            || self.node.follows_redis()
-            || log.health() != LogHealth::Writing
-            || log.holds_writes()
-            || self.node.held(self.writer.now_ms).is_some()
-        {
-            return Room::Enough;
-        }
-        let Some(policy) = self.node.settings.eviction_policy() else {
-            return Room::None;
-        };
-        let samples = self.node.settings.maxmemory_samples.load(Relaxed) as usize;
-        if self.evicts_by != Some(policy) {
-            self.evicts_by = Some(policy);
-            self.pool = Default::default();
-        }
-        for _ in 0..EVICTIONS_MAX {
-            let keyspace = &self.node.keyspace;
-            let keeps = |table, key: &[u8]| self.node.is_slot_target(table, key);
-            if !self.pool.evict_one(keyspace, &mut self.writer, policy, samples, keeps) {
-                // Another worker may have made room meanwhile.
-                self.others_bytes = None;
-                return if self.memory() <= limit { Room::Enough } else { Room::None };
-            }
-            if self.memory() <= limit {
-                break;
-            }
-        }
-        Room::Enough
+        keyspace.caches().set_allowance(match limit {
+            0 => u64::MAX,
+            limit => limit.saturating_sub(keyspace.used_memory()),
+        });
     }
 }

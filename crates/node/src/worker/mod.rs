@@ -13,7 +13,9 @@ mod catalog;
 mod changes;
 mod dispatch;
 mod errors;
+mod eviction;
 pub mod exec;
+mod expiry;
 mod feature_level;
 pub mod follower_read;
 mod handler;
@@ -42,6 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub use changes::{StartReader, install_change_readers};
+pub use tick::TICK;
 use trefoil_clock::Lsn;
 use trefoil_config::event_classes;
 use trefoil_replica::exclusive::GateHandle;
@@ -49,7 +52,6 @@ pub use trefoil_replica::exclusive::Wake;
 use trefoil_replica::follower_view::FollowerView;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::KeyHash;
-use trefoil_store::eviction::{Policy, Pool};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{StripeId, Writer};
 use trefoil_telemetry::counters::Calls;
@@ -117,9 +119,7 @@ pub struct Worker {
     others_bytes: Option<i64>,
     /// The length of the unpublished records for which keyspace notifications were sent.
     told_len: usize,
-    /// Eviction candidates and the policy that selected them.
-    pool: Pool,
-    evicts_by: Option<Policy>,
+    eviction: eviction::Eviction,
     /// Times its commands.
     stopwatch: Stopwatch,
     /// Whether each command's latency is recorded.
@@ -201,8 +201,7 @@ impl Worker {
             step_downs: 0,
             others_bytes: None,
             told_len: 0,
-            pool: Pool::default(),
-            evicts_by: None,
+            eviction: eviction::Eviction::default(),
             stopwatch: Stopwatch::default(),
             tracks_latency: true,
             alone_since: Lap::default(),
@@ -229,6 +228,7 @@ impl Worker {
             self.sample(now_ms);
         }
         self.pass.begin(&self.node.exclusive);
+        self.chores.is_outside_gate = false;
         // Read inside the gate, where no pause can start and the role cannot change.
         self.writer.hides_expired = self.node.held(now_ms).is_some() || self.node.holds_expiry();
         // A read that deleted an expired key would wait for the log.

@@ -41,6 +41,16 @@ impl Node {
             || (self.replication.gates()
                 && self.settings.replication.policy().on_lost == OnLost::Block)
     }
+
+    /// Whether an operator may yet promote a node with more of the log from `since`. A REPLICAOF
+    /// leader that restarts before it has had a follower releases its log without any acknowledgement.
+    fn may_be_superseded(&self, since: Position, end: Lsn) -> bool {
+        !self.control_plane.is_managed()
+            && since.epoch != self.replication.epoch()
+            && self.replication.is_blocked()
+            && self.replication.members().is_empty()
+            && self.released() >= end
+    }
 }
 
 impl NodeCall<'_> {
@@ -90,7 +100,8 @@ impl NodeCall<'_> {
         let outcome = outcome.map_err(|cause| CommandError::Detailed(format!("ERR {cause}")))?;
         let node = &self.worker.node;
         let token = node.token_for(node.replication.epochs().position(lookup.end)).encode();
-        let is_complete = node.has_all_surviving_writes(since, slot_map);
+        let is_complete = node.has_all_surviving_writes(since, slot_map)
+            && !node.may_be_superseded(since, lookup.end);
         self.depends_on = lookup.end.max(if self.worker.leased { UNDER_LEASE } else { Lsn::ZERO });
         let mut reply = self.reply();
         reply.array(3 + 2 * outcome.replies.len());

@@ -3,9 +3,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::Shards;
+use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
+use trefoil_replica::regions::Regions;
+use trefoil_replication::leaderless::LOCAL;
 use trefoil_wire::resp::ReplyBuf;
 
 use super::route::Kind;
@@ -36,7 +38,42 @@ fn kind_for_quorums(entry: &Entry) -> Kind {
     }
 }
 
+fn is_write(session: &Session, entry: &Entry, kind: Kind) -> bool {
+    match kind {
+        Kind::End if entry.spec.name == "exec" => {
+            session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE))
+        }
+        kind => matches!(kind, Kind::Write),
+    }
+}
+
 impl Worker {
+    /// Before a write that waits for no other member, makes sure that this node would not give up
+    /// its files by rejoining.
+    fn note_sole_copies(
+        &self,
+        session: &mut Session,
+        entry: &Entry,
+        writes: u8,
+    ) -> Result<(), String> {
+        let is_alone_in_zone = |regions: &Regions| {
+            let shards = session.freshness.as_ref().and_then(|it| it.shards);
+            let needs_no_peer = |shard| regions.quorum.held(LOCAL.into(), shard) == Lsn(u64::MAX);
+            shards.unwrap_or(Shards::COMMON).iter().map(Shards::from).any(needs_no_peer)
+        };
+        let is_sole = writes <= 1
+            || writes == LOCAL && self.node.regions.as_ref().is_some_and(is_alone_in_zone);
+        if is_sole != session.sole_copies.is_some()
+            && is_write(session, entry, kind_for_quorums(entry))
+        {
+            let permit = is_sole.then(|| self.node.rejoin.permit_sole_copies()).transpose();
+            session.sole_copies = permit.map_err(|error| {
+                format!("MISCONF cannot delete the file node.replicated: {error}; nothing was done")
+            })?;
+        }
+        Ok(())
+    }
+
     /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.
     pub(super) fn admit_by_quorum(
         &mut self,
@@ -46,6 +83,9 @@ impl Worker {
     ) -> Option<Ran> {
         let regions = self.node.regions.as_ref()?;
         let Quorums { reads, writes } = session.quorums(&self.node);
+        if let Err(text) = self.note_sole_copies(session, entry, writes) {
+            return Some(self.turn_down_or_abort(session, entry, &text, out));
+        }
         if self.is_in_exec() {
             return None;
         }
@@ -56,17 +96,15 @@ impl Worker {
             return None;
         }
         let kind = kind_for_quorums(entry);
-        let is_write = match kind {
-            Kind::Write => true,
-            Kind::Read | Kind::Scan => false,
-            Kind::Watch if session.term().is_some() => false,
+        let is_write = is_write(session, entry, kind);
+        match kind {
+            Kind::Write | Kind::Read | Kind::Scan => {}
+            Kind::Watch if session.term().is_some() => {}
             Kind::Watch if is_following => return Some(self.reject(session, LOCAL_WATCH, out)),
             Kind::Watch => return Some(self.reject(session, WATCH, out)),
-            Kind::End if entry.spec.name == "exec" => {
-                session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE))
-            }
+            Kind::End if entry.spec.name == "exec" => {}
             _ => return None,
-        };
+        }
         if is_following {
             // Only a region's leader receives the other regions' logs.
             return needs_leader.then(|| self.forward(session, entry, kind, out));

@@ -1,34 +1,29 @@
-//! A worker's periodic work: active expiry, and lazy freeing of large collections.
+//! A worker's background work: active expiry, eviction and lazy freeing.
 //!
-//! Each tick grants a time budget. It is spent in slices with commands served in between. A scan that finds few expired
-//! keys stops until the next tick.
+//! It runs in slices with commands served in between. With a backlog, a slice grows with the time that those
+//! commands took, so the work keeps its share of a busy worker and delays a lightly loaded one little.
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use trefoil_replica::wal::LogHealth;
-use trefoil_store::expiry::{ExpiryCursor, expire_step};
 use trefoil_telemetry::timing::Event;
 
 use super::Worker;
+use super::expiry::Expiry;
 
-/// The budget per unit of effort: a quarter of a tick at the highest effort, and a tenth of that at the lowest.
+/// The time between two ticks.
+pub const TICK: Duration = Duration::from_millis(100);
+/// The least expiry budget per unit of effort: a quarter of a tick at the highest effort, and a tenth of that at the lowest.
 const ALLOWANCE_PER_EFFORT: Duration = Duration::from_micros(2_500);
 const EFFORT_MAX: u64 = 10;
-/// The approximate maximum delay that this work adds to a command.
-const SLICE: Duration = Duration::from_micros(500);
-/// Steps between two clock reads.
-const STEPS_PER_LOOK: usize = 16;
-/// The slice for lazy freeing, which can take seconds in total.
+/// The shortest slice of expiry, and of eviction and lazy freeing, which have no budget.
+const EXPIRY_SLICE: Duration = Duration::from_micros(500);
 const CLEARING_SLICE: Duration = Duration::from_micros(100);
+const SLICE_MAX: Duration = Duration::from_millis(25);
 /// Rows freed between two clock reads.
 const ROWS_PER_LOOK: usize = 32;
-/// A scan continues while at least one key in this many has expired.
-const WORTH_ONE_IN: usize = 10;
-/// The minimum number of keys and steps in a tick.
-const KEYS_MIN: usize = 64;
-const STEPS_MIN: usize = 512;
 
 /// The time that a deterministic worker charges for the work between two clock reads.
 const NOMINAL_LOOK: Duration = Duration::from_micros(25);
@@ -58,24 +53,14 @@ impl SliceTimer {
     }
 }
 
-/// The remaining background work of this tick.
+/// The state of the background work.
 #[derive(Default)]
 pub struct Chores {
-    cursor: ExpiryCursor,
-    /// The remaining budget.
-    allowance: Duration,
-    /// The steps taken in this tick.
-    steps: usize,
-    pub looked_at: usize,
-    deleted: usize,
-}
-
-impl Chores {
-    /// Whether the scan finds too few expired keys to continue.
-    fn is_idle(&self) -> bool {
-        (self.looked_at >= KEYS_MIN || self.steps >= STEPS_MIN)
-            && self.deleted * WORTH_ONE_IN < self.looked_at.max(1)
-    }
+    pub expiry: Expiry,
+    /// The current or last turn was outside the exclusive gate.
+    pub(super) is_outside_gate: bool,
+    /// The end of the last slice, if work was left. The worker has not slept since.
+    paused_at: Option<Instant>,
 }
 
 impl Worker {
@@ -98,23 +83,39 @@ impl Worker {
         self.reroute_blocked_clients();
         if self.index == 0 {
             self.sync_policies();
-            self.drop_idle_caches();
+            self.limit_caches();
             self.node.retain_for_slots();
         }
         let settings = &self.node.settings;
         self.node.applier.fit_to(settings.maxmemory.load(Relaxed));
         let active = settings.active_expire.load(Relaxed);
         let effort = settings.active_expire_effort.load(Relaxed).clamp(1, EFFORT_MAX) as u32;
-        let cursor = std::mem::take(&mut self.chores.cursor);
-        let allowance = if active { ALLOWANCE_PER_EFFORT * effort } else { Duration::ZERO };
-        self.chores = Chores { cursor, allowance, ..Chores::default() };
+        let least = if active { ALLOWANCE_PER_EFFORT * effort } else { Duration::ZERO };
+        let expiry = &mut self.chores.expiry;
+        self.node.memory.on_expiry_tick(expiry.deleted, expiry.looked_at);
+        expiry.on_tick(&self.node.keyspace, least, self.node.workers);
+        self.check_eviction_backlog();
     }
 
     /// Whether there is something left to do before the next tick.
     #[inline]
     #[must_use]
     pub fn has_chores(&self) -> bool {
-        !self.chores.allowance.is_zero() || self.clears_away()
+        self.expires() || self.eviction.has_backlog || self.clears_away()
+    }
+
+    /// A backlog keeps its allowance while it is blocked, or frequent short blocks would starve it.
+    #[inline]
+    fn expires(&self) -> bool {
+        let expiry = &self.chores.expiry;
+        !(expiry.allowance.is_zero() || (expiry.has_backlog() && self.is_expiry_blocked()))
+    }
+
+    fn is_expiry_blocked(&self) -> bool {
+        self.chores.is_outside_gate
+            || self.node.log.holds_writes()
+            || self.node.log.health() != LogHealth::Writing
+            || self.node.held(self.writer.now_ms).is_some()
     }
 
     /// Whether this worker frees deleted collections. The first worker does so for all.
@@ -125,50 +126,36 @@ impl Worker {
     /// Does one slice of background work. Call it within a turn.
     pub fn do_chores(&mut self) {
         let begun = Instant::now();
-        self.do_slice();
-        self.node.timing.on_event(Event::ExpireCycle, begun.elapsed());
-    }
-
-    fn do_slice(&mut self) {
+        self.chores.is_outside_gate = !self.pass.is_inside();
+        let commands = self.chores.paused_at.map_or(Duration::ZERO, |at| begun - at);
+        let slice = commands.clamp(CLEARING_SLICE, SLICE_MAX);
         if self.clears_away() {
             let mut timer = self.start_slice();
-            while timer.elapsed() < CLEARING_SLICE && self.node.keyspace.free_lazily(ROWS_PER_LOOK)
-            {
-            }
+            while timer.elapsed() < slice && self.node.keyspace.free_lazily(ROWS_PER_LOOK) {}
         }
-        if self.chores.allowance.is_zero() {
-            return;
+        if self.expires() {
+            self.expire_slice(commands);
         }
-        let behind = self.node.log.holds_writes() || self.node.log.health() != LogHealth::Writing;
-        let paused = self.node.held(self.writer.now_ms).is_some();
-        if !self.pass.is_inside() || behind || paused {
-            self.chores.allowance = Duration::ZERO;
-            return;
-        }
+        self.node.timing.on_event(Event::ExpireCycle, begun.elapsed());
         let mut timer = self.start_slice();
-        let shares = self.node.workers;
-        let chores = &mut self.chores;
-        loop {
-            for _ in 0..STEPS_PER_LOOK {
-                let step = expire_step(
-                    &self.node.keyspace,
-                    &mut self.writer,
-                    &mut chores.cursor,
-                    self.index,
-                    shares,
-                );
-                chores.steps += 1;
-                chores.looked_at += step.looked_at;
-                chores.deleted += step.deleted;
-                // One pass per tick, unless it found many expired keys.
-                if chores.is_idle() || (step.wrapped && chores.deleted == 0) {
-                    chores.allowance = Duration::ZERO;
-                    return;
-                }
-            }
+        self.evict_in_background(|| timer.elapsed() < slice);
+        self.chores.paused_at = (self.has_chores() && !self.is_deterministic).then(Instant::now);
+    }
+
+    fn expire_slice(&mut self, commands: Duration) {
+        let is_blocked = self.is_expiry_blocked();
+        let mut timer = self.start_slice();
+        let expiry = &mut self.chores.expiry;
+        let allowance = std::mem::take(&mut expiry.allowance);
+        if is_blocked {
+            return;
+        }
+        let share = expiry.budget.div_duration_f64(TICK - expiry.budget);
+        let slice = commands.mul_f64(share).clamp(EXPIRY_SLICE, SLICE_MAX).min(allowance);
+        while expiry.advance(&self.node.keyspace, &mut self.writer, self.node.workers) {
             let spent = timer.elapsed();
-            if spent >= SLICE || spent >= chores.allowance {
-                chores.allowance = chores.allowance.saturating_sub(spent);
+            if spent >= slice {
+                expiry.allowance = allowance.saturating_sub(spent);
                 return;
             }
         }

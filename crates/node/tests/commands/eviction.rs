@@ -4,8 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_config::POLICIES;
 use trefoil_node::testing::{TestClient, TestNode};
+use trefoil_node::worker::Flow;
+use trefoil_replica::exclusive::GateHandle;
 use trefoil_replica::wal::LogHealth;
 
+use crate::expiry::tick;
 use crate::test_node;
 
 const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
@@ -168,4 +171,100 @@ fn random_and_nearest_deadline_make_room() {
             assert!(100 - soon > 3 * (100 - late), "{soon} soon and {late} late stay");
         }
     }
+}
+
+#[test]
+fn hot_keys_survive_beside_idle_keys_with_one_tag_or_in_another_database() {
+    for policy in ["allkeys-lru", "allkeys-lfu"] {
+        for (db, idle) in [(0, "{tag}"), (1, "plain")] {
+            let mut node = test_node(1);
+            let (mut reader, mut writer) = (node.client(), node.client());
+            configure(&node, &[("maxmemory-policy", policy), ("lfu-log-factor", "0")]);
+            node.run(&mut writer, &format!("SELECT {db}"));
+            write(&mut node, &mut reader, (0..1_000).map(|i| format!("hot{i}")));
+            write(&mut node, &mut writer, (0..10_000).map(|i| format!("{idle}{i}")));
+            fill_up(&node, policy);
+            for round in 0..20 {
+                node.pass_ms(2_000);
+                (0..1_000).for_each(|i| _ = node.run(&mut reader, &format!("GET hot{i}")));
+                write(&mut node, &mut writer, (0..1_000).map(|i| format!("{idle}{round}:{i}")));
+            }
+            assert_eq!(count(&mut node, &mut reader, "hot", 1_000), 1_000, "{policy}, {idle}");
+            assert!(evicted(&node) > 15_000);
+        }
+    }
+}
+
+#[test]
+fn large_values_cannot_outrun_the_eviction_of_small_ones() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    write(&mut node, &mut client, (0..50_000).map(|i| format!("small{i}")));
+    fill_up(&node, "allkeys-lru");
+    let (limit, value, mut written) = (node.node.keyspace.memory(), vec![b'v'; 100_000], 0);
+    node.pass_ms(5_000);
+    for _ in 0..300 {
+        let before = evicted(&node);
+        let reply = node.run_words(&mut client, &[b"SET", written.to_string().as_bytes(), &value]);
+        assert!(reply == b"+OK\r\n" || client.flow == Flow::Retry);
+        written += usize::from(client.flow != Flow::Retry);
+        assert!(node.node.keyspace.memory() < limit + 400_000 && evicted(&node) - before < 250);
+    }
+    assert!(written > 20, "{written}");
+}
+
+#[test]
+fn a_lowered_limit_is_reached_in_the_background_and_delays_no_write() {
+    let mut node = test_node(2);
+    let mut client = node.client();
+    write(&mut node, &mut client, (0..30_000).map(|i| format!("k{i}")));
+    tick(&mut node);
+    for (limit, writes) in [(600_000, 10), (300_000, 0)] {
+        configure(&node, &[("maxmemory", &limit.to_string()), ("maxmemory-policy", "allkeys-lru")]);
+        write(&mut node, &mut client, (0..writes).map(|i| format!("new{i}")));
+        assert!(node.node.eviction_backlog() > 200_000);
+        tick(&mut node);
+        assert!((limit - 100..=limit).contains(&node.node.keyspace.memory()));
+    }
+}
+
+#[test]
+fn memory_pressure_evicts_only_where_maxmemory_is_set() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    write(&mut node, &mut client, (0..1_000).map(|i| format!("k{i}")));
+    configure(&node, &[("maxmemory-policy", "allkeys-lru")]);
+    node.node.settings.limits.data_cap.store(10_000, Relaxed);
+    tick(&mut node);
+    assert!(node.run(&mut client, "SET a 1").starts_with(OOM) && evicted(&node) == 0);
+    configure(&node, &[("maxmemory", "1gb")]);
+    tick(&mut node);
+    assert!(node.node.keyspace.memory() <= 10_000);
+    node.check(&mut client, &[("SET a 1", "+OK")]);
+}
+
+#[test]
+fn background_eviction_spares_loaded_data_and_waits_while_writes_are_refused() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    write(&mut node, &mut client, (0..1_000).map(|i| format!("k{i}")));
+    // Before its first tick, a worker sees this like a start with too low a limit.
+    configure(&node, &[("maxmemory", "20000"), ("maxmemory-policy", "allkeys-lru")]);
+    (0..3).for_each(|_| tick(&mut node));
+    configure(&node, &[("maxmemory", "10000")]);
+    node.node.replication.set_admission(true, false);
+    (0..3).for_each(|_| tick(&mut node));
+    assert_eq!(evicted(&node), 0);
+    node.node.replication.set_admission(false, false);
+    tick(&mut node);
+    assert_eq!(node.node.eviction_backlog(), 0);
+}
+
+#[test]
+fn defragmentation_and_snapshots_each_keep_the_gate_shared() {
+    let node = test_node(1);
+    let (gate, mut defrag) = (&node.node.exclusive, GateHandle::new(node.node.defrag_seat()));
+    defrag.begin(gate);
+    let _snapshot = gate.visit(|| ());
+    assert!(!GateHandle::new(0).try_exclusive(gate));
 }

@@ -6,22 +6,17 @@ use crate::test_node;
 
 const KEYS: usize = 100_000;
 
-/// Ticks until nothing is found any more; how many it took.
-fn ticks_until_empty(node: &mut TestNode, now_ms: u64) -> usize {
-    for tick in 0..100_000 {
-        if node.node.keyspace.sum(|tally| tally.keys(0)) == 0 {
-            return tick;
-        }
-        for worker in &mut node.workers {
-            worker.on_tick();
-            while worker.has_chores() {
-                worker.begin_turn(now_ms);
-                worker.do_chores();
-                let _wake = worker.end_turn();
-            }
+/// Runs the background work of one tick, budgeted by its amount.
+pub(crate) fn tick(node: &mut TestNode) {
+    for worker in &mut node.workers {
+        worker.make_deterministic();
+        worker.on_tick();
+        while worker.has_chores() {
+            worker.begin_turn(node.now_ms);
+            worker.do_chores();
+            let _wake = worker.end_turn();
         }
     }
-    panic!("expired keys stay");
 }
 
 #[test]
@@ -35,7 +30,9 @@ fn expired_keys_vanish_though_nobody_reads_them() {
     node.run_words(&mut client, &[b"set", b"lasting", b"value", b"ex", b"1000"]);
     assert_eq!(node.node.keyspace.sum(|tally| tally.keys(0)), KEYS as i64 + 1);
     node.run_words(&mut client, &[b"del", b"lasting"]);
-    ticks_until_empty(&mut node, START_MS + 2_000);
+    node.pass_ms(2_000);
+    (0..10).for_each(|_| tick(&mut node));
+    assert_eq!(node.node.keyspace.len(0), 0);
 }
 
 #[test]
@@ -47,10 +44,39 @@ fn keys_that_live_cost_a_tick_little() {
         node.run_words(&mut client, &[b"set", key.as_bytes(), b"value", b"ex", b"1000"]);
     }
     let worker = &mut node.workers[0];
+    worker.make_deterministic();
     worker.on_tick();
     worker.begin_turn(START_MS);
     worker.do_chores();
     assert!(!worker.has_chores(), "one slice is enough to see that nothing is to be done");
-    assert!(worker.chores.looked_at < 1_000);
+    assert!(worker.chores.expiry.looked_at < 1_000);
     let _wake = worker.end_turn();
+}
+
+#[test]
+fn expiry_keeps_up_wherever_the_short_lived_keys_are() {
+    // The names of long-lived keys, then the database, names, rate and size of short-lived ones.
+    for (lasting, db, short, per_tick, len) in [
+        ("plain", 0, "short", 8_000, 10),
+        ("plain", 0, "{tag}", 8_000, 10),
+        ("{tag}", 5, "short", 8_000, 10),
+        ("plain", 0, "large", 20, 20_000),
+    ] {
+        let mut node = test_node(2);
+        let mut client = node.client();
+        for index in 0..30_000 {
+            node.run(&mut client, &format!("SET {lasting}{index} v EX 1000"));
+        }
+        node.run(&mut client, &format!("SELECT {db}"));
+        let value = "v".repeat(len);
+        for round in 0..25 {
+            for index in 0..per_tick {
+                node.run(&mut client, &format!("SET {short}{round}:{index} {value} PX 50"));
+            }
+            node.pass_ms(100);
+            tick(&mut node);
+        }
+        let backlog = 25 * per_tick - node.node.keyspace.sum(|tally| &tally.expired);
+        assert!(backlog < 5 * per_tick, "{backlog} keys {short} beside {lasting}");
+    }
 }

@@ -98,7 +98,7 @@ impl Applier {
     /// A record can't be applied.
     pub fn step(&mut self) -> Result<Step, ApplyFailure> {
         self.patience = IdleWait::Ready;
-        while let Some(mut share) = self.replica.applier.share() {
+        while let Some(mut share) = self.next_batch() {
             let slice = self.slice(&mut share);
             let drained = self.replica.applier.advance(&share);
             self.tell(drained);
@@ -119,6 +119,14 @@ impl Applier {
         }
         self.end();
         Ok(Step::Idle)
+    }
+
+    /// The next committed records, after taking any sample that is due before them.
+    fn next_batch(&self) -> Option<ApplyBatch> {
+        while self.replica.applier.sample_at_stop(&self.replica.keyspace) {
+            self.replica.host.wake_peers();
+        }
+        self.replica.applier.share()
     }
 
     /// Releases any claim on the gate, and notifies waiters.

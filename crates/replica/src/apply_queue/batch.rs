@@ -42,7 +42,7 @@ impl Cursor {
 pub(crate) struct ApplyBatch {
     pub(super) received: Arc<Received>,
     pub(crate) cursor: Cursor,
-    /// The last record that may be applied. Never before the cursor.
+    /// The last record that may be applied.
     pub(super) until: Lsn,
     /// The last record that is applied.
     pub(crate) applied: Lsn,

@@ -7,6 +7,7 @@
 //! fully applied; a paused applier neither holds nor claims the gate.
 
 pub(crate) mod batch;
+pub(crate) mod sampling;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
@@ -45,6 +46,7 @@ struct State {
     /// The applier has a batch, or claims the gate.
     engaged: bool,
     stopped: bool,
+    sampling: sampling::Sampling,
 }
 
 /// A queued message and the range of it that remains to be applied.
@@ -93,6 +95,7 @@ impl ApplyQueue {
                 paused: false,
                 engaged: false,
                 stopped: false,
+                sampling: sampling::Sampling::default(),
             }),
             bell: Condvar::new(),
             idle: Condvar::new(),
@@ -261,7 +264,7 @@ impl ApplyQueue {
         Some(ApplyBatch {
             received: Arc::clone(&next.received),
             cursor: next.cursor,
-            until: next.last.min(commit),
+            until: next.last.min(commit).min(state.sampling.limit()),
             applied: self.applied(),
         })
     }

@@ -12,7 +12,7 @@ use trefoil_cluster::state::{GROUP_SLOTS, SlotSet};
 use trefoil_store::slot::SLOTS;
 
 use super::position::{check_origin, lagging};
-use super::{FeedError, Fetched, Query, Request};
+use super::{Encoded, FeedError, Fetched, Query, Request};
 use crate::Replica;
 use crate::change_slots::{Causal, Cursor, Part};
 use crate::regions::Regions;
@@ -44,7 +44,7 @@ pub enum Start {
 #[derive(Default, Debug)]
 pub struct Batch {
     /// The events in RESP.
-    pub events: Vec<u8>,
+    pub events: Encoded,
     /// Their number.
     pub count: usize,
     /// Another round would make progress at once.
@@ -301,12 +301,8 @@ impl Round<'_> {
         let end = groups.clone().find(|group| !copyable.has_group(*group)).unwrap_or(groups.end);
         let query = Some(self.query.clone());
         let request = Request { part, query, copied: self.copied, copy_end: end * GROUP_SLOTS };
-        let Fetched { part, copied, has_more, count, mut events } =
-            self.logs.fetch(node, &request)?;
-        match self.batch.events.is_empty() {
-            true => self.batch.events = events,
-            false => self.batch.events.append(&mut events),
-        }
+        let Fetched { part, copied, has_more, count, events } = self.logs.fetch(node, &request)?;
+        self.batch.events.append(events);
         self.batch.count += count;
         self.batch.has_more |= has_more;
         self.copied = copied;

@@ -8,6 +8,7 @@
 
 mod causal;
 mod drain;
+mod encoded;
 mod error;
 mod events;
 pub mod feed;
@@ -18,6 +19,7 @@ mod records;
 mod request;
 mod targets;
 
+pub use encoded::Encoded;
 pub use error::FeedError;
 pub use fetch::LogReader;
 pub use request::{Fetched, Query, Reading, Request};

@@ -60,12 +60,15 @@ impl<D: Disk> Records<D> {
             written.branch_after(&replica.log.changes_hold.layout().voids, stream(), after);
         let is_same_branch =
             std::mem::replace(cut_by, written.floor.cut_by) == written.floor.cut_by;
-        let failed = |error| match error {
-            TailError::Gone { .. } => FeedError::Gap(format!(
-                "the log of node {} no longer has the records after {after}",
-                replica.replication.identity().node
-            )),
-            error => FeedError::Unavailable(format!("cannot read the log: {error}")),
+        let failed = |error| {
+            replica.on_log_error(&error);
+            match error {
+                TailError::Gone { .. } => FeedError::Gap(format!(
+                    "the log of node {} no longer has the records after {after}",
+                    replica.replication.identity().node
+                )),
+                error => FeedError::Unavailable(format!("cannot read the log: {error}")),
+            }
         };
         unread.clear();
         bytes.clear();

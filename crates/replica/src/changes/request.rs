@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use trefoil_store::slot::SLOTS;
 
+use super::Encoded;
 use crate::change_slots::Part;
 
 /// What a client wants of the feed.
@@ -42,7 +43,7 @@ pub struct Fetched {
     pub(super) count: usize,
     /// The events in RESP. They travel beside the other fields.
     #[serde(skip)]
-    pub events: Vec<u8>,
+    pub events: Encoded,
 }
 
 /// The caller's side of one fetch.
@@ -92,6 +93,6 @@ impl Fetched {
     /// Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8], events: Vec<u8>) -> Option<Fetched> {
-        Some(Fetched { events, ..postcard::from_bytes(bytes).ok()? })
+        Some(Fetched { events: events.into(), ..postcard::from_bytes(bytes).ok()? })
     }
 }

@@ -16,14 +16,14 @@ pub(super) struct ClockFile {
 
 impl ClockFile {
     /// Reads the file. A damaged one is ignored, because the peers know everything in it.
-    pub(super) fn open(disk: FsDisk, boot: Option<String>) -> io::Result<ClockFile> {
-        let stored = read_small_file(&disk, NAME)?.map(|bytes| {
+    pub(super) fn open(disk: FsDisk, boot: Option<String>) -> ClockFile {
+        let stored = read_small_file(&disk, NAME).unwrap_or(Some(Vec::new())).map(|bytes| {
             decode(&String::from_utf8_lossy(&bytes), boot.as_deref()).unwrap_or_else(|| {
                 tracing::warn!("ignoring the damaged file `{NAME}`");
                 SavedClock::default()
             })
         });
-        Ok(ClockFile { disk, boot, stored })
+        ClockFile { disk, boot, stored }
     }
 
     /// Writes `saved` if it has changed, or removes the file if there is nothing to keep.
@@ -34,7 +34,10 @@ impl ClockFile {
             (Some(new), _) => {
                 replace_small_file(&self.disk, NAME, encode(new, self.boot.as_deref()).as_bytes())?;
             }
-            (None, Some(_)) => self.disk.remove(NAME)?,
+            (None, Some(_)) => match self.disk.remove(NAME) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            },
         }
         self.stored = saved;
         Ok(())

@@ -33,20 +33,18 @@ pub struct NodeClock {
 
 impl NodeClock {
     /// Takes over the process's time.
-    ///
-    /// # Errors
-    /// The file `node.clock` is unreadable.
-    pub fn open(disk: Option<FsDisk>) -> io::Result<NodeClock> {
-        let file = disk.map(|disk| ClockFile::open(disk, source::boot_name())).transpose()?;
+    #[must_use]
+    pub fn open(disk: Option<FsDisk>) -> NodeClock {
+        let file = disk.map(|disk| ClockFile::open(disk, source::boot_name()));
         let (now_us, system_us) = source::read_clocks();
         let keeper = Timekeeper::new(now_us, system_us, file.as_ref().and_then(|it| it.stored));
         source::set_offset(keeper.report(now_us).time_us - now_us);
-        Ok(NodeClock {
+        NodeClock {
             holds_expiry: AtomicBool::new(!keeper.is_checked()),
             are_stamps_ahead: AtomicBool::new(false),
             keeper: Mutex::new(keeper),
             file: file.map(Mutex::new),
-        })
+        }
     }
 
     /// The report for a peer.

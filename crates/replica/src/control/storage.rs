@@ -6,15 +6,18 @@
 //! error from `execute`, the node must stop.
 
 use std::io;
+use std::sync::{Arc, OnceLock};
 
+use rustix::io::Errno;
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{Control, ControlWrite, Ticket};
 use trefoil_cluster::raft::{Start, StartError, v1};
 use trefoil_log::control::{
     CONTROL_LOG, CONTROL_LOG_VERSION, ControlLog, ControlLogError, ControlLogOptions,
-    ControlRecord, Recovered,
+    ControlRecord, Mirrored, Recovered,
 };
-use trefoil_log::{Disk, read_small_file, replace_small_file};
+use trefoil_log::mirror::{self, Scrubbed};
+use trefoil_log::{Disk, read_small_file};
 
 use crate::data_dir::save_generation;
 use crate::removal::{self, mark_removed};
@@ -23,7 +26,13 @@ use crate::removal::{self, mark_removed};
 pub const RETRY_MS: u64 = 250;
 
 /// Marks the directory of a node that a recovery has excluded.
-const FENCED_FILE: &str = "node.fenced";
+pub(crate) const FENCED_FILE: &str = "node.fenced";
+
+const LAST_RESORT: &str = "If the other members have no majority, run `trefoil cluster recover` on \
+    one of them. If no other member is left, run `rm -f control.log* node.generation*` in the data \
+    directory, and start this node without --join; it keeps its data";
+
+type Log<D> = ControlLog<Mirrored<D>>;
 
 /// Why the control log cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -40,10 +49,12 @@ pub enum StorageError {
     /// The node has started before, but has no control log.
     #[error(
         "{CONTROL_LOG} is missing from the data directory, so this node has lost its Raft votes. \
-         Remove it from its cluster and join it again with an empty data directory. If it was the \
-         only member, delete node.generation as well to start with its data"
+         Remove it from its cluster and join it again with an empty data directory. {LAST_RESORT}"
     )]
     Missing,
+    /// Neither the control log nor its copy is usable.
+    #[error("{0}. {LAST_RESORT}")]
+    Damaged(ControlLogError),
     /// The file cannot be opened for writing.
     #[error("cannot use {CONTROL_LOG}")]
     Open(#[source] ControlLogError),
@@ -67,6 +78,14 @@ pub enum StorageError {
     Io(#[from] io::Error),
 }
 
+impl StorageError {
+    /// Whether the control log and its copy are both lost, so that the node has forgotten votes.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Missing | Self::Damaged(_) | Self::Inconsistent(_))
+    }
+}
+
 /// A write that the control driver has asked for.
 #[expect(clippy::large_enum_variant, reason = "nearly every value is the large variant")]
 pub enum StorageJob {
@@ -74,6 +93,8 @@ pub enum StorageJob {
     Write(Ticket, ControlWrite),
     /// Saves a generation number that gossip has raised.
     Generation(u64),
+    /// Checks the log and its copy, rewrites them if necessary, and stores the result.
+    Scrub(Arc<OnceLock<Scrubbed>>),
     /// Marks the directory as fenced, and fails with [`StorageError::Fenced`].
     Fence,
     /// Marks the directory as that of a removed node.
@@ -104,7 +125,7 @@ pub enum FirstStart {
 /// The writer of a running node's control log.
 pub struct ControlStorage<D: Disk> {
     disk: D,
-    log: ControlLog<D>,
+    log: Log<D>,
     /// Records that are not durable yet, and the tickets that wait for them.
     records: Vec<ControlRecord>,
     tickets: Vec<Ticket>,
@@ -121,10 +142,7 @@ impl<D: Disk> ControlStorage<D> {
         if read_small_file(disk, FENCED_FILE)?.is_some() {
             return Err(StorageError::Fenced);
         }
-        let (mut log, recovered) = open_log(disk, node)?;
-        if recovered.created && first == FirstStart::No {
-            return Err(StorageError::Missing);
-        }
+        let (mut log, recovered) = open_log(disk, node, first)?;
         let start = decode(&recovered).map_err(StorageError::Decode)?;
         start.check().map_err(StorageError::Inconsistent)?;
         if recovered.version < CONTROL_LOG_VERSION {
@@ -141,7 +159,7 @@ impl<D: Disk> ControlStorage<D> {
         Ok((storage, start))
     }
 
-    /// Executes `jobs`, after any writes that are left from earlier calls, with one sync.
+    /// Executes `jobs`, after any writes that are left from earlier calls, as one batch.
     ///
     /// # Errors
     /// The node is fenced, or the log can no longer be trusted. The node must stop.
@@ -156,6 +174,9 @@ impl<D: Disk> ControlStorage<D> {
                     self.tickets.push(ticket);
                 }
                 StorageJob::Generation(generation) => self.save_generation(generation),
+                StorageJob::Scrub(result) => {
+                    _ = result.set(self.log.scrub().map_err(StorageError::Write)?);
+                }
                 StorageJob::Fence => return Err(self.fence()),
                 StorageJob::MarkRemoved { stops } => {
                     mark_removed(&self.disk)?;
@@ -184,7 +205,7 @@ impl<D: Disk> ControlStorage<D> {
     }
 
     fn fence(&self) -> StorageError {
-        if let Err(error) = replace_small_file(&self.disk, FENCED_FILE, b"fenced\n") {
+        if let Err(error) = mirror::write(&self.disk, FENCED_FILE, b"fenced\n") {
             tracing::error!("cannot write {FENCED_FILE}: {error}");
         }
         StorageError::Fenced
@@ -203,13 +224,15 @@ impl<D: Disk> ControlStorage<D> {
 /// # Errors
 /// The log is missing, damaged or from a newer release.
 pub fn read<D: Disk>(disk: &D, node: NodeId) -> Result<Start, StorageError> {
-    let recovered = ControlLog::inspect(disk, node).map_err(StorageError::Read)?;
+    let recovered = Mirrored(disk.clone()).inspect(node);
+    let recovered = recovered.map_err(|error| classify(error, StorageError::Read))?;
     decode(&recovered).map_err(StorageError::Decode)
 }
 
 /// Installs the control log of a recovery, and clears the mark of a fenced or removed node.
 pub(super) fn install<D: Disk>(disk: &D, node: NodeId, start: &Start) -> Result<(), StorageError> {
-    replace(open_log(disk, node)?.0, start)?;
+    replace(open_log(disk, node, FirstStart::No)?.0, start)?;
+    mirror::remove_copy(disk, FENCED_FILE)?;
     for marker in [FENCED_FILE, removal::MARKER] {
         if read_small_file(disk, marker)?.is_some() {
             disk.remove(marker)?;
@@ -225,11 +248,35 @@ pub(crate) fn recorded_regions<D: Disk>(disk: &D, node: NodeId) -> Vec<String> {
     members.filter(|member| member.node == node).map(|member| member.location.region).collect()
 }
 
-fn open_log<D: Disk>(disk: &D, node: NodeId) -> Result<(ControlLog<D>, Recovered), StorageError> {
-    ControlLog::open(disk, node, ControlLogOptions::default()).map_err(StorageError::Open)
+/// Restores the log or its copy if necessary, and opens them.
+fn open_log<D: Disk>(
+    disk: &D,
+    node: NodeId,
+    first: FirstStart,
+) -> Result<(Log<D>, Recovered), StorageError> {
+    let disk = Mirrored(disk.clone());
+    if disk.exists()? {
+        let restored = disk.restore(node).map_err(|error| classify(error, StorageError::Open))?;
+        if let Some(name) = restored {
+            tracing::warn!("`{name}` was damaged, missing or outdated; restored it from its copy");
+        }
+    } else if first == FirstStart::No {
+        return Err(StorageError::Missing);
+    }
+    ControlLog::open(&disk, node, ControlLogOptions::default()).map_err(StorageError::Open)
 }
 
-fn replace<D: Disk>(log: ControlLog<D>, start: &Start) -> Result<ControlLog<D>, StorageError> {
+fn classify(error: ControlLogError, other: fn(ControlLogError) -> StorageError) -> StorageError {
+    match &error {
+        ControlLogError::Damaged { .. } => StorageError::Damaged(error),
+        ControlLogError::Io { source } if Errno::from_io_error(source) == Some(Errno::IO) => {
+            StorageError::Damaged(error)
+        }
+        _ => other(error),
+    }
+}
+
+fn replace<D: Disk>(log: Log<D>, start: &Start) -> Result<Log<D>, StorageError> {
     log.replace(records(&ControlWrite::Raft(start.write()))).map_err(StorageError::Rewrite)
 }
 
@@ -334,6 +381,9 @@ mod tests {
     #[test]
     fn a_node_that_has_lost_its_votes_does_not_start() {
         let disk = FaultDisk::new();
-        assert!(ControlStorage::open(&disk, NodeId(7), FirstStart::No).is_err());
+        for _ in 0..2 {
+            let opened = ControlStorage::open(&disk, NodeId(7), FirstStart::No);
+            assert!(opened.is_err_and(|error| error.is_damage()));
+        }
     }
 }

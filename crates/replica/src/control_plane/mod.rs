@@ -12,11 +12,12 @@ mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use trefoil_clock::Epoch;
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Timers};
+use trefoil_log::mirror::Scrubbed;
 
 pub use failovers::{FailoverState, Failovers};
 pub use lease::Lease;
@@ -39,6 +40,8 @@ pub struct ControlPlane {
     pub membership: Membership,
     /// The member table across regions or leaderless nodes.
     pub live: LiveMembers,
+    /// A scrub's request for a check of the control log, which is the place for the result.
+    pub log_check: Mutex<Option<Arc<OnceLock<Scrubbed>>>>,
     managed: AtomicBool,
     interim: AtomicBool,
     /// The most records that an asynchronous leader may be ahead of its best follower. `u64::MAX` means no limit.
@@ -60,6 +63,7 @@ impl Default for ControlPlane {
             failovers: Failovers::default(),
             membership: Membership::default(),
             live: LiveMembers::default(),
+            log_check: Mutex::default(),
             managed: AtomicBool::new(false),
             interim: AtomicBool::new(false),
             max_loss: AtomicU64::new(u64::MAX),

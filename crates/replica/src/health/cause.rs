@@ -220,6 +220,14 @@ causes! {
         Degraded,
         "check the free space on its disk and its server log; it is retried every 5 s"
     ),
+    /// A file is damaged or missing, and the node has not replaced it yet.
+    DamagedFile(
+        "damaged-file",
+        Degraded,
+        "keep it running while it rewrites the file from memory, and check its disk"
+    ),
+    /// Replicas that have applied the same writes hold different data.
+    DataMismatch("data-mismatch", Degraded, "run trefoil repair"),
     /// The link to a Redis source is down.
     SourceDown(
         "source-down",
@@ -238,6 +246,12 @@ causes! {
     SourceTooLarge("source-too-large", Degraded, "raise maxmemory before the cutover"),
     /// The RDB file could not be written.
     RdbFailed("rdb-failed", Degraded, "fix the cause in its server log, and run BGSAVE"),
+    /// The process has almost reached the cgroup's memory limit.
+    MemoryPressure(
+        "memory-pressure",
+        Degraded,
+        "run MEMORY DOCTOR; raise the memory limit, or lower maxmemory"
+    ),
     /// `maxmemory` or the data does not suit the cgroup's memory limit.
     MemoryLimit(
         "memory-limit",
@@ -246,6 +260,12 @@ causes! {
     ),
     /// The cgroup's CPU quota pauses the process enough to endanger its leases.
     CpuThrottled("cpu-throttled", Notice, "raise or remove the CPU limit of its container or service"),
+    /// A check of the scrub has completed no pass for much longer than `scrub-interval`.
+    ScrubOverdue(
+        "scrub-overdue",
+        Notice,
+        "run trefoil scrub to see what it cannot check, or raise scrub-bandwidth"
+    ),
     /// Round trips or syncs are too slow for `failover-timeout`.
     Timers("timers", Notice, "set it with trefoil keyspace alter default failover-timeout=MS"),
 }

@@ -38,6 +38,15 @@ impl Regions {
         keeps.iter().map(hint).collect()
     }
 
+    /// Whether this node keeps hints from `writer` that none of their other replicas has received.
+    pub(crate) fn has_undelivered_hints(&self, keyspace: &Keyspace, writer: RegionId) -> bool {
+        let hints = keyspace.clock().within(keyspace.holdings().unwrap_or_default().keeps);
+        hints.ends().filter(|end| end.origin.region() == writer).any(|end| {
+            let mut others = self.map().homes_of(end.origin.shard()).filter(|it| *it != writer);
+            !others.any(|peer| self.merger().stability.has_received(peer, end))
+        })
+    }
+
     /// The number of shards being imported, and the phase's name.
     #[must_use]
     pub fn import(&self) -> Option<(usize, &'static str)> {

@@ -30,7 +30,7 @@ pub(super) fn seal(body: &str) -> String {
     format!("{body}\ncrc32c {:08x}\n", crc_fast::crc32_iscsi(body.as_bytes()))
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
     match unseal(bytes).ok_or(ManifestError::Damaged)? {
         (1, fields) => parse_fields(fields).ok_or(ManifestError::Damaged),
         (VERSION, text) => {

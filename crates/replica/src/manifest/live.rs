@@ -7,14 +7,14 @@ use trefoil_clock::{NodeId, RegionId, Shards};
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::{LiveMap, Participation, RegionMap};
 use trefoil_config::settings::Settings;
-use trefoil_log::{Disk, read_small_file, replace_small_file};
+use trefoil_log::{Disk, mirror, read_small_file};
 use trefoil_membership::Stored;
 use trefoil_membership::table::{Mode, Refusal, State, Table};
 
 use super::flags::{OMIT_OR_CREATE, contradiction, set, take_policy_flag};
 use super::{Manifest, ManifestError, given};
 
-const FILE: &str = "members";
+pub(crate) const FILE: &str = "members";
 /// The replication factor of a leaderless cluster that is created without `--n`.
 const DEFAULT_N: u8 = 3;
 
@@ -31,7 +31,7 @@ pub fn read_members<D: Disk>(disk: &D) -> Result<Option<Stored>, ManifestError> 
 /// # Errors
 /// The write or the sync failed.
 pub fn write_members<D: Disk>(disk: &D, bytes: &[u8]) -> io::Result<()> {
-    replace_small_file(disk, FILE, bytes)
+    mirror::write(disk, FILE, bytes)
 }
 
 /// The mode in which the settings ask for live membership: `mode` without `regions`.

@@ -18,16 +18,18 @@ use std::sync::Mutex;
 use trefoil_clock::{FeatureLevel, NodeId, ShardId};
 use trefoil_cluster::feature_level::Levels;
 use trefoil_config::settings::Settings;
-use trefoil_log::{Disk, read_small_file, replace_small_file};
+use trefoil_log::{Disk, mirror, read_small_file};
 use trefoil_replication::single_leader::AckPolicy;
 
 use crate::data_dir::{load_former, save_former};
 use crate::sync::lock;
 
 pub use flags::reconcile;
+pub(crate) use format::decode;
+pub(crate) use live::FILE as MEMBERS_FILE;
 pub use live::{founding_n, live_mode, map_of, read_members, write_members};
 
-const FILE: &str = "manifest";
+pub(crate) const FILE: &str = "manifest";
 
 /// The acknowledgement policies. A cluster decides them by consensus.
 pub(crate) const ACK_POLICIES: [&str; 4] = ["acks", "ack-level", "on-lost-acks", "degrade-after"];
@@ -47,7 +49,7 @@ pub struct Manifest {
     /// The node created its cluster or region rather than joining one.
     is_founder: bool,
     /// The node has been a member of a cluster, so flags cannot change its policies.
-    is_member: bool,
+    pub(crate) is_member: bool,
     /// The feature levels. Releases below the required one must not open the directory.
     pub levels: Levels,
     /// The topology, and every policy that was set.
@@ -110,11 +112,11 @@ impl Manifest {
     /// # Errors
     /// The file is unreadable, damaged or from a newer release.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<Manifest>, ManifestError> {
-        read_small_file(disk, FILE)?.map(|bytes| format::decode(&bytes)).transpose()
+        read_small_file(disk, FILE)?.map(|bytes| decode(&bytes)).transpose()
     }
 
     fn write<D: Disk>(&self, disk: &D) -> io::Result<()> {
-        replace_small_file(disk, FILE, format::encode(self).as_bytes())
+        mirror::write(disk, FILE, format::encode(self).as_bytes())
     }
 
     /// The stored value of a parameter, or its default.

@@ -23,6 +23,7 @@ use crate::data_dir::load_generation;
 use crate::health::{Cause, Problem};
 use crate::manifest::{Manifest, founding_n, live_mode, read_members, write_members};
 use crate::naming::own_name;
+use crate::rejoin::Succession;
 use crate::removal::mark_removed;
 
 const ASK_INTERVAL_MS: u64 = 150;
@@ -90,6 +91,8 @@ pub struct Admission<D> {
     rejoins: bool,
     /// Its configured name.
     name: Option<NodeName>,
+    /// The damaged node that it replaces.
+    predecessor: Option<NodeId>,
     generation: u64,
     /// The table from the `members` file.
     stored: Option<Stored>,
@@ -140,7 +143,9 @@ impl<D: Disk> Admission<D> {
         // A node that has restored a backup has its table already. Any other must not found without it.
         let can_found = founding.is_some() && !settings.backup.restores();
         let rank = if can_found { Rank::Empty } else { Rank::Witness };
+        let succession = Succession::read(&disk).map_err(MembershipError::Read)?;
         Ok(Admission {
+            predecessor: succession.map(|it| it.predecessor().node),
             discovery: Discovery::new(settings, &seeds, node, rank, now_ms),
             generation: next_generation(starts, options.wall_ms),
             disk,
@@ -269,7 +274,10 @@ impl<D: Disk> Admission<D> {
         }
         if self.ask_at_ms <= now_ms {
             self.ask_at_ms = now_ms + ASK_INTERVAL_MS;
-            let join = Some(Message::Join(self.request.clone()));
+            let join = Some(match self.predecessor {
+                Some(former) => Message::JoinReplacing(self.request.clone(), former),
+                None => Message::Join(self.request.clone()),
+            });
             let messages =
                 [self.limit.map(Message::Limit), self.name.clone().map(Message::Name), join];
             for body in messages.iter().flatten().map(Message::encode) {

@@ -13,6 +13,7 @@ use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, S
 use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{Credentials, Fence, Message, Peer, RecordBatch, Subscribe, encode};
 
+use super::comparison::Comparer;
 use super::compression::decompress;
 use super::merge::Delivery;
 use crate::data_dir::SHARD;
@@ -44,8 +45,6 @@ pub trait ReceiverHost {
     /// Runs `work`, and then has the queued records written and the results sent to other nodes.
     /// Quorum writes wait for this, so the server does it on the calling thread if it can.
     fn write_after(&mut self, work: impl FnOnce());
-    /// Called before periodic work that may drop CRDT metadata.
-    fn before_tick(&mut self) {}
 }
 
 /// The reason why a connection is closed.
@@ -81,6 +80,7 @@ pub(super) struct InboundStream {
     members: (usize, usize),
     sender_level: FeatureLevel,
     pending: Option<Pending>,
+    comparer: Comparer,
     idle: IdleTimer,
     opened_us: u64,
     ticked_us: u64,
@@ -110,12 +110,12 @@ impl<H: ReceiverHost> Receiving<H> {
 
     pub(super) fn disconnect(&mut self, now: Now) {
         self.link.close();
+        self.link.has_work = false;
         self.regions().on_disconnect(&self.replica, self.peer);
         self.regions().tick(&self.replica, now.wall_ms);
     }
 
     fn tick(&mut self, now: Now) {
-        self.host.before_tick();
         self.regions().tick(&self.replica, now.wall_ms);
     }
 
@@ -172,6 +172,7 @@ impl InboundStream {
             members,
             sender_level: FeatureLevel(sender.versions.min),
             pending: None,
+            comparer: Comparer::new(rx.peer, FeatureLevel(sender.version)),
             idle: IdleTimer::default(),
             opened_us: now.uptime_us,
             ticked_us: now.uptime_us,
@@ -209,6 +210,11 @@ impl InboundStream {
             Some((_, Message::Refuse(refuse))) => {
                 Err(LinkError::Refused(refuse.text.into()).into())
             }
+            Some((_, Message::Inspect { payload })) => {
+                self.comparer.on_answer(payload);
+                self.compare(rx, now);
+                Ok(now.uptime_us)
+            }
             Some(_) => Err(LinkError::UnexpectedMessage.into()),
             None => {
                 check_open(&rx.link)?;
@@ -217,9 +223,19 @@ impl InboundStream {
                     self.on_tick(rx, now)?;
                 }
                 rx.link.is_starved = true;
-                Ok(now.uptime_us + IDLE_TICK_US)
+                Ok(self.compare(rx, now).min(now.uptime_us + IDLE_TICK_US))
             }
         }
+    }
+
+    /// Advances the continuous comparison, and returns its next deadline.
+    fn compare<H: ReceiverHost>(&mut self, rx: &mut Receiving<H>, now: Now) -> u64 {
+        if let Some(query) = self.comparer.step(&rx.replica, rx.regions(), now.uptime_us / 1_000) {
+            rx.send(&Message::Inspect { payload: &query });
+        }
+        let deadline_us = self.comparer.deadline_ms().map_or(u64::MAX, |at_ms| at_ms * 1_000);
+        rx.link.has_work = deadline_us < now.uptime_us + TICK_US;
+        deadline_us.max(now.uptime_us)
     }
 
     /// Notes a message's arrival, and returns its records.
@@ -324,6 +340,7 @@ impl InboundStream {
 
     fn on_tick<H: ReceiverHost>(&mut self, rx: &mut Receiving<H>, now: Now) -> Result<(), End> {
         rx.tick(now);
+        self.comparer.on_tick(&rx.replica, rx.regions(), now.uptime_us / 1_000);
         // This advances a running REPLICATION VERIFY.
         if let Some(stripes) =
             rx.regions().compare(&rx.replica, rx.peer, now.wall_ms).map_err(LinkError::from)?

@@ -6,6 +6,7 @@
 //! calls `tick` in between. The [`ReceiverSet`] decides which receivers exist.
 
 mod admission;
+mod comparison;
 mod compression;
 mod inbound;
 mod merge;
@@ -22,6 +23,7 @@ mod verify;
 mod wal_receiver;
 
 pub use admission::refusal;
+pub(crate) use comparison::Inspection;
 pub use inbound::ReceiverHost;
 pub use merge::Delivery;
 pub(crate) use outbound::{OutboundLink, SendContext};

@@ -8,13 +8,13 @@ use trefoil_replication::multi_leader::Refusal;
 use trefoil_wire::peer::{RecordBatch, Subscribe};
 
 use super::compression::compress;
-use super::{LogBounds, SendError, WalSender};
+use super::{Inspection, LogBounds, SendError, WalSender};
 use crate::regions::Regions;
 use crate::replica::Replica;
 use crate::sync::lock;
 
 /// The log is not read for a link whose socket buffer holds this many bytes.
-const BACKLOG_MAX: usize = 4 << 20;
+const BACKLOG_MAX: usize = 2 << 20;
 
 /// The inputs and buffers that all links share in one round.
 pub(crate) struct SendContext<'c> {
@@ -35,6 +35,8 @@ pub(crate) struct SendContext<'c> {
 pub(crate) struct OutboundLink<D: Disk> {
     pub(crate) peer: RegionId,
     pub(crate) sender: WalSender<D>,
+    /// The peer's open query about the local data.
+    pub(crate) inspection: Option<Inspection>,
     core: Outbound,
 }
 
@@ -49,7 +51,12 @@ impl<D: Disk> OutboundLink<D> {
         check_topology(regions.map(), listen)?;
         let sender = WalSender::new(replica, disk, listen)?;
         regions.redial.wake(listen.region);
-        Ok(OutboundLink { peer: listen.region, sender, core: Outbound::new(now_ms) })
+        Ok(OutboundLink {
+            peer: listen.region,
+            sender,
+            inspection: None,
+            core: Outbound::new(now_ms),
+        })
     }
 
     /// Returns the next message, if one is due. `backlog` is the socket's unsent bytes, and `level`
@@ -60,7 +67,7 @@ impl<D: Disk> OutboundLink<D> {
         backlog: usize,
         level: FeatureLevel,
     ) -> Result<Option<RecordBatch<'c>>, SendError> {
-        let OutboundLink { peer, sender, core } = self;
+        let OutboundLink { peer, sender, core, .. } = self;
         if backlog >= BACKLOG_MAX {
             sender.on_backpressure();
             core.on_backpressure();
@@ -108,7 +115,9 @@ impl<D: Disk> OutboundLink<D> {
     }
 
     pub(crate) fn deadline(&self) -> Option<u64> {
-        self.sender.has_more().then(|| self.core.throttle_end_ms()).or(self.core.deadline())
+        let read = self.sender.has_more().then(|| self.core.throttle_end_ms());
+        let inspection = self.inspection.as_ref().map(Inspection::deadline_ms);
+        read.or(self.core.deadline()).into_iter().chain(inspection).min()
     }
 }
 

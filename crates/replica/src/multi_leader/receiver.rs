@@ -10,7 +10,7 @@ use trefoil_wire::peer::RecordBatch;
 
 use super::Delivery;
 use crate::outbox::Kind;
-use crate::regions::{Counts, Regions};
+use crate::regions::{Counts, Merger, Regions};
 use crate::replica::Replica;
 use crate::sync::lock;
 
@@ -169,13 +169,27 @@ impl Regions {
         replica: &Replica,
         run: impl FnOnce() -> T,
     ) -> Option<T> {
-        let mut merger = self.merger();
-        if merger.reserved_by.is_some() {
+        self.merger().with_shared_gate(replica, run)
+    }
+
+    /// The same, but also returns `None` while another thread merges.
+    pub(super) fn try_with_shared_gate<T>(
+        &self,
+        replica: &Replica,
+        run: impl FnOnce() -> T,
+    ) -> Option<T> {
+        self.try_merger()?.with_shared_gate(replica, run)
+    }
+}
+
+impl Merger {
+    fn with_shared_gate<T>(&mut self, replica: &Replica, run: impl FnOnce() -> T) -> Option<T> {
+        if self.reserved_by.is_some() {
             return None;
         }
-        merger.gate.begin(&replica.exclusive);
-        let done = merger.gate.is_inside().then(run);
-        replica.wake(merger.gate.end(&replica.exclusive));
+        self.gate.begin(&replica.exclusive);
+        let done = self.gate.is_inside().then(run);
+        replica.wake(self.gate.end(&replica.exclusive));
         done
     }
 }

@@ -32,6 +32,7 @@ impl ReceiverSet {
             // Receivers run the timers, but a sole member has none.
             if map.others().next().is_none() {
                 regions.tick(replica, now.wall_ms);
+                regions.tick_passes(replica, now);
             }
         }
         map.others().filter(|peer| self.started.insert(*peer)).collect()

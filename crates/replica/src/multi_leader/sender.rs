@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::sync::lock;
 
 /// Bytes of log read per step.
-const READ_MAX: u64 = 1 << 20;
+const READ_MAX: u64 = 256 << 10;
 /// Bytes of state sampled per step.
 const BATCH_LEN: usize = 32 << 10;
 /// A shorter run of remote records is cheaper to read than to seek past.
@@ -168,6 +168,9 @@ impl<D: Disk> WalSender<D> {
     ) -> Result<(), SendError> {
         let Some(state) = &mut self.state else {
             let read = self.read(replica, bounds, out);
+            if let Err(SendError::Read(error)) = &read {
+                replica.on_log_error(error);
+            }
             let is_gone = matches!(read, Err(SendError::Read(TailError::Gone { .. })));
             if is_gone && self.filter.abandon_hints() {
                 (self.reader, self.began) = (reader(replica, &self.disk), None);

@@ -35,6 +35,7 @@ pub struct WalReceiver<H> {
     /// Recently logged errors, and the uptime at which each was logged.
     logged: Vec<(LinkError, u64)>,
     deadline_us: u64,
+    tick_passes_at_us: u64,
 }
 
 enum State {
@@ -64,6 +65,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
             address: Address::default(),
             logged: Vec::new(),
             deadline_us: 0,
+            tick_passes_at_us: 0,
         }
     }
 
@@ -177,6 +179,10 @@ impl<H: ReceiverHost> WalReceiver<H> {
 
 impl<H: ReceiverHost> LinkDriver for WalReceiver<H> {
     fn step(&mut self, now: Now) {
+        if now.uptime_us >= self.tick_passes_at_us {
+            self.tick_passes_at_us = now.uptime_us + IDLE_TICK_US;
+            self.receiving.regions().tick_passes(&self.receiving.replica, now);
+        }
         self.deadline_us = self.advance(now).unwrap_or_else(|end| {
             self.receiving.disconnect(now);
             self.state = match end {

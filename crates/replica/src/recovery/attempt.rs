@@ -3,8 +3,8 @@
 
 use trefoil_clock::{EpochEntry, Hlc, Lsn};
 use trefoil_log::{
-    Disk, Frame, FrameBody, FrameSeq, Note, Positions, RecoverError, Recovered, Runs, ScanError,
-    SegmentNo, SnapshotError, Voids, list_snapshots, newest_valid, recover_up_to,
+    Disk, Frame, FrameBody, FrameSeq, Note, Positions, Reach, RecoverError, Recovered, Required,
+    Runs, ScanError, SegmentNo, SnapshotError, Voids, list_snapshots, newest_valid, recover_up_to,
     remove_unfinished, seeded_until,
 };
 use trefoil_store::Keyspace;
@@ -12,7 +12,7 @@ use trefoil_store::apply::apply;
 use trefoil_store::record::Stamp;
 use trefoil_store::txn::Writer as StoreWriter;
 
-use super::{Rejected, StartError, StartOptions, pieces};
+use super::{Rejected, StartError, StartOptions, loss, pieces};
 use crate::data_dir::{SHARD, stream};
 
 /// The loaded snapshot's metadata. The default means that there was none.
@@ -53,7 +53,7 @@ impl<'a, D: Disk> Attempts<'a, D> {
     }
 
     /// Makes attempts until one succeeds or none can.
-    pub(super) fn run(mut self) -> Result<Loaded, StartError> {
+    pub(super) fn run(mut self, end: Reach) -> Result<Loaded, StartError> {
         remove_unfinished(self.disk)?;
         loop {
             let snapshot = self.load_snapshot()?;
@@ -64,7 +64,7 @@ impl<'a, D: Disk> Attempts<'a, D> {
                 None => self.newest_end()?,
             };
             let mut replay = Replay::new(&self, snapshot.start_lsn);
-            match replay.run(self.disk, floor) {
+            match replay.run(self.disk, floor, end) {
                 Ok(Replayed::Whole(log)) => return Ok((snapshot, *log, self.rejected)),
                 Ok(Replayed::Void(voids)) => self.voids = voids,
                 Err(error) => self.pass_over(snapshot, error)?,
@@ -93,14 +93,18 @@ impl<'a, D: Disk> Attempts<'a, D> {
             log if self.rejected.is_empty() => return Err(log.into()),
             log => {
                 let rejected = std::mem::take(&mut self.rejected);
-                return Err(StartError::NoSnapshot { log: Box::new(log), rejected });
+                return Err(StartError::NoSnapshot { log: Box::new(log.into()), rejected });
             }
         };
         if !list_snapshots(self.disk)?.iter().any(|other| other.end_lsn <= found) {
             return Err(StartError::Hole(found.next(), end));
         }
         let reason = format!("it ends at record {end}, the log at {found}");
-        self.rejected.push(Rejected { name: snapshot.name.unwrap_or_default(), reason });
+        self.rejected.push(Rejected {
+            name: snapshot.name.unwrap_or_default(),
+            reason,
+            is_damaged: true,
+        });
         self.up_to = found;
         Ok(())
     }
@@ -141,7 +145,7 @@ impl<'a, D: Disk> Attempts<'a, D> {
     }
 
     fn reject(&mut self, name: String, error: &SnapshotError) {
-        let one = Rejected { name, reason: error.to_string() };
+        let one = Rejected { name, reason: error.to_string(), is_damaged: loss::is_damaged(error) };
         if !self.rejected.contains(&one) {
             self.rejected.push(one);
         }
@@ -197,11 +201,12 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Replays the log, which must reach `floor`.
-    fn run<D: Disk>(&mut self, disk: &D, floor: Lsn) -> Result<Replayed, RecoverError> {
+    /// Replays the log, which must reach `floor` and `end`.
+    fn run<D: Disk>(&mut self, disk: &D, floor: Lsn, end: Reach) -> Result<Replayed, RecoverError> {
         let at = |lsn| Positions::from_iter([(stream(), lsn)]);
         let (from, identity) = (at(self.from), self.options.identity);
-        let log = recover_up_to(disk, identity, &from, &at(floor), |frame| {
+        let required = Required { floor: at(floor), end: Some((stream(), end)) };
+        let log = recover_up_to(disk, identity, &from, &required, |frame| {
             match &frame.body {
                 FrameBody::Runs(runs) => self.apply(frame, runs),
                 FrameBody::Note(Note::Truncate { shard, lsn }) if *shard == SHARD => {
@@ -240,6 +245,8 @@ impl<'a> Replay<'a> {
                 if record.lsn > self.from && record.lsn <= end {
                     let stamp = Stamp { lsn: record.lsn, hlc: record.hlc };
                     apply(self.keyspace, &mut self.writer, stamp, record.effects)?;
+                    // No worker frees deleted values yet.
+                    self.keyspace.free_lazily(usize::MAX);
                     self.applied = record.lsn;
                 }
                 Ok(())

@@ -1,7 +1,9 @@
 //! Recovery with damaged snapshots: lost data must never be mistaken for an empty node.
 
 mod branches;
+mod losses;
 mod older_log;
+mod repairs;
 
 use std::sync::Arc;
 
@@ -37,7 +39,11 @@ struct Life {
 
 impl Life {
     fn begin(disk: &FaultDisk) -> Result<Life, StartError> {
-        let Started { keyspace, writer, report } = start(disk.clone(), options())?;
+        Life::begin_with(disk, options())
+    }
+
+    fn begin_with(disk: &FaultDisk, with: StartOptions) -> Result<Life, StartError> {
+        let Started { keyspace, writer, report } = start(disk.clone(), with)?;
         let queue = Arc::new(LogQueue::new(Fsync::No, writer.appended(stream())));
         let (log, host) = (Arc::clone(&queue), Box::new(crate::host::NoHost));
         let replica = Arc::new(Replica::new(

@@ -6,6 +6,7 @@
 
 mod conflict_handler;
 mod merger;
+pub(crate) mod passes;
 mod pressure;
 mod redial;
 mod unowned_keys;
@@ -59,6 +60,7 @@ pub struct Regions {
     pub(crate) expiry_gate: Mutex<ExpiryGate>,
     pub(crate) clock_skew: Mutex<ClockSkew>,
     pub(crate) verify: Mutex<Option<Verify>>,
+    pub(crate) passes: Mutex<passes::Passes>,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
     /// Until this record is on disk, peers receive only synced records.
@@ -103,6 +105,7 @@ impl Regions {
             expiry_gate: Mutex::default(),
             clock_skew: Mutex::default(),
             verify: Mutex::default(),
+            passes: Mutex::default(),
             rejected_by: AtomicU64::new(0),
             sync_barrier: AtomicU64::new(0),
         }
@@ -140,6 +143,10 @@ impl Regions {
 
     pub(crate) fn merger(&self) -> MutexGuard<'_, Merger> {
         lock(&self.merger)
+    }
+
+    pub(crate) fn try_merger(&self) -> Option<MutexGuard<'_, Merger>> {
+        self.merger.try_lock().ok()
     }
 
     /// Locks the quorum core. Data commands use [`Regions::quorum`] instead.

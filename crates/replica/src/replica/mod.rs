@@ -7,6 +7,7 @@ mod client_ports;
 mod clock;
 mod commit;
 mod control_plane;
+mod damage;
 mod feature_level;
 mod pause;
 mod reconfigure;
@@ -30,13 +31,16 @@ use crate::clock::NodeClock;
 use crate::completions::Lookups;
 use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, GateHandle, Wake};
+use crate::follower_comparison::FollowerComparison;
 use crate::health::Vitals;
 use crate::host::Host;
 use crate::manifest::ManifestFile;
 use crate::outbox::{Kind, Outbox, Posted};
 use crate::redis_links::RedisLinks;
 use crate::regions::Regions;
+use crate::rejoin_state::RejoinState;
 use crate::replication::{Replication, Role};
+use crate::scrub_status::ScrubStatus;
 use crate::sessions::Sessions;
 use crate::snapshot_status::SnapshotStatus;
 use crate::wal::LogQueue;
@@ -75,6 +79,12 @@ pub struct Replica {
     pub redis: RedisLinks,
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
+    /// The checks of files and replicas.
+    pub scrub: ScrubStatus,
+    /// The state that lets this node rejoin if its files get damaged.
+    pub rejoin: RejoinState,
+    /// Requests to compare or resync followers.
+    pub follower_comparison: FollowerComparison,
     /// The decoded slots of the changes feed.
     change_slots: SlotCache,
     /// A record after which this shard has held no slots, if it holds none now.
@@ -144,8 +154,9 @@ impl Replica {
             feature_level: FeatureLevels::new(identity.node),
             sharding: Sharding::default(),
             sessions: Sessions::default(),
-            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot migration, the changes feed and snapshots.
-            exclusive: ExclusiveGate::new(workers + 7),
+            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot migration, the changes feed,
+            // defragmentation and snapshots.
+            exclusive: ExclusiveGate::new(workers + 8),
             changes_seat: Mutex::new(GateHandle::new(workers + 5)),
             change_slots: SlotCache::default(),
             drained_at: Mutex::default(),
@@ -153,6 +164,9 @@ impl Replica {
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),
             backup: BackupState::default(),
+            scrub: ScrubStatus::default(),
+            follower_comparison: FollowerComparison::default(),
+            rejoin: RejoinState::default(),
             lookups: Lookups::default(),
             vitals: Vitals::new(workers),
             timing: Timing::default(),
@@ -204,6 +218,12 @@ impl Replica {
         let replica = Replica::new(keyspace, log, history, 2, settings, Box::new(host));
         replica.lead_alone();
         Arc::new(replica)
+    }
+
+    /// The defragmentation thread's slot in the exclusive gate.
+    #[must_use]
+    pub fn defrag_seat(&self) -> usize {
+        self.workers + 6
     }
 
     /// Wakes the threads that wait at the exclusive gate.

@@ -10,6 +10,7 @@ mod order;
 pub mod testing;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -130,6 +131,7 @@ struct State {
     identity: Identity,
     epochs: EpochTable,
     members: Vec<NodeId>,
+    lossless_recovery: Option<Range<Epoch>>,
     followers: Arc<[FollowerRow]>,
     details: BTreeMap<NodeId, FollowerDetails>,
     leader: Option<LeaderLink>,
@@ -172,6 +174,7 @@ impl Replication {
                 identity,
                 epochs,
                 members: Vec::new(),
+                lossless_recovery: None,
                 followers: Arc::new([]),
                 details: BTreeMap::new(),
                 leader: None,
@@ -418,6 +421,16 @@ impl Replication {
     pub fn set_members(&self, members: Vec<NodeId>) {
         self.state().members = members;
         self.on_change();
+    }
+
+    /// The epochs whose acknowledged writes this REPLICAOF leader has recovered from its followers.
+    /// The range ends with the epoch that it then started.
+    pub(crate) fn lossless_recovery(&self) -> Option<Range<Epoch>> {
+        self.state().lossless_recovery.clone()
+    }
+
+    pub(crate) fn set_lossless_recovery(&self, epochs: Option<Range<Epoch>>) {
+        self.state().lossless_recovery = epochs;
     }
 
     /// The followers' last reported state.

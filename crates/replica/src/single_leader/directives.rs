@@ -16,6 +16,7 @@ use crate::Held;
 use crate::control_plane::{Electable, Resigned, ShardStatus};
 use crate::data_dir::{LeaderAddress, PortKind, SavedMembers};
 use crate::replication::{PeerCommand, Role};
+use crate::wal::LogHealth;
 
 /// How many milliseconds a handover's write pause outlasts its deadline. The role change normally ends it sooner.
 const PAUSE_MARGIN_MS: u64 = 1_000;
@@ -34,6 +35,8 @@ pub(super) struct ControlState {
     pub(super) asked: Proposals<SavedMembers>,
     /// The resignation to report once this node has stopped acknowledging.
     parting: Option<Resigned>,
+    /// The log had no room for an epoch, and still refuses writes.
+    pub(super) lacks_room: bool,
 }
 
 /// A handover in progress.
@@ -192,11 +195,13 @@ impl<D: Disk> Peers<D> {
             }
         };
         let is_logged = logged >= taken_in.lsn;
+        // The report still counts in an election, but electing this node again would only use up epochs.
+        self.agreed.lacks_room &= self.replica.log.health() != LogHealth::Writing;
         let standing = ShardStatus {
             led: matches!(self.part, Part::Leading(_)).then(|| replication.epoch()),
             fenced: self.agreed.fenced.filter(|_| is_logged),
             end: if is_logged { taken_in } else { Position::default() },
-            whole: logged >= self.options.ready_after,
+            whole: logged >= self.options.ready_after && !self.agreed.lacks_room,
             intact: self.is_intact(),
         };
         if self.replica.control_plane.proposals.stand(standing) {

@@ -202,7 +202,9 @@ impl<D: Disk> Peers<D> {
         more: &mut Vec<FollowerAction>,
     ) {
         match action {
-            FollowerAction::Send { message } => self.put_as_follower(&self.with_slot_name(message)),
+            FollowerAction::Send { message } => {
+                self.put_as_follower(&self.complete_follow(message));
+            }
             FollowerAction::Append { .. } => {
                 if let Some(Message::Append(append)) = current {
                     self.take_in(append);
@@ -351,10 +353,12 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// The core does not know the slot name, which is only a label.
-    fn with_slot_name<'m>(&self, mut message: Message<'m>) -> Message<'m> {
+    /// Adds the fields that the core does not know.
+    fn complete_follow<'m>(&self, mut message: Message<'m>) -> Message<'m> {
         if let Message::Follow(follow) = &mut message {
             follow.slot_name = self.replica.settings.postgres.slot_name();
+            let level = trefoil_clock::FeatureLevel::V0_4;
+            follow.in_doubt = !self.is_intact() && self.replica.feature_level.allows(level);
         }
         message
     }

@@ -11,7 +11,7 @@ use trefoil_log::Disk;
 use trefoil_replication::single_leader::AckLevel;
 
 use super::{Part, Peers};
-use crate::data_dir::{Boot, load_boot, save_boot};
+use crate::data_dir::{Boot, LOG_SHORTENED, load_boot, save_boot};
 use crate::regions::Regions;
 use crate::replica::Replica;
 
@@ -21,6 +21,8 @@ pub(super) struct LogIntegrity {
     is_intact: bool,
     /// The log was intact before the truncation in progress.
     was_intact: bool,
+    /// It had no record then.
+    was_empty: bool,
     /// The previous process had not caught up with the other members.
     was_catching_up: bool,
     /// The `synced` and `catches_up` flags in the marker file, if this process has written it.
@@ -41,7 +43,14 @@ impl LogIntegrity {
         if !is_intact {
             keep(disk, &Boot::Doubtful);
         }
-        LogIntegrity { boot, is_intact, was_intact: false, was_catching_up, kept: None }
+        LogIntegrity {
+            boot,
+            is_intact,
+            was_intact: false,
+            was_empty: false,
+            was_catching_up,
+            kept: None,
+        }
     }
 
     /// Passes the findings of the start on to the quorums between members.
@@ -87,6 +96,7 @@ impl<D: Disk> Peers<D> {
     /// Starts a truncation. One that reloads the data may have to empty the log.
     pub(super) fn before_truncation(&mut self, reloads: bool) {
         self.intact.was_intact = self.intact.is_intact;
+        self.intact.was_empty = self.replica.log.appended() == Lsn::ZERO;
         if !reloads {
             return;
         }
@@ -99,6 +109,13 @@ impl<D: Disk> Peers<D> {
     pub(super) fn after_truncation(&mut self, to: Lsn) {
         let has_prefix = to > Lsn::ZERO && self.replica.log.appended() >= to;
         self.intact.is_intact |= self.intact.was_intact && has_prefix;
+    }
+
+    /// Ends the adoption of a cluster's id. A new member had nothing to forget, so it counts in
+    /// elections as soon as it is electable.
+    pub(super) fn after_adoption(&mut self) {
+        let was_empty = std::mem::take(&mut self.intact.was_empty);
+        self.intact.is_intact |= self.intact.was_intact && was_empty && self.is_managed();
     }
 
     /// Called before this node logs an epoch of its own. If another node has led the region since
@@ -127,6 +144,10 @@ impl<D: Disk> Peers<D> {
             Part::Following(following) => following.core.has_all_committed(),
             Part::Idle | Part::Recovering(_) => false,
         };
+        if again && !self.intact.is_intact {
+            // If this fails, the next recovery is only stricter than it needs to be.
+            _ = self.disk.remove(LOG_SHORTENED);
+        }
         self.intact.is_intact |= again;
         // At level `received`, followers acknowledge records before syncing them.
         let received = self.policy().level == AckLevel::Received;

@@ -14,7 +14,7 @@ use trefoil_replication::single_leader::{
 };
 use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, RefuseReason};
 
-use super::link::Inbound;
+use super::link::{Inbound, release_if_large};
 use super::snapshots::HeldSnapshot;
 use super::{Part, Peers};
 use crate::data_dir::{SavedMembers, save_members, stream};
@@ -35,6 +35,8 @@ pub(super) struct Leading<D: Disk> {
     pub(super) snapshot: Option<HeldSnapshot<D>>,
     /// The earliest acceptable start of the snapshot that the core is waiting for.
     pub(super) wanted: Option<Lsn>,
+    /// The file that each follower was last sent in full.
+    pub(super) sent_snapshots: BTreeMap<NodeId, String>,
     /// The release position last published.
     released: Lsn,
     /// Probes that wait for the lease: the newest of each link.
@@ -50,6 +52,7 @@ impl<D: Disk> Leading<D> {
             readers: BTreeMap::new(),
             snapshot: None,
             wanted: None,
+            sent_snapshots: BTreeMap::new(),
             unanswered: BTreeMap::new(),
             runs: Vec::new(),
         }
@@ -183,6 +186,7 @@ impl<D: Disk> Peers<D> {
             LeaderAction::Send { link, message } => {
                 if matches!(message, Message::Offer(_)) {
                     self.replica.replication.full_syncs.fetch_add(1, Relaxed);
+                    self.on_snapshot_offered(link, more);
                 }
                 self.put_as_leader(link, &message);
             }
@@ -288,6 +292,7 @@ impl<D: Disk> Peers<D> {
         };
         if let Err(error) = read() {
             readers.remove(&link);
+            self.replica.on_log_error(&error);
             if !matches!(error, TailError::Gone { .. }) {
                 tracing::error!("cannot read the write-ahead log for a follower: {error}");
             }
@@ -304,6 +309,7 @@ impl<D: Disk> Peers<D> {
             out.put_large(&core.fence(), &Message::Append(append));
         }
         core.on_streamed(now_ms, link, last, runs.len() as u64, more);
+        release_if_large(runs);
     }
 
     /// Whether followers must sync each Append immediately.

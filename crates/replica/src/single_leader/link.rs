@@ -81,8 +81,15 @@ pub struct Outbound {
     closing: bool,
 }
 
-/// An emptied buffer is shrunk to this capacity.
+/// The largest buffer that is kept for reuse.
 const KEPT_MAX: usize = 8 << 20;
+
+/// Frees a buffer that a large record has grown, once its contents are no longer needed.
+pub(super) fn release_if_large(buffer: &mut Vec<u8>) {
+    if buffer.capacity() > KEPT_MAX {
+        *buffer = Vec::new();
+    }
+}
 
 impl Outbound {
     /// The bytes waiting to be sent.
@@ -101,7 +108,7 @@ impl Outbound {
         if self.sent == self.bytes.len() {
             self.sent = 0;
             self.bytes.clear();
-            self.bytes.shrink_to(KEPT_MAX);
+            release_if_large(&mut self.bytes);
         }
     }
 

@@ -67,12 +67,16 @@ impl<D: Disk> Pass<D> {
         // This node may have truncated its log as a follower, after it logged the commands.
         let written =
             written.branch_after(&replica.log.changes_hold.layout().voids, stream(), after);
+        let failed = |error| {
+            replica.on_log_error(&error);
+            error.to_string()
+        };
         let reader = match &mut self.reader {
             Some((reader, cut_by)) if *cut_by == written.floor.cut_by => reader,
             _ => {
                 let mut reader =
                     TailReader::new(disk.clone(), replica.replication.identity(), stream());
-                reader.seek(&written, after).map_err(|error| error.to_string())?;
+                reader.seek(&written, after).map_err(failed)?;
                 &mut self.reader.insert((reader, written.floor.cut_by)).0
             }
         };
@@ -85,7 +89,7 @@ impl<D: Disk> Pass<D> {
             })
             .is_some();
         });
-        read.map_err(|error| error.to_string())?;
+        read.map_err(failed)?;
         if is_intact { Ok(reader.after() >= self.end) } else { Err("a record is malformed".into()) }
     }
 

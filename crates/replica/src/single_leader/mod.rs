@@ -6,6 +6,7 @@
 //! Invariants: only the current role's state machine runs; messages wait during a transition; the
 //! role changes only while no command is running.
 
+mod comparison;
 mod directives;
 mod feature_level;
 mod following;
@@ -125,6 +126,7 @@ pub struct Peers<D: Disk> {
     pacing: pacing::Pacing,
     sources: sources::Sources,
     lookups: Option<Pass<D>>,
+    comparison: comparison::Comparison,
 }
 
 /// The state machine of the node's current role.
@@ -132,7 +134,7 @@ enum Part<D: Disk> {
     /// None: the node is in a transition, deposed or waiting for a directive.
     Idle,
     Leading(Box<Leading<D>>),
-    Recovering(RecoveryDriver),
+    Recovering(Box<RecoveryDriver>),
     Following(Box<Following<D>>),
 }
 
@@ -188,6 +190,7 @@ impl<D: Disk> Peers<D> {
             pacing: pacing::Pacing::default(),
             sources: sources::Sources::default(),
             lookups: None,
+            comparison: comparison::Comparison::default(),
         };
         // No client has seen any of the data yet.
         peers.replica.replication.set_ready(false);
@@ -201,6 +204,7 @@ impl<D: Disk> Peers<D> {
                 peers.remember_last_leader();
                 peers.begin_as_follower(leader, adopts);
             }
+            SavedRole::Leader if peers.awaits_promotion() => peers.await_promotion(),
             SavedRole::Leader if peers.members.nodes.is_empty() || continues_epoch => {
                 let known = peers.members.nodes.is_empty();
                 peers.resume_leading(if known { peers.log_end() } else { Lsn::ZERO });
@@ -224,6 +228,7 @@ impl<D: Disk> Peers<D> {
         self.read_links();
         self.tell_progress_when_due();
         self.ship_log();
+        self.answer_inspections();
         Pass::step(&mut self.lookups, &self.replica, &self.disk);
         self.on_timeouts();
         self.advance_handover();
@@ -234,6 +239,7 @@ impl<D: Disk> Peers<D> {
         self.update_log_integrity();
         self.keep_max_loss();
         self.stand();
+        self.compare_followers();
         self.report();
         self.wake_waiting();
     }
@@ -269,6 +275,7 @@ impl<D: Disk> Peers<D> {
         [core, change, greeting, paced, self.shipping_deadline(), Some(self.report_at_ms)]
             .into_iter()
             .flatten()
+            .chain(self.comparison.due_ms)
             .min()
     }
 
@@ -544,11 +551,11 @@ impl<D: Disk> Peers<D> {
         if let (Part::Leading(_), Message::Subscribe(listen)) = (&self.part, message) {
             return self.on_subscribe(link, listen);
         }
-        if let Message::Compare { stripes } = message {
-            return self.on_compare(link, stripes);
-        }
-        if let Message::Relay { regions } = message {
-            return self.on_relay(link, *regions);
+        match message {
+            Message::Compare { stripes } => return self.on_compare(link, stripes),
+            Message::Inspect { payload } => return self.on_inspect(link, payload),
+            Message::Relay { regions } => return self.on_relay(link, *regions),
+            _ => {}
         }
         if let Some(peer) = self.subscribers.unannounced.remove(&link)
             && matches!(self.part, Part::Leading(_))
@@ -564,6 +571,7 @@ impl<D: Disk> Peers<D> {
             Part::Following(_) => self.on_replica_message(link, fence, message),
             Part::Idle => self.turn_away(link),
         }
+        self.on_comparison_message(link, message);
     }
 
     /// Refuses a would-be follower because this node is not the leader.

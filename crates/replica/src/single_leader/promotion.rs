@@ -45,8 +45,13 @@ impl<D: Disk> Peers<D> {
     ) -> Result<(), Transition> {
         let again = |stage| Err(Transition::Lead { epoch: next, stage });
         let is_leading = matches!(self.part, Part::Leading(_));
+        let is_recovering = matches!(self.part, Part::Recovering(_));
+        let refuses_writes = self.replica.log.health() != LogHealth::Writing;
         match stage {
-            Stage::Begun if is_leading && self.replica.log.health() != LogHealth::Writing => {
+            Stage::Begun if is_recovering && refuses_writes && self.agreed.lacks_room => {
+                again(Stage::Begun)
+            }
+            Stage::Begun if is_leading && refuses_writes => {
                 // Reads must go on. The follower gets no answer, and asks again after its timeout.
                 self.replica.wake(self.pass.abandon(&self.replica.exclusive));
                 Ok(())
@@ -55,11 +60,17 @@ impl<D: Disk> Peers<D> {
             Stage::Begun => self.request_epoch(next),
             Stage::Asked(ticket, Some(entry)) => match ticket.take() {
                 None => again(Stage::Asked(ticket, Some(entry))),
+                // Nothing would promote this node again, so it waits for room.
+                Some(Outcome::Failed(_)) if is_recovering => {
+                    self.agreed.lacks_room = true;
+                    again(Stage::Begun)
+                }
                 Some(Outcome::Failed(error)) => {
                     tracing::error!(
                         "cannot become the leader because starting a new epoch failed: {error}"
                     );
                     if let NextEpoch::Granted(epoch) = next {
+                        self.agreed.lacks_room = true;
                         self.refuse_grant(epoch);
                     }
                     self.depose(Epoch::default());

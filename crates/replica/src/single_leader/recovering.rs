@@ -2,22 +2,29 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Epoch, Lsn, NodeId};
 use trefoil_log::Disk;
-use trefoil_replication::single_leader::{LinkId, Recovering, RecoveringAction, RecoveringOptions};
+use trefoil_replication::single_leader::{
+    Acks, LinkId, OnLost, Recovering, RecoveringAction, RecoveringOptions,
+};
 use trefoil_wire::peer::{Fence, Message};
 
 use super::following::{heads, received};
 use super::{Part, Peers};
-use crate::data_dir::SHARD;
+use crate::data_dir::{LOG_SHORTENED, SHARD, awaits_promotion};
 use crate::replication::Role;
 
 /// With `async`: how long all members are waited for.
 const ASYNC_WAIT_MS: u64 = 3_000;
 
+const PROMOTION_ADVICE: &str = "if they cannot supply them, run REPLICAOF NO ONE on the most \
+    advanced follower, not on this node, and point the other nodes at it";
+
 /// The state of a leader's recovery.
 pub(super) struct RecoveryDriver {
     core: Recovering,
+    /// The last epoch in the log, if the followers have every write that it acknowledged.
+    lossless_from: Option<Epoch>,
 }
 
 impl RecoveryDriver {
@@ -32,6 +39,19 @@ impl RecoveryDriver {
 }
 
 impl<D: Disk> Peers<D> {
+    pub(super) fn awaits_promotion(&self) -> bool {
+        awaits_promotion(&self.disk, &self.members, self.policy().acks)
+    }
+
+    pub(super) fn await_promotion(&mut self) {
+        tracing::warn!(
+            "the log was damaged, and this node knows no follower to recover it from: run \
+             REPLICAOF NO ONE on the most advanced node, and point the other nodes at it"
+        );
+        self.depose(Epoch::default());
+        self.advance_transition();
+    }
+
     pub(super) fn begin_recovering(&mut self) {
         let identity = self.replica.replication.identity();
         let epochs = self.replica.replication.epochs();
@@ -47,9 +67,16 @@ impl<D: Disk> Peers<D> {
             heartbeat_ms: leader.heartbeat_ms,
             link_timeout_ms: leader.link_timeout_ms,
         };
+        let is_shortened = self.disk.open(LOG_SHORTENED).is_ok();
+        let (cause, advice) = match is_shortened {
+            true => ("the log was damaged", PROMOTION_ADVICE),
+            false => (
+                "the last shutdown was not clean",
+                "REPLICAOF NO ONE resumes at once with only the local data",
+            ),
+        };
         tracing::warn!(
-            "the last shutdown was not clean: checking {} members for newer records before \
-             resuming as leader (REPLICAOF NO ONE resumes at once with only the local data)",
+            "{cause}: checking {} members for newer records before resuming as leader ({advice})",
             self.members.nodes.len()
         );
         self.replica.replication.set_members(self.members.nodes.clone());
@@ -58,10 +85,24 @@ impl<D: Disk> Peers<D> {
         self.replica.log.set_epochs(epochs.clone());
         self.replica.log.set_urgent(true);
         self.replica.applier.resume();
+        let is_synchronous =
+            self.members.acks != Acks::Async && self.policy().on_lost != OnLost::Degrade;
+        let lossless_from = epochs.last().map(|last| last.epoch).filter(|_| is_synchronous);
         let mut out = Vec::new();
-        let core = Recovering::new(options, end, epochs, self.now_ms, &mut out);
-        self.part = Part::Recovering(RecoveryDriver { core });
+        let mut core = Recovering::new(options, end, epochs, self.now_ms, &mut out);
+        if is_shortened {
+            core.require_intact_reports();
+        }
+        self.part = Part::Recovering(Box::new(RecoveryDriver { core, lossless_from }));
         self.gather(None, |_, _, actions| actions.append(&mut out));
+    }
+
+    /// Leads with the local log, without waiting for the followers' records.
+    pub(super) fn force_recovery(&mut self) {
+        if let Part::Recovering(gathering) = &mut self.part {
+            gathering.lossless_from = None;
+        }
+        self.gather(None, |core, _, out| core.force(out));
     }
 
     pub(super) fn gather(
@@ -72,6 +113,7 @@ impl<D: Disk> Peers<D> {
         let mut actions = Vec::new();
         let Part::Recovering(gathering) = &mut self.part else { return };
         tell(&mut gathering.core, self.now_ms, &mut actions);
+        let lossless_from = gathering.lossless_from;
         for action in actions {
             match action {
                 RecoveringAction::Send { link, message } => {
@@ -94,6 +136,13 @@ impl<D: Disk> Peers<D> {
                         out.close();
                     }
                 }
+                RecoveringAction::StepDown { epoch } if self.disk.open(LOG_SHORTENED).is_ok() => {
+                    tracing::warn!(
+                        "the damaged log lacks epoch {epoch}, so the group needs another leader: \
+                         promote the most advanced follower, and point the other nodes at it"
+                    );
+                    self.depose(epoch);
+                }
                 RecoveringAction::StepDown { epoch } => {
                     tracing::warn!(
                         "members report another leader in epoch {epoch}: point this node at it \
@@ -101,7 +150,11 @@ impl<D: Disk> Peers<D> {
                     );
                     self.depose(epoch);
                 }
-                RecoveringAction::Lead { epoch } => self.begin_lead(epoch),
+                RecoveringAction::Lead { epoch } => {
+                    let epochs = lossless_from.map(|from| from..epoch);
+                    self.replica.replication.set_lossless_recovery(epochs);
+                    self.begin_lead(epoch);
+                }
             }
         }
     }

@@ -6,21 +6,25 @@
 
 use std::io;
 
-use trefoil_clock::{FeatureLevel, Lsn};
+use trefoil_clock::{FeatureLevel, Lsn, NodeId};
 use trefoil_log::{
     Attachment, Disk, DiskFile, SnapshotReader, list_snapshots, read_full_at, write_all_at,
 };
-use trefoil_replication::single_leader::{LeaderAction, LinkId, SnapshotReady};
+use trefoil_replication::single_leader::{Leader, LeaderAction, LinkId, SnapshotReady};
 use trefoil_wire::peer::{Chunk, Message, SnapshotId};
 
 use super::Peers;
 use crate::data_dir::{INCOMING, stream};
 use crate::replica::Replica;
-use crate::wal::LogPin;
+use crate::wal::{IntegrityState, LogPin};
 
 /// A snapshot that followers fetch.
 pub(super) struct HeldSnapshot<D: Disk> {
     id: SnapshotId,
+    name: String,
+    /// The numbers of damaged files and of saved snapshots at the time when it was opened.
+    found: u64,
+    snapshots_saved: u64,
     file: D::File,
     file_bytes: u64,
     /// The older log that follows the file, and the pin that retains its segments.
@@ -35,7 +39,11 @@ impl<D: Disk> HeldSnapshot<D> {
     fn read(&self, disk: &D, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         match (&self.attached, offset.checked_sub(self.file_bytes)) {
             (Some((attachment, _)), Some(offset)) => Ok(attachment.read(disk, buffer, offset)),
-            _ => read_full_at(&self.file, buffer, offset),
+            (_, Some(_)) => Ok(0),
+            (_, None) => match read_full_at(&self.file, buffer, offset)? {
+                0 => Err(io::ErrorKind::UnexpectedEof.into()),
+                filled => Ok(filled),
+            },
         }
     }
 }
@@ -55,9 +63,20 @@ fn log_for_slots(replica: &Replica, start: Lsn) -> Option<(Attachment, LogPin)> 
     Some((Attachment::select(&hold.layout(), &written, stream(), (after, start))?, pin))
 }
 
+fn follower_on(core: &Leader, link: LinkId, now_ms: u64) -> Option<NodeId> {
+    core.rows(now_ms).iter().find(|row| row.link == Some(link)).map(|row| row.node)
+}
+
 impl<D: Disk> Peers<D> {
     /// Finds or requests a snapshot that starts at `start_min` or later.
     pub(super) fn want_snapshot(&mut self, start_min: Lsn, more: &mut Vec<LeaderAction>) {
+        // A repair would replace the snapshot, or remove the log after it.
+        if self.replica.log.integrity.is_in_doubt() && !self.replica.snapshots.last_failed() {
+            if let Some(leading) = self.part.sender() {
+                leading.wanted = Some(start_min);
+            }
+            return;
+        }
         match self.find_snapshot(start_min) {
             Ok(Some((held, ready))) => {
                 let now_ms = self.now_ms;
@@ -76,9 +95,13 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Handles a snapshot that has completed or failed.
+    /// Handles a snapshot that has completed or failed, and the results of checks and repairs.
     pub(super) fn on_snapshot_ended(&mut self) {
         let Some(leading) = self.part.sender() else { return };
+        let found = self.replica.log.integrity.lock().found;
+        if leading.snapshot.as_ref().is_some_and(|held| held.found != found) {
+            return self.drive_sender(Leader::on_snapshot_unusable);
+        }
         let Some(start_min) = leading.wanted.take() else { return };
         let mut more = Vec::new();
         match self.find_snapshot(start_min) {
@@ -89,6 +112,27 @@ impl<D: Disk> Peers<D> {
             _ => self.want_snapshot(start_min, &mut more),
         }
         self.drive_sender(|_, _, out| out.append(&mut more));
+    }
+
+    /// A follower that needs the same file again has probably rejected it.
+    pub(super) fn on_snapshot_offered(&mut self, link: LinkId, more: &mut Vec<LeaderAction>) {
+        let Some(leading) = self.part.sender() else { return };
+        let Some(peer) = follower_on(&leading.core, link, self.now_ms) else { return };
+        let sent = leading.sent_snapshots.remove(&peer);
+        if leading.snapshot.as_ref().is_some_and(|held| Some(&held.name) == sent.as_ref()) {
+            self.suspect_snapshot(more);
+        }
+    }
+
+    /// Has the held file checked, or drops it if a newer snapshot has replaced it.
+    fn suspect_snapshot(&mut self, more: &mut Vec<LeaderAction>) {
+        let Some(leading) = self.part.sender() else { return };
+        let Some(held) = &leading.snapshot else { return };
+        if held.snapshots_saved == self.replica.log.integrity.lock().snapshots_saved {
+            self.replica.suspect_file(&held.name);
+        } else {
+            leading.core.on_snapshot_unusable(self.now_ms, more);
+        }
     }
 
     fn give_snapshot_up(&mut self, error: &io::Error, more: &mut Vec<LeaderAction>) {
@@ -104,13 +148,17 @@ impl<D: Disk> Peers<D> {
         &mut self,
         start_min: Lsn,
     ) -> io::Result<Option<(HeldSnapshot<D>, SnapshotReady)>> {
+        let IntegrityState { found, snapshots_saved, .. } = *self.replica.log.integrity.lock();
+        // Without a usable file the caller takes a new snapshot, which repairs it.
         let Some(newest) = list_snapshots(&self.disk)?.into_iter().max_by_key(|one| one.end_lsn)
         else {
             return Ok(None);
         };
         let Ok(reader) = SnapshotReader::open(&self.disk, &newest.name) else { return Ok(None) };
         let start_lsn = reader.header().start_lsn;
-        if start_lsn < start_min {
+        if start_lsn < start_min
+            || self.replica.log.integrity.lock().damaged.contains_key(&newest.name)
+        {
             return Ok(None);
         }
         let epochs = self.replica.replication.epochs();
@@ -119,7 +167,15 @@ impl<D: Disk> Peers<D> {
         let name: [u8; 16] = std::array::from_fn(|at| random[at]);
         let snapshot = SnapshotId(u128::from_le_bytes(name));
         let (file_bytes, attached) = (file.size()?, log_for_slots(&self.replica, start_lsn));
-        let held = HeldSnapshot { id: snapshot, file, file_bytes, attached };
+        let held = HeldSnapshot {
+            id: snapshot,
+            name: newest.name,
+            found,
+            snapshots_saved,
+            file,
+            file_bytes,
+            attached,
+        };
         let ready = SnapshotReady {
             snapshot,
             start: epochs.position(start_lsn),
@@ -145,6 +201,11 @@ impl<D: Disk> Peers<D> {
         match held.read(&self.disk, &mut bytes, offset) {
             Ok(filled) => {
                 bytes.truncate(filled);
+                if offset + filled as u64 >= held.bytes()
+                    && let Some(peer) = follower_on(&leading.core, link, now_ms)
+                {
+                    leading.sent_snapshots.insert(peer, held.name.clone());
+                }
                 let chunk = Chunk { snapshot, offset, bytes: &bytes };
                 if let Some(out) = self.outbound.get_mut(&link) {
                     out.put_large(&leading.core.fence(), &Message::Chunk(chunk));
@@ -156,6 +217,7 @@ impl<D: Disk> Peers<D> {
                 if let Some(out) = self.outbound.get_mut(&link) {
                     out.close();
                 }
+                self.suspect_snapshot(more);
             }
         }
     }

@@ -13,7 +13,7 @@ use trefoil_replication::single_leader::{Acks, Leader, LinkId, RowState};
 use trefoil_wire::peer::{Message, RefuseReason, Subscribe};
 
 use super::{Part, Peers};
-use crate::multi_leader::{LogBounds, OutboundLink, SendContext};
+use crate::multi_leader::{Inspection, LogBounds, OutboundLink, SendContext};
 use crate::regions::Retention;
 use crate::sync::lock;
 
@@ -64,6 +64,25 @@ impl<D: Disk> Peers<D> {
     pub(super) fn on_compare(&mut self, link: LinkId, stripes: &[u8]) {
         if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
             subscriber.sender.compare(stripes);
+        }
+    }
+
+    pub(super) fn on_inspect(&mut self, link: LinkId, payload: &[u8]) {
+        if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
+            subscriber.inspection = Some(Inspection::for_peer(&self.replica.keyspace, payload));
+        }
+    }
+
+    /// Works on the subscribers' queries, and sends the finished answers.
+    pub(super) fn answer_inspections(&mut self) {
+        let Part::Leading(leading) = &self.part else { return };
+        for (link, OutboundLink { inspection, .. }) in &mut self.subscribers.links {
+            let step = |it: &mut Inspection| it.step_for_peer(&self.replica, self.now_ms);
+            let Some(answer) = inspection.as_mut().and_then(step) else { continue };
+            *inspection = None;
+            if let Some(out) = self.outbound.get_mut(link) {
+                out.put_large(&leading.core.fence(), &Message::Inspect { payload: &answer });
+            }
         }
     }
 

@@ -83,6 +83,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn lose_tail(&mut self, error: &TailError) {
+        self.replica.on_log_error(error);
         tracing::error!("cannot read the write-ahead log for the recovering leader: {error}");
         self.leave_leader("the local write-ahead log cannot be read".into());
     }

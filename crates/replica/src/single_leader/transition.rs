@@ -114,7 +114,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn order_lead(&mut self) {
         match &self.part {
             Part::Leading(_) => {}
-            Part::Recovering(_) => self.gather(None, |core, _, out| core.force(out)),
+            Part::Recovering(_) => self.force_recovery(),
             Part::Idle | Part::Following(_)
                 if self.replica.log.appended() < self.options.ready_after =>
             {
@@ -302,7 +302,8 @@ impl<D: Disk> Peers<D> {
                 let cluster = adopting.unwrap_or(own.cluster);
                 self.adopt_level(cluster);
                 let identity = Identity { cluster, ..own };
-                let task = Task::Install { identity, is_foreign: adopting.is_some(), fork };
+                let (is_foreign, is_repair) = (adopting.is_some(), self.begin_repair_install());
+                let task = Task::Install { identity, is_foreign, is_repair, fork };
                 again(Stage::Asked(self.replica.log.submit_task(task), None))
             }
             Stage::Asked(ticket, _) => match ticket.take() {
@@ -359,6 +360,7 @@ impl<D: Disk> Peers<D> {
                     let Installed { end, epochs, applied } = self.after_reload(&report);
                     self.forget_members();
                     self.replica.applier.resume();
+                    self.after_adoption();
                     if let Some(epoch) = self.agreed.leads_after_adopting.take() {
                         self.part = Part::Idle;
                         self.change = Some(Transition::lead(NextEpoch::Granted(epoch)));

@@ -150,7 +150,7 @@ impl<D: Disk> Export<D> {
             }
             State::Seek(start) => {
                 let written = self.written(replica, now_us, start, channel.timeout_us)?;
-                self.transfer.seek(&written, start)?;
+                self.transfer.seek(replica, &written, start)?;
                 State::NextStep
             }
             State::NextStep => self.enter_step(context, now, channel)?,
@@ -159,7 +159,7 @@ impl<D: Disk> Export<D> {
                 if self.transfer.read_lsn() < end =>
             {
                 let written = self.written(replica, now_us, end, channel.timeout_us)?;
-                self.transfer.read_log(&written, end)?;
+                self.transfer.read_log(replica, &written, end)?;
                 self.state
             }
             State::CopyLog(_) => {

@@ -63,8 +63,13 @@ impl<D: Disk> Transfer<D> {
     }
 
     /// Starts reading the log after `start`, which precedes the copy.
-    pub(super) fn seek(&mut self, written: &WrittenEnd, start: Lsn) -> Result<(), Halt> {
-        self.log.seek(written, start).map_err(failed)
+    pub(super) fn seek(
+        &mut self,
+        replica: &Replica,
+        written: &WrittenEnd,
+        start: Lsn,
+    ) -> Result<(), Halt> {
+        self.log.seek(written, start).inspect_err(|it| replica.on_log_error(it)).map_err(failed)
     }
 
     /// The first group that is not fully copied.
@@ -105,7 +110,12 @@ impl<D: Disk> Transfer<D> {
     }
 
     /// Takes the effects of some of the records up to `end`.
-    pub(super) fn read_log(&mut self, written: &WrittenEnd, end: Lsn) -> Result<(), Halt> {
+    pub(super) fn read_log(
+        &mut self,
+        replica: &Replica,
+        written: &WrittenEnd,
+        end: Lsn,
+    ) -> Result<(), Halt> {
         let mut result = Ok(());
         let read = self.log.read(written, end, LOG_READ_BYTES, |run| {
             if result.is_ok() {
@@ -115,7 +125,7 @@ impl<D: Disk> Transfer<D> {
                 });
             }
         });
-        read.map_err(failed)?;
+        read.inspect_err(|it| replica.on_log_error(it)).map_err(failed)?;
         result
     }
 

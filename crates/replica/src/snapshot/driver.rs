@@ -1,25 +1,30 @@
-//! Decides when to take a snapshot, and advances the running one. The caller paces the steps.
+//! Decides when to take a snapshot, and advances the running one and the scrubber. The caller paces
+//! the steps.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil_clock::Lsn;
-use trefoil_log::Disk;
+use trefoil_log::{Disk, remove_damaged};
 
+use super::policy::AGAIN_AFTER_MS;
 use super::{Finished, Snapshot, Step, due};
 use crate::replica::Replica;
-use crate::replication::PeerCommand;
+use crate::replication::{PeerCommand, Role};
+use crate::scrub::{Activity, Scrubber, SnapshotState};
 
 /// How often to check whether an automatic snapshot is due.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const GATE_RETRY: Duration = Duration::from_micros(200);
 const SYNC_RETRY: Duration = Duration::from_millis(10);
+/// While a snapshot runs, the scrubber looks for new work this often.
+const SCRUB_POLL_MS: u64 = 100;
 
 /// When to call [`Snapshotter::step`] next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pace {
-    /// When a snapshot is requested, or after [`CHECK_INTERVAL`].
+    /// When a snapshot is requested, or after [`CHECK_INTERVAL`]. A stopping driver is done.
     Idle,
     /// As soon as the caller likes.
     Working,
@@ -33,6 +38,12 @@ pub struct Snapshotter<D: Disk> {
     disk: D,
     wall_ms: fn() -> u64,
     running: Option<Running<D>>,
+    scrubber: Scrubber<D>,
+    /// The time and result of the scrubber's last step.
+    scrubbed: (u64, Activity),
+    /// When a snapshot last failed, if that was too recently to try again for a repair.
+    failed_ms: Option<u64>,
+    is_stopping: bool,
 }
 
 struct Running<D: Disk> {
@@ -53,11 +64,64 @@ impl<D: Disk> Snapshotter<D> {
     /// `covered` is the start of the snapshot that recovery loaded.
     pub fn new(replica: Arc<Replica>, disk: D, covered: Lsn, wall_ms: fn() -> u64) -> Self {
         replica.snapshots.on_start(wall_ms(), covered);
-        Snapshotter { replica, disk, wall_ms, running: None }
+        let scrubber = Scrubber::new(Arc::clone(&replica), disk.clone(), wall_ms());
+        Snapshotter {
+            replica,
+            disk,
+            wall_ms,
+            running: None,
+            scrubber,
+            scrubbed: (0, Activity::Idle),
+            failed_ms: None,
+            is_stopping: false,
+        }
     }
 
-    /// Does one small unit of work.
+    /// Does one small unit of work. After a stop, it only repairs damaged files.
     pub fn step(&mut self) -> Pace {
+        if !self.is_stopping && self.replica.snapshots.is_stopping() {
+            (self.is_stopping, self.failed_ms) = (true, None);
+            self.scrubber.stop();
+        }
+        match (self.step_snapshot(), self.step_scrubber()) {
+            (_, Activity::Working) => Pace::Working,
+            (Pace::Idle, Activity::Waiting) => Pace::Wait(SYNC_RETRY),
+            (Pace::Idle, Activity::Idle) if self.is_stopping => {
+                for text in self.replica.log.integrity.lock().damaged.values() {
+                    tracing::error!(
+                        "stopping without a repair, so the next start may fail: {text}"
+                    );
+                }
+                Pace::Idle
+            }
+            (pace, _) => pace,
+        }
+    }
+
+    fn step_scrubber(&mut self) -> Activity {
+        let (now_ms, (last_ms, last)) = ((self.wall_ms)(), self.scrubbed);
+        let can_wait = last != Activity::Working && now_ms.abs_diff(last_ms) < SCRUB_POLL_MS;
+        if self.running.is_some() && can_wait {
+            return last;
+        }
+        self.replica.snapshots.take_wakeup();
+        self.failed_ms.take_if(|at_ms| now_ms.abs_diff(*at_ms) >= AGAIN_AFTER_MS);
+        let snapshot = match &self.running {
+            Some(Running { snapshot: Some(_), .. }) => SnapshotState::Running,
+            _ if self.failed_ms.is_some() => SnapshotState::Failed,
+            _ => SnapshotState::Pending,
+        };
+        self.scrubbed = (now_ms, self.scrubber.step(now_ms, snapshot));
+        self.scrubbed.1
+    }
+
+    fn is_needed_for_repair(&self) -> bool {
+        let applied = self.replica.keyspace.sequencer().last_lsn();
+        self.replica.replication.role() != Role::Loading
+            && self.replica.log.integrity.lock().needs_snapshot(applied)
+    }
+
+    fn step_snapshot(&mut self) -> Pace {
         let Some(mut running) = self.running.take().or_else(|| self.begin()) else {
             return Pace::Idle;
         };
@@ -78,12 +142,14 @@ impl<D: Disk> Snapshotter<D> {
         let (status, now_ms) = (&self.replica.snapshots, (self.wall_ms)());
         crate::export::expire(&self.replica, now_ms);
         let is_wanted = status.is_requested() || due(&self.replica, now_ms).is_some();
+        let is_wanted = (is_wanted && !self.is_stopping)
+            || (self.failed_ms.is_none() && self.is_needed_for_repair());
         let log_bytes = self.replica.log.bytes_logged();
         (is_wanted && status.on_begun(now_ms)).then_some(Running { snapshot: None, log_bytes })
     }
 
     fn advance(&self, snapshot: &mut Option<Snapshot<D>>) -> io::Result<Progress> {
-        if self.replica.snapshots.is_cancelled() {
+        if self.replica.snapshots.is_held() || (self.is_stopping && !self.is_needed_for_repair()) {
             return Ok(Progress::Cancelled);
         }
         if snapshot.is_none() {
@@ -91,19 +157,27 @@ impl<D: Disk> Snapshotter<D> {
         }
         Ok(match snapshot.as_mut().map_or(Ok(Step::Blocked), Snapshot::step)? {
             Step::Working => Progress::Unfinished(Pace::Working),
+            // The threads that could end the wait have stopped.
+            Step::Blocked if self.is_stopping => {
+                return Err(io::Error::other("a state transfer or reload was interrupted"));
+            }
             Step::Blocked => Progress::Unfinished(Pace::Wait(GATE_RETRY)),
             Step::Syncing => Progress::Unfinished(Pace::Wait(SYNC_RETRY)),
             Step::Done(finished) => Progress::Finished(finished),
         })
     }
 
-    fn end(&self, finished: io::Result<Option<Finished>>, log_bytes: u64) {
+    fn end(&mut self, finished: io::Result<Option<Finished>>, log_bytes: u64) {
         let replica = &self.replica;
+        self.failed_ms = finished.is_err().then(self.wall_ms);
         match &finished {
             Ok(Some(it)) => tracing::info!("saved a snapshot at record {}", it.start_lsn),
             Ok(None) => {}
             Err(error) => {
-                tracing::error!("snapshot failed; the write-ahead log still has all data: {error}");
+                tracing::error!("snapshot failed; the older snapshot and log are kept: {error}");
+                if error.kind() == io::ErrorKind::StorageFull {
+                    remove_damaged(&self.disk);
+                }
             }
         }
         let covered = finished.ok().flatten().map(|it| (it.start_lsn, log_bytes));

@@ -8,7 +8,8 @@
 //!
 //! Invariants: a stripe is locked for one index segment at a time, and large values are shared
 //! instead of copied; the file gets its final name only when the log is durable up to its end
-//! (safety rule 13); older snapshots and log segments are deleted only after that.
+//! (safety rule 13) and it has been read back;
+//! older snapshots and log segments are deleted only after that.
 
 mod driver;
 pub(crate) mod policy;
@@ -19,7 +20,10 @@ use std::time::Instant;
 
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_log::{Disk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter, list_snapshots};
+use trefoil_log::{
+    Disk, PieceHead, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotReader,
+    SnapshotWriter, list_snapshots, set_damaged_aside,
+};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::walk::{self, LargeEntry};
@@ -32,7 +36,7 @@ use trefoil_telemetry::timing::Event;
 
 use crate::data_dir::SHARD;
 use crate::replica::Replica;
-use crate::wal::LogHealth;
+use crate::wal::{Discard, LogHealth};
 
 /// Low bits of a position within a stripe that are dropped from a piece's range, to make room for the stripe number.
 const PLACE_DROPPED_BITS: u32 = 10;
@@ -79,6 +83,10 @@ pub struct Snapshot<D: Disk> {
     /// The header of the last piece.
     head: PieceHead,
     end: Option<SnapshotEnd>,
+    /// Reads the complete file back.
+    check: Option<SnapshotCheck<D::File>>,
+    /// The repair of the log that was waiting for a snapshot at the start.
+    discard: Option<Discard>,
     keys: u64,
     payload: Vec<u8>,
 }
@@ -86,6 +94,7 @@ pub struct Snapshot<D: Disk> {
 impl<D: Disk> Snapshot<D> {
     /// Starts a snapshot. Returns `None` while the exclusive gate is taken; retry shortly.
     pub fn begin(replica: &Arc<Replica>, disk: D) -> io::Result<Option<Snapshot<D>>> {
+        let discard = replica.log.integrity.lock().discard;
         let sampled = inside_the_gate(replica, || {
             let start = replica.keyspace.sequencer().last();
             (start, replica.keyspace.names(), replica.keyspace.standing_to_bytes())
@@ -121,6 +130,8 @@ impl<D: Disk> Snapshot<D> {
             large: Vec::new(),
             head,
             end: None,
+            check: None,
+            discard,
             keys: 0,
             payload,
         }))
@@ -146,7 +157,8 @@ impl<D: Disk> Snapshot<D> {
         }
         let (log, end) = (&self.replica.log, self.end.expect("it was just taken"));
         if log.durable() >= end.lsn || is_planted(Defect::SnapshotBeforeFlush) {
-            return self.finish(end).map(Step::Done);
+            let is_verified = self.read_back(end)?;
+            return if is_verified { self.finish(end).map(Step::Done) } else { Ok(Step::Working) };
         }
         if log.health() == LogHealth::Stalled {
             return Err(io::Error::other(
@@ -221,14 +233,38 @@ impl<D: Disk> Snapshot<D> {
         file.piece(&PieceHead { records, raw_len, ..head }, payload)
     }
 
+    /// Completes the file, and reads its next part from the device. Returns whether all is verified.
+    fn read_back(&mut self, end: SnapshotEnd) -> io::Result<bool> {
+        let failed = |error: SnapshotError| {
+            io::Error::other(format!("the new file failed its read-back; check the disk: {error}"))
+        };
+        let check = match &mut self.check {
+            Some(check) => check,
+            None => {
+                let name = self.file.as_mut().expect("it is not finished yet").seal(end)?;
+                if is_planted(Defect::SnapshotNotReadBack) {
+                    return Ok(true);
+                }
+                let reader = SnapshotReader::from_file(self.disk.open_uncached(name)?);
+                self.check.insert(SnapshotCheck::new(reader.map_err(failed)?))
+            }
+        };
+        check.step().map_err(failed)
+    }
+
     /// Gives the file its final name, then deletes older snapshots and releases the log before its start.
     fn finish(&mut self, end: SnapshotEnd) -> io::Result<Finished> {
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();
-        let name = file.finish(end)?;
+        let name = file.publish(end)?;
+        let saved = (name.clone(), self.start_lsn);
+        let damaged = self.replica.log.integrity.lock().on_saved(saved, self.discard);
         let mut removed = 0;
         for older in list_snapshots(&self.disk)?.into_iter().filter(|other| other.name != name) {
-            self.disk.remove(&older.name)?;
+            match damaged.contains(&older.name) {
+                true => set_damaged_aside(&self.disk, &older.name)?,
+                false => self.disk.remove(&older.name)?,
+            }
             removed += 1;
         }
         self.replica.retain_for_slots();

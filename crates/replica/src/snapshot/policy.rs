@@ -9,7 +9,7 @@ use crate::replica::Replica;
 use crate::snapshot_status::SnapshotStatus;
 
 /// The minimum interval between an attempt and the next automatic snapshot.
-const AGAIN_AFTER_MS: u64 = 5_000;
+pub(super) const AGAIN_AFTER_MS: u64 = 5_000;
 /// A log shorter than this replays too quickly to justify a snapshot.
 const LOG_BYTES_MIN: u64 = 64 << 20;
 const LOG_TO_DATA: u64 = 2;

@@ -5,6 +5,7 @@
 //! failed sync stops the node. On a full disk, new writes are refused while the log still has room
 //! for those under way. If a write fails anyway, the driver keeps its records and retries.
 
+mod repair;
 mod segments;
 
 use std::collections::VecDeque;
@@ -22,7 +23,7 @@ use super::merge::ReorderBuffer;
 use super::queue::{Extent, LogHealth, LogQueue, LogWork, Stop};
 use super::sync_stats::Clock;
 use super::syncer::Syncer;
-use super::task::{Task, Ticket};
+use super::task::{Outcome, Task, Ticket};
 use crate::data_dir::{SHARD, stream};
 use crate::wal::Received;
 
@@ -83,7 +84,7 @@ pub struct LogDriver<D: Disk> {
     tasks: VecDeque<(Task, Ticket)>,
     epoch: Epoch,
     /// The epoch last noted in the log since it was opened or truncated.
-    noted: Option<Epoch>,
+    noted: Option<(EpochEntry, EpochCause)>,
     /// Called when records are written or become durable, or backpressure ends, to wake waiters.
     on_progress: Box<dyn Fn(Progress) + Send>,
     /// A monotonic clock.
@@ -98,6 +99,8 @@ pub struct LogDriver<D: Disk> {
     /// A requested sync is owed until records up to this one are durable.
     sync_owed: Lsn,
     segments: Segments,
+    files_checked_at: Duration,
+    repair_tried_at: Duration,
     /// The total size of deleted segments.
     retired_bytes: u64,
     grouping: GroupCommit,
@@ -135,6 +138,8 @@ impl<D: Disk> LogDriver<D> {
             admitted_at: Duration::ZERO,
             sync_owed: Lsn::ZERO,
             segments: Segments::default(),
+            files_checked_at: Duration::ZERO,
+            repair_tried_at: Duration::ZERO,
             retired_bytes: 0,
             grouping: GroupCommit::default(),
             failing: false,
@@ -185,6 +190,9 @@ impl<D: Disk> LogDriver<D> {
             Err(error) => _ = self.failed(error, false)?,
         }
         self.tell_health();
+        if self.is_file_check_due() {
+            self.check_current_segment();
+        }
         // The log thread sleeps indefinitely when it has nothing to do.
         let needs_sync = !was_dirty && self.is_dirty() || self.owes_sync() && !self.is_syncing();
         let needs_room = self.merge.peek().is_some() || self.queue.health() != LogHealth::Writing;
@@ -242,6 +250,7 @@ impl<D: Disk> LogDriver<D> {
                 return self.stop(how);
             }
         }
+        self.check_files()?;
         self.prepare()?;
         self.tell_health();
         Ok(Turn::Continue)
@@ -421,7 +430,7 @@ impl<D: Disk> LogDriver<D> {
     fn write_received(&mut self) -> Result<(), WriteError> {
         while let Some(message) = self.received.front().cloned() {
             while let Some(run) = message.runs.get(self.runs_written) {
-                if self.noted != Some(run.epoch) {
+                if self.noted.is_none_or(|(entry, _)| entry.epoch != run.epoch) {
                     self.enter_epoch(run.epoch)?;
                 }
                 let header = RunHeader {
@@ -464,7 +473,7 @@ impl<D: Disk> LogDriver<D> {
     ) -> Result<(), WriteError> {
         self.writer.set_version(self.queue.format_version());
         self.writer.append_note(&Note::EpochStart { shard: SHARD, entry, cause })?;
-        (self.epoch, self.noted) = (entry.epoch, Some(entry.epoch));
+        (self.epoch, self.noted) = (entry.epoch, Some((entry, cause)));
         Ok(())
     }
 
@@ -473,11 +482,17 @@ impl<D: Disk> LogDriver<D> {
         &mut self,
         entry: EpochEntry,
         cause: EpochCause,
-    ) -> Result<(), LogFailure> {
-        let noted = self.note_epoch(entry, cause).and_then(|()| self.writer.sync());
+    ) -> Result<Outcome, LogFailure> {
+        let noted = match self.note_epoch(entry, cause) {
+            // The log is unchanged, so the node can go on without leading.
+            Err(error @ WriteError::NoSpace { .. }) => {
+                return Ok(Outcome::Failed(error.to_string()));
+            }
+            noted => noted.and_then(|()| self.writer.sync()),
+        };
         noted.map_err(|error| self.lost(error))?;
         self.tell();
-        Ok(())
+        Ok(Outcome::Done)
     }
 
     pub(crate) fn writer_mut(&mut self) -> &mut Writer<D> {
@@ -489,8 +504,10 @@ impl<D: Disk> LogDriver<D> {
         self.merge = ReorderBuffer::starting_after(to);
         self.noted = None;
         self.segments.ages.on_truncated(to);
+        self.queue.changes_hold.set_layout(self.writer.layout());
         self.tell_extent();
         self.tell();
+        self.queue.integrity.lock().is_replacing = false;
     }
 
     /// Resumes with a replacement log.
@@ -511,7 +528,8 @@ impl<D: Disk> LogDriver<D> {
         let (floor_bytes, kept_bytes) = (self.retired_bytes, self.writer.log_bytes());
         let end = self.writer.written_end(stream());
         let extent = Extent { end, end_bytes: floor_bytes + kept_bytes, floor_bytes };
-        let span = |it: Extent| (it.end.floor, it.end.segment, it.floor_bytes);
+        // The first segment of an empty log changes only the number.
+        let span = |it: Extent| (it.end.floor, it.end.segment, it.end.number, it.floor_bytes);
         if self.queue.extent().map(span) != Some(span(extent)) {
             self.queue.changes_hold.set_layout(self.writer.layout());
         }

@@ -19,6 +19,7 @@ use crate::sync::{
     AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering,
 };
 use crate::wal::changes_hold::ChangesHold;
+use crate::wal::integrity::Integrity;
 use crate::wal::offsets::Offsets;
 use crate::wal::pin::{LogPin, Pins};
 use crate::wal::{BackupHold, Received, ReplyHold, SyncStats, Task, Ticket};
@@ -69,6 +70,8 @@ pub struct LogQueue {
     pub changes_hold: ChangesHold,
     /// The log in which forwarding nodes may still look for replies.
     pub(crate) reply_hold: ReplyHold,
+    /// Suspected and known damage, and the progress of its repair.
+    pub(crate) integrity: Integrity,
     /// Bytes of records written since an arbitrary beginning.
     bytes_logged: AtomicU64,
     /// Sync times, and the age of the unsynced records.
@@ -162,6 +165,7 @@ impl LogQueue {
             backup_hold: BackupHold::default(),
             changes_hold: ChangesHold::default(),
             reply_hold: ReplyHold::default(),
+            integrity: Integrity::default(),
             offsets: Mutex::default(),
             bytes_logged: AtomicU64::new(0),
             syncs: SyncStats::default(),

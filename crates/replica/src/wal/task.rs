@@ -32,6 +32,8 @@ pub enum Task {
         identity: Identity,
         /// The old files belong to another history, and are set aside instead of deleted.
         is_foreign: bool,
+        /// The old data differs from the leader's, so its files are set aside too.
+        is_repair: bool,
         /// The last record that the log has in common with the snapshot's history.
         fork: Lsn,
     },

@@ -28,6 +28,8 @@ pub struct Stability {
     /// The records in each peer's latest report. Unlike `matrix`, this includes the shards to
     /// which this node does not subscribe.
     acked: BTreeMap<RegionId, VersionVector>,
+    /// The same with the records that a restarted peer has, but does not acknowledge yet.
+    received: BTreeMap<RegionId, VersionVector>,
     last_report: Option<RegionProgress>,
 }
 
@@ -50,6 +52,7 @@ impl Stability {
         self.matrix.set_others(local, members.others());
         self.unaware.retain(|peer| !members.is_gone(*peer));
         self.acked.retain(|peer, _| !members.is_gone(*peer));
+        self.received.retain(|peer, _| !members.is_gone(*peer));
     }
 
     /// A durable report arrived on a link subscribed to `shards`. In other shards, records that
@@ -58,6 +61,7 @@ impl Stability {
         if self.covers_epoch_start(&report.clock) {
             self.unaware.remove(&peer);
             self.acked.entry(peer).or_default().clone_from(&report.acked);
+            self.received.entry(peer).or_default().clone_from(&report.clock);
             self.matrix.on_acked(peer, &report.acked.within(shards));
             self.matrix.on_held(peer, &report.held.within(shards));
         }
@@ -88,6 +92,12 @@ impl Stability {
     #[must_use]
     pub fn may_acknowledge(&self) -> bool {
         self.unaware.is_empty()
+    }
+
+    /// Whether `peer` has reported that it stores a record durably.
+    #[must_use]
+    pub fn has_received(&self, peer: RegionId, record: Dot) -> bool {
+        self.received.get(&peer).is_some_and(|clock| clock.covers(record))
     }
 
     /// Whether `peer` has every record in `local` that it can still receive. It can't receive more

@@ -88,6 +88,7 @@ pub struct Recovering {
     started_ms: u64,
     next_beat_ms: u64,
     stage: Stage,
+    accepts_doubt: bool,
 }
 
 /// A member that is attached.
@@ -97,6 +98,8 @@ struct Waiting {
     heard_at_ms: u64,
     /// The end of its log, once it reported.
     end: Option<Position>,
+    /// It may have lost records, so its report counts only once all members have reported.
+    in_doubt: bool,
 }
 
 /// The phase of the recovery.
@@ -131,9 +134,16 @@ impl Recovering {
             started_ms: now_ms,
             next_beat_ms: now_ms,
             stage: Stage::Gathering,
+            accepts_doubt: true,
         };
         recovering.proceed(now_ms, out);
         recovering
+    }
+
+    /// Never counts a member that may have lost records, because this node has set aside damaged
+    /// log that may then hold their only copy.
+    pub fn require_intact_reports(&mut self) {
+        self.accepts_doubt = false;
     }
 
     /// The fence sent with each of this node's messages.
@@ -159,7 +169,7 @@ impl Recovering {
         if let Some(old) = old {
             self.close(now_ms, old, out);
         }
-        self.links.insert(link, Waiting { node, heard_at_ms: now_ms, end: None });
+        self.links.insert(link, Waiting { node, heard_at_ms: now_ms, end: None, in_doubt: false });
     }
 
     /// Reports that a link has closed. Its node's report no longer counts.
@@ -217,10 +227,12 @@ impl Recovering {
         Message::Heartbeat(Heartbeat { id: 0, end: self.end.lsn, commit, safe, clock: Hlc(0) })
     }
 
-    /// The number of members that have reported, and the number required.
+    /// The number of reports that count, and the number required.
     #[must_use]
     pub fn reports(&self) -> (usize, usize) {
-        let reported = self.links.values().filter(|waiting| waiting.end.is_some()).count();
+        let reporters = || self.links.values().filter(|waiting| waiting.end.is_some());
+        let has_all = self.accepts_doubt && reporters().count() == self.options.members.len();
+        let reported = reporters().filter(|waiting| has_all || !waiting.in_doubt).count();
         (reported, self.options.acks.reports_needed(self.options.members.len()))
     }
 

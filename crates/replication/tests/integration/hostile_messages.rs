@@ -67,6 +67,7 @@ fn message() -> impl Strategy<Value = Message<'static>> {
                 adopts,
                 client_port,
                 slot_name: String::new(),
+                in_doubt: false,
             })
         },
     );

@@ -27,6 +27,16 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The other nodes' changes then flow most of the time.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Another node's reply is received into a buffer that doubles, and is then decoded.
+const COPIES_PER_RELAY: u64 = 3;
+/// A batch up to this size is never refused for lack of memory.
+const ORDINARY_BATCH_BYTES: u64 = 4 << 20;
+
+/// The largest batch of which this many copies fit below the memory limit.
+pub(super) fn batch_bytes_max(node: &Node, copies: u64) -> usize {
+    let bytes = (node.keyspace.headroom() / copies).max(ORDINARY_BATCH_BYTES);
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
 
 /// One user's access to the logs of the cluster.
 pub(super) struct ClusterLogs {
@@ -85,7 +95,7 @@ impl ClusterLogs {
             }
         };
         // A batch has at least one transaction, however large.
-        client.reply_bytes_max = usize::MAX;
+        client.reply_bytes_max = batch_bytes_max(&self.node, COPIES_PER_RELAY);
         client.call(&[b"CHANGES", b"READ", b"PART", &request.encode()])
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use trefoil_clock::{ClockInputs, ClockState};
 use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
@@ -40,7 +40,7 @@ impl ClockThread {
         connector: &Connector,
         seeds: Vec<String>,
     ) -> Result<ClockThread> {
-        let clock = NodeClock::open(disk.cloned()).context("cannot read the file `node.clock`")?;
+        let clock = NodeClock::open(disk.cloned());
         let clock = Arc::new(clock);
         links::answer(&clock, connector);
         let mut driver = Driver {

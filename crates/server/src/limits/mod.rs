@@ -3,6 +3,7 @@
 mod cgroup;
 mod cpu;
 mod memory;
+mod pressure;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,17 +12,23 @@ use std::time::Duration;
 
 use anyhow::Result;
 use trefoil_config::settings::Settings;
-use trefoil_node::node::Node;
+use trefoil_node::node::{Allocator as _, Node};
 use trefoil_replica::health::{Cause, Problem};
 use trefoil_telemetry::process;
 
+use crate::allocator::Jemalloc;
 use crate::clock::uptime_ms;
 use crate::spawn::spawn;
 use cgroup::Cgroup;
 use cpu::ThrottleWatch;
 use memory::{Budget, Derived, Source, Usage};
+use pressure::{Pressure, Sample};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Under a memory limit, resident memory is measured this often in an interval.
+const MEASUREMENTS: u32 = 20;
+/// The alert stays for this many intervals, because eviction keeps the process at the watermark.
+const ALERT_INTERVALS: u32 = 5;
 
 /// Stores the memory limit in the settings, for the join and the recovery that precede [`watch`].
 pub(crate) fn read(settings: &Settings) {
@@ -45,7 +52,12 @@ pub(crate) fn watch(node: &Arc<Node>) -> Result<()> {
     let node = Arc::clone(node);
     let run = move || {
         loop {
-            std::thread::sleep(INTERVAL);
+            let is_limited = node.settings.limits.ceiling.load(Relaxed) > 0;
+            let measurements = if is_limited { MEASUREMENTS } else { 1 };
+            for _ in 0..measurements {
+                std::thread::sleep(INTERVAL / measurements);
+                watch.relieve_pressure(&node);
+            }
             watch.sample(&node);
         }
     };
@@ -66,14 +78,19 @@ fn store_limit(cgroup: &Cgroup, settings: &Settings) -> Option<(u64, u64)> {
 struct Watch {
     cgroup: Cgroup,
     derived: Option<Derived>,
+    pressure: Pressure,
+    /// The intervals for which memory pressure is still reported.
+    alert_intervals: u32,
     throttling: ThrottleWatch,
     problems: Vec<Problem>,
 }
 
 impl Watch {
     fn sample(&mut self, node: &Node) {
-        let problems =
-            Vec::from_iter(self.check_memory(node).into_iter().chain(self.check_cpu(node)));
+        let misfit = self.check_memory(node);
+        self.relieve_pressure(node);
+        let problems = [misfit, self.check_pressure(node), self.check_cpu(node)];
+        let problems = Vec::from_iter(problems.into_iter().flatten());
         for problem in problems.iter().filter(|it| !self.problems.contains(it)) {
             tracing::warn!("{problem}: {}", problem.cause.advice());
         }
@@ -81,10 +98,53 @@ impl Watch {
         self.problems = problems;
     }
 
+    /// Publishes how much the node may still allocate. Near the limit, it first frees what it can.
+    fn relieve_pressure(&mut self, node: &Node) {
+        let (settings, keyspace) = (&node.settings, &node.keyspace);
+        let ceiling = settings.limits.ceiling.load(Relaxed);
+        if ceiling == 0 {
+            settings.limits.is_exhausted.store(false, Relaxed);
+            keyspace.set_headroom(u64::MAX);
+            return settings.limits.data_cap.store(0, Relaxed);
+        }
+        let measure = || Sample {
+            resident: process::anonymous_bytes(),
+            ceiling,
+            used: keyspace.used_memory() + keyspace.caches().memory(),
+            evicts_at: settings.evicts().then(|| settings.maxmemory.load(Relaxed)),
+        };
+        let mut sample = measure();
+        if sample.is_tight() {
+            keyspace.caches().shed(u64::MAX);
+            Jemalloc.purge();
+            sample = measure();
+        }
+        settings.limits.is_exhausted.store(sample.is_tight(), Relaxed);
+        if node.proxy.get().is_some() {
+            return;
+        }
+        let cap = self.pressure.cap(sample, uptime_ms());
+        keyspace.set_headroom(sample.headroom());
+        settings.limits.data_cap.store(cap, Relaxed);
+        if sample.is_tight() || cap.saturating_sub(sample.used) < ceiling / 100 {
+            self.alert_intervals = ALERT_INTERVALS;
+        }
+    }
+
+    fn check_pressure(&mut self, node: &Node) -> Option<Problem> {
+        self.alert_intervals = self.alert_intervals.checked_sub(1)?;
+        let ceiling_mb = node.settings.limits.ceiling.load(Relaxed) >> 20;
+        (ceiling_mb > 0).then(|| {
+            Cause::MemoryPressure.because(format!(
+                "resident memory is near the {ceiling_mb}mb that the process may use, so the node \
+                 evicts keys or refuses writes early"
+            ))
+        })
+    }
+
     fn check_memory(&mut self, node: &Node) -> Option<Problem> {
         let settings = &node.settings;
         let Some((limit, ceiling)) = store_limit(&self.cgroup, settings) else {
-            settings.limits.is_exhausted.store(false, Relaxed);
             if self.derived.take().is_some() && settings.derive_maxmemory(0) {
                 tracing::info!("the memory limit is gone, so maxmemory is 0");
             }
@@ -92,7 +152,6 @@ impl Watch {
         };
         let budget = Budget { limit, ceiling, is_merging: node.regions.is_some() };
         let resident = process::resident_bytes();
-        settings.limits.is_exhausted.store(resident > ceiling, Relaxed);
         if node.proxy.get().is_some() {
             return None;
         }

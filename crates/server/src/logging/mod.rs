@@ -138,6 +138,7 @@ impl<S: Subscriber> Layer<S> for &'static Logger {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut line = Line::now(*event.metadata().level());
         event.record(&mut line);
+        crate::crash_log::record_mismatch(&line.message);
         if let Some(node) = self.node.get().and_then(Weak::upgrade) {
             // These take the replication state's private lock, which is never held while logging.
             line.node = Some(node.replication.identity().node.to_string());

@@ -12,7 +12,7 @@ use trefoil_transport::TLS_ALERT;
 use trefoil_transport::socket::Transport;
 
 /// Bytes read from one link before the others have their turn.
-const READ_BYTES_MAX: usize = 4 << 20;
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// See the module.
 pub(super) struct Socket {

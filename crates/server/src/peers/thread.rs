@@ -11,7 +11,6 @@ use trefoil_transport::Connector;
 
 use super::mailbox::without_ringing;
 use super::{Links, MAILBOX, PeersMailbox, PeersParts};
-use crate::allocator::BurstWatch;
 
 const EVENTS_MAX: usize = 64;
 
@@ -60,10 +59,9 @@ impl PeersThread {
     /// Runs until it is told to stop.
     pub(crate) fn run(mut self, mut links: Box<Links>) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
-        let mut heap = BurstWatch::default();
         loop {
             let now_ms = links.now_ms();
-            let patience = heap.before_sleep(links.patience(now_ms));
+            let patience = links.patience(now_ms);
             *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, patience) });
             let polled = self.poll.poll(&mut events, patience);
             links = self.shared.lock().take().expect("nobody else takes the links away").links;

@@ -82,12 +82,12 @@ pub(crate) fn at_first_start(
 }
 
 /// The state to restore if bootstrap chooses this node. None: it never restores.
-fn request(Opened { settings, disk, .. }: &Opened<FsDisk>) -> Result<Option<Request>> {
+fn request(Opened { settings, disk, succession, .. }: &Opened<FsDisk>) -> Result<Option<Request>> {
     let (is_wanted, point) = (settings.backup.restores(), text(&settings.backup.restore_point));
     if !is_wanted && point.is_empty() {
         return Ok(None);
     }
-    if !first_start::is_unused(disk)? {
+    if succession.is_some() || !first_start::is_unused(disk)? {
         tracing::info!("restore-from has no effect, because the data directory is not new");
         return Ok(None);
     }

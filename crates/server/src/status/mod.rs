@@ -21,7 +21,6 @@ use trefoil_status::{Answer, Contact, contacts, distinct};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 use trefoil_wire::resp::client::{Value, decode};
 
-use crate::allocator::spawn_with_empty_heap;
 use crate::clock::wall_ms;
 use fetcher::Fetcher;
 use lag_history::Recorder;
@@ -63,7 +62,7 @@ impl Collector {
                 }
             };
             let thread = thread::Builder::new().name("status".into());
-            spawn_with_empty_heap(thread, answer).context("cannot start the status thread")?;
+            thread.spawn(answer).context("cannot start the status thread")?;
             connector.on_accept(LinkKind::Status, move |stream| drop(queue.try_send(stream)));
         }
         let (fetcher, recorder) =

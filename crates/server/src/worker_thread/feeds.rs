@@ -20,7 +20,6 @@ use trefoil_node::node::Node;
 use trefoil_replica::regions::{Home, Regions};
 use trefoil_wire::resp::client::Value;
 
-use crate::allocator::spawn_with_empty_heap;
 use crate::node_client::NodeClient;
 
 /// The interval between PINGs, and the time that the other node has to answer.
@@ -56,7 +55,7 @@ impl Feeds {
         for home in missing {
             let (id, shared) = (home.node, Arc::clone(node));
             let thread = thread::Builder::new().name("invalidations".into());
-            match spawn_with_empty_heap(thread, move || run(&shared, &home)) {
+            match thread.spawn(move || run(&shared, &home)) {
                 Ok(thread) => drop(self.0.insert(id, thread)),
                 Err(error) => {
                     tracing::warn!("Can't start a thread for an invalidation feed: {error}.");

@@ -4,7 +4,6 @@
 
 mod editors;
 mod feeds;
-mod heap;
 mod links;
 mod poller;
 
@@ -30,7 +29,6 @@ use crate::combiner::Combiner;
 use crate::redis_links;
 use editors::Editors;
 use feeds::Feeds;
-use heap::Heap;
 
 pub(crate) use links::accept_links;
 pub(crate) use poller::Poller;
@@ -59,7 +57,6 @@ impl WorkerThread {
             thread: self,
             poller: Rc::clone(&poller),
             started: Instant::now(),
-            heap: Heap::default(),
             feeds: Feeds::default(),
             appenders: Appenders::default(),
         };
@@ -83,7 +80,6 @@ struct SystemEnvironment {
     poller: Rc<RefCell<Poller>>,
     /// The origin of the monotonic clock.
     started: Instant,
-    heap: Heap,
     /// Used by the first worker only.
     feeds: Feeds,
     /// Used by the first worker only.
@@ -136,12 +132,12 @@ impl Environment for SystemEnvironment {
         }
     }
 
-    fn on_tick(&mut self, now_s: u32, last_input_s: u32) {
+    fn on_tick(&mut self) {
         if self.thread.index == 0 {
             self.feeds.on_tick(&self.thread.node);
             self.appenders.on_tick(&self.thread.node);
         }
-        self.heap.on_tick(&self.thread.node.keyspace, now_s, last_input_s);
+        crate::allocator::flush_thread_cache();
     }
 
     fn poll(&mut self) -> Vec<Event> {

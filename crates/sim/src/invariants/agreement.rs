@@ -1,13 +1,13 @@
 //! Consensus: all nodes have the same state after the same entry, a term has one Raft leader, and an epoch is granted
 //! to one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trefoil_clock::{Epoch, NodeId, ShardId};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::raft::{Index, Term};
-use trefoil_cluster::state::{Preference, Shard};
+use trefoil_cluster::state::{Preference, Shard, SlotSet};
 use trefoil_node::node::Node;
 
 use super::Checker;
@@ -28,6 +28,9 @@ pub(crate) struct Agreed {
     checked: BTreeMap<Host, Arc<ControlView>>,
     /// When each migration was first seen.
     pub(super) migrations: BTreeMap<u64, Micros>,
+    /// The slots of each migration, and the migrations that have committed.
+    pub(super) moved_slots: BTreeMap<u64, SlotSet>,
+    pub(super) imports: BTreeSet<u64>,
     /// When the voters last changed.
     pub(crate) voters_changed_at: Micros,
 }
@@ -57,7 +60,9 @@ impl Checker {
         }
         if let Some(migration) = &view.state.sharding.migration {
             self.agreed.migrations.entry(migration.id).or_insert(world.now);
+            self.agreed.moved_slots.insert(migration.id, migration.slots());
         }
+        self.agreed.imports.extend(view.state.sharding.shards.values().map(|it| it.last_import));
         let region = if node.regions.is_some() { group_of(node).0 } else { 0 };
         let (group, index) = ((region, view.state.incarnation.count), view.index);
         let first = self.agreed.states.entry((group, index)).or_insert_with(|| Arc::clone(&view));

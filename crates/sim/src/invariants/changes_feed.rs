@@ -170,7 +170,8 @@ impl Checker {
         // A replica has no log of what it got by state transfer, or of the time when it did not store a key.
         let was_never_logged =
             may_switch && (cause.contains("state transfer") || node.keyspace.holdings().is_some());
-        if !is_trimmed && !was_never_logged {
+        let may_lack_segment = self.damaged_files(host).any(|name| name.starts_with("wal-"));
+        if !is_trimmed && !was_never_logged && !may_lack_segment {
             self.fail("P22: gap", format!("n{host} has its log from {floor}, but says: {cause}"));
         }
     }

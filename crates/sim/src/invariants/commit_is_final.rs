@@ -68,6 +68,7 @@ impl Checker {
         level: AckLevel,
     ) {
         let commit = core.commit();
+        let is_file_damaged = self.damaged_files(host).any(|it| it == "replication.members");
         let Some(entry) = self.nodes[host].epochs.entry_of(commit) else { return };
         let progress = self.epochs.entry((entry.epoch, entry.leader)).or_default();
         let has_it = |member: &&NodeId| match level {
@@ -75,7 +76,7 @@ impl Checker {
             AckLevel::Flushed | AckLevel::Applied => progress.logged_by(**member).durable >= commit,
         };
         // A REPLICAOF leader that restarts knows only the members that it has saved.
-        let members = match self.promises.is_managed {
+        let members = match self.promises.is_managed || is_file_damaged {
             true => core.members(),
             false => load_members(&machine.disk).unwrap_or_default().nodes,
         };

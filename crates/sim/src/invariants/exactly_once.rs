@@ -80,6 +80,8 @@ impl Checker {
             || (error.contains("another cluster") && promises.is_forced);
         if missing_record(error).is_some_and(|lsn| self.is_trimmed(world, host, sent_at, lsn)) {
             self.coverage.note("forwarded UNKNOWN: excused, the log was trimmed");
+        } else if self.names_damaged_segment(host, sent_at, error) {
+            self.coverage.note("forwarded UNKNOWN: excused, the log was damaged");
         } else if is_excused {
             self.coverage.note("forwarded UNKNOWN: excused by another limit of P19");
         } else {
@@ -87,14 +89,27 @@ impl Checker {
         }
     }
 
-    /// Whether a leader that `host` can have asked since `sent_at` lacks a record, and may.
-    fn is_trimmed(&self, world: &World, host: Host, sent_at: Micros, lsn: Lsn) -> bool {
-        self.nodes.iter().zip(&world.machines).any(|(node, machine)| {
-            (self.promises.is_sharded || node.group == self.nodes[host].group)
-                && node.led_at >= Some(sent_at)
-                && log_starts_after(machine, lsn)
-                && !machine.node().is_some_and(|it| node.log_ends.must_keep(world.now, it, lsn))
+    /// The leaders that `host` can have asked since `sent_at`.
+    fn leaders_asked(&self, host: Host, sent_at: Micros) -> impl Iterator<Item = Host> {
+        (0..self.nodes.len()).filter(move |&leader| {
+            (self.promises.is_sharded || self.nodes[leader].group == self.nodes[host].group)
+                && self.nodes[leader].led_at >= Some(sent_at)
         })
+    }
+
+    /// Whether one of those leaders lacks a record, and may.
+    fn is_trimmed(&self, world: &World, host: Host, sent_at: Micros, lsn: Lsn) -> bool {
+        self.leaders_asked(host, sent_at).any(|leader| {
+            let (ends, machine) = (&self.nodes[leader].log_ends, &world.machines[leader]);
+            log_starts_after(machine, lsn)
+                && !machine.node().is_some_and(|it| ends.must_keep(world.now, it, lsn))
+        })
+    }
+
+    /// Whether the error names a segment that the run has damaged on one of those leaders.
+    fn names_damaged_segment(&self, host: Host, sent_at: Micros, error: &str) -> bool {
+        let mut files = self.leaders_asked(host, sent_at).flat_map(|it| self.damaged_files(it));
+        files.any(|name| name.starts_with("wal-") && error.contains(name))
     }
 }
 

@@ -1,4 +1,5 @@
 //! P5: an acknowledged write that a failover has lost is in an archive on its leader's disk, if that disk still had it.
+//! An automatic rejoin excuses no loss.
 
 use trefoil_log::{Disk as _, FaultDisk};
 
@@ -19,6 +20,8 @@ impl Checker {
             let mut machines = world.machines.iter();
             let leader = machines
                 .find(|it| it.node().is_some_and(|it| it.replication.identity().node == epoch.1));
+            let rejoined = self.injected.iter().find(|(_, it)| it.rejoined.contains(&epoch.1));
+            let leader = leader.or(rejoined.map(|(host, _)| &world.machines[*host]));
             if leader.is_some_and(|machine| !is_archived(&machine.disk, id)) {
                 let text = format!("write {id} is lost, and node {} has not archived it", epoch.1);
                 return self.fail("P5", text);
@@ -37,5 +40,5 @@ fn is_archived(disk: &FaultDisk, id: WriteId) -> bool {
     let names = disk.list().unwrap_or_default();
     names
         .iter()
-        .any(|name| name.starts_with("aside-") || (name.starts_with("diverged-") && contains(name)))
+        .any(|name| name.contains("aside-") || (name.starts_with("diverged-") && contains(name)))
 }

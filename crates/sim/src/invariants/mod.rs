@@ -25,10 +25,11 @@ mod one_owner;
 mod own_log_survives;
 mod proxy;
 mod revocations;
+mod self_repair;
 mod sessions;
 mod state_is_history;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
@@ -106,6 +107,7 @@ pub(crate) struct Checker {
     leaders: one_leader::Leaders,
     feed: changes_feed::Delivered,
     outages: honest_health::Outages,
+    injected: BTreeMap<Host, self_repair::Injected>,
     violation: Option<String>,
 }
 

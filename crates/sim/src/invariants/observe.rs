@@ -47,6 +47,9 @@ pub(super) type Epochs = BTreeMap<EpochId, Progress>;
 #[derive(Default)]
 pub(super) struct Observed {
     starts: u64,
+    pub(super) node: Option<NodeId>,
+    /// The end of the last pass of each of the scrub's checks.
+    pub(super) verified_ms: [Option<u64>; 3],
     version: Option<u64>,
     pub(super) epochs: EpochTable,
     pub(super) leading: Option<Leading>,
@@ -98,10 +101,14 @@ impl Checker {
         let Some(node) = machine.node().cloned() else { return };
         self.nodes.resize_with(world.endpoints().len(), Observed::default);
         if self.nodes[host].starts != machine.starts {
+            self.observe_rejoin(host, &node);
             self.check_recovered(host, &node);
             let Observed { group, led_at, .. } = self.nodes[host];
-            self.nodes[host] =
-                Observed { starts: machine.starts, group, led_at, ..Observed::default() };
+            let (starts, node) = (machine.starts, Some(node.replication.identity().node));
+            self.nodes[host] = Observed { starts, node, group, led_at, ..Observed::default() };
+        }
+        if thread == Thread::Snapshots {
+            self.check_scrub(world.now, host, &node);
         }
         if !node.feature_level.allows(FeatureLevel::SUPPORTED) {
             self.promises.below_level_at = world.now;

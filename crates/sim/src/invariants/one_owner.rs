@@ -4,6 +4,7 @@
 //! serve one slot.
 
 use trefoil_node::node::Node;
+use trefoil_replica::slots::stored_holdings;
 
 use super::Checker;
 use crate::world::{Host, Micros, World};
@@ -15,6 +16,14 @@ impl Checker {
         let view = world.node_at(host)?.control_plane.view()?;
         let last_import = view.state.sharding.shards.get(&view.shard)?.last_import;
         self.agreed.migrations.get(&last_import).copied()
+    }
+
+    /// Whether a node's keys in a slot are from a migration that has not committed. The source may
+    /// have changed them since.
+    pub(crate) fn is_uncommitted_import(&self, node: &Node, slot: u16) -> bool {
+        let id = stored_holdings(&node.keyspace).map_or(0, |holdings| holdings.last_import);
+        let slots = self.agreed.moved_slots.get(&id).filter(|_| !self.agreed.imports.contains(&id));
+        slots.is_some_and(|slots| slots.has_slot(slot))
     }
 
     pub(super) fn check_owner(&mut self, world: &World, host: Host, node: &Node) {

@@ -40,6 +40,7 @@ impl Checker {
 
     /// Gives up on a machine's data.
     pub(crate) fn on_disk_lost(&mut self, host: Host) {
+        self.injected.remove(&host);
         self.nodes.get_mut(host).into_iter().for_each(|observed| observed.owed = None);
     }
 

@@ -69,7 +69,8 @@ impl Region {
         rng: &mut Rng,
     ) -> Result<bool, StartError> {
         let (fsync, now_ms) = (self.fsync, &self.clock);
-        let setting = Setting { fsync, now_ms, region: Some(self.place), forgets_epochs };
+        let setting =
+            Setting { boot: None, fsync, now_ms, region: Some(self.place), forgets_epochs };
         let (life, report) = Life::begin(&self.disk, setting, rng)?;
         life.node.control_plane.lease.set_clock(steady_ms);
         self.life = Some(life);

@@ -1,6 +1,6 @@
 //! The cluster of a run: the world, the checker that watches it, and the supervisor that restarts its processes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
@@ -28,6 +28,8 @@ pub(super) struct Cluster {
     pub(super) shard_of: Vec<ShardId>,
     /// The machines that wait, empty, for a new shard.
     pub(super) parked: BTreeSet<Host>,
+    /// The errors of the nodes that have exited on damaged files, and wait for the operator.
+    pub(super) refusals: BTreeMap<Host, String>,
 }
 
 impl Cluster {
@@ -50,6 +52,7 @@ impl Cluster {
             intended: 0,
             shard_of,
             parked: BTreeSet::new(),
+            refusals: BTreeMap::new(),
         };
         spare.for_each(|host| cluster.park(host));
         cluster
@@ -114,6 +117,9 @@ impl Cluster {
 
     /// The id in a machine's data directory.
     pub(super) fn node_id(&self, host: Host) -> Option<NodeId> {
+        if self.checker.damaged_files(host).any(|name| name == "node.id") {
+            return self.checker.last_node(host);
+        }
         Some(identity::read(&self.world.machines[host].disk).ok()??.node)
     }
 
@@ -207,6 +213,13 @@ impl Cluster {
             {
                 self.note("exits on a full disk", host);
                 self.kill(host);
+            }
+            Exit::Failed(error)
+                if error.contains("log repair") && self.checker.is_damaged(host) =>
+            {
+                self.note("exits on damaged files", host);
+                self.checker.kill(&mut self.world, host);
+                self.refusals.insert(host, error.clone());
             }
             Exit::Failed(error) if error.contains("removed") && host + 1 == self.plan.nodes => {
                 self.kill(host);

@@ -3,6 +3,7 @@
 mod client;
 mod cluster;
 mod consumer;
+mod damage;
 mod entry_points;
 mod nemesis;
 mod operator;
@@ -27,9 +28,11 @@ use operator::{OPERATOR, Operator, Stage};
 use plan::Plan;
 
 const CHECK_INTERVAL: Micros = 50 * MS;
+/// The seeds that are multiples of this number damage files.
+const DAMAGE_EVERY: u64 = 4;
 
 /// Log messages that show that a run has reached a rare state, and their names in the coverage.
-const RARE_MESSAGES: [(&str, &str); 24] = [
+const RARE_MESSAGES: [(&str, &str); 27] = [
     ("this node leads in epoch", "epochs started"),
     ("archived diverged records", "truncations"),
     ("full sync: fetching", "full syncs"),
@@ -54,6 +57,9 @@ const RARE_MESSAGES: [(&str, &str); 24] = [
     ("moved slots", "migrations"),
     ("cannot move slots", "migrations aborted"),
     ("cannot install the leader's snapshot", "full syncs that failed"),
+    ("repaired the damage", "repairs from memory"),
+    ("rewrote both", "small files rewritten"),
+    ("restored it from its copy", "small files restored at start"),
 ];
 
 /// The kind of cluster that a run simulates.
@@ -90,6 +96,12 @@ pub struct Outcome {
 pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     let mut rng = Rng::new(seed);
     let plan = Plan::draw(topology, &mut rng);
+    let plan = match defect {
+        None if !seed.is_multiple_of(DAMAGE_EVERY) => plan,
+        None | Some(Defect::RejoinKeepsIdentity | Defect::ShortLogAccepted) => plan.with_damage(),
+        // The nodes' own comparison could preempt the checker that the defect is meant for.
+        Some(_) => Plan { scrub_interval_s: 0, ..plan },
+    };
     let mut world = World::new(rng, keep);
     world.trace(format_args!("{plan:?}"));
     let mut run = Run::new(Cluster::new(plan, world));
@@ -114,6 +126,15 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
     }
 }
 
+/// The steps with which a run with damaged files ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FinalDamage {
+    Pending,
+    /// All nodes are damaged. They restart together once they have repaired their files.
+    Repairing,
+    Done,
+}
+
 struct Run {
     cluster: Cluster,
     nemesis: Nemesis,
@@ -124,6 +145,7 @@ struct Run {
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
     has_failed_again: bool,
+    final_damage: FinalDamage,
     check_at: Micros,
 }
 
@@ -139,6 +161,7 @@ impl Run {
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
+            final_damage: FinalDamage::Pending,
             check_at: 0,
         }
     }
@@ -178,6 +201,11 @@ impl Run {
     fn on_logged(&mut self, host: Host, message: &str) {
         let rare = RARE_MESSAGES.iter().filter(|(text, _)| message.contains(text));
         rare.for_each(|(_, name)| self.cluster.world.coverage.note(name));
+        self.cluster.checker.on_logged(host, message);
+        let machine = &self.cluster.world.machines[host];
+        if machine.is_cut_off() && machine.rejoin_problem().is_some() {
+            self.cluster.kill(host);
+        }
         self.operator.on_logged(&self.cluster, host, message);
         self.nemesis.on_logged(&mut self.cluster, host, message);
     }
@@ -266,10 +294,40 @@ impl Run {
             .or_else(|| self.cluster.proxy_complaint())
             .or(unserved.map(|client| format!("c{client} cannot write")));
         let missing = missing.or_else(|| self.cluster.lasting_alert());
-        if missing.is_none() && !self.fail_once_more() {
+        let missing = missing.or_else(|| self.unrepaired_file());
+        if missing.is_none() && !self.advance_final_damage() && !self.fail_once_more() {
             self.healed_at = Some(self.cluster.world.now);
         }
         missing
+    }
+
+    fn unrepaired_file(&self) -> Option<String> {
+        let is_awaited = self.final_damage == FinalDamage::Repairing;
+        self.cluster.active_hosts().filter(|_| is_awaited).find_map(|host| {
+            let name = self.cluster.checker.damaged_files(host).next()?;
+            Some(format!("n{host} does not finish a pass after the damage to {name}"))
+        })
+    }
+
+    /// Takes the next step of [`FinalDamage`] in a healthy cluster. Returns whether there was one.
+    fn advance_final_damage(&mut self) -> bool {
+        let cluster = &mut self.cluster;
+        self.final_damage = match self.final_damage {
+            FinalDamage::Pending if cluster.plan.damages_files() => {
+                self.nemesis.damage_all_nodes(cluster);
+                FinalDamage::Repairing
+            }
+            FinalDamage::Repairing => {
+                for host in cluster.active_hosts().collect::<Vec<_>>() {
+                    cluster.note("restarts after damage to all nodes", host);
+                    cluster.kill(host);
+                }
+                FinalDamage::Done
+            }
+            FinalDamage::Pending | FinalDamage::Done => return false,
+        };
+        self.stage = Stage::Healing(cluster.world.now);
+        true
     }
 
     /// A HEALTHY cluster must survive the loss of a leader or replica. Returns whether this run tests that now.

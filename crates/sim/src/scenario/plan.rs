@@ -52,6 +52,7 @@ pub(super) struct Plan {
     pub(super) request_gap: Micros,
     pub(super) restart_after: Micros,
     pub(super) focus: Option<Focus>,
+    pub(super) scrub_interval_s: u64,
     /// The zone of each machine, if they have any.
     pub(super) zones: Vec<&'static str>,
     /// The number of read replicas, which are the last machines.
@@ -73,6 +74,8 @@ pub(super) enum Focus {
     Races,
     /// Whole zones stop, are cut off or are destroyed.
     Zones,
+    /// Files are damaged. This replaces the other faults that destroy data.
+    DamagedFiles,
 }
 
 impl Plan {
@@ -131,6 +134,7 @@ impl Plan {
                 Topology::Leaderless | Topology::Regions if rng.one_in(3) => Some(Focus::Races),
                 _ => None,
             },
+            scrub_interval_s: 5,
             zones: Vec::new(),
             read_replicas: 0,
             leader_zones: None,
@@ -174,6 +178,16 @@ impl Plan {
         }
     }
 
+    /// The same plan with damaged files, and with no other cause for the loss of a write.
+    pub(super) fn with_damage(self) -> Plan {
+        let focus = Some(Focus::DamagedFiles);
+        Plan { focus, scrub_interval_s: 2, is_reckless: false, max_loss: None, ..self }
+    }
+
+    pub(super) fn damages_files(&self) -> bool {
+        self.focus == Some(Focus::DamagedFiles)
+    }
+
     /// Whether the nodes have a `node-name`, so that one with an empty disk replaces its predecessor by
     /// itself. This holds in a third of the runs.
     pub(super) fn has_names(&self) -> bool {
@@ -212,6 +226,7 @@ impl Plan {
             voters: 3,
             far_from: 3 * (shards + 1),
             drifts_most: false,
+            scrub_interval_s: 0,
             ..Plan::draw(Topology::Sharded, rng)
         }
     }
@@ -278,6 +293,7 @@ impl Plan {
                 format!("repl-timeout {}", rng.one_of([1, 2, 10])),
                 format!("session-wait {}", rng.one_of([0, 100, 100])),
                 format!("failover-per-minute-max {}", rng.within(3..9)),
+                format!("scrub-interval {}", self.scrub_interval_s),
             ],
             workers: 1,
             log: WriterOptions {

@@ -31,7 +31,7 @@ impl Cluster {
     fn complaint_about(&self, host: Host) -> Option<String> {
         let machine = &self.world.machines[host];
         let Some(node) = machine.node().filter(|_| machine.is_serving()) else {
-            return Some("down".to_owned());
+            return Some(machine.rejoin_problem().unwrap_or_else(|| "down".to_owned()));
         };
         machine.clock.enter(self.world.now);
         if let Err(reason) = readiness(node) {

@@ -7,7 +7,7 @@ use trefoil_log::{Disk as _, DiskFile as _, FaultDisk, FaultPlan, WriterOptions}
 use trefoil_node::node::Node;
 use trefoil_replica::single_leader::Peers;
 
-use super::process::{Booting, Process};
+use super::process::{Booting, Process, Rejoining};
 use super::threads::Schedule;
 use super::{Clock, Micros, Thread};
 
@@ -44,6 +44,7 @@ pub(crate) struct Machine {
     /// The number of processes that have started on it.
     pub(crate) starts: u64,
     pub(super) booting: Option<Box<Booting>>,
+    pub(super) rejoining: Option<Box<Rejoining>>,
     pub(super) process: Option<Box<Process>>,
     pub(super) schedule: Schedule,
 }
@@ -60,9 +61,15 @@ impl Machine {
             boots: 0,
             starts: 0,
             booting: None,
+            rejoining: None,
             process: None,
             schedule: Schedule::default(),
         }
+    }
+
+    /// The kernel's name for the current boot.
+    pub(crate) fn boot_name(&self) -> String {
+        format!("boot-{}", self.boots)
     }
 
     /// The running node.
@@ -73,6 +80,11 @@ impl Machine {
     /// The running node's replication driver.
     pub(crate) fn peers(&self) -> Option<&Peers<FaultDisk>> {
         self.process.as_ref()?.peers()
+    }
+
+    /// Why a process with damaged files is still waiting, if there is one.
+    pub(crate) fn rejoin_problem(&self) -> Option<String> {
+        self.rejoining.as_ref().map(|it| it.driver.problem())
     }
 
     /// Whether the process accepts clients.

@@ -267,6 +267,10 @@ impl World {
                     self.wake(host, Thread::Membership);
                 }
             }
+            (Arrival::Datagram(datagram), None) => {
+                let rejoining = self.machines.get_mut(host).and_then(|it| it.rejoining.as_mut());
+                return rejoining.map_or((), |it| it.messages.push(datagram.message));
+            }
             (_, None) => return,
             (Arrival::Ready { watcher, has_ended }, Some(process)) => {
                 process.on_ready(watcher, has_ended);
@@ -292,7 +296,7 @@ impl World {
         self.network.lock().is_powered[host] = true;
         let machine = &self.machines[host];
         assert!(
-            machine.process.is_none() && machine.booting.is_none(),
+            machine.process.is_none() && machine.booting.is_none() && machine.rejoining.is_none(),
             "a machine runs one process"
         );
         self.wake(host, Thread::Membership);
@@ -301,7 +305,7 @@ impl World {
     /// Runs a step of a process that has no node yet.
     fn boot(&mut self, host: Host) {
         self.machines[host].clock.enter(self.now);
-        let result = self.try_boot(host).map_err(|error| {
+        let result = self.boot_or_rejoin(host).map_err(|error| {
             let causes = std::iter::successors(Some(&*error), |error| error.source());
             Exit::Failed(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
         });
@@ -363,6 +367,7 @@ impl World {
         self.happened.retain(|it| !matches!(it, Happening::Exited(exited, _) if *exited == host));
         let machine = &mut self.machines[host];
         (machine.booting, machine.process, machine.schedule) = (None, None, Schedule::default());
+        machine.rejoining = None;
         machine.plan_disk(|faults| (faults.power_off_after, faults.fail_sync) = (None, None));
     }
 

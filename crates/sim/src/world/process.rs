@@ -4,6 +4,7 @@
 
 mod boot;
 mod merging;
+mod rejoining;
 mod start;
 
 use std::cell::{Cell, RefCell};
@@ -40,6 +41,7 @@ use super::worker::{WorkerThread, accept_client};
 use super::{Host, Network, Service, Socket, Thread};
 pub(super) use boot::{Booting, parse_flags};
 use merging::Merging;
+pub(super) use rejoining::Rejoining;
 pub(super) use start::start;
 
 /// A snapshot thread copies this many pieces in one step.
@@ -61,6 +63,8 @@ enum Phase {
     HandingOver(Handover),
     StoppingWorkers,
     Draining(FollowerDrain),
+    /// The snapshot thread repairs any damaged files.
+    StoppingSnapshots,
     StoppingLog,
 }
 
@@ -105,7 +109,7 @@ impl Process {
     /// Runs one step of a thread. Returns the time on the node's monotonic clock at which it must run again.
     pub(super) fn run(&mut self, thread: Thread) -> Result<Option<u64>, Exit> {
         let now_ms = uptime_ms();
-        let is_stopping = matches!(self.phase, Phase::StoppingLog);
+        let is_stopping = matches!(self.phase, Phase::StoppingSnapshots | Phase::StoppingLog);
         let next_ms = match thread {
             Thread::FirstWorker | Thread::SecondWorker => self.run_worker(thread, now_ms),
             Thread::Log => self.log.borrow_mut().step(now_ms),
@@ -114,9 +118,9 @@ impl Process {
                 None
             }
             Thread::ControlLog => self.run_control_log(now_ms)?,
-            Thread::Snapshots => Some(self.run_snapshots(now_ms)),
             Thread::Main => self.run_shutdown(now_ms),
             _ if is_stopping => None,
+            Thread::Snapshots => Some(self.run_snapshots(now_ms)),
             Thread::Applier => self.applier.step().map(|_| None).map_err(failed)?,
             Thread::Peers => self.run_peers(now_ms)?,
             Thread::Control => Some(self.run_control(now_ms)?),
@@ -151,6 +155,7 @@ impl Process {
         wake_if(self.applier.take_wakeup(), Thread::Applier);
         let is_idle = self.snapshot_pace == Pace::Idle;
         wake_if(is_idle && self.node.snapshots.is_requested(), Thread::Snapshots);
+        wake_if(self.node.snapshots.take_wakeup(), Thread::Snapshots);
         Ok(())
     }
 
@@ -272,7 +277,13 @@ impl Process {
                 self.control.stop(now_ms);
                 self.queue_control_jobs();
                 node.snapshots.stop();
-                self.run_snapshots(now_ms);
+                Phase::StoppingSnapshots
+            }
+            Phase::StoppingSnapshots => {
+                let next_ms = self.run_snapshots(now_ms);
+                if self.snapshot_pace != Pace::Idle {
+                    return Some(next_ms);
+                }
                 node.log.stop(node.replication.role().stop());
                 Phase::StoppingLog
             }

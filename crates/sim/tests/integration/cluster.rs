@@ -8,8 +8,8 @@ use crate::sweep;
 /// Runs at least `least` seeds, and more until each kind of fault and event has occurred.
 fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let (mut coverage, least) = (Coverage::default(), sweep::seeds(least));
-    let missing =
-        |coverage: &Coverage| kinds.concat().into_iter().find(|kind| coverage.count(kind) == 0);
+    let kinds = [&kinds.concat(), REPAIRS].concat();
+    let missing = |coverage: &Coverage| kinds.iter().find(|kind| coverage.count(kind) == 0);
     for seed in 1..least + 1_000 {
         let outcome = run(topology, seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "{topology:?}, seed {seed}");
@@ -24,6 +24,10 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
 /// What the consumers of the changes feed must meet in a cluster with several logs.
 const FEED_MOVES: &[&str] =
     &["feed: snapshots finished", "feed: changes of log", "feed: keys compared"];
+
+/// The parts of self-repair that even a short sweep must include.
+const REPAIRS: &[&str] =
+    &["scrub: files verified", "repairs from memory", "restarts after damage to all nodes"];
 
 /// What the runs of every topology must include.
 const COMMON: &[&str] = &[
@@ -40,6 +44,15 @@ const COMMON: &[&str] = &[
     "power failures everywhere",
     "failed syncs",
     "disks lost",
+    "damage: flipped bits",
+    "damage: read errors",
+    "damage: corrupted writes",
+    "damage: truncated files",
+    "damage: deleted files",
+    "damage: older files",
+    "small files rewritten",
+    "rejoins after damage",
+    "scrub: followers compared",
     "partitions",
     "isolated nodes",
     "one-way links",
@@ -141,6 +154,7 @@ fn regions_converge_through_failovers_and_membership_changes() {
         &[
             &["members added", "members removed", "revocations of silent leaders"],
             &["quorum reads through followers", "quorum writes through followers"],
+            &["scrub: followers compared", "scrub: members compared"],
             &["locks through followers", "acknowledged writes through a proxy"],
             FEED_MOVES,
         ],
@@ -159,6 +173,7 @@ fn quorums_hold_through_membership_changes() {
                 "members replaced",
                 "lock changes",
                 "jobs popped",
+                "scrub: members compared",
                 "requests through nodes that are not replicas",
             ],
             FEED_MOVES,
@@ -217,37 +232,37 @@ detects! {
     detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 2, ["P2", "P3:"];
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
-    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 195, ["P3/P4"];
+    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 892, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 74, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 5, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
-    detects_a_forgotten_session: Manual, SessionForgotten, 41, ["P7"];
+    detects_a_forgotten_session: Manual, SessionForgotten, 34, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
     detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 1, ["P3", "P7"];
-    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 26, ["P5"];
+    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 8, ["P5"];
     detects_a_skipped_list_removal: Manual, ListRemovalLost, 2, ["state is history"];
     detects_a_repeated_list_removal: Manual, ListRemovalTwice, 2, ["state is history"];
-    detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 1, ["state is history"];
+    detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
     detects_a_skipped_set_removal: Manual, SetRemovalLost, 2, ["state is history"];
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
     detects_replies_without_a_lease: Managed, LeaseNotChecked, 5, ["P9: lease"];
-    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 1, ["P9: epoch"];
-    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 11, ["P3/P4"];
-    detects_a_revocation_by_one_voter: Managed, OneVotersView, 33, ["rash revocation"];
-    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 19, ["P3/P4", "P9"];
-    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 28, ["P3/P4"];
-    detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
+    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 4, ["P9: epoch"];
+    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 1, ["P3/P4"];
+    detects_a_revocation_by_one_voter: Managed, OneVotersView, 14, ["rash revocation"];
+    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 71, ["P3/P4", "P9"];
+    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 27, ["P3/P4"];
+    detects_a_commit_before_the_barrier: Managed, NoBarrier, 7, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 4, ["control log", "agreement"];
-    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 4, ["self-healing", "P9", "P3/P4", "agreement"];
-    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 170, ["P5: max-loss"];
-    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 8, ["honest errors"];
-    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 25, ["P22: lost"];
-    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 37, ["state is history", "deleted data", "P3/P4"];
-    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 7, ["deleted data", "P3/P4"];
+    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 12, ["self-healing", "P9", "P3/P4", "agreement"];
+    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 457, ["P5: max-loss"];
+    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 5, ["honest errors"];
+    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 81, ["P22: lost"];
+    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 11, ["state is history", "deleted data", "P3/P4"];
+    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 19, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
-    detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 5, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 52, ["holdings"];
-    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 1, ["P19: the proxy"];
+    detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 22, ["one owner"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 47, ["holdings"];
+    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 3, ["P19: the proxy"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
 }

@@ -50,6 +50,7 @@ pub(super) enum Kind {
     Parameters,
     ChangesSlotAtRisk,
     ChangesSlotLost,
+    Scrub,
 }
 
 /// Something that the operator should know.
@@ -142,6 +143,7 @@ fn command(kind: Kind, address: &str) -> String {
         }
         Kind::Clock => redis_cli("REPLICATION CLOCK"),
         Kind::OpenNode => redis_cli("ACL GETUSER default"),
+        Kind::Scrub => redis_cli("REPLICATION SCRUB STATUS"),
         Kind::Hints => redis_cli("HINTS"),
         Kind::Backup => redis_cli("INFO persistence"),
     }

@@ -6,6 +6,7 @@ use super::members::{absent, members, regions};
 use crate::answer::Answer;
 use crate::report::{
     Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise, RedisSource, Release,
+    Scrub,
 };
 
 /// The nodes that share one log.
@@ -125,6 +126,8 @@ pub struct Member {
     pub majority_lag_ms: Option<u64>,
     #[serde(skip)]
     pub(super) clock: Clock,
+    #[serde(skip)]
+    pub(super) scrub: Option<Scrub>,
     #[serde(skip)]
     pub(super) problems: Vec<Problem>,
     /// The diverged archives that provably hold no acknowledged write.

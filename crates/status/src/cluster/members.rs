@@ -141,6 +141,7 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     (member.diverged, member.diverged_lossless) = (report.diverged, report.diverged_lossless);
     member.problems.clone_from(&report.problems);
     member.keys = report.keyspace.as_ref().and_then(|keyspace| keyspace.keys);
+    member.scrub.clone_from(&report.scrub);
     member.clock = report.clock.clone();
     (member.not_ready, member.http) = (report.not_ready.clone(), report.http.clone());
     member.majority_lag_ms = match answer.region() {

@@ -11,6 +11,8 @@ const COVERED: [Cause; 2] = [Cause::StampsAhead, Cause::NoMajority];
 /// The same for a follower, unless its leader believes that it is streaming.
 const SEEN_BY_LEADER: [Cause; 4] =
     [Cause::Loading, Cause::Syncing, Cause::NoLeader, Cause::Deposed];
+/// The causes that a scrub reports.
+const OF_SCRUB: [Cause; 3] = [Cause::DamagedFile, Cause::DataMismatch, Cause::ScrubOverdue];
 
 impl Member {
     pub(super) fn problem(&self, cause: &str) -> Option<&Problem> {
@@ -37,6 +39,7 @@ pub(super) fn about_problems(group: &Group, member: &Member, found: &mut Found) 
             name if name == Severity::WritesRefused.name() => Health::Down,
             _ => Health::Degraded,
         };
-        found.add_problem(Kind::NodeState, health, text, problem);
+        let kind = if is_among(&OF_SCRUB) { Kind::Scrub } else { Kind::NodeState };
+        found.add_problem(kind, health, text, problem);
     }
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::group::{Group, Lag, Member, Region};
 use crate::report::Release;
-use crate::report::{MemberTable, OtherGroup};
+use crate::report::{MemberTable, OtherGroup, ScrubCheck};
 use crate::text::short;
 
 /// A group that can't be queried counts as reachable while its writes arrive within this time.
@@ -103,11 +103,18 @@ pub struct Node {
     pub memory: Option<u64>,
     pub clients: Option<u64>,
     pub keys: Option<u64>,
+    /// The checks that it runs. `None` if it has not reported on them.
+    pub scrub: Option<Vec<ScrubCheck>>,
 }
 
 impl Node {
     pub fn has_data(&self) -> bool {
         self.role != Role::Witness
+    }
+
+    /// Whether it executes the writes of its group.
+    pub fn leads(&self) -> bool {
+        matches!(self.role, Role::Leader | Role::Replica)
     }
 
     pub fn is_reachable(&self) -> bool {
@@ -206,6 +213,7 @@ impl<'a> Topology<'a> {
             memory: member.memory,
             clients: member.clients,
             keys: member.keys,
+            scrub: member.scrub.as_ref().map(|it| it.active().cloned().collect()),
             ..Node::default()
         }
     }
@@ -266,7 +274,7 @@ impl<'a> Topology<'a> {
     /// The node at the end of a group's links to other groups.
     fn endpoint(&self, group: &str) -> Option<&Node> {
         let nodes = self.nodes.iter().filter(|node| node.group == group);
-        nodes.min_by_key(|node| !matches!(node.role, Role::Leader | Role::Replica))
+        nodes.min_by_key(|node| !node.leads())
     }
 
     pub(super) fn endpoint_name(&self, group: &str) -> String {

@@ -5,6 +5,7 @@
 
 mod member_table;
 mod node;
+mod scrub;
 mod slot_map;
 mod source;
 mod view;
@@ -19,6 +20,7 @@ use crate::decode::decode;
 use crate::node::NodeStatus;
 use crate::record::Record;
 pub use member_table::{MemberRow, MemberTable};
+pub use scrub::{Scrub, ScrubCheck};
 pub use slot_map::{Move, Rebalance, Shard, SlotMap};
 pub use source::RedisSource;
 pub use view::{ClusterView, ControlPlane, ShardState, ViewMember};
@@ -76,6 +78,8 @@ pub struct Report {
     pub changes_slots: Vec<ChangesSlot>,
     /// The parameters that nodes should agree on. Release 0.2.0 does not report them.
     pub(crate) parameters: Vec<ParameterValue>,
+    /// Releases before 0.4.0 and caches do not scrub.
+    pub(crate) scrub: Option<Scrub>,
 }
 
 impl Report {

@@ -106,6 +106,13 @@ impl ClusterView {
         }))
     }
 
+    /// The ids of the read replicas.
+    #[must_use]
+    pub fn read_replicas(&self) -> Vec<String> {
+        let members = self.members.iter().filter(|member| member.kind == "read-replica");
+        members.map(|member| member.node.clone()).collect()
+    }
+
     /// Whether `acks` still adapts to the size of the cluster.
     #[must_use]
     pub fn has_default_policy(&self) -> bool {

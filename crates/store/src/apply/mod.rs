@@ -14,6 +14,7 @@ mod live;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Hlc, Lsn};
 
@@ -94,6 +95,9 @@ pub fn load_piece(
         if let Effect::Note(Note::Remembered { table, key, dots }) = put {
             txn.recall(table, key, dots, Lsn(version))?;
             continue;
+        }
+        if version > keyspace.loaded_version.load(Relaxed) {
+            keyspace.loaded_version.fetch_max(version, Relaxed);
         }
         txn.restore(&put, version)?;
         entries += u64::from(!matches!(put, Effect::Extend { .. }));

@@ -22,10 +22,10 @@ pub type SharedCollection = Arc<LargeCollection>;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct LargeCollection(Form);
+pub struct LargeCollection(pub(super) Form);
 
 #[derive(Clone, Debug)]
-enum Form {
+pub(super) enum Form {
     List(Tree<()>),
     Set(Tree<u64>),
     Hash(Tree<u64>),
@@ -231,7 +231,7 @@ impl LargeCollection {
 
     /// All elements, one behind the other.
     pub(crate) fn elements(&self) -> Vec<u8> {
-        let mut elements = Vec::new();
+        let mut elements = Vec::with_capacity(self.memory());
         self.for_each_row(|row| elements.extend_from_slice(row));
         elements
     }

@@ -1,4 +1,4 @@
-//! The lazy-free queue, which frees deleted large collections a little at a time.
+//! The lazy-free queue, which frees deleted large collections and flushed tables a little at a time.
 //!
 //! A command that deletes a collection holds the key's lock, so it must not free millions of rows.
 //! It queues its reference instead, and a worker frees the rows between commands. Parts that a
@@ -10,17 +10,31 @@ use super::large::SharedCollection;
 use super::tree::Node;
 use crate::sync::{Mutex, lock};
 
-/// The deleted collections that wait to be freed.
+/// Freeing a batch of flushed keys takes about as long as freeing this many rows.
+const ROWS_PER_BATCH: usize = 32;
+
+/// Keys that a flush has removed from the keyspace.
+pub(crate) trait FlushedKeys: Send {
+    /// Frees a batch of keys, and queues their large values. Returns their number, or `None` at the end.
+    fn free_some(&mut self, queue: &LazyFreeQueue) -> Option<u64>;
+}
+
+enum Waiting {
+    Collection(SharedCollection),
+    Flushed(Box<dyn FlushedKeys>),
+}
+
+/// The deleted values that wait to be freed.
 #[derive(Default)]
 pub(crate) struct LazyFreeQueue {
-    /// Collections not yet started. Locked only briefly, because callers hold stripe locks.
-    waiting: Mutex<Vec<SharedCollection>>,
+    /// Not yet started. Locked only briefly, because callers hold stripe locks.
+    waiting: Mutex<Vec<Waiting>>,
     nodes: Mutex<Nodes>,
     is_pending: AtomicBool,
     pub(crate) counts: LazyFreeCounts,
 }
 
-/// Counts the collections that pass through the lazy-free queue.
+/// Counts the collections and flushed keys that pass through the lazy-free queue.
 #[derive(Default)]
 pub struct LazyFreeCounts {
     /// Waiting or partly freed.
@@ -34,6 +48,7 @@ pub struct LazyFreeCounts {
 pub(super) struct Nodes {
     /// A collection has been taken from the queue and is not yet counted as freed.
     is_freeing: bool,
+    flushed: Option<Box<dyn FlushedKeys>>,
     pub(super) lists: Vec<Node<()>>,
     pub(super) tables: Vec<Node<u64>>,
     pub(super) sorted: Vec<Node<super::sorted::From>>,
@@ -46,8 +61,17 @@ impl LazyFreeQueue {
 
     /// Queues a reference to a collection. The caller drops its other references at once.
     pub(crate) fn push(&self, large: SharedCollection) {
-        self.counts.pending.fetch_add(1, Relaxed);
-        lock(&self.waiting).push(large);
+        self.enqueue(Waiting::Collection(large), 1);
+    }
+
+    /// Queues `count` flushed keys.
+    pub(crate) fn push_flushed(&self, keys: Box<dyn FlushedKeys>, count: u64) {
+        self.enqueue(Waiting::Flushed(keys), count);
+    }
+
+    fn enqueue(&self, item: Waiting, objects: u64) {
+        self.counts.pending.fetch_add(objects, Relaxed);
+        lock(&self.waiting).push(item);
         self.is_pending.store(true, Relaxed);
     }
 
@@ -58,28 +82,44 @@ impl LazyFreeQueue {
     }
 
     /// Frees about `rows` rows. Returns whether more remain.
-    pub(crate) fn free_lazily(&self, rows: usize) -> bool {
+    pub(crate) fn free_lazily(&self, mut rows: usize) -> bool {
         let mut nodes = lock(&self.nodes);
-        for _ in 0..rows {
+        while rows > 0 {
+            rows -= 1;
             if nodes.free_one() {
                 continue;
             }
+            if let Some(keys) = nodes.flushed.as_mut().and_then(|it| it.free_some(self)) {
+                self.on_freed(keys);
+                rows = rows.saturating_sub(ROWS_PER_BATCH);
+                continue;
+            }
+            nodes.flushed = None;
             if std::mem::take(&mut nodes.is_freeing) {
-                self.counts.pending.fetch_sub(1, Relaxed);
-                self.counts.freed.fetch_add(1, Relaxed);
+                self.on_freed(1);
             }
             let mut waiting = lock(&self.waiting);
-            let Some(large) = waiting.pop() else {
+            let Some(next) = waiting.pop() else {
                 self.is_pending.store(false, Relaxed);
                 return false;
             };
             drop(waiting);
-            nodes.is_freeing = true;
-            if let Some(large) = SharedCollection::into_inner(large) {
-                large.fell(&mut nodes);
+            match next {
+                Waiting::Flushed(keys) => nodes.flushed = Some(keys),
+                Waiting::Collection(large) => {
+                    nodes.is_freeing = true;
+                    if let Some(large) = SharedCollection::into_inner(large) {
+                        large.fell(&mut nodes);
+                    }
+                }
             }
         }
         true
+    }
+
+    fn on_freed(&self, objects: u64) {
+        self.counts.pending.fetch_sub(objects, Relaxed);
+        self.counts.freed.fetch_add(objects, Relaxed);
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! It knows no key, no log and no lock: [`crate::txn`] changes values and logs what was changed.
 
+mod defrag;
 pub(crate) mod element;
 mod large;
 mod lazy_free;
@@ -20,7 +21,7 @@ mod tree;
 pub use element::{Score, split_placed};
 pub use large::{Content, LargeCollection, SharedCollection};
 pub use lazy_free::LazyFreeCounts;
-pub(crate) use lazy_free::LazyFreeQueue;
+pub(crate) use lazy_free::{FlushedKeys, LazyFreeQueue};
 pub use list::ListView;
 pub use sorted::{Placed, Ranked, SortedView};
 pub use table::{Field, TableView};

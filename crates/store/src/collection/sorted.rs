@@ -75,9 +75,9 @@ pub enum Placed {
 /// A sorted set of its own.
 #[derive(Clone, Debug)]
 pub(crate) struct Sorted {
-    members: Tree<From>,
+    pub(super) members: Tree<From>,
     /// Members with their scores as values; None as long as there is one row only.
-    scores: Option<Tree<u64>>,
+    pub(super) scores: Option<Tree<u64>>,
 }
 
 /// A sorted set in the store. Valid until the transaction changes something.

@@ -10,6 +10,7 @@ use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::terms::{is_fenced, newest_term};
 use super::{Amount, Place};
+use crate::size_class::size_class;
 use crate::{Kind, item};
 
 /// A register value that no causally later write has replaced.
@@ -121,13 +122,45 @@ pub struct Clocks<'c> {
 }
 
 /// The concurrent values and the counter runs of one place.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(super) struct Cell {
-    /// In the order of [`Cell::sort`].
+#[derive(Clone, Debug)]
+pub(super) enum Cell {
+    /// One value and no counter, as almost every element of a collection has. It needs no vectors.
+    Single(Write),
+    General(Parts),
+}
+
+/// The general form of a [`Cell`].
+#[derive(Clone, Default, Debug)]
+pub(super) struct Parts {
+    /// In the order of [`Parts::sort`].
     writes: Vec<Write>,
     /// Ascending by the first addition.
     sums: Vec<CounterRun>,
 }
+
+impl Parts {
+    /// Orders the concurrent writes so that the visible one is last.
+    fn sort(&mut self) {
+        if self.writes.len() > 1 {
+            let newest = newest_term(&self.writes);
+            self.writes.sort_by_key(|it| (!it.is_restored, !is_fenced(it.term, newest), it.dot));
+        }
+    }
+}
+
+impl Default for Cell {
+    fn default() -> Cell {
+        Cell::General(Parts::default())
+    }
+}
+
+impl PartialEq for Cell {
+    fn eq(&self, other: &Cell) -> bool {
+        self.writes() == other.writes() && self.sums() == other.sums()
+    }
+}
+
+impl Eq for Cell {}
 
 /// The visible value of a cell: the last writer's value plus the live increments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -141,38 +174,58 @@ pub struct CellValue<'c> {
 impl Cell {
     /// The cell of a place whose value is causally stable.
     pub(super) fn stable(value: Option<Box<[u8]>>) -> Cell {
-        let write = |value| Write::new(Dot::STABLE, value);
-        Cell { writes: value.map(write).into_iter().collect(), sums: Vec::new() }
+        value.map(|value| Cell::Single(Write::new(Dot::STABLE, value))).unwrap_or_default()
     }
 
     /// Rebuilds a cell from [`Cell::writes`] and [`Cell::sums`].
     pub(super) fn of_parts(writes: Vec<Write>, sums: Vec<CounterRun>) -> Cell {
-        let mut cell = Cell { writes, sums };
-        cell.sort();
-        cell
+        let mut parts = Parts { writes, sums };
+        parts.sort();
+        Cell::General(parts)
     }
 
-    /// Orders the concurrent writes so that the visible one is last.
-    fn sort(&mut self) {
-        if self.writes.len() > 1 {
-            let newest = newest_term(&self.writes);
-            self.writes.sort_by_key(|it| (!it.is_restored, !is_fenced(it.term, newest), it.dot));
+    fn into_parts(self) -> Parts {
+        match self {
+            Cell::Single(write) => Parts { writes: vec![write], sums: Vec::new() },
+            Cell::General(parts) => parts,
         }
+    }
+
+    /// Converts the cell to its general form, until [`Cell::shrink_to_fit`].
+    fn parts(&mut self) -> &mut Parts {
+        *self = Cell::General(std::mem::take(self).into_parts());
+        let Cell::General(parts) = self else { unreachable!("it was just converted") };
+        parts
+    }
+
+    /// The bytes that a boxed cell allocates after [`Cell::shrink_to_fit`].
+    pub(super) fn memory(&self) -> usize {
+        let values: usize = self.writes().iter().map(|write| size_class(write.value.len())).sum();
+        let vectors = match self {
+            Cell::Single(_) => 0,
+            Cell::General(_) => {
+                size_class(size_of_val(self.writes())) + size_class(size_of_val(self.sums()))
+            }
+        };
+        size_class(size_of::<Cell>()) + vectors + values
     }
 
     /// The concurrent values. The last one is visible.
     pub(super) fn writes(&self) -> &[Write] {
-        &self.writes
+        match self {
+            Cell::Single(write) => std::slice::from_ref(write),
+            Cell::General(parts) => &parts.writes,
+        }
     }
 
     /// The concurrent values without restored copies. The last one is visible.
     pub(super) fn originals(&self) -> &[Write] {
-        &self.writes[self.writes.partition_point(|write| write.is_restored)..]
+        &self.writes()[self.writes().partition_point(|write| write.is_restored)..]
     }
 
     /// The cell's full state as a delta.
     pub(super) fn statement(&self) -> CellDelta {
-        CellDelta { writes: Some(self.writes.clone()), sums: self.sums.clone() }
+        CellDelta { writes: Some(self.writes().to_vec()), sums: self.sums().to_vec() }
     }
 
     /// Makes each side treat as stable what the other has compacted, given their stable frontiers.
@@ -188,33 +241,34 @@ impl Cell {
         );
         self.adopt_stable(&told, theirs);
         told.adopt_stable(self, own);
-        *incoming = CellDelta { writes: Some(told.writes), sums: told.sums };
+        let Parts { writes, sums } = told.into_parts();
+        *incoming = CellDelta { writes: Some(writes), sums };
     }
 
     /// Replaces the writes and runs that `other` has compacted with its stable value, which
     /// includes them. This is safe because nothing concurrent with them can still arrive.
     fn adopt_stable(&mut self, other: &Cell, forgotten: &VersionVector) {
-        let Some(stable) = other.writes.iter().find(|write| write.dot == Dot::STABLE) else {
+        let Some(stable) = other.writes().iter().find(|write| write.dot == Dot::STABLE) else {
             return;
         };
-        let mut counts = false;
-        self.writes.retain(|own| {
+        let (parts, mut counts) = (self.parts(), false);
+        parts.writes.retain(|own| {
             let is_forgotten = own.dot != Dot::STABLE
                 && forgotten.covers(own.dot)
-                && other.writes.iter().all(|write| write.dot != own.dot);
+                && other.writes().iter().all(|write| write.dot != own.dot);
             counts |= is_forgotten;
             !is_forgotten
         });
-        self.sums.retain(|own| {
+        parts.sums.retain(|own| {
             let is_forgotten = forgotten.covers(own.last_dot())
-                && other.sums.iter().all(|sum| sum.first != own.first);
+                && other.sums().iter().all(|sum| sum.first != own.first);
             counts |= is_forgotten && own.counts();
             !is_forgotten
         });
         if counts {
-            self.writes.retain(|own| own.dot != Dot::STABLE);
-            self.writes.push(stable.clone());
-            self.sort();
+            parts.writes.retain(|own| own.dot != Dot::STABLE);
+            parts.writes.push(stable.clone());
+            parts.sort();
         }
     }
 
@@ -225,43 +279,50 @@ impl Cell {
         place.kind().is_some() && differ() && !place.merges_by_maximum()
     }
 
-    /// Releases spare capacity: a vector that grew from empty has room for four elements.
+    /// Takes the smallest form. A vector that grew from empty has room for four elements.
     pub(super) fn shrink_to_fit(&mut self) {
-        self.writes.shrink_to_fit();
-        self.sums.shrink_to_fit();
+        let Cell::General(Parts { writes, sums }) = self else { return };
+        if writes.len() == 1 && sums.is_empty() {
+            *self = Cell::Single(writes.swap_remove(0));
+        } else {
+            writes.shrink_to_fit();
+            sums.shrink_to_fit();
+        }
     }
 
     /// Whether it has no values and no counter runs, not even reset ones.
     pub(super) fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.sums.is_empty()
+        self.writes().is_empty() && self.sums().is_empty()
     }
 
     /// The causal join: drops what the sender observed and removed, and adds what is new here.
     pub(super) fn join(&mut self, incoming: &CellDelta, clocks: Clocks<'_>) {
+        let parts = self.parts();
         if let Some(writes) = &incoming.writes {
             let is_listed = |dot| writes.iter().any(|write| write.dot == dot);
-            self.writes.retain(|own| is_listed(own.dot) || !clocks.theirs.covers(own.dot));
+            parts.writes.retain(|own| is_listed(own.dot) || !clocks.theirs.covers(own.dot));
             let is_new = |write: &&Write| !clocks.own.covers(write.dot);
-            self.writes.extend(writes.iter().filter(is_new).cloned());
-            self.sort();
+            parts.writes.extend(writes.iter().filter(is_new).cloned());
+            parts.sort();
             let is_listed = |first| incoming.sums.iter().any(|sum| sum.first == first);
-            self.sums.retain(|own| is_listed(own.first) || !clocks.theirs.covers(own.first));
+            parts.sums.retain(|own| is_listed(own.first) || !clocks.theirs.covers(own.first));
         }
         for sum in &incoming.sums {
-            match self.sums.binary_search_by_key(&sum.first, |own| own.first) {
-                Ok(at) => self.sums[at].join(sum),
+            match parts.sums.binary_search_by_key(&sum.first, |own| own.first) {
+                Ok(at) => parts.sums[at].join(sum),
                 // The run was stable and has been compacted here.
                 Err(_) if clocks.own.covers(sum.first) => {}
-                Err(at) => self.sums.insert(at, *sum),
+                Err(at) => parts.sums.insert(at, *sum),
             }
         }
     }
 
     /// The visible value, or `None` if the place was removed.
     pub(super) fn reading(&self) -> Option<CellValue<'_>> {
-        let newest = newest_term(&self.writes);
-        let value = self.writes.iter().rfind(|it| !is_fenced(it.term, newest)).map(|it| &*it.value);
-        let counting = self.sums.iter().filter(|sum| sum.counts());
+        let newest = newest_term(self.writes());
+        let value =
+            self.writes().iter().rfind(|it| !is_fenced(it.term, newest)).map(|it| &*it.value);
+        let counting = self.sums().iter().filter(|sum| sum.counts());
         let added = counting.map(|sum| sum.total.minus(sum.seen)).reduce(Amount::plus);
         (value.is_some() || added.is_some()).then_some(CellValue { value, added })
     }
@@ -271,45 +332,54 @@ impl Cell {
         if !place.merges_by_maximum() {
             return self.reading();
         }
-        let highest = self.writes.iter().map(|write| &*write.value).max()?;
+        let highest = self.writes().iter().map(|write| &*write.value).max()?;
         Some(CellValue { value: Some(highest), added: None })
     }
 
     /// The latest dot that contributes to the visible value. A restored copy counts as oldest.
     pub(super) fn newest(&self) -> Option<Dot> {
-        let write = self.writes.last().map(|it| if it.is_restored { Dot::STABLE } else { it.dot });
+        let write =
+            self.writes().last().map(|it| if it.is_restored { Dot::STABLE } else { it.dot });
         write.into_iter().chain(self.increments()).max()
     }
 
     /// The last dot of each counter run that still counts.
     pub(super) fn increments(&self) -> impl Iterator<Item = Dot> {
-        self.sums.iter().filter(|sum| sum.counts()).map(CounterRun::last_dot)
+        self.sums().iter().filter(|sum| sum.counts()).map(CounterRun::last_dot)
     }
 
     /// Whether the writes, and the increments that still count, are causally stable.
     pub(super) fn is_stable(&self, stable: &VersionVector) -> bool {
-        let mut dots = self.writes.iter().map(|write| write.dot).chain(self.increments());
+        let mut dots = self.writes().iter().map(|write| write.dot).chain(self.increments());
         dots.all(|dot| stable.covers(dot))
     }
 
     /// Drops stable counter runs that were fully reset. Returns whether the rest is stable.
     pub(super) fn compact(&mut self, stable: &VersionVector) -> bool {
-        self.sums.retain(|sum| sum.counts() || !stable.covers(sum.last_dot()));
-        self.writes.iter().all(|write| stable.covers(write.dot))
-            && self.sums.iter().all(|sum| stable.covers(sum.last_dot()))
+        if let Cell::General(parts) = self {
+            parts.sums.retain(|sum| sum.counts() || !stable.covers(sum.last_dot()));
+        }
+        self.writes().iter().all(|write| stable.covers(write.dot))
+            && self.sums().iter().all(|sum| stable.covers(sum.last_dot()))
     }
 
     /// Applies a local overwrite, or a removal if `by` is `None`.
     pub(super) fn replace(&mut self, by: Option<Write>) {
-        self.writes = by.into_iter().collect();
-        self.sums.iter_mut().for_each(CounterRun::overwrite);
+        match self {
+            Cell::General(parts) if !parts.sums.is_empty() => {
+                parts.writes = by.into_iter().collect();
+                parts.sums.iter_mut().for_each(CounterRun::overwrite);
+            }
+            _ => *self = by.map(Cell::Single).unwrap_or_default(),
+        }
     }
 
     /// Extends the origin's counter run, or starts a new one if all replicas have the whole run.
     pub(super) fn add(&mut self, dot: Dot, held: &VersionVector, by: Amount) -> CounterRun {
+        let parts = self.parts();
         let is_open =
             |sum: &&mut CounterRun| sum.first.origin == dot.origin && !held.covers(sum.last_dot());
-        if let Some(run) = self.sums.iter_mut().rfind(is_open) {
+        if let Some(run) = parts.sums.iter_mut().rfind(is_open) {
             (run.last, run.total) = (dot.stamp, run.total.plus(by));
             return *run;
         }
@@ -320,19 +390,22 @@ impl Cell {
             reset_to: Hlc(0),
             seen: Amount::ZERO,
         };
-        let at = self.sums.partition_point(|own| own.first < dot);
-        self.sums.insert(at, sum);
+        let at = parts.sums.partition_point(|own| own.first < dot);
+        parts.sums.insert(at, sum);
         sum
     }
 
     pub(super) fn is_written_by(&self, dot: Dot) -> bool {
         let is_overwritten =
             |sum: &CounterRun| sum.first.origin == dot.origin && sum.reset_to == dot.stamp;
-        self.writes.iter().any(|write| write.dot == dot) || self.sums.iter().any(is_overwritten)
+        self.writes().iter().any(|write| write.dot == dot) || self.sums().iter().any(is_overwritten)
     }
 
     /// The counter runs, including reset ones that are not yet stable.
     pub(super) fn sums(&self) -> &[CounterRun] {
-        &self.sums
+        match self {
+            Cell::Single(_) => &[],
+            Cell::General(parts) => &parts.sums,
+        }
     }
 }

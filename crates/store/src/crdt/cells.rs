@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::{Deref, DerefMut};
 
+use super::Place;
 use super::cell::Cell;
-use super::{Place, Write};
 use crate::size_class::size_class;
 
 /// A cell's share of the B-tree. Nodes are about half full after ascending inserts.
@@ -32,7 +32,7 @@ impl Cells {
     pub(super) fn open(&mut self, place: &Place, new: impl FnOnce() -> Cell) -> CellMut<'_> {
         let cell = match self.map.entry(place.clone()) {
             Entry::Occupied(entry) => {
-                self.bytes -= cell_bytes(entry.get());
+                self.bytes -= entry.get().memory();
                 entry.into_mut()
             }
             Entry::Vacant(entry) => {
@@ -46,9 +46,9 @@ impl Cells {
     pub(super) fn insert(&mut self, place: Place, mut cell: Box<Cell>) {
         let place_bytes = place_bytes(&place);
         cell.shrink_to_fit();
-        self.bytes += place_bytes + cell_bytes(&cell);
+        self.bytes += place_bytes + cell.memory();
         if let Some(replaced) = self.map.insert(place, cell) {
-            self.bytes -= place_bytes + cell_bytes(&replaced);
+            self.bytes -= place_bytes + replaced.memory();
         }
     }
 
@@ -109,12 +109,12 @@ impl DerefMut for CellMut<'_> {
 impl Drop for CellMut<'_> {
     fn drop(&mut self) {
         self.cell.shrink_to_fit();
-        *self.total_bytes += cell_bytes(self.cell);
+        *self.total_bytes += self.cell.memory();
     }
 }
 
 fn entry_bytes(place: &Place, cell: &Cell) -> usize {
-    place_bytes(place) + cell_bytes(cell)
+    place_bytes(place) + cell.memory()
 }
 
 fn place_bytes(place: &Place) -> usize {
@@ -122,10 +122,4 @@ fn place_bytes(place: &Place) -> usize {
         Place::Deadline | Place::Register(_) => SLOT_BYTES,
         Place::In(_, name) => SLOT_BYTES + size_class(name.len()),
     }
-}
-
-fn cell_bytes(cell: &Cell) -> usize {
-    let write_bytes = |write: &Write| size_of::<Write>() + size_class(write.value.len());
-    let writes: usize = cell.writes().iter().map(write_bytes).sum();
-    size_of::<Cell>() + writes + size_of_val(cell.sums())
 }

@@ -77,6 +77,11 @@ impl DeferredWrites {
         self.by.advance(dot);
     }
 
+    /// Whether `seen` covers the writes to all keys, with false negatives.
+    pub(super) fn are_all_seen(&self, seen: &VersionVector) -> bool {
+        seen.includes(&self.by)
+    }
+
     /// Whether `seen` covers all deferred writes to `key`.
     pub(super) fn is_seen(&self, key: &[u8], seen: &VersionVector) -> bool {
         // The last write had observed the earlier ones.

@@ -3,6 +3,7 @@
 //! All replication modes log the same effects. Followers replay them, while other writable replicas
 //! read them as deltas. A [`Note::Detail`] before an effect supplies any missing information.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use trefoil_clock::{Dot, VersionVector};
@@ -14,30 +15,51 @@ use crate::Kind;
 use crate::collection::Content;
 use crate::collection::element::{FieldElement, Score, ScoredElement, split_placed, take_bytes};
 use crate::record::codec::{Scope, Table};
-use crate::record::{Cause, DecodeError, Edit, Effect, Note};
+use crate::record::{Cause, DecodeError, Edit, Edits, Effect, Note};
 
 /// The encoded value of a place, or `None` if it is absent.
 pub(crate) type PlaceValue = Option<Box<[u8]>>;
 
+/// Shorter edits are decoded at once, which is faster.
+const LAZY_EDIT_BYTES_MIN: usize = if cfg!(test) { 16 } else { 16 << 10 };
+
 /// The places that one effect writes, without causal information.
 #[derive(Default, Debug)]
-pub(crate) struct KeyWrite {
+pub(crate) struct KeyWrite<'e> {
     /// The effect replaces the key: unlisted places are removed.
     pub(crate) is_whole: bool,
     /// The key expired. Its deadline is kept, so that concurrent additions expire too.
     pub(crate) is_expiry: bool,
-    /// The new values.
-    pub(crate) places: Vec<(Place, PlaceValue)>,
+    /// The elements of a new collection, in either form. They are decoded one at a time.
+    content: Option<Content<'e>>,
+    edits: Option<Edits<'e>>,
+    /// The other new values.
+    places: Vec<(Place, PlaceValue)>,
     /// The [`Write::term`] of those values.
     term: Option<Dot>,
 }
 
-impl KeyWrite {
+impl<'e> KeyWrite<'e> {
+    /// The new values.
+    pub(crate) fn places(&self) -> impl Iterator<Item = Cow<'_, (Place, PlaceValue)>> {
+        self.elements().map(Cow::Owned).chain(self.places.iter().map(Cow::Borrowed))
+    }
+
+    /// Like [`KeyWrite::places`], by value.
+    pub(crate) fn into_places(self) -> impl Iterator<Item = (Place, PlaceValue)> + use<'e> {
+        self.elements().chain(self.places)
+    }
+
+    fn elements(&self) -> impl Iterator<Item = (Place, PlaceValue)> + use<'e> {
+        self.content.into_iter().flat_map(elements).chain(self.edits.into_iter().flat_map(edited))
+    }
+
     /// Applies a [`Note::Term`]. A new value without a deadline writes an empty one, which fences
     /// the deadline of an earlier term and loses to any other.
     pub(crate) fn set_term(&mut self, term: Dot) {
         self.term = Some(term);
-        if self.is_whole && self.places.last().is_some_and(|(place, _)| *place != Place::Deadline) {
+        let has_deadline = matches!(self.places.last(), Some((Place::Deadline, _)));
+        if self.is_whole && !has_deadline && self.places().next().is_some() {
             self.places.push((Place::Deadline, Some(Box::default())));
         }
     }
@@ -51,7 +73,7 @@ impl KeyWrite {
         }
     }
 
-    pub(crate) fn of(effect: &Effect<'_>) -> KeyWrite {
+    pub(crate) fn of(effect: &Effect<'e>) -> KeyWrite<'e> {
         match *effect {
             Effect::PutString { value, deadline, item, .. } => {
                 let mut places = places_of_string(value, item);
@@ -59,13 +81,16 @@ impl KeyWrite {
                 KeyWrite { is_whole: true, places, ..KeyWrite::default() }
             }
             Effect::PutCollection { content, deadline, .. } => {
-                let mut places = elements(content);
-                places.extend(until(deadline));
-                KeyWrite { is_whole: true, places, ..KeyWrite::default() }
+                let (content, places) = (Some(content), Vec::from_iter(until(deadline)));
+                KeyWrite { is_whole: true, content, places, ..KeyWrite::default() }
+            }
+            Effect::Edit { edits, creates: true, .. }
+                if edits.bytes().len() >= LAZY_EDIT_BYTES_MIN =>
+            {
+                KeyWrite { is_whole: true, edits: Some(edits), ..KeyWrite::default() }
             }
             Effect::Edit { edits, creates, .. } => {
-                let kind = edits.kind();
-                let places = edits.iter().filter_map(|edit| of_edit(&edit, kind)).collect();
+                let places = edited(edits).collect();
                 KeyWrite { is_whole: creates, places, ..KeyWrite::default() }
             }
             Effect::RaiseRegisters { updates, .. } => {
@@ -92,9 +117,13 @@ fn until(deadline: Option<u64>) -> Option<(Place, PlaceValue)> {
     deadline.map(|ms| (Place::Deadline, Some(ms.to_le_bytes().into())))
 }
 
-fn elements(content: Content<'_>) -> Vec<(Place, PlaceValue)> {
+fn edited(edits: Edits<'_>) -> impl Iterator<Item = (Place, PlaceValue)> {
+    edits.iter().filter_map(move |edit| of_edit(&edit, edits.kind()))
+}
+
+fn elements(content: Content<'_>) -> impl Iterator<Item = (Place, PlaceValue)> {
     let (kind, mut rest) = (content.kind(), content.elements());
-    let next = || {
+    let next = move || {
         let (name, value): (_, Box<[u8]>) = match kind {
             _ if rest.is_empty() => return None,
             Kind::String => (&[][..], std::mem::take(&mut rest).into()),
@@ -114,7 +143,7 @@ fn elements(content: Content<'_>) -> Vec<(Place, PlaceValue)> {
         };
         Some((Place::In(kind, name.into()), Some(value)))
     };
-    std::iter::from_fn(next).collect()
+    std::iter::from_fn(next)
 }
 
 fn of_edit(edit: &Edit<'_>, kind: Kind) -> Option<(Place, PlaceValue)> {
@@ -259,7 +288,7 @@ impl KeyDelta {
             write.set_term(term);
         }
         let author = write.author(dot);
-        let KeyWrite { is_whole, mut is_expiry, places, .. } = write;
+        let KeyWrite { is_whole, mut is_expiry, .. } = write;
         let is_reason =
             |(_, scope, _): &mut Detail| matches!(scope, Scope::Expiry | Scope::Emptied);
         let reason = self.details.extract_if(.., is_reason).last().map(|(_, scope, _)| scope);
@@ -283,7 +312,7 @@ impl KeyDelta {
             let nothing = CellDelta { sums: sums.clone(), ..CellDelta::nothing() };
             self.delta.places.insert(place.clone(), nothing);
         }
-        for (place, held) in places {
+        for (place, held) in write.into_places() {
             if is_narrow && place == Place::Deadline {
                 continue;
             }

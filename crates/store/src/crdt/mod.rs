@@ -115,6 +115,15 @@ pub struct Delta {
 }
 
 impl Delta {
+    /// Takes out the places for [`DotMap::join_taken`], unless they are needed after the join: in a
+    /// partial delta, and for the orphans of a type with a root.
+    pub(crate) fn take_places(&mut self) -> Option<BTreeMap<Place, CellDelta>> {
+        let has_root =
+            |place: &Place| matches!(place, Place::In(Kind::Other(of), _) if of.root().is_some());
+        let is_needed = !self.is_whole || self.places.keys().any(has_root);
+        (!is_needed).then(|| std::mem::take(&mut self.places))
+    }
+
     /// Validates a remote delta whose sender had seen no timestamp after `latest`.
     pub(crate) fn check(&self, latest: Hlc) -> Result<(), DecodeError> {
         let is_valid = self.places.keys().all(|place| place.is_valid(latest));
@@ -164,23 +173,66 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
-        for (place, incoming) in &delta.places {
-            self.cell(place, shown).join(incoming, clocks);
-        }
         if delta.is_whole {
-            self.cells.retain(|place, cell| {
-                if !delta.places.contains_key(place) {
-                    cell.join(&CellDelta::nothing(), clocks);
-                }
-                !cell.is_empty()
-            });
-        } else {
-            for place in delta.places.keys() {
-                if self.cells.get(place).is_some_and(|cell| cell.is_empty()) {
-                    self.cells.remove(place);
-                }
-            }
+            self.remove_unlisted(&delta.places, clocks);
         }
+        for (place, incoming) in &delta.places {
+            self.join_place(place, incoming, clocks, shown);
+        }
+        self.finish_join(delta, clocks, shown)
+    }
+
+    /// Like [`DotMap::join`], after [`Delta::take_places`]. It frees each place as it makes the
+    /// cell, so a large collection is never in memory in both forms.
+    pub(crate) fn join_taken(
+        &mut self,
+        (delta, places): (&Delta, BTreeMap<Place, CellDelta>),
+        clocks: Clocks<'_>,
+        shown: &impl StoredValue,
+    ) -> Changes {
+        if clocks.own.includes(clocks.theirs) {
+            return Changes { clears: false, places: Vec::new() };
+        }
+        self.remove_unlisted(&places, clocks);
+        for (place, incoming) in places {
+            self.join_place(&place, &incoming, clocks, shown);
+        }
+        self.finish_join(delta, clocks, shown)
+    }
+
+    /// Merges the removal of all places that a whole delta does not list.
+    fn remove_unlisted(&mut self, listed: &BTreeMap<Place, CellDelta>, clocks: Clocks<'_>) {
+        self.cells.retain(|place, cell| {
+            if listed.contains_key(place) {
+                return true;
+            }
+            cell.join(&CellDelta::nothing(), clocks);
+            !cell.is_empty()
+        });
+    }
+
+    fn join_place(
+        &mut self,
+        place: &Place,
+        incoming: &CellDelta,
+        clocks: Clocks<'_>,
+        shown: &impl StoredValue,
+    ) {
+        let mut cell = self.cell(place, shown);
+        cell.join(incoming, clocks);
+        if cell.is_empty() {
+            drop(cell);
+            self.cells.remove(place);
+        }
+    }
+
+    /// Decides the key's type once its cells are joined. It reads the places of a partial delta only.
+    fn finish_join(
+        &mut self,
+        delta: &Delta,
+        clocks: Clocks<'_>,
+        shown: &impl StoredValue,
+    ) -> Changes {
         self.note_expiries(delta, clocks, shown);
         let before = shown.class();
         let after = if delta.is_whole { self.newest_kind() } else { self.kind_after(delta, shown) };

@@ -118,6 +118,14 @@ impl StripeMeta {
         });
     }
 
+    /// Drops the deferred writes unread if a flush had `observed` them all. None is an increment or
+    /// an expiry, so the flush would leave nothing of their dot maps.
+    pub(crate) fn discard_deferred(&mut self, observed: &VersionVector) {
+        if self.deferred.are_all_seen(observed) {
+            self.deferred = DeferredWrites::default();
+        }
+    }
+
     fn compact(&mut self, stable: &VersionVector) {
         self.known.compact(stable);
         self.deferred.compact(stable);

@@ -30,11 +30,11 @@ pub(super) fn is_fenced(term: Option<Dot>, newest: Option<Dot>) -> bool {
 impl DotMap {
     /// The newest term of the values that a local write replaces. The write inherits it, so a lock
     /// stays protected when a plain command renews it.
-    pub(crate) fn replaced_term(&self, write: &KeyWrite) -> Option<Dot> {
+    pub(crate) fn replaced_term(&self, write: &KeyWrite<'_>) -> Option<Dot> {
         if write.is_whole {
             return self.cells.values().filter_map(|cell| newest_term(cell.writes())).max();
         }
-        let cells = write.places.iter().filter_map(|(place, _)| self.cells.get(place));
+        let cells = write.places().filter_map(|it| self.cells.get(&it.0));
         cells.filter_map(|cell| newest_term(cell.writes())).max()
     }
 

@@ -206,6 +206,11 @@ impl Retired {
     }
 }
 
+/// Frees some of the retired memory of all indexes. Commands do so too, but only while they arrive.
+pub fn free_retired() {
+    epoch::pin().flush();
+}
+
 impl Memory {
     /// # Safety
     /// Nobody may use this memory any more, not even to prefetch.

@@ -13,6 +13,7 @@
 
 mod bucket;
 mod directory;
+mod random;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -22,9 +23,11 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 
 use bucket::SLOTS;
 pub(crate) use bucket::TAG_BITS;
+pub use directory::free_retired;
 use directory::{Directory, Retired};
 use segment::{Position, Segment, home_of};
 
+use crate::mover::Mover;
 use crate::prefetch::prefetch;
 
 /// The most leading bits of a place that a segment may be told apart by.
@@ -139,6 +142,11 @@ impl Index {
         self.retired = retired;
     }
 
+    /// Whether the index has no segments, and therefore no entries.
+    pub(crate) fn is_unallocated(&self) -> bool {
+        self.directory.is_empty()
+    }
+
     /// The number of entries.
     #[must_use]
     pub fn count(&self) -> u64 {
@@ -214,6 +222,19 @@ impl Index {
         let offset =
             if depth == 0 { fraction << 32 } else { (fraction << 32).div_ceil(1 << depth) };
         Some(lower + offset)
+    }
+
+    /// Moves the segment that covers `place` if its page is sparse.
+    pub(crate) fn defragment(&mut self, place: u64, mover: &mut Mover<'_>) {
+        if self.directory.is_empty() {
+            return;
+        }
+        let segment = self.segment(place);
+        // SAFETY: the first bucket is less than a cache line into the segment's allocation.
+        if unsafe { mover.should_move(segment.address()) } {
+            self.directory.cover(place, segment.duplicate());
+            self.retired.add_segment(segment);
+        }
     }
 
     /// Publishes where the index is to those who prefetch. To be called after a change of entries.
@@ -316,7 +337,12 @@ impl Index {
             let merged = Segment::full_size(depth - 1);
             move_all(segment, place_of, |_| merged);
             move_all(other, place_of, |_| merged);
-            self.directory.cover(place, merged);
+            if depth == 1 {
+                self.retired.add_directory(self.directory);
+                self.directory = Directory::of_one(merged);
+            } else {
+                self.directory.cover(place, merged);
+            }
             self.retired.add_segment(segment);
             self.retired.add_segment(other);
         }

@@ -96,6 +96,16 @@ impl Segment {
         segment
     }
 
+    /// A copy in a new allocation.
+    pub(super) fn duplicate(self) -> Segment {
+        let copy = Segment::allocate(self.buckets, self.depth());
+        // SAFETY: both have this many buckets. Other threads only read the original, and cannot
+        // reach the copy yet.
+        unsafe { copy.first.copy_from_nonoverlapping(self.first, self.buckets as usize) };
+        copy.add_live(self.live() as i32);
+        copy
+    }
+
     /// Gives the memory back.
     ///
     /// # Safety

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use super::Keyspace;
-use crate::collection::LazyFreeQueue;
+use crate::collection::{FlushedKeys, LazyFreeQueue};
 use crate::entry::{Entry, Payload};
+use crate::index::{Index, free_retired};
 use crate::key::STRIPES;
 use crate::record::codec::TABLES;
-use crate::stripe::StripeState;
-use crate::tally::Tally;
+use crate::stripe::Held;
+use crate::tally::{Footprint, Tally};
 
 /// Bytes that a key costs in the index, counted for `maxmemory`: a slot of a bucket at its usual
 /// fill. A key with a deadline costs it twice.
@@ -20,35 +21,98 @@ pub const INDEX_BYTES: i64 = 12;
 /// As of [`Entry::free`].
 #[inline]
 pub(crate) unsafe fn free(keyspace: &Keyspace, entry: Entry) {
+    // SAFETY: the caller gives the same guarantee.
+    unsafe { free_with(&keyspace.lazy_free, entry) };
+}
+
+/// # Safety
+/// As of [`Entry::free`].
+#[inline]
+unsafe fn free_with(queue: &LazyFreeQueue, entry: Entry) {
     if let Payload::Large(large) = entry.payload()
         && large.memory() >= LazyFreeQueue::MEMORY_MIN
     {
-        keyspace.defer_free(Arc::clone(large));
+        queue.push(Arc::clone(large));
     }
     // SAFETY: the caller's promise is the one that is asked for.
     unsafe { entry.free() };
 }
 
-/// Takes an entry that is about to be freed out of the counters.
-pub(crate) fn uncount(tally: &Tally, table: u8, entry: Entry) {
-    let timed = i64::from(entry.is_timed());
-    tally.keys(table).add(-1);
-    tally.deadlines(table).add(-i64::from(entry.deadline().is_some()));
-    tally.timed(table).add(-timed);
-    tally.bytes.add(-(entry.memory() as i64) - INDEX_BYTES * (1 + timed));
+/// What an entry adds to the counters.
+#[inline(always)]
+pub(crate) fn footprint(entry: Entry) -> Footprint {
+    let (deadlines, timed) = (entry.deadline().is_some().into(), entry.is_timed().into());
+    Footprint {
+        keys: 1,
+        deadlines,
+        timed,
+        bytes: entry.memory() as i64 + INDEX_BYTES * (1 + timed),
+    }
 }
 
-/// Empties a stripe.
-pub(crate) fn drop_all(state: &mut StripeState, keyspace: &Keyspace, worker: usize, table: u8) {
-    let tally = keyspace.tally(worker);
-    state.index.for_each(|pointer| {
+/// Empties a stripe and frees its entries.
+pub(crate) fn drop_all(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally) {
+    held.state().index.for_each(|pointer| {
         let entry = Entry::from_pointer(pointer);
-        uncount(tally, table, entry);
+        held.count(tally, footprint(entry).negated());
         // SAFETY: both indexes are cleared below, before the lock is released.
         unsafe { free(keyspace, entry) };
     });
-    state.index.clear();
-    state.deadlines.clear();
+    held.state_mut().index.clear();
+    held.state_mut().deadlines.clear();
+}
+
+/// Empties a stripe in constant time, and queues its entries for lazy freeing.
+pub(crate) fn detach_all(mut held: Held<'_>, keyspace: &Keyspace, tally: &Tally) {
+    let total = held.footprint();
+    if total.keys == 0 {
+        return;
+    }
+    held.count(tally, total.negated());
+    let state = held.state_mut();
+    let detached = DetachedStripe {
+        index: std::mem::take(&mut state.index),
+        _deadlines: std::mem::take(&mut state.deadlines),
+        next_place: Some(0),
+    };
+    // Unlocking redirects the prefetch hint, which must happen before the index is freed.
+    drop(held);
+    keyspace.lazy_free.push_flushed(Box::new(detached), total.keys as u64);
+}
+
+/// The indexes of a flushed stripe. It owns the entries from `next_place` on; earlier ones are freed.
+struct DetachedStripe {
+    index: Index,
+    _deadlines: Index,
+    next_place: Option<u64>,
+}
+
+impl DetachedStripe {
+    /// Passes on the ownership of one segment's entries. Returns their number, or `None` at the end.
+    fn take_segment(&mut self, mut take: impl FnMut(Entry)) -> Option<u64> {
+        let mut keys = 0;
+        let place_of = |_| unreachable!("the walk starts at the beginning of each segment");
+        self.next_place = self.index.visit_segment(self.next_place?, place_of, |pointer| {
+            keys += 1;
+            take(Entry::from_pointer(pointer));
+        });
+        Some(keys)
+    }
+}
+
+impl FlushedKeys for DetachedStripe {
+    fn free_some(&mut self, queue: &LazyFreeQueue) -> Option<u64> {
+        free_retired();
+        // SAFETY: nothing else refers to the entry, and the walk passes it once.
+        self.take_segment(|entry| unsafe { free_with(queue, entry) })
+    }
+}
+
+impl Drop for DetachedStripe {
+    fn drop(&mut self) {
+        // SAFETY: as in `free_some`.
+        while self.take_segment(|entry| unsafe { entry.free() }).is_some() {}
+    }
 }
 
 /// Empties every stripe of a keyspace that nobody else uses, as if nothing had ever been there.
@@ -56,7 +120,7 @@ pub(super) fn drop_entries(keyspace: &Keyspace) {
     for table in (0..TABLES).filter(|&table| keyspace.has_table(table)) {
         for stripe in 0..STRIPES as u16 {
             let mut held = keyspace.hold(table, stripe);
-            drop_all(held.state_mut(), keyspace, 0, table);
+            drop_all(&mut held, keyspace, keyspace.tally(0));
             held.state_mut().last_delete = 0;
         }
     }

@@ -122,10 +122,17 @@ impl LogBuffer {
         };
         let length_bytes =
             if size_hint + 16 < LENGTH_SHORT_MAX { LENGTH_SHORT } else { LENGTH_LONG };
-        self.batch.bytes.reserve(size_hint + 32);
+        self.reserve(size_hint);
         self.batch.bytes.extend_from_slice(&[0; LENGTH_LONG][..length_bytes]);
         varint::put(&mut self.batch.bytes, delta);
         self.open = Some(OpenRecord { start, length_bytes });
+    }
+
+    /// Makes room for effects of about this size. The margin keeps a low hint, or the next record,
+    /// from copying a large buffer.
+    #[inline]
+    pub(crate) fn reserve(&mut self, size_hint: usize) {
+        self.batch.bytes.reserve(size_hint + size_hint / 4 + 32);
     }
 
     /// Takes over the only record of another buffer, with a stamp of its own, and leaves it open.

@@ -8,7 +8,7 @@ use crate::kind::Marks;
 use crate::record::Effect;
 use crate::record::codec::Table;
 
-use super::{Deadline, Kept, NewString, RecordTooLong, Txn};
+use super::{Deadline, Kept, NewString, OverBudget, RecordTooLong, Txn};
 
 /// A value with its deadline, of any type, apart from its key. Large values are shared with the
 /// store, small ones are copied.
@@ -27,6 +27,41 @@ enum CarriedValue {
 }
 
 impl Carried {
+    /// The key's expiry in Unix milliseconds.
+    #[must_use]
+    pub fn deadline(&self) -> Option<u64> {
+        self.deadline
+    }
+
+    /// The value, unless it is a string.
+    #[must_use]
+    pub fn collection(&self) -> Option<&Kept> {
+        if let CarriedValue::Collection { kept, .. } = &self.value { Some(kept) } else { None }
+    }
+
+    /// The value, if it is a string that is shared with the store.
+    #[must_use]
+    pub fn shared_string(&self) -> Option<&SharedBytes> {
+        if let CarriedValue::Large { shared, .. } = &self.value { Some(shared) } else { None }
+    }
+
+    /// The value's memory in bytes.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        match &self.value {
+            CarriedValue::Small { bytes, .. } => bytes.len(),
+            CarriedValue::Large { shared, .. } => shared.len(),
+            CarriedValue::Collection { kept, .. } => kept.memory(),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        let Some(kept) = self.collection() else { return self.memory() };
+        let mut len = 0;
+        kept.shared().for_each_row(|row| len += row.len());
+        len
+    }
+
     /// Elements of a collection, or of a string as many as take the same time to be copied, about.
     #[must_use]
     pub fn extent(&self) -> u64 {
@@ -81,23 +116,21 @@ impl Txn<'_> {
     /// It is too much for this transaction's record.
     pub fn pick_up(&mut self, key: &Key<'_>) -> Result<Option<Carried>, RecordTooLong> {
         let carried = self.carry(key);
-        if let Some(Carried { value, .. }) = &carried {
-            let len = match value {
-                CarriedValue::Small { bytes, .. } => bytes.len(),
-                CarriedValue::Large { shared, .. } => shared.len(),
-                // Its rows take more memory than they have bytes: those are counted only where it could matter.
-                CarriedValue::Collection { kept, .. } => match kept.shared().memory() {
-                    memory if self.check_room([memory]).is_ok() => memory,
-                    _ => {
-                        let mut len = 0;
-                        kept.shared().for_each_row(|row| len += row.len());
-                        len
-                    }
-                },
-            };
-            self.check_room([len])?;
+        // A value takes more memory than it has bytes, so those are counted only where it could matter.
+        if let Some(carried) = &carried
+            && self.check_room([carried.memory()]).is_err()
+        {
+            self.check_room([carried.encoded_len()])?;
         }
         Ok(carried)
+    }
+
+    /// Reserves the memory that [`Txn::put_down`] needs.
+    ///
+    /// # Errors
+    /// The process is too close to its memory limit.
+    pub fn reserve_for(&mut self, carried: &Carried) -> Result<(), OverBudget> {
+        self.reserve_shared(carried.collection().map_or(1, Kept::len), || carried.encoded_len())
     }
 
     fn carry(&mut self, key: &Key<'_>) -> Option<Carried> {

@@ -1,5 +1,7 @@
 //! Read views of collections.
 
+use std::ops::ControlFlow;
+
 use crate::collection::{
     Content, LargeCollection, ListView, SharedCollection, SortedView, TableView,
 };
@@ -59,6 +61,18 @@ impl Kept {
     #[must_use]
     pub fn other(&self) -> Option<&dyn Elements> {
         self.0.as_other()
+    }
+
+    /// Visits each element from an index on, as the log encodes it.
+    pub fn walk(&self, from: u64, mut visit: impl FnMut(Content<'_>) -> ControlFlow<()>) {
+        let kind = self.kind();
+        self.0.walk(from, |element| visit(Content::of_own(kind, element)));
+    }
+
+    /// Its memory in bytes.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.0.memory()
     }
 
     /// What it is.

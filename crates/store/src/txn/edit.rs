@@ -17,6 +17,7 @@ use crate::index::Found;
 use crate::key::Key;
 use crate::kind::{Kind, Marks};
 use crate::record::{Cause, Edit, Edits, Effect, Stamp};
+use crate::tally::Footprint;
 
 use super::merged::{Addition, Reach, Removal};
 use super::mutate::{NewValue, mutation};
@@ -371,7 +372,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     fn recount(&mut self) {
         if let (None, Some((_, entry))) = (&self.own, self.found) {
             let now = entry.memory();
-            self.txn.tally.bytes.add(now as i64 - self.memory as i64);
+            self.txn.count(&self.key, Footprint::of_bytes(now as i64 - self.memory as i64));
             self.memory = now;
         }
     }

@@ -1,15 +1,28 @@
-//! What empties or exchanges whole tables.
+//! Empties or exchanges whole tables.
 
 use crate::entry::Entry;
-use crate::key::STRIPES;
+use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
-use crate::keyspace::release::{drop_all, free, uncount};
+use crate::keyspace::release::{detach_all, drop_all, footprint, free};
 use crate::record::codec::{TABLES, Table};
-use crate::record::{Effect, Stamp};
-use crate::stripe::{StripeState, place_of};
+use crate::record::{Cause, Effect, Stamp};
+use crate::stripe::{Held, place_of};
+use crate::tally::Tally;
 
 use super::Txn;
 use super::mutate::{forget_deadline, mutation};
+
+/// A table with at least this many keys is freed lazily.
+const LAZY_KEYS_MIN: i64 = 256;
+
+/// How a record states that a stripe's keys are deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Logged {
+    /// It already has an [`Effect::Flush`] of the table.
+    AsFlush,
+    /// It needs an [`Effect::Delete`] for each key.
+    PerKey,
+}
 
 impl Txn<'_> {
     /// Empties the table of a database. The caller holds the exclusive gate.
@@ -23,6 +36,10 @@ impl Txn<'_> {
         }
         mutation(|| {
             let stamp = self.begin(8);
+            if let Some(crdt) = self.keyspace.crdt().filter(|_| self.is_large(table)) {
+                let observed = crdt.clock();
+                (0..STRIPES).for_each(|it| crdt.keys(table, it).discard_deferred(&observed));
+            }
             self.encode(&Effect::Flush { table });
             self.flush_table(table, stamp);
         });
@@ -33,7 +50,44 @@ impl Txn<'_> {
         self.keyspace.count_flush();
     }
 
-    /// Deletes keys one by one: of each something else was seen, and what is yet on its way here stays.
+    /// Whether a flush of the table frees its keys lazily.
+    pub(super) fn is_large(&self, table: Table) -> bool {
+        self.keyspace.sum(|tally| tally.keys(table)) >= LAZY_KEYS_MIN
+    }
+
+    /// Deletes all but the `spared` keys of a stripe of the selected table, for a merge, and frees
+    /// them lazily. The transaction is exclusive and holds no stripe.
+    pub(super) fn flush_stripe_except(&mut self, stripe: u16, spared: &[Key<'_>], logged: Logged) {
+        let (keyspace, tally, table) = (self.keyspace, self.tally, self.table);
+        // A running comparison would miss keys that are removed without a lookup.
+        keyspace.count_flush();
+        mutation(|| {
+            let mut held = keyspace.hold(table, stripe);
+            let take = |key| Some((key, unlink(&mut held, keyspace, tally, key)?));
+            let spared: Vec<_> = spared.iter().filter_map(take).collect();
+            if logged == Logged::PerKey {
+                held.state().index.for_each(|it| self.log_delete(Entry::from_pointer(it)));
+            }
+            if logged == Logged::AsFlush || held.footprint().keys > 0 {
+                held.state_mut().last_delete = self.begin(0).lsn.0;
+            }
+            detach_all(held, keyspace, tally);
+            spared.into_iter().for_each(|(key, entry)| self.link(key, entry));
+        });
+        self.let_go();
+    }
+
+    fn log_delete(&mut self, entry: Entry) {
+        let key = entry.key();
+        self.begin(key.len() + 16);
+        self.encode(&Effect::Delete { table: self.table, key, cause: Cause::Command });
+        if !entry.is_string() {
+            self.wake_readers(&self.keyspace.key(key), entry);
+        }
+    }
+
+    /// Deletes keys one by one, during a state transfer. The stripes then differ in the writes that
+    /// they have observed, which a single flush effect cannot express.
     fn delete_all(&mut self, table: Table) {
         let before = std::mem::replace(&mut self.table, table);
         for stripe in (0..STRIPES as u16).filter(|stripe| self.keyspace.serves(*stripe)) {
@@ -81,48 +135,49 @@ impl Txn<'_> {
             return;
         }
         self.release_met();
-        for stripe in (0..STRIPES as u16).filter(|stripe| self.keyspace.serves(*stripe)) {
-            let mut held = self.keyspace.hold(table, stripe);
-            let state = held.state_mut();
-            if self.logs() {
-                drop_all(state, self.keyspace, self.writer.worker, table);
-            } else {
-                drop_older(state, self.keyspace, self.writer.worker, table, stamp);
+        let (keyspace, tally) = (self.keyspace, self.tally);
+        let may_have_newer = !self.logs() && keyspace.may_have_version_from(stamp.lsn);
+        let is_lazy = self.is_large(table);
+        for stripe in (0..STRIPES as u16).filter(|stripe| keyspace.serves(*stripe)) {
+            let mut held = keyspace.hold(table, stripe);
+            held.state_mut().last_delete = held.state().last_delete.max(stamp.lsn.0);
+            match (may_have_newer, is_lazy) {
+                (true, _) => drop_older(&mut held, keyspace, tally, stamp),
+                (false, true) => detach_all(held, keyspace, tally),
+                (false, false) => drop_all(&mut held, keyspace, tally),
             }
-            state.last_delete = state.last_delete.max(stamp.lsn.0);
         }
     }
 }
 
 /// Deletes the entries of a stripe whose version is below a flush's. Only replay needs it: a
 /// snapshot piece may be younger than the flush.
-fn drop_older(
-    state: &mut StripeState,
-    keyspace: &Keyspace,
-    worker: usize,
-    table: u8,
-    stamp: Stamp,
-) {
+fn drop_older(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally, stamp: Stamp) {
     let mut older = Vec::new();
-    state.index.for_each(|pointer| {
+    held.state().index.for_each(|pointer| {
         let entry = Entry::from_pointer(pointer);
         if entry.version() < stamp.lsn.0 {
             older.push(entry);
         }
     });
-    let tally = keyspace.tally(worker);
     for entry in older {
-        let key = keyspace.key(entry.key());
-        if entry.is_timed() {
-            forget_deadline(state, keyspace, &key, entry);
-        }
-        let found = state
-            .index
-            .find(key.place(), key.tag(), |pointer| pointer == entry.pointer())
+        unlink(held, keyspace, tally, &keyspace.key(entry.key()))
             .expect("the entry was just met in this index");
-        state.index.remove(key.place(), found, place_of(keyspace.hasher()));
-        uncount(tally, table, entry);
         // SAFETY: out of both indexes, so this is the last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
     }
+}
+
+/// Takes a key's entry out of its stripe's indexes and counters. The caller then owns it.
+fn unlink(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally, key: &Key<'_>) -> Option<Entry> {
+    let state = held.state_mut();
+    let has_key = |pointer| Entry::from_pointer(pointer).key() == key.bytes();
+    let found = state.index.find(key.place(), key.tag(), has_key)?;
+    let entry = Entry::from_pointer(found.entry);
+    if entry.is_timed() {
+        forget_deadline(state, keyspace, key, entry);
+    }
+    state.index.remove(key.place(), found, place_of(keyspace.hasher()));
+    held.count(tally, footprint(entry).negated());
+    Some(entry)
 }

@@ -2,11 +2,15 @@
 
 use trefoil_json::{Kind as JsonKind, Text, Value};
 
+use crate::collection::LargeCollection;
 use crate::key::Key;
 use crate::kind::Kind;
+use crate::record::Edit;
 use crate::types::json::edit::{Operation, addressable_ancestor};
+use crate::types::json::slot::Written;
 use crate::types::json::{Change, Json, JsonEdit, JsonError, Plan};
 use crate::types::{Elements, Registered};
+use crate::varint;
 
 use super::edit::Editor;
 use super::{Txn, WrongType};
@@ -88,10 +92,25 @@ impl Editor<'_, '_> {
         self.apply_json(operations);
     }
 
+    /// Like [`Editor::put_encoded`], but copies a large text only into the record.
+    fn put_written(&mut self, name: &[u8], written: &Written) {
+        let put = |value: &mut LargeCollection, _: &_| {
+            let json = value.other_mut().downcast_mut::<Json>().expect("the editor holds JSON");
+            (true, json.set(name, Some(written.clone())))
+        };
+        self.change(put, |edits| {
+            Edit::encode_set(edits, |out| {
+                varint::put_bytes(out, name);
+                written.encode(out);
+            });
+        });
+    }
+
     fn apply_json(&mut self, operations: Vec<Operation>) {
         for operation in operations {
             match operation {
                 Operation::Put(name, value) => self.put_encoded(&name, &value),
+                Operation::Write(name, written) => self.put_written(&name, &written),
                 Operation::Remove(name) => _ = self.remove(&name),
                 Operation::Add(name, by) => self.increase_element(&name, by),
                 Operation::Announce(patch) => self.announce_encoded(&patch),

@@ -13,6 +13,7 @@
 //! process, because the value and the log may differ by then.
 
 mod apart;
+mod budget;
 mod carry;
 mod collections;
 mod edit;
@@ -51,6 +52,7 @@ use crate::toil;
 
 pub use crate::keyspace::release::INDEX_BYTES;
 pub use apart::Apart;
+pub use budget::{Budget, EXEMPT_BYTES, OverBudget};
 pub use carry::Carried;
 pub use collections::Kept;
 pub(crate) use edit::EXPIRED_PER_STEP;
@@ -64,6 +66,7 @@ pub use merged::{
     hold, key_digests, merge, merge_state, prefetch_told, set_handler, stand, stripe_digest,
     tell_digest, tell_holdings, tell_stripe,
 };
+pub use merged::{InspectedKey, StripeLocked, ValueHash};
 pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;
@@ -204,6 +207,16 @@ impl Writer {
     pub fn random(&mut self) -> u32 {
         self.random.next_u32()
     }
+
+    #[inline]
+    fn random_u64(&mut self) -> u64 {
+        self.random.next_u64()
+    }
+
+    /// Whether it may expire or evict the keys of a stripe.
+    pub(crate) fn may_reclaim(&self, keyspace: &Keyspace, stripe: u16) -> bool {
+        keyspace.decides(stripe) && !self.hides(stripe) && !self.frozen.contains(&stripe)
+    }
 }
 
 /// A stripe to be locked: a table and a number.
@@ -266,6 +279,8 @@ pub struct Txn<'a> {
     is_common: bool,
     /// Values that its record has put into lists, where several regions write.
     inserted: u32,
+    /// The bytes that [`Txn::reserve`] has left, or `None` if nothing may be refused.
+    headroom: Option<u64>,
     /// Version of the newest thing that was seen.
     seen: u64,
     /// Rows that this thread had touched before.
@@ -288,6 +303,7 @@ impl<'a> Txn<'a> {
             spans: Shards::COMMON,
             is_common: false,
             inserted: 0,
+            headroom: Some(u64::MAX),
             seen: 0,
             rows_before: toil::rows(),
         }
@@ -442,6 +458,11 @@ impl<'a> Txn<'a> {
             return true;
         };
         let Some(held) = self.keyspace.try_hold(id.table, id.stripe) else { return false };
+        // A sample of the stripe may already count this record as applied.
+        let sampled_at = self.keyspace.sampled_at.load(std::sync::atomic::Ordering::Relaxed);
+        if self.stamp.is_some_and(|stamp| stamp.lsn.0 <= sampled_at) {
+            return false;
+        }
         self.rest.insert(at, held);
         true
     }

@@ -9,10 +9,11 @@ use crate::index::Found;
 use crate::item::Item;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
-use crate::keyspace::release::{INDEX_BYTES, free, uncount};
+use crate::keyspace::release::{INDEX_BYTES, footprint, free};
 use crate::kind::{Kind, Marks};
 use crate::record::{Cause, Effect, Note, Stamp};
 use crate::stripe::{StripeState, place_of};
+use crate::tally::Footprint;
 
 use super::merged::{Addition, Reach, Removal};
 use super::{Kept, Mode, Txn};
@@ -103,6 +104,9 @@ impl<'a> Txn<'a> {
     #[inline]
     pub(super) fn begin(&mut self, size_hint: usize) -> Stamp {
         if let Some(stamp) = self.stamp {
+            if self.logs() {
+                self.writer.log.reserve(size_hint);
+            }
             return stamp;
         }
         if self.is_tentative() {
@@ -371,7 +375,7 @@ impl<'a> Txn<'a> {
             forget_deadline(state, keyspace, key, entry);
         }
         state.index.remove(key.place(), found, place_of(keyspace.hasher()));
-        uncount(self.tally, self.table, entry);
+        self.count(key, footprint(entry).negated());
         self.wake_readers(key, entry);
         // SAFETY: out of both indexes, so this is the last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
@@ -420,19 +424,27 @@ impl<'a> Txn<'a> {
 
     #[inline]
     pub(super) fn add(&mut self, key: &Key<'_>, content: &entry::Content<'_>) {
-        let entry = Entry::new(content);
+        self.link(key, Entry::new(content));
+    }
+
+    /// Puts an entry that the caller owns into its stripe's indexes and counters.
+    #[inline(always)]
+    pub(super) fn link(&mut self, key: &Key<'_>, entry: Entry) {
         let keyspace = self.keyspace;
         let state = self.held(key.stripe() as u16).state_mut();
         let place_of = place_of(keyspace.hasher());
         state.index.insert(key.place(), key.tag(), entry.pointer(), &place_of);
-        if content.is_timed() {
+        if entry.is_timed() {
             state.deadlines.insert(key.place(), key.tag(), entry.pointer(), &place_of);
-            self.tally.deadlines(self.table).add(i64::from(content.deadline.is_some()));
-            self.tally.timed(self.table).add(1);
-            self.tally.bytes.add(INDEX_BYTES);
         }
-        self.tally.keys(self.table).add(1);
-        self.tally.bytes.add(entry.memory() as i64 + INDEX_BYTES);
+        self.count(key, footprint(entry));
+    }
+
+    /// Counts a change of a key's entry.
+    #[inline(always)]
+    pub(super) fn count(&mut self, key: &Key<'_>, change: Footprint) {
+        let tally = self.tally;
+        self.held(key.stripe() as u16).count(tally, change);
     }
 
     #[inline]
@@ -445,8 +457,8 @@ impl<'a> Txn<'a> {
     ) {
         let was_timed = entry.is_timed();
         if entry.deadline().is_some() != content.deadline.is_some() {
-            let change = if content.deadline.is_some() { 1 } else { -1 };
-            self.tally.deadlines(self.table).add(change);
+            let deadlines = if content.deadline.is_some() { 1 } else { -1 };
+            self.count(key, Footprint { deadlines, ..Footprint::default() });
         }
         if was_timed == content.is_timed() && entry.rewrite(content) {
             return;
@@ -472,8 +484,7 @@ impl<'a> Txn<'a> {
         // SAFETY: replaced in both indexes, so this is the last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
         let timed = i64::from(content.is_timed()) - i64::from(was_timed);
-        self.tally.timed(self.table).add(timed);
-        self.tally.bytes.add(change + timed * INDEX_BYTES);
+        self.count(key, Footprint { timed, ..Footprint::of_bytes(change + timed * INDEX_BYTES) });
     }
 
     /// Gives what `found` names another deadline.
@@ -521,7 +532,7 @@ impl<'a> Txn<'a> {
             entry.set_access(self.used(entry));
             entry.mark(Marks::RAW);
             entry.mark_edited();
-            self.tally.bytes.add(entry.memory() as i64 - before);
+            self.count(key, Footprint::of_bytes(entry.memory() as i64 - before));
             return;
         }
         let mut value = entry.value().bytes().to_vec();

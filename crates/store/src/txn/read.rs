@@ -64,11 +64,15 @@ impl<'a> Txn<'a> {
     /// The entry of a key, whether or not its deadline has passed.
     #[inline(always)]
     pub(super) fn look_up(&mut self, key: &Key<'_>) -> Option<(Found, Entry)> {
-        let state = self.held(key.stripe() as u16).state();
+        let state = self.held(key.stripe() as u16).state_mut();
         let found = state.index.find(key.place(), key.tag(), |pointer| {
             Entry::from_pointer(pointer).key() == key.bytes()
         })?;
-        Some((found, Entry::from_pointer(found.entry)))
+        let entry = Entry::from_pointer(found.entry);
+        if state.capture.is_some() {
+            state.preserve(key, entry);
+        }
+        Some((found, entry))
     }
 
     /// Finds the live entry of a key, deleting it first if its deadline has passed. A follower only

@@ -13,6 +13,7 @@ use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::kind::Marks;
 use crate::record::{DecodeError, Effect, Stamp};
+use crate::tally::Footprint;
 
 use super::mutate::{NewValue, mutation, write_range};
 use super::{Mode, NewString, StripeId, Txn, Writer};
@@ -201,7 +202,7 @@ impl<'a> Txn<'a> {
                 // SAFETY: the stripe is held, and no view of the entry is alive.
                 let large = unsafe { entry.large_mut() };
                 SharedCollection::make_mut(large).extend(hasher, content);
-                self.tally.bytes.add(entry.memory() as i64 - before);
+                self.count(key, Footprint::of_bytes(entry.memory() as i64 - before));
             }
             Payload::Inline(row) if !entry.is_string() => {
                 let mut large = LargeCollection::of_row(entry.kind(), row);

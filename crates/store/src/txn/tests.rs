@@ -1,5 +1,7 @@
 //! Transactions end to end: what a writer logs, replay rebuilds.
 
+mod memory;
+
 use std::sync::Arc;
 
 use proptest::prelude::*;

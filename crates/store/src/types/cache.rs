@@ -4,6 +4,7 @@
 //! dropped at any time.
 
 use std::any::Any;
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -11,11 +12,18 @@ use std::sync::{Arc, Weak};
 use crate::sync::{Mutex, lock};
 
 /// The caches of a keyspace.
-#[derive(Default)]
 pub struct Caches {
     bytes: Arc<AtomicU64>,
-    /// Every slot that holds a cache, and some that no longer do.
-    slots: Mutex<Vec<Weak<Mutex<Slot>>>>,
+    /// The bytes that the data leaves of `maxmemory`.
+    allowance: AtomicU64,
+    /// Every slot that holds a cache, and some that no longer do. The next victim is first.
+    slots: Mutex<VecDeque<Weak<Mutex<Slot>>>>,
+}
+
+impl Default for Caches {
+    fn default() -> Caches {
+        Caches { bytes: Arc::default(), allowance: u64::MAX.into(), slots: Mutex::default() }
+    }
 }
 
 /// The place of one value's cache.
@@ -27,6 +35,8 @@ struct Slot {
     cache: Option<(Box<dyn Any + Send>, Charge)>,
     used_ms: u64,
     is_listed: bool,
+    /// It has been used again since it joined the end of the list.
+    is_reused: bool,
 }
 
 /// Bytes that count towards a total until this is dropped.
@@ -52,9 +62,10 @@ impl CacheSlot {
         slot.cache = Some((cache, Charge(bytes as u64, Arc::clone(&caches.bytes))));
         slot.used_ms = used_ms;
         let was_listed = std::mem::replace(&mut slot.is_listed, true);
+        slot.is_reused = was_listed;
         drop(slot);
         if !was_listed {
-            lock(&caches.slots).push(Arc::downgrade(&self.0));
+            lock(&caches.slots).push_back(Arc::downgrade(&self.0));
         }
     }
 }
@@ -70,6 +81,44 @@ impl Caches {
     #[must_use]
     pub fn memory(&self) -> u64 {
         self.bytes.load(Relaxed)
+    }
+
+    /// Sets the bytes that all caches together may take.
+    pub fn set_allowance(&self, bytes: u64) {
+        self.allowance.store(bytes, Relaxed);
+    }
+
+    /// Drops caches until `bytes` more fit the allowance, or none is left. Returns the bytes freed.
+    pub fn make_room(&self, bytes: u64) -> u64 {
+        self.shed((self.memory() + bytes).saturating_sub(self.allowance.load(Relaxed)))
+    }
+
+    /// Drops caches until `bytes` are freed, and returns the bytes freed. A cache that has been
+    /// reused gets a second chance, as in the CLOCK algorithm.
+    pub fn shed(&self, bytes: u64) -> u64 {
+        let mut freed = 0;
+        while freed < bytes
+            && let Some((_cache, charge)) = self.take_victim()
+        {
+            freed += charge.0;
+        }
+        freed
+    }
+
+    fn take_victim(&self) -> Option<(Box<dyn Any + Send>, Charge)> {
+        let mut slots = lock(&self.slots);
+        for _ in 0..2 * slots.len() {
+            let listed = slots.pop_front()?;
+            let Some(slot) = listed.upgrade() else { continue };
+            let mut slot = lock(&slot);
+            slot.is_listed = std::mem::take(&mut slot.is_reused);
+            if slot.is_listed {
+                slots.push_back(listed);
+            } else if slot.cache.is_some() {
+                return slot.cache.take();
+            }
+        }
+        None
     }
 
     /// Drops caches that were not needed within `idle_ms` of now, until `bytes_max` are freed.
@@ -91,6 +140,17 @@ impl Caches {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reused_cache_outlasts_newer_ones() {
+        let (caches, slots) = (Caches::default(), [(); 3].map(|()| CacheSlot::default()));
+        for at in [0, 1, 0, 2] {
+            slots[at].put(&caches, Box::new(7u8), 100, 0);
+        }
+        caches.set_allowance(350);
+        assert_eq!([caches.make_room(50), caches.make_room(200)], [0, 200]);
+        assert_eq!(slots.map(|slot| slot.take::<u8>().is_some()), [true, false, false]);
+    }
 
     #[test]
     fn a_cache_counts_until_it_is_taken_idle_or_deleted() {

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use trefoil_clock::FeatureLevel;
 
 use super::Registered;
+use crate::mover::Mover;
 
 /// A logged change of a value's elements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -160,6 +161,17 @@ pub trait Elements: Any + Debug + Send + Sync {
 
     /// A copy, which is about to be changed while a snapshot or a reply still reads the original.
     fn duplicate(&self) -> Box<dyn Elements>;
+
+    /// Moves the value into a new box, for defragmentation. The caller drops what is left.
+    fn rebox(&mut self) -> Box<dyn Elements> {
+        self.duplicate()
+    }
+
+    /// Defragments a bounded part of the value. `cursor` is 0 or the result of an earlier call, and
+    /// the value may have changed since. Returns the next cursor, if there is more.
+    fn defragment(&mut self, _cursor: u64, _mover: &mut Mover<'_>) -> Option<u64> {
+        None
+    }
 
     /// Splits a large deleted value, so that it is freed between commands. The rest is freed at once.
     fn into_garbage(self: Box<Self>) -> Vec<Garbage> {

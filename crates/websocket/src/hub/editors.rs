@@ -185,8 +185,10 @@ impl Hub {
             let close = Close::new(Close::NOT_FOUND, "the document does not exist");
             return self.close_editor(id, &close);
         }
-        // A token that arrives after its predecessor has expired opens the document without a sync.
         let browser = &self.browsers[editor.browser];
+        let shared = if browser.editors.first() == Some(&id) { browser.memory() } else { 0 };
+        editor.pipe.report_memory(shared + editor.exchange.memory());
+        // A token that arrives after its predecessor has expired opens the document without a sync.
         if browser.dialect == Dialect::Hocuspocus
             && !editor.exchange.has_started()
             && browser.is_drained()

@@ -80,6 +80,12 @@ impl Exchange {
         !matches!(self.delivery, Delivery::Off)
     }
 
+    /// The bytes that it holds while the document is loading.
+    pub(super) fn memory(&self) -> usize {
+        let Delivery::Loading { vector, held, held_bytes, .. } = &self.delivery else { return 0 };
+        vector.len() + held.as_ref().map_or(0, |_| *held_bytes)
+    }
+
     /// Asks the client for what the store lacks, at `at_ms` or earlier.
     pub(super) fn resync_by(&mut self, at_ms: u64) {
         self.resync_ms = Some(self.resync_ms.map_or(at_ms, |it| it.min(at_ms)));

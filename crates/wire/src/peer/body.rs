@@ -5,6 +5,7 @@
 
 use trefoil_clock::{EpochEntry, Lsn, Origin, Position, RegionId};
 
+use super::comparison::{Mark, MarkReply};
 use super::input::Input;
 use super::kind::Kind;
 use super::message::{
@@ -87,7 +88,9 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
         }
         Message::Pull { after } => put_position(out, *after),
         Message::Pulled { end } => put_position(out, *end),
-        Message::Restart => {}
+        Message::Restart | Message::Resync => {}
+        Message::Mark(mark) => mark.put(out),
+        Message::MarkReply(reply) => reply.put(out),
         Message::Publish(publish) => {
             put_u64(out, publish.after.0);
             out.push(u8::from(publish.sharded) | u8::from(publish.origin.is_some()) << 1);
@@ -102,6 +105,7 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
             return subscribe.clock;
         }
         Message::Compare { stripes } => return stripes,
+        Message::Inspect { payload } => return payload,
         Message::Relay { regions } => put_u64(out, *regions),
         Message::RecordBatch(batch) => {
             put_batch(out, batch);
@@ -159,7 +163,7 @@ fn put_follow(out: &mut Vec<u8>, follow: &Follow) {
     put_position(out, follow.end);
     put_u64(out, follow.flushed.0);
     put_u64(out, follow.applied.0);
-    out.push(u8::from(follow.adopts));
+    out.push(u8::from(follow.adopts) | u8::from(follow.in_doubt) << 1);
     out.extend_from_slice(&follow.client_port.to_le_bytes());
     out.push(u8::from(follow.partial.is_some()));
     if let Some((snapshot, bytes)) = follow.partial {
@@ -210,9 +214,13 @@ pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
         Kind::Pull => Message::Pull { after: input.position()? },
         Kind::Pulled => Message::Pulled { end: input.position()? },
         Kind::Restart => Message::Restart,
+        Kind::Mark => Message::Mark(Mark::read(&mut input)?),
+        Kind::MarkReply => Message::MarkReply(MarkReply::read(&mut input)?),
+        Kind::Resync => Message::Resync,
         Kind::Publish => Message::Publish(read_publish(&mut input)?),
         Kind::Subscribe => Message::Subscribe(read_subscribe(&mut input)?),
         Kind::Compare => Message::Compare { stripes: input.rest() },
+        Kind::Inspect => Message::Inspect { payload: input.rest() },
         Kind::Relay => Message::Relay { regions: input.u64()? },
         Kind::RecordBatch => Message::RecordBatch(read_batch(&mut input)?),
     };
@@ -222,7 +230,8 @@ pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
 fn read_follow(input: &mut Input<'_>) -> Option<Follow> {
     let end = input.position()?;
     let (flushed, applied) = (input.lsn()?, input.lsn()?);
-    let adopts = input.flag()?;
+    let flags = input.u8().filter(|flags| *flags < 4)?;
+    let (adopts, in_doubt) = (flags & 1 != 0, flags & 2 != 0);
     let client_port = input.u16()?;
     let partial: Option<(SnapshotId, u64)> =
         if input.flag()? { Some((input.snapshot()?, input.u64()?)) } else { None };
@@ -234,7 +243,17 @@ fn read_follow(input: &mut Input<'_>) -> Option<Follow> {
         }
         _ => return None,
     };
-    Some(Follow { end, epochs, flushed, applied, partial, adopts, client_port, slot_name })
+    Some(Follow {
+        end,
+        epochs,
+        flushed,
+        applied,
+        partial,
+        adopts,
+        client_port,
+        slot_name,
+        in_doubt,
+    })
 }
 
 fn read_welcome(input: &mut Input<'_>) -> Option<Welcome> {

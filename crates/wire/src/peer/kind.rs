@@ -52,11 +52,19 @@ pub enum Kind {
     Compare = 18,
     /// [`Message::Relay`].
     Relay = 19,
+    /// [`Message::Mark`].
+    Mark = 20,
+    /// [`Message::MarkReply`].
+    MarkReply = 21,
+    /// [`Message::Resync`].
+    Resync = 22,
+    /// [`Message::Inspect`].
+    Inspect = 23,
 }
 
 impl Kind {
     /// All kinds in the order of their bytes, which start at 1.
-    pub const ALL: [Kind; 19] = [
+    pub const ALL: [Kind; 23] = [
         Kind::Follow,
         Kind::Welcome,
         Kind::Refuse,
@@ -76,6 +84,10 @@ impl Kind {
         Kind::RecordBatch,
         Kind::Compare,
         Kind::Relay,
+        Kind::Mark,
+        Kind::MarkReply,
+        Kind::Resync,
+        Kind::Inspect,
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<Kind> {
@@ -83,10 +95,10 @@ impl Kind {
     }
 
     /// The largest `len` that is accepted for this kind. A record is never split and can be as long
-    /// as the log allows, so the kinds that carry one have no limit.
+    /// as the log allows, so the kinds that carry a record or a key have no limit.
     pub(super) fn len_max(self) -> u32 {
         match self {
-            Kind::Append | Kind::Publish | Kind::RecordBatch => u32::MAX,
+            Kind::Append | Kind::Publish | Kind::RecordBatch | Kind::Inspect => u32::MAX,
             Kind::Chunk => FRAME_MAX,
             _ => PLAIN_MAX,
         }
@@ -117,6 +129,10 @@ impl Message<'_> {
             Message::RecordBatch(_) => Kind::RecordBatch,
             Message::Compare { .. } => Kind::Compare,
             Message::Relay { .. } => Kind::Relay,
+            Message::Mark(_) => Kind::Mark,
+            Message::MarkReply(_) => Kind::MarkReply,
+            Message::Resync => Kind::Resync,
+            Message::Inspect { .. } => Kind::Inspect,
         }
     }
 }

@@ -13,6 +13,8 @@ use trefoil_clock::{
     ClusterId, Epoch, EpochEntry, Hlc, Lsn, NodeId, Origin, Position, RegionId, ShardId,
 };
 
+use super::comparison::{Mark, MarkReply};
+
 /// The header of every frame, by which a receiver rejects messages of another cluster, shard, epoch
 /// or sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +97,19 @@ pub enum Message<'a> {
         /// A bitmap of the regions whose records the sender still relays.
         regions: u64,
     },
+    /// Leader to follower: requests hashes of its data.
+    Mark(Mark),
+    /// Follower to leader: the reply to a mark.
+    MarkReply(MarkReply),
+    /// Follower to leader: requests a full sync from a snapshot that starts after all records sent
+    /// so far. It needs feature level 4.
+    Resync,
+    /// Receiving replica to sending replica: a query about its data. The other way: the answer. It
+    /// needs feature level 4.
+    Inspect {
+        /// The encoded query or answer.
+        payload: &'a [u8],
+    },
 }
 
 /// A follower's request for replication.
@@ -117,6 +132,8 @@ pub struct Follow {
     pub client_port: u16,
     /// The name under which the leader lists it: empty, or valid by [`is_slot_name`].
     pub slot_name: String,
+    /// It may have lost records that it acknowledged. Sent from feature level 4 on.
+    pub in_doubt: bool,
 }
 
 impl Follow {

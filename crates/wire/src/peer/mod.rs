@@ -11,6 +11,7 @@
 //! * Nothing is decoded after an invalid frame.
 
 mod body;
+mod comparison;
 mod credentials;
 mod error;
 mod frame;
@@ -21,6 +22,7 @@ mod kind;
 mod message;
 mod reader;
 
+pub use comparison::{Mark, MarkOutcome, MarkReply};
 pub use credentials::{ClusterSecret, Credentials, Keys, LocalPolicy};
 pub use error::FrameError;
 pub use frame::{APPEND_HEAD_BYTES, RUNS_BYTES_MAX, encode, encode_head};

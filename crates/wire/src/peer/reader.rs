@@ -56,7 +56,12 @@ impl FrameReader {
             self.start = 0;
         }
         if self.buf.len() - self.end < SPACE_MIN {
-            let len = (2 * self.end).max(2 * SPACE_MIN);
+            let mut len = (2 * self.end).max(2 * SPACE_MIN);
+            // The buffer stops doubling at the end of a large frame.
+            let frame = Input::new(self.unread()).u32().unwrap_or(0) as usize + PREFIX_BYTES;
+            if frame > self.end.max(KEEP_MAX) {
+                len = len.min(frame + SPACE_MIN);
+            }
             self.buf.reserve_exact(len - self.buf.len());
             self.buf.resize(len, 0);
         }

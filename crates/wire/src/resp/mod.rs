@@ -10,6 +10,7 @@ mod error;
 mod inline;
 mod limits;
 mod parser;
+mod piece;
 mod reply;
 mod reply_buf;
 
@@ -17,5 +18,6 @@ pub use double::format_double;
 pub use error::ProtocolError;
 pub use limits::{Limits, Trust};
 pub use parser::{Parsed, Parser};
+pub use piece::{Piece, SharedBytes};
 pub use reply::{Aggregate, Protocol, Reply};
-pub use reply_buf::{ReplyBuf, ReplyTooLong, SharedBytes};
+pub use reply_buf::{ReplyBuf, ReplyTooLong};

@@ -5,7 +5,8 @@
 //! caller's duty.
 
 use super::double::format_double;
-use super::reply_buf::{ReplyBuf, SharedBytes};
+use super::piece::SharedBytes;
+use super::reply_buf::ReplyBuf;
 
 /// Shared values below this length are copied: an entry of a gathering write costs more.
 const SHARED_LEN_MIN: usize = 4096;

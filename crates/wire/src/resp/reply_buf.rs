@@ -13,8 +13,10 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
 
-/// A value that the store and replies share; it is never changed while shared.
-pub type SharedBytes = Arc<Vec<u8>>;
+use super::piece::{Piece, SharedBytes};
+
+/// The bytes that one round sends of a reply with lazy pieces.
+const LAZY_ROUND_BYTES: u64 = 256 << 10;
 
 /// Sent bytes are moved out of the way once they are this many and at least half of the buffer.
 const COMPACT_LEN_MIN: usize = 4096;
@@ -51,9 +53,7 @@ struct Shared {
     own: u64,
     /// Position of its first byte.
     start: u64,
-    /// How many of its bytes belong to the stream; less than it has only after a cut.
-    len: usize,
-    value: SharedBytes,
+    value: Piece,
 }
 
 impl ReplyBuf {
@@ -116,6 +116,12 @@ impl ReplyBuf {
             + usize::try_from(referenced).unwrap_or(usize::MAX)
     }
 
+    /// Makes room for `len` more bytes, so that a long reply is not moved while it is appended.
+    #[inline]
+    pub fn reserve(&mut self, len: usize) {
+        self.bytes.reserve(len);
+    }
+
     /// Appends bytes as they are.
     #[inline]
     pub fn extend(&mut self, bytes: &[u8]) {
@@ -124,16 +130,27 @@ impl ReplyBuf {
 
     /// Appends a value by reference. Worth it from a few KiB on.
     pub fn extend_shared(&mut self, value: &SharedBytes) {
-        if value.is_empty() {
-            return;
+        self.extend_piece(Piece::shared(Arc::clone(value)));
+    }
+
+    /// Appends a piece, which is dropped as soon as it has been sent.
+    pub fn extend_piece(&mut self, value: Piece) {
+        let (own, start) = (self.own_end(), self.position());
+        if value.len > 0 {
+            self.shared_total += value.len as u64;
+            self.shared.push_back(Shared { own, start, value });
         }
-        self.shared.push_back(Shared {
-            own: self.own_end(),
-            start: self.position(),
-            len: value.len(),
-            value: Arc::clone(value),
-        });
-        self.shared_total += value.len() as u64;
+    }
+
+    /// The position up to which to send in one round: `upto`, or less if that would encode many
+    /// lazy pieces. It is after [`ReplyBuf::sent`] if `upto` is.
+    #[inline]
+    pub fn round_end(&self, upto: u64) -> u64 {
+        /// Bounds the search, so that a long queue of shared values is not scanned in every round.
+        const LOOKED_AT_MAX: usize = 1_024;
+        let mut values = self.shared.iter().enumerate();
+        let stop = values.find(|(at, it)| it.value.is_lazy() || *at == LOOKED_AT_MAX);
+        stop.map_or(upto, |(_, it)| upto.min(it.start.max(self.sent) + LAZY_ROUND_BYTES))
     }
 
     /// The next bytes to send below position `upto`, as far as they lie together; empty if there
@@ -179,12 +196,12 @@ impl ReplyBuf {
     pub fn copy_from(&self, position: u64, out: &mut Vec<u8>) {
         let later = self.shared.iter().rev().take_while(|value| value.start >= position).count();
         let later = self.shared.range(self.shared.len() - later..);
-        let later_len: u64 = later.clone().map(|value| value.len as u64).sum();
+        let later_len: u64 = later.clone().map(|it| it.value.len as u64).sum();
         let mut from = self.index_of(position - (self.shared_total - later_len));
-        for Shared { own, len, value, .. } in later {
+        for Shared { own, value, .. } in later {
             let to = self.index_of(*own);
             out.extend_from_slice(&self.bytes[std::mem::replace(&mut from, to)..to]);
-            out.extend_from_slice(&value[..*len]);
+            out.extend_from_slice(value.bytes());
         }
         out.extend_from_slice(&self.bytes[from..]);
     }
@@ -216,9 +233,9 @@ impl ReplyBuf {
     pub fn truncate_to(&mut self, position: u64) {
         assert!(self.sent <= position && position <= self.position(), "cut among unsent bytes");
         while let Some(last) = self.shared.back_mut() {
-            let keep = position.saturating_sub(last.start).min(last.len as u64) as usize;
-            self.shared_total -= (last.len - keep) as u64;
-            last.len = keep;
+            let keep = position.saturating_sub(last.start).min(last.value.len as u64) as usize;
+            self.shared_total -= (last.value.len - keep) as u64;
+            last.value.len = keep;
             if keep > 0 {
                 break;
             }
@@ -273,7 +290,7 @@ impl ReplyBuf {
         let Some(first) = self.shared.front() else {
             return 0;
         };
-        let left = first.len - self.shared_sent;
+        let left = first.value.len - self.shared_sent;
         if count < left {
             self.shared_sent += count;
             return count;
@@ -343,7 +360,7 @@ impl<'a> Iterator for Pieces<'a> {
                 own
             } else {
                 let shared = shared?;
-                let value = &shared.value[self.skip..shared.len];
+                let value = &shared.value.bytes()[self.skip..];
                 self.skip = 0;
                 self.next += 1;
                 value

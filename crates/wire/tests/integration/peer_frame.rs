@@ -7,7 +7,7 @@ use trefoil_wire::peer::{
     encode_head,
 };
 
-use crate::fixture::{self, Drawn, FENCE, drawn, messages};
+use crate::fixture::{self, Drawn, FENCE, drawn, messages, messages_of_version_4};
 
 const GOLDEN: &str = include_str!("../golden/peer-v1.txt");
 
@@ -61,6 +61,20 @@ fn the_bytes_of_every_message_are_pinned() {
 }
 
 #[test]
+fn the_messages_of_version_4_are_pinned() {
+    let line = |message: &Message<'_>| format!("{:?} {}\n", message.kind(), hex(&frame(message)));
+    let actual: String = messages_of_version_4().iter().map(line).collect();
+    assert_eq!(actual, include_str!("../golden/peer-v4.txt"));
+}
+
+#[test]
+fn a_follower_in_doubt_sets_the_second_flag() {
+    let Message::Follow(mut follow) = messages().remove(0) else { panic!("it comes first") };
+    (follow.adopts, follow.in_doubt) = (false, true);
+    assert_eq!(frame(&Message::Follow(follow))[53 + 32], 2);
+}
+
+#[test]
 fn the_doubts_of_version_4_follow_the_flags_of_a_batch() {
     let Some(Message::RecordBatch(mut batch)) = messages().pop() else { panic!("it comes last") };
     let plain = frame(&Message::RecordBatch(batch));
@@ -94,8 +108,9 @@ fn a_slot_name_is_appended_to_follow_and_validated() {
 
 #[test]
 fn every_kind_of_message_is_among_the_pinned_ones() {
+    let pinned = [messages(), messages_of_version_4()].concat();
     for kind in Kind::ALL {
-        assert!(messages().iter().any(|message| message.kind() == kind), "{kind:?}");
+        assert!(pinned.iter().any(|message| message.kind() == kind), "{kind:?}");
     }
 }
 
@@ -131,7 +146,7 @@ fn frames_that_cannot_be_are_refused() {
     let mut append = with(0, &long);
     append[8] = Kind::Append as u8;
     assert_eq!(read(&append), Ok(0));
-    // A restart with a byte too many; a probe that ends early; a flag that is neither 0 nor 1.
+    // A restart with a byte too many; a probe that ends early; an unknown flag.
     let mut restart = frame(&Message::Restart);
     restart.push(0);
     restart[0] += 1;
@@ -140,7 +155,7 @@ fn frames_that_cannot_be_are_refused() {
     short.pop();
     assert_eq!(read(&sealed(short)), Err(FrameError::Malformed { kind: 7 }));
     let mut follow = frame(&messages()[0]);
-    follow[53 + 32] = 2;
+    follow[53 + 32] = 4;
     assert_eq!(read(&sealed(follow)), Err(FrameError::Malformed { kind: 1 }));
 }
 

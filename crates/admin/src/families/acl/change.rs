@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::acl::{Account, NewChannels, User, check_name, file};
 use trefoil_node::clients::{DEFAULT_USER, Mark};
@@ -30,9 +29,8 @@ fn change_users(
 ) -> Result<Flow, CommandError> {
     let checked = |node: &Node| {
         let changes = plan(node)?;
-        if let Some(name) = changes.iter().find_map(Account::level_3_name) {
-            let allowed =
-                node.feature_level.check(FeatureLevel::V0_3, &format!("ACL rule for {name}"));
+        if let Some((level, name)) = changes.iter().filter_map(Account::newest_name).max() {
+            let allowed = node.feature_level.check(level, &format!("ACL rule for {name}"));
             allowed.map_err(CommandError::Detailed)?;
         }
         Ok(changes)

@@ -1,6 +1,5 @@
 //! CHANGES READ.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
@@ -45,16 +44,16 @@ fn read(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             reply.array(3);
             reply.bulk(cursor.encode().as_bytes());
             reply.array(batch.count);
-            if batch.count > 0 {
-                call.out.extend_shared(&Arc::new(batch.events));
-            }
+            batch.events.write_to(call.out);
             call.reply().integer(cursor.is_in_snapshot().into());
         }
         Some(Done::Fetched(fetched)) => {
             let mut reply = call.reply();
             reply.array(2);
             reply.bulk(&fetched.encode());
-            reply.bulk(&fetched.events);
+            call.out.extend(format!("${}\r\n", fetched.events.size()).as_bytes());
+            fetched.events.write_to(call.out);
+            call.out.extend(b"\r\n");
         }
     }
     Ok(Flow::Continue)

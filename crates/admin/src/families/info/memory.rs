@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{Command, CommandError, Group, Spec};
-use trefoil_node::node::Node;
+use trefoil_node::node::{AllocatorStats, Node};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
 use trefoil_store::record::codec::TABLES;
@@ -64,7 +64,7 @@ fn percent(part: u64, whole: u64) -> f64 {
 
 /// Writes the Memory section of INFO.
 pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let Node { scripting, .. } = seen.node;
+    let Node { memory, scripting, .. } = seen.node;
     let Replica { settings, keyspace, log, applier, .. } = &*seen.node.replica;
     let usage @ Usage { data, metadata, used, peak, .. } = Usage::measure(seen.node);
     lines.bytes("used_memory", used);
@@ -98,8 +98,17 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("mem_apply_queue", applier.bytes());
     lines.field("mem_conflict_log", keyspace.conflicts().map_or(0, |log| log.memory()));
     lines.field("mem_document_cache", keyspace.caches().memory());
-    lines.field("mem_allocator", "mimalloc");
-    lines.field("active_defrag_running", 0);
+    lines.field("mem_allocator", memory.allocator.get().map_or("libc", |it| it.name()));
+    let stats @ AllocatorStats { allocated, active, resident } = memory.allocator_stats();
+    lines.field("allocator_allocated", allocated);
+    lines.field("allocator_active", active);
+    lines.field("allocator_resident", resident);
+    lines.field("allocator_frag_ratio", format_args!("{:.2}", percent(active, allocated) / 100.0));
+    lines.field("allocator_frag_bytes", stats.fragmentation_bytes());
+    lines.field("allocator_rss_ratio", format_args!("{:.2}", percent(resident, active) / 100.0));
+    lines.field("allocator_rss_bytes", resident.saturating_sub(active));
+    lines.field("active_defrag_running", memory.defrag_percent.load(Relaxed));
+    lines.field("eviction_backlog_bytes", seen.node.eviction_backlog());
     lines.field("lazyfree_pending_objects", keyspace.lazy_free().pending.load(Relaxed));
     lines.field("lazyfreed_objects", keyspace.lazy_free().freed.load(Relaxed));
 }
@@ -110,6 +119,7 @@ fn stats(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let databases = (0..TABLES).map(|db| (db, node.keyspace.len(db), node.keyspace.deadlines(db)));
     let databases: Vec<_> = databases.filter(|&(_, keys, _)| keys > 0).collect();
     let keys: u64 = databases.iter().map(|(_, keys, _)| keys).sum();
+    let allocator = node.memory.allocator_stats();
     let integers = [
         ("peak.allocated", usage.peak as i64),
         ("total.allocated", usage.used as i64),
@@ -122,6 +132,10 @@ fn stats(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         ("keys.count", keys as i64),
         ("keys.bytes-per-key", usage.used.checked_div(keys).unwrap_or(0) as i64),
         ("dataset.bytes", usage.data as i64),
+        ("allocator.allocated", allocator.allocated as i64),
+        ("allocator.active", allocator.active as i64),
+        ("allocator.resident", allocator.resident as i64),
+        ("allocator-fragmentation.bytes", allocator.fragmentation_bytes() as i64),
         ("fragmentation.bytes", usage.fragmentation_bytes()),
     ];
     let ratios = [

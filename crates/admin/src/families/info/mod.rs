@@ -8,6 +8,7 @@ mod memory;
 mod proxy;
 mod redis_links;
 mod replication;
+mod scrub;
 mod sections;
 mod text;
 

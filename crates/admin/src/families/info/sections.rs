@@ -193,6 +193,7 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("log_last_sync_usec", log.syncs.last().as_micros());
     lines.field("log_bytes_written", log.bytes_logged());
     lines.field("log_bytes_queued", log.bytes());
+    super::scrub::write(seen.node, seen.now_ms, lines);
     super::backup::write(seen.node, seen.now_ms, lines);
 }
 
@@ -211,6 +212,10 @@ fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("rejected_connections", client_counts.refused());
     lines.field("expired_keys", keyspace.sum(|tally| &tally.expired));
     lines.field("expired_fields", keyspace.sum(|tally| &tally.expired_fields));
+    let memory = &seen.node.memory;
+    lines.field("expired_stale_perc", format_args!("{:.2}", memory.expired_ratio() * 100.0));
+    lines.field("active_defrag_hits", memory.defrag_hits.load(Relaxed));
+    lines.field("active_defrag_misses", memory.defrag_misses.load(Relaxed));
     lines.field("evicted_keys", keyspace.sum(|tally| &tally.evicted));
     lines.field("evicted_clients", seen.node.clients.evicted.load(Relaxed));
     lines.field("keyspace_hits", keyspace.sum(|tally| &tally.hits));

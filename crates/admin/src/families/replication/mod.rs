@@ -6,12 +6,14 @@ mod copy;
 mod diff;
 mod diverged;
 mod drain;
+mod followers;
 mod guarantees;
 mod lag;
 mod members;
 mod peer;
 mod promise;
 mod repair;
+mod scrub;
 pub(crate) mod status;
 #[cfg(test)]
 mod testing;
@@ -48,6 +50,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         promise::PROMISE,
         diverged::RECEIPTS,
         repair::REPAIR,
+        scrub::SCRUB,
         status::STATUS,
         verify::VERIFY,
     ],
@@ -102,9 +105,12 @@ const HELP: Command<NodeHandler> = help(|call| {
             "REPAIR MEMBERS | DIGEST <stripe> | KEYS <stripe> | SAMPLE <db> <key> | READ <db> <key> |",
             "WRITE <db> <key> <token> <payload>",
             "    Compare and replace this node's copies of keys: `trefoil repair`.",
+            "SCRUB [STATUS]",
+            "    Check this node's files and replicas now, or show the results: `trefoil scrub`.",
+            "REPAIR NODE | FOLLOWERS | RESYNC <leader-id>",
+            "    Compare followers, and give this follower a full sync: `trefoil repair`.",
             "VERIFY",
-            "    Compare this region's data with each other region and report the first \
-             differing key.",
+            "    Compare this leader's data with each follower and each other region.",
             "    This can take a while; writes may continue meanwhile.",
             "HELP",
             "    Show this help.",

@@ -1,6 +1,7 @@
 //! REPLICATION REPAIR: the steps with which `trefoil repair` compares and fixes replicas.
 //!
-//! Each step acts on this node alone and keeps no state. No step is forwarded or waits for a quorum.
+//! A step on keys acts on this node alone and keeps no state. No step is forwarded or waits for a
+//! quorum.
 
 use std::sync::Arc;
 
@@ -13,29 +14,37 @@ use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};
 
-use super::ABOUT;
+use super::{ABOUT, followers};
 use crate::families::fields::Fields;
 
 pub(super) const REPAIR: Command<NodeHandler> = Command::new(
     Spec {
         name: "repair",
-        flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE).with(Flags::NO_MULTI),
+        flags: Flags::ADMIN
+            .with(Flags::NOSCRIPT)
+            .with(Flags::STALE)
+            .with(Flags::NO_MULTI)
+            .with(Flags::LOADING),
         arity: -3,
         summary: "Runs one step of `trefoil repair` on this node.",
-        complexity: "O(N) in the size of one stripe or key",
+        complexity: "O(N) in the size of one stripe or key, or of all data for FOLLOWERS",
         ..ABOUT
     },
     repair,
 );
 
-const SINGLE_LEADER: &str = "ERR repair needs multi-leader or leaderless mode. A follower copies \
-    its leader's log: compare the two with DEBUG DIGEST, and replace a follower that differs with \
-    one that has an empty data directory";
+const SINGLE_LEADER: &str = "ERR this step of a repair needs multi-leader or leaderless mode. To \
+    compare followers, use REPLICATION VERIFY, or `trefoil repair` of this node's release";
 
 fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let regions = node.regions.as_ref().ok_or(CommandError::Other(SINGLE_LEADER))?;
     let verb = call.args.get(2).to_ascii_uppercase();
+    let regions = match (&verb[..], call.args.len()) {
+        (b"NODE", 3) => return Ok(followers::describe(call)),
+        (b"FOLLOWERS", 3) => return followers::compare(call, |_| Some(Vec::new())),
+        (b"RESYNC", 4) => return followers::resync(call),
+        _ => node.regions.as_ref().ok_or(CommandError::Other(SINGLE_LEADER))?,
+    };
     if (&verb[..], call.args.len()) == (b"MEMBERS", 3) {
         members(&node, regions).write(&mut call.reply());
         return Ok(Flow::Continue);

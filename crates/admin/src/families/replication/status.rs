@@ -26,7 +26,7 @@ use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
 use super::guarantees::Guarantees;
-use super::{ABOUT, clock, lag, promise};
+use super::{ABOUT, clock, lag, promise, scrub};
 use crate::families::fields::Fields;
 use crate::families::{cluster, conflict, hints, info, keyspace, member};
 
@@ -83,6 +83,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
         "promise",
         is_persistent.then(|| promise::describe(Guarantees::by_default(node), now_ms)),
     );
+    fields.map("scrub", is_persistent.then(|| scrub::describe(node, now_ms)));
     fields.map("clock", Some(clock::describe(node, now_ms)));
     fields.maps("lag", lag::rows(node, now_ms));
     fields.map("keyspace", Some(keyspace::describe(node)));

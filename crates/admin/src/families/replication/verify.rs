@@ -1,21 +1,19 @@
 //! REPLICATION VERIFY: compares this replica's data with the others'.
 
-use std::sync::Arc;
-
 use trefoil_clock::RegionId;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::regions::Verified;
 
 use super::ABOUT;
-use crate::families::fields::{Fields, write_all};
+use crate::families::fields::Fields;
 
 pub(super) const VERIFY: Command<NodeHandler> = Command::new(
     Spec {
         name: "verify",
         flags: super::REVEALS,
         arity: 2,
-        summary: "Compares this region's data with the other regions without pausing writes.",
+        summary: "Compares a leader's data with its followers and the other regions, during writes.",
         complexity: "O(N) where N is the number of keys",
         ..ABOUT
     },
@@ -23,18 +21,14 @@ pub(super) const VERIFY: Command<NodeHandler> = Command::new(
 );
 
 fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let node = Arc::clone(&call.worker.node);
-    let regions = node.regions.as_ref().ok_or(CommandError::Other(
-        "ERR VERIFY needs multi-leader or leaderless mode; compare single-leader nodes with \
-         `DEBUG DIGEST`",
-    ))?;
-    if !node.replication.is_leading() {
-        return Err(CommandError::Other("READONLY run VERIFY on this region's leader"));
-    }
-    call.worker.expect_change();
-    let Some(rows) = regions.verify(&node, call.worker.writer.now_ms) else {
-        return Ok(Flow::Retry);
-    };
+    super::followers::compare(call, member_rows)
+}
+
+/// One row for each other region or leaderless node, once they are compared.
+fn member_rows(call: &NodeCall<'_>) -> Option<Vec<Fields>> {
+    let node = &call.worker.node;
+    let Some(regions) = &node.regions else { return Some(Vec::new()) };
+    let rows = regions.verify(node, call.worker.writer.now_ms)?;
     let row = |(region, verified): (RegionId, Verified)| {
         let Verified { same, busy, differs } = verified;
         let state = match &differs {
@@ -54,7 +48,5 @@ fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
         fields
     };
-    let rows: Vec<Fields> = rows.into_iter().map(row).collect();
-    write_all(&mut call.reply(), &rows);
-    Ok(Flow::Continue)
+    Some(rows.into_iter().map(row).collect())
 }

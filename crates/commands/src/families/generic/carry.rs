@@ -28,6 +28,7 @@ fn rename(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     // It is written to the log as a whole.
     call.hold.reads(carried.extent())?;
     if from.bytes() != to.bytes() {
+        call.txn.reserve_for(&carried)?;
         call.txn.delete(&from);
         call.txn.put_down(&to, &carried);
     }
@@ -55,6 +56,7 @@ fn renamenx(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let free = call.txn.peek(&to).is_none();
     if free {
         call.hold.reads(carried.extent())?;
+        call.txn.reserve_for(&carried)?;
         call.txn.delete(&from);
         call.txn.put_down(&to, &carried);
     }
@@ -106,11 +108,14 @@ fn copy(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if let Some(carried) = call.txn.pick_up(&from)? {
         call.txn.select(to_db);
         copied = replace || call.txn.peek(&to).is_none();
+        call.txn.select(call.db);
         if copied {
             call.hold.reads(carried.extent())?;
+            call.txn.reserve_for(&carried)?;
+            call.txn.select(to_db);
             call.txn.put_down(&to, &carried);
+            call.txn.select(call.db);
         }
-        call.txn.select(call.db);
     }
     call.out.integer(i64::from(copied));
     Ok(())
@@ -140,11 +145,12 @@ fn move_to(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if let Some(carried) = call.txn.pick_up(&key)? {
         call.txn.select(to_db);
         moved = call.txn.peek(&key).is_none();
-        if moved {
-            call.txn.put_down(&key, &carried);
-        }
         call.txn.select(call.db);
         if moved {
+            call.txn.reserve_for(&carried)?;
+            call.txn.select(to_db);
+            call.txn.put_down(&key, &carried);
+            call.txn.select(call.db);
             call.txn.delete(&key);
         }
     }
@@ -264,6 +270,37 @@ mod tests {
             ("DBSIZE", ":5"),
             ("ZREMRANGEBYRANK z 0 -1", ":3"),
         ]);
+    }
+
+    #[test]
+    fn a_whole_value_that_exceeds_the_headroom_is_refused() {
+        let mut server = Server::new();
+        let member = "m".repeat(1 << 20);
+        server.run(&format!("SADD s {member}"));
+        server.run(&format!("GEOADD z 1 1 {member}"));
+        server.run("SET small v");
+        let payload = server.run_words(&[b"DUMP", b"s"]);
+        let start = payload.iter().position(|&byte| byte == b'\n').expect("a length") + 1;
+        let payload = &payload[start..payload.len() - 2];
+        server.keyspace.set_headroom(0);
+        let lines = [
+            "COPY s small REPLACE",
+            "SDIFFSTORE small s",
+            "ZINTERSTORE small 2 s z",
+            "GEOSEARCHSTORE small z FROMLONLAT 1 1 BYRADIUS 1 km",
+            "SORT s BY nosort GET # STORE small",
+            "RENAME s small",
+        ];
+        for line in lines {
+            assert!(server.run(line).starts_with("-OOM"), "{line}");
+        }
+        let reply = server.run_words(&[b"RESTORE", b"small", b"0", payload, b"REPLACE"]);
+        assert!(reply.starts_with(b"-OOM"));
+        server.check(&[("RENAME small new", "+OK"), ("GET new", "$1 v"), ("ZINTERCARD 1 z", ":1")]);
+        server.keyspace.set_headroom(16 << 20);
+        for line in lines {
+            assert!(!server.run(line).starts_with('-'), "{line}");
+        }
     }
 
     #[test]

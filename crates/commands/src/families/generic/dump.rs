@@ -180,6 +180,7 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     call.hold.writes(call.arg(3).len() as u64 / ELEMENT_LEN)?;
     let ttl = u64::try_from(call.integer(2)?)
         .map_err(|_| CommandError::Other("ERR Invalid TTL value, must be >= 0"))?;
+    let mut budget = call.txn.budget();
     let value = rdb::decode(call.arg(3)).map_err(|refused| {
         CommandError::Other(match refused {
             Refused::Footer => "ERR DUMP payload version or checksum are wrong",
@@ -188,6 +189,8 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     })?;
     value.check_level(call.txn.feature_level())?;
     call.txn.check_room(value.lens())?;
+    value.lens().for_each(|len| _ = budget.add_element(len));
+    call.txn.reserve(budget)?;
     let now_ms = call.txn.now_ms();
     let deadline = match ttl {
         0 => None,

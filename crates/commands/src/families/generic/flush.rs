@@ -55,7 +55,7 @@ fn flushall(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// ASYNC and SYNC are accepted; memory is given back before the reply in both.
+/// ASYNC and SYNC are accepted; both remove the keys at once and free large tables lazily.
 fn check_flush_type(call: &Call<'_, '_>) -> Result<(), CommandError> {
     match call.len() {
         1 => Ok(()),

@@ -73,6 +73,12 @@ fn help(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         call,
         &[
             "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            "DOCTOR",
+            "    Report memory problems and their remedies.",
+            "MALLOC-STATS",
+            "    Return the allocator's statistics.",
+            "PURGE",
+            "    Return free memory to the operating system at once.",
             "STATS",
             "    Memory usage of this node by category.",
             "USAGE <key> [SAMPLES <count>]",
@@ -103,6 +109,6 @@ mod tests {
             ("MEMORY USAGE k FOO", "-ERR syntax error"),
             ("MEMORY foo", "-ERR unknown subcommand 'foo'. Try MEMORY HELP."),
         ]);
-        assert!(server.run("MEMORY HELP").starts_with("*8 +MEMORY"));
+        assert!(server.run("MEMORY HELP").starts_with("*14 +MEMORY"));
     }
 }

@@ -203,12 +203,14 @@ fn search(call: &mut Call<'_, '_>, syntax: Syntax) -> Result<(), CommandError> {
         return Ok(());
     };
     call.hold.writes(matches.len() as u64)?;
-    let scored = matches.iter().map(|Match { ranked, distance }| {
+    let mut budget = call.txn.budget();
+    let fitting = matches.iter().take_while(|it| budget.add_element(it.ranked.member.len()));
+    let scored = fitting.map(|Match { ranked, distance }| {
         let distance = Score::new(*distance).filter(|_| options.stores_distance);
         (ranked.member.to_vec(), distance.unwrap_or(ranked.score))
     });
     let (members, destination) = (scored.collect::<Vec<_>>(), call.key(destination_at));
-    sorted_set::keep(call.txn, &destination, &members)?;
+    sorted_set::keep(call.txn, &destination, &members, budget)?;
     call.out.integer(members.len() as i64);
     Ok(())
 }

@@ -192,11 +192,15 @@ fn members(
     let kept = pick_up(call, keys, how)?;
     call.hold.writes(effort(how, &kept).1)?;
     let sets: Vec<_> = kept.iter().map(|kept| kept.as_ref()?.table(call.txn)).collect();
-    let mut members = Vec::new();
+    let (mut members, mut budget) = (Vec::new(), call.txn.budget());
     combine(how, &sets, |member| {
+        if !budget.add_element(member.len()) {
+            return ControlFlow::Break(());
+        }
         members.push(member.to_vec());
         ControlFlow::Continue(())
     });
+    call.txn.reserve(budget)?;
     Ok(members)
 }
 

@@ -1,10 +1,11 @@
 //! ZUNION, ZINTER, ZDIFF, and those that store or count it. Sets take part with scores of 1.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::{ControlFlow, Range};
 
 use trefoil_store::collection::{Direction, Score};
-use trefoil_store::txn::{Kept, Txn};
+use trefoil_store::txn::{Budget, Kept, Txn};
 use trefoil_store::{Key, Kind};
 
 use super::range::{begin_members, reply_member};
@@ -151,6 +152,9 @@ pub(super) const ZINTERCARD: Command<DataHandler> = Command::new(
     zintercard,
 );
 
+/// The working memory for one candidate of the result.
+const CANDIDATE_BYTES: u64 = 48;
+
 /// What is asked for.
 struct Request {
     /// Sets and sorted sets; None for one that is not there.
@@ -232,9 +236,9 @@ impl Request {
         Err(CommandError::Syntax)
     }
 
-    /// The members of the result, in order.
-    fn run(&self, txn: &Txn<'_>) -> Vec<(Vec<u8>, Score)> {
-        let mut scores: BTreeMap<Vec<u8>, f64> = BTreeMap::new();
+    /// The members of the result, in order. They are incomplete if they exceed the budget.
+    fn run<'t>(&'t self, txn: &'t Txn<'_>, budget: &mut Budget) -> Vec<(&'t [u8], Score)> {
+        let mut scores: BTreeMap<&[u8], f64> = BTreeMap::new();
         for (nth, (source, weight)) in self.sources.iter().zip(&self.weights).enumerate() {
             let weigh = |score: f64| {
                 let weighed =
@@ -249,20 +253,27 @@ impl Request {
                 How::Intersection if nth > 0 => {
                     if let Some(known) = scores.get(member) {
                         let united = self.aggregate.unite(*known, weigh(score));
-                        seen.insert(member.to_vec(), united);
+                        seen.insert(member, united);
                     }
                 }
                 _ => {
                     let score = weigh(score);
                     let united = |known: &mut f64| *known = self.aggregate.unite(*known, score);
-                    scores.entry(member.to_vec()).and_modify(united).or_insert(score);
+                    if let Entry::Vacant(new) = scores.entry(member).and_modify(united)
+                        && budget.add_bytes(CANDIDATE_BYTES)
+                    {
+                        new.insert(score);
+                    }
                 }
             });
             if self.how == How::Intersection && nth > 0 {
                 scores = seen;
             }
         }
-        let mut members: Vec<(Vec<u8>, Score)> = scores
+        if !scores.keys().all(|member| budget.add_element(member.len())) {
+            return Vec::new();
+        }
+        let mut members: Vec<_> = scores
             .into_iter()
             .map(|(member, score)| (member, Score::new(score).unwrap_or(Score::ZERO)))
             .collect();
@@ -288,7 +299,11 @@ fn pick_up(call: &mut Call<'_, '_>, keys: Range<usize>) -> Result<Vec<Option<Kep
     Ok(sources)
 }
 
-fn for_each_member(source: Option<&Kept>, txn: &Txn<'_>, mut visit: impl FnMut(&[u8], f64)) {
+fn for_each_member<'t>(
+    source: Option<&'t Kept>,
+    txn: &'t Txn<'_>,
+    mut visit: impl FnMut(&'t [u8], f64),
+) {
     let Some(source) = source else { return };
     if let Some(sorted) = source.sorted(txn) {
         sorted.walk(Direction::Forward, 0, |ranked| {
@@ -302,7 +317,8 @@ fn for_each_member(source: Option<&Kept>, txn: &Txn<'_>, mut visit: impl FnMut(&
 
 fn show(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandError> {
     let request = Request::parse(call, 1, how, name)?;
-    let members = request.run(call.txn);
+    let mut budget = Budget::UNLIMITED;
+    let members = request.run(call.txn, &mut budget);
     begin_members(&mut call.out, members.len() as u64, request.with_scores);
     for (member, score) in &members {
         let ranked = trefoil_store::collection::Ranked { member, score: *score };
@@ -314,19 +330,23 @@ fn show(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandErro
 fn store(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandError> {
     let request = Request::parse(call, 2, how, name)?;
     call.hold.writes(request.sources.iter().flatten().map(Kept::len).sum())?;
-    let members = request.run(call.txn);
+    let mut budget = call.txn.budget();
+    let members = request.run(call.txn, &mut budget).into_iter();
+    let members: Vec<_> = members.map(|(member, score)| (member.to_vec(), score)).collect();
     let destination = call.key(1);
-    keep(call.txn, &destination, &members)?;
+    keep(call.txn, &destination, &members, budget)?;
     call.out.integer(members.len() as i64);
     Ok(())
 }
 
-/// Makes a key hold these members and nothing else.
+/// Makes a key hold these members and nothing else, if they were within the budget.
 pub(in crate::families) fn keep(
     txn: &mut Txn<'_>,
     key: &Key<'_>,
     members: &[(Vec<u8>, Score)],
+    budget: Budget,
 ) -> Result<(), CommandError> {
+    txn.reserve(budget)?;
     txn.check_room(members.iter().map(|(member, _)| member.len()))?;
     txn.delete(key);
     if !members.is_empty() {
@@ -341,7 +361,8 @@ pub(in crate::families) fn keep(
 fn zintercard(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (request, end) = Request::plain(call, 1, How::Intersection, "zintercard")?;
     let limit = limit(call, end)?;
-    let count = request.run(call.txn).len() as u64;
+    let mut budget = Budget::UNLIMITED;
+    let count = request.run(call.txn, &mut budget).len() as u64;
     call.out.integer(count.min(limit) as i64);
     Ok(())
 }

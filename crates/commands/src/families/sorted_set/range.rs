@@ -234,15 +234,17 @@ fn show(
 fn store(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let options = Options::parse(call, 3, None, None)?;
     let (destination, source) = (call.key(1), call.key(2));
-    let mut members = Vec::new();
+    let (mut members, mut budget) = (Vec::new(), call.txn.budget());
     if let Some(sorted) = call.txn.sorted_set(&source)? {
         let part = options.find(sorted);
         call.hold.writes(part.count)?;
         walk_part(sorted, options.range.direction, part, |ranked| {
-            members.push((ranked.member.to_vec(), ranked.score));
+            if budget.add_element(ranked.member.len()) {
+                members.push((ranked.member.to_vec(), ranked.score));
+            }
         });
     }
-    super::combine::keep(call.txn, &destination, &members)?;
+    super::combine::keep(call.txn, &destination, &members, budget)?;
     call.out.integer(members.len() as i64);
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod feed;
 mod maintain;
 mod open;
+mod room;
 mod spec;
 mod sync;
 #[cfg(test)]

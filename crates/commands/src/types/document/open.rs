@@ -11,13 +11,17 @@ use trefoil_store::types::document::{
     Author, Compaction, Cursor, Document, Generation, Name, Stamp,
 };
 
+use super::room::Room;
 use super::{BYTES_MAX, work};
 use crate::call::Call;
 use crate::error::CommandError;
 use crate::hold::Hold;
 
-/// A document whose decoded form takes this much memory is full, whatever its stored size.
+/// A document whose decoded content takes this much memory is full, whatever its stored size.
+/// Tombstones are left out, because no deletion frees them.
 const DECODED_BYTES_MAX: usize = 256 << 20;
+/// New content is copied about this often until it has been logged and compacted.
+const EDIT_COPIES: usize = 8;
 /// Stored updates that may fail before a document counts as unreadable.
 const FAILURES_MAX: usize = 4;
 /// Deletions of at least this many units, and a quarter of the base, are compacted at once.
@@ -44,6 +48,7 @@ pub(super) struct Open<'o, 't> {
     txn: &'o mut Txn<'t>,
     key: Key<'o>,
     cache: Box<Cache>,
+    room: Room<'t>,
     /// `None` until this process has written to the document.
     generation: Option<Generation>,
     /// The cache has changes that were not logged, or has been left inconsistent.
@@ -76,7 +81,7 @@ pub(super) fn read<T>(
 
 impl<'o, 't> Open<'o, 't> {
     fn new(txn: &'o mut Txn<'t>, key: Key<'o>, hold: Hold) -> Result<Self, CommandError> {
-        let (seed, now_ms) = (txn.random(), txn.now_ms());
+        let (seed, now_ms, mut room) = (txn.random(), txn.now_ms(), Room::of(txn));
         let Some(document) = txn.elements::<Document>(&key)? else {
             let cache = Cache::empty(seed, now_ms);
             let (generation, is_spoiled) = (None, false);
@@ -84,6 +89,7 @@ impl<'o, 't> Open<'o, 't> {
                 txn,
                 key,
                 cache,
+                room,
                 generation,
                 is_spoiled,
                 exists: false,
@@ -101,14 +107,19 @@ impl<'o, 't> Open<'o, 't> {
             Some(author) => author.id == it.client,
             None => it.is_unused(&cursor),
         });
+        match &cache {
+            Some(cache) if cache.cursor == cursor => {}
+            Some(cache) => room.claim(cache.live.memory(), cache.memory_to_catch_up(document))?,
+            None => room.claim(0, Cache::empty(0, 0).memory_to_catch_up(document))?,
+        }
         let (mut cache, author) = match cache.and_then(|it| it.catch_up(document, now_ms)) {
             Some(cache) => (cache, author),
             None => (Cache::load(document, author.map(|it| it.id), seed, now_ms)?, author),
         };
         cache.cursor = cursor;
-        let may_grow = stored < BYTES_MAX && cache.live.memory() < DECODED_BYTES_MAX;
+        let may_grow = stored < BYTES_MAX && cache.live.content_memory() < DECODED_BYTES_MAX;
         let generation = author.map(|author| author.generation);
-        Ok(Open { txn, key, cache, generation, is_spoiled: false, exists: true, may_grow })
+        Ok(Open { txn, key, cache, room, generation, is_spoiled: false, exists: true, may_grow })
     }
 
     fn close(self) {
@@ -121,6 +132,17 @@ impl<'o, 't> Open<'o, 't> {
                 .for_each(|generation| document.put_author(Author { id, generation }));
             document.cache().put(caches, cache, bytes, used_ms);
         }
+    }
+
+    /// Makes room for inserting text.
+    pub(super) fn admit_text(&mut self, text: &str) -> Result<(), CommandError> {
+        self.room.claim(self.cache.live.memory(), (1 + EDIT_COPIES) * text.len())
+    }
+
+    /// Makes room for applying a client's update.
+    pub(super) fn admit_update(&mut self, update: &[u8]) -> Result<(), CommandError> {
+        let live = &self.cache.live;
+        self.room.claim(live.memory(), live.memory_to_apply(update) + EDIT_COPIES * update.len())
     }
 
     /// Runs an operation on the decoded document. One that changes it must go through [`Open::edit`].
@@ -218,6 +240,10 @@ impl Cache {
     /// Whether nobody has written under this cache's client id.
     fn is_unused(&self, cursor: &Cursor) -> bool {
         !cursor.has_author(self.client) && !self.live.has_client(self.client)
+    }
+
+    fn memory_to_catch_up(&self, document: &Document) -> usize {
+        document.since(&self.cursor).map(|chunk| self.live.memory_to_load(chunk.update)).sum()
     }
 
     /// Applies the updates that were replayed or merged since the last command. Returns `None` if one fails.

@@ -49,6 +49,7 @@ fn apply(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     check_cursor(call, 3 + usize::from(is_partial))?;
     let (update, now_ms) = (content(call, 2)?, call.txn.stopwatch());
     let applied = with_document(call, 1, |open| {
+        open.admit_update(update)?;
         let until_ms = now_ms() + APPLY_MS_MIN + update.len() as u64 / APPLY_BYTES_PER_MS;
         let is_overdue = &|| now_ms() > until_ms;
         let rules = Rules { is_partial, may_grow: open.may_grow, is_overdue };

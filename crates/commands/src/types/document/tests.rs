@@ -200,3 +200,19 @@ fn an_unreadable_update_is_skipped_and_kept() {
         ("DOC.COMPACT d", "-ERR the document has an update that cannot be applied"),
     ]);
 }
+
+#[test]
+fn decoding_takes_the_place_of_other_caches_or_is_refused() {
+    let (mut server, text) = (Server::new(), vec![b'x'; 800_000]);
+    for key in [b"a", b"b"] {
+        drop_caches(&server);
+        assert_eq!(server.run_words(&[b"DOC.SET", key, &text]), b"+OK\r\n");
+    }
+    server.keyspace.set_headroom(0);
+    server.check(&[("DOC.LEN a", ":800000")]);
+    assert!(server.keyspace.caches().memory() < 1_000_000);
+    assert!(server.run_words(&[b"DOC.SET", b"c", &text]).starts_with(b"-OOM"));
+    drop_caches(&server);
+    assert!(server.run("DOC.LEN a").starts_with("-OOM the command needs"));
+    server.check(&[("DOC.APPEND c small", ":5"), ("DEL a", ":1")]);
+}

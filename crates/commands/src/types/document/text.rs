@@ -75,6 +75,7 @@ fn insert(call: &mut Call<'_, '_>, offset: Option<u64>, at: usize) -> Result<(),
         if !open.may_grow {
             return Err(Error::Full.into());
         }
+        open.admit_text(text)?;
         open.edit(|live| {
             live.edit(root, |old| {
                 len = old.chars().count() + text.chars().count();
@@ -135,6 +136,7 @@ fn set(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         if !open.may_grow && !text.is_empty() {
             return Err(Error::Full.into());
         }
+        open.admit_text(text)?;
         open.edit(|live| live.set_text(root, text))?;
         open.write(|_, _| ())
     })?;

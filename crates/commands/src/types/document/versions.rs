@@ -6,6 +6,7 @@ use trefoil_document::LiveDocument;
 use trefoil_store::types::document::{Chunk, Document, Name, Stamp};
 
 use super::open::with_document;
+use super::room::Room;
 use super::{KEY, READING, WRITING, name, root, work};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -123,13 +124,14 @@ const GET: Command<DataHandler> = Command::new(
 fn get(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let wants_state = call.len() == 5 && call.is(4, "STATE");
     let root = (!wants_state).then(|| root(call, 4)).transpose()?;
-    let (key, label) = (call.key(2), call.arg(3));
+    let (key, label, mut room) = (call.key(2), call.arg(3), Room::of(call.txn));
     match (call.txn.elements(&key)?.and_then(|document| find(document, label)), root) {
         (None, _) => call.out.null(),
         (Some(version), None) => call.out.bulk(version.update),
         (Some(version), Some(root)) => {
             call.hold.reads(work(version.update.len()))?;
             let mut live = LiveDocument::new(0);
+            room.claim(0, live.memory_to_load(version.update))?;
             live.load(version.update)?;
             call.out.bulk(live.text(root)?.as_bytes());
         }

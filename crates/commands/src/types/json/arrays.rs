@@ -104,6 +104,7 @@ fn pop(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
             Format::Text => work.reply(item.size())?,
             _ => work.expand(item)?,
         }
+        work.budget.allocate(item.size())?;
         Ok((Some(Text::of_value(item)), vec![Edit::Change(Change::RemoveItems(at..at + 1))]))
     })?;
     reply::each(&mut call.out, &path, items, |out, item| {
@@ -111,7 +112,7 @@ fn pop(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
             (None, _) => out.null(),
             (Some(item), Format::Text) => out.bulk(item.as_str().as_bytes()),
             (Some(item), _) => {
-                format.write(out, Packed::new(item.as_str()).value(), Style::default())?;
+                format.write(out, Packed::of(&item).value(), Style::default())?;
             }
         }
         Ok(())

@@ -38,7 +38,7 @@ pub(super) fn plan(
     work: &mut Work,
 ) -> Outcome<Plan> {
     work.declare(edits.len() * UNITS_PER_EDIT)?;
-    let plan = txn.plan_json(key, edits)?;
+    let plan = work.plan(txn, key, edits)?;
     work.declare(plan.work() / PARSED_PER_UNIT)?;
     Ok(plan)
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use trefoil_json::{Budget, Path, Style, Text, Value};
+use trefoil_json::{Path, Style, Text, Value};
 use trefoil_store::types::json::Node;
 use trefoil_wire::resp::Reply;
 
@@ -78,12 +78,11 @@ fn get(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     }
     let (path, style) = (&request.first, request.style);
     let text = match request.others[..] {
-        [] if path.is_root() && !path.is_legacy() && style.is_compact() => {
-            work.reply(root.size())?;
-            let text = root.text();
-            return reply::in_pieces(&mut call.out, text.len() + 2, |write| {
-                ["[", &text, "]"].into_iter().for_each(|piece| write(piece.as_bytes()));
-            });
+        [] if !path.is_legacy() && style.is_compact() => {
+            if path.is_root() {
+                return reply_array(&mut call.out, &[text_of(root, work)?]);
+            }
+            return reply_array(&mut call.out, &texts_at(root, path, work)?);
         }
         [] => text_at(root, path, path.is_legacy(), work)?.ok_or_else(|| no_path(path, ""))?,
         _ => by_path(root, &request, work)?.into(),
@@ -115,32 +114,57 @@ fn text_at<'a>(
             true => Some(root),
             false => path.values(root, 1, &mut work.budget)?.pop(),
         };
-        work.reply(value.map_or(0, Value::size))?;
-        return Ok(value.map(Value::text));
+        return value.map(|value| text_of(value, work)).transpose();
     }
-    let values = path.values(root, usize::MAX, &mut work.budget)?;
-    let len = values.iter().map(|value| value.size() + 1).sum::<usize>() + 1;
-    work.reply(len)?;
+    let texts = texts_at(root, path, work)?;
+    let len = array_of(&texts).map(str::len).sum();
+    work.budget.allocate(len)?;
     let mut text = String::with_capacity(len);
-    text.push('[');
-    for (nth, value) in values.into_iter().enumerate() {
-        text.extend([if nth == 0 { "" } else { "," }, &value.text()]);
-    }
-    text.push(']');
+    text.extend(array_of(&texts));
     Ok(Some(text.into()))
+}
+
+/// The text of a value that the reply will contain.
+fn text_of<'a>(value: Node<'a>, work: &mut Work) -> Outcome<Cow<'a, str>> {
+    work.reply(value.size())?;
+    work.budget.allocate(value.memory_for_text())?;
+    Ok(value.text())
+}
+
+/// Like [`text_of`], for all matches.
+fn texts_at<'a>(root: Node<'a>, path: &Path<'_>, work: &mut Work) -> Outcome<Vec<Cow<'a, str>>> {
+    let values = path.values(root, usize::MAX, &mut work.budget)?;
+    work.reply(values.iter().map(|value| value.size() + 1).sum::<usize>() + 1)?;
+    work.budget.allocate(values.iter().map(|value| value.memory_for_text()).sum())?;
+    Ok(values.into_iter().map(Value::text).collect())
+}
+
+/// The pieces of a JSON array.
+fn array_of<'t>(items: &'t [Cow<'_, str>]) -> impl Iterator<Item = &'t str> {
+    let items = items.iter().flat_map(|item| [",", &**item]).skip(1);
+    std::iter::once("[").chain(items).chain(["]"])
+}
+
+fn reply_array(out: &mut Reply<'_>, items: &[Cow<'_, str>]) -> Outcome {
+    reply::in_pieces(out, array_of(items).map(str::len).sum(), |write| {
+        array_of(items).for_each(|piece| write(piece.as_bytes()));
+    })
 }
 
 /// An object with a member for each distinct path. One JSONPath gives all of them that dialect.
 fn by_path(root: Node<'_>, request: &Request<'_>, work: &mut Work) -> Outcome<String> {
     let is_legacy = request.paths().all(Path::is_legacy);
-    let (mut object, mut seen) = (String::new(), BTreeSet::new());
+    let (mut pieces, mut seen) = (Vec::<Cow<'_, str>>::new(), BTreeSet::new());
     for path in request.paths().filter(|path| seen.insert(path.as_str())) {
         let text = text_at(root, path, is_legacy, work)?;
         let text = text.ok_or_else(|| no_path(path.as_str(), ""))?;
-        let before = if object.is_empty() { "{" } else { "," };
-        object.extend([before, Text::of_string(path.as_str()).as_str(), ":", &text]);
+        work.budget.allocate(text.len())?;
+        let before = if pieces.is_empty() { "{" } else { "," };
+        let name = [before, Text::of_string(path.as_str()).as_str(), ":"].concat();
+        pieces.extend([name.into(), text]);
     }
-    Ok(object + "}")
+    pieces.push("}".into());
+    Ok(pieces.concat())
 }
 
 /// Replies with an array of matches for each path.
@@ -191,15 +215,19 @@ fn mget(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
         let root = work.read(call.txn, &key).unwrap_or(None);
         if is_repeated {
             // A document adds to the budget only once.
-            work.budget = Budget::new(budget);
+            work.budget.set_left(budget);
         }
         let text = match root {
             Some(root) => text_at(root, &path, path.is_legacy(), work)?,
             None => None,
         };
+        if let Some(Cow::Borrowed(text)) = text {
+            work.budget.allocate(text.len())?;
+        }
         texts.push(text.map(Cow::into_owned));
     }
     call.out.array(texts.len());
+    call.out.buf.reserve(texts.iter().map(|it| 32 + it.as_ref().map_or(0, String::len)).sum());
     for text in texts {
         match text {
             Some(text) => call.out.bulk(text.as_bytes()),

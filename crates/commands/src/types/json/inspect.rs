@@ -205,7 +205,7 @@ fn array_index(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
         return Err(CommandError::WrongArity("json.arrindex"));
     }
     let (key, path) = (call.key(1), work.path(call.arg(2))?);
-    let wanted = Packed::new(work.value(call.arg(3))?.as_str());
+    let wanted = Packed::of(&work.value(call.arg(3))?);
     let bound = |at| if at < call.len() { call.integer(at) } else { Ok(0) };
     let (start, stop) = (bound(4)?, bound(5)?);
     let root = work.read(call.txn, &key)?;

@@ -6,7 +6,7 @@ use trefoil_store::types::json::{Change, Node};
 
 use super::edit::{Edit, Edits, apply, innermost_first};
 use super::set::{Condition, targets};
-use super::work::{Outcome, Work, metered, refusal};
+use super::work::{Outcome, Work, metered};
 use super::{KEY, PATH, VALUE, writing};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -35,14 +35,15 @@ fn merge(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     // Where matches are nested, the patch of the outer one wins.
     innermost_first(&mut targets);
     work.repeat(text.as_str().len(), targets.len())?;
-    let (patch, mut edits) = (Packed::new(text.as_str()), Edits::new());
+    let patch = (text.value().kind() == Kind::Object).then(|| Packed::of(&text));
+    let mut edits = Edits::new();
     for (mut location, target) in targets {
-        match target {
-            Some(_) => {
+        match (target, &patch) {
+            (Some(_), Some(patch)) => {
                 patch_at(&mut location, target, patch.value(), &mut edits, &mut work.budget)?;
             }
             // RedisJSON stores a patch for a new key or member as it is, with its nulls.
-            None => edits.push((location, Edit::Change(Change::Set(&text)))),
+            _ => add(&mut edits, &location, Edit::Change(Change::Set(&text)), &mut work.budget)?,
         }
     }
     apply(call, &edits, work)?;
@@ -60,10 +61,10 @@ fn patch_at(
 ) -> Outcome {
     let is_object = |kind| kind == Kind::Object;
     let Some(target) = target.filter(|it| is_object(it.kind()) && is_object(patch.kind())) else {
-        let mut text = String::new();
+        budget.allocate(patch.size())?;
+        let mut text = String::with_capacity(patch.size());
         write_without_nulls(patch, &mut text, budget)?;
-        let text = Text::parse(text.as_bytes()).map_err(refusal)?;
-        return add(edits, location, Edit::Set(text), budget);
+        return add(edits, location, Edit::Set(Text::of_canonical(text)), budget);
     };
     budget.look_into(patch)?;
     for (name, patch) in patch.members() {

@@ -52,6 +52,7 @@ pub(super) fn in_pieces(
     for piece in ["$", itoa::Buffer::new().format(len), "\r\n"] {
         out.buf.extend(piece.as_bytes());
     }
+    out.buf.reserve(len + 2);
     write(&mut |piece| {
         if out.buf.check_len().is_ok() {
             out.buf.extend(piece);

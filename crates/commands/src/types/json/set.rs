@@ -9,7 +9,7 @@ use trefoil_store::types::json::{Change, JsonEdit};
 
 use super::draft::Draft;
 use super::edit::{Edit, Edits, apply, borrowed, outermost, plan};
-use super::work::{Outcome, PARSED_PER_UNIT, Work, metered, refusal};
+use super::work::{Outcome, PARSED_PER_UNIT, Work, metered};
 use super::{KEY, PATH, VALUE, writing};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -113,7 +113,7 @@ fn writes<'a, 't>(
 fn set(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let (key, path, condition) = (call.key(1), work.path(call.arg(2))?, Condition::parse(call)?);
     if path.is_root() && condition == Condition::Always {
-        return set_document(call);
+        return set_document(call, work);
     }
     let value = work.value(call.arg(3))?;
     let edits = writes(work.peek(call.txn, &key)?, (&path, &value), condition, work)?;
@@ -126,12 +126,13 @@ fn set(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
 }
 
 /// The most common write. Its cost is known, and it needs no lists of matches and edits.
-fn set_document(call: &mut Call<'_, '_>) -> Outcome {
+fn set_document(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
     let (key, json) = (call.key(1), call.arg(3));
+    work.admit(json)?;
     call.hold.reads((json.len() / PARSED_PER_UNIT) as u64)?;
-    let value = Text::parse(json).map_err(refusal)?;
+    let value = work.parse(json)?;
     let edits = [JsonEdit { path: &[], change: Change::Set(&value) }];
-    let plan = call.txn.plan_json(&key, &edits)?;
+    let plan = work.plan(call.txn, &key, &edits)?;
     call.hold.reads((plan.work() / PARSED_PER_UNIT) as u64)?;
     call.txn.edit_json(&key, &edits, plan);
     call.out.ok();
@@ -191,7 +192,7 @@ fn writes_in_order<'t>(
     for (nth, (path, value)) in triplets.iter().enumerate() {
         let edits = writes(draft.over(stored), (path, value), Condition::Always, work)?;
         if nth + 1 < triplets.len() {
-            let value = Packed::new(value.as_str());
+            let value = Packed::of(value);
             edits.iter().for_each(|(location, _)| draft.set(location, value.clone()));
         }
         all.extend(edits);

@@ -350,3 +350,27 @@ fn paths_and_replies_are_limited() {
         ],
     );
 }
+
+#[test]
+fn a_command_that_exceeds_the_headroom_changes_nothing() {
+    let (mut server, large) = (Server::new(), format!("\"{}\"", "x".repeat(1_200_000)));
+    let document = format!(r#"{{"s":{large},"t":{large},"l":[{}0]}}"#, "0,".repeat(50_000));
+    assert_eq!(run(&mut server, &format!("JSON.SET k $ {document}")), "+OK");
+    server.take_records();
+    server.keyspace.set_headroom(0);
+    let writes = ["SET k $", "SET k $.n", "MSET a $ 1 b $", "MERGE k $", "ARRAPPEND k $.l"];
+    let others = ["GET k", "GET k $.s", "MGET k $", "RESP k", "NUMINCRBY k $.l[*] 1"];
+    for line in writes.map(|it| format!("{it} {large}")).iter().map(|it| &**it).chain(others) {
+        let reply = run(&mut server, &format!("JSON.{line}"));
+        assert!(reply.starts_with("-OOM the command needs"), "{line:.40}: {reply:.40}");
+    }
+    assert!(server.take_records().is_empty());
+    // Small commands work, and the fold that the deletion calls for waits for memory.
+    check(&mut server, &[("JSON.DEL k $.s", ":1"), ("JSON.GET k $.l[7]", "[0]")]);
+    assert!(server.keyspace.memory() > 2_400_000);
+    server.keyspace.set_headroom(u64::MAX);
+    check(&mut server, &[("JSON.SET k $.n 1", "+OK")]);
+    assert!(server.keyspace.memory() < 2_000_000);
+    server.keyspace.set_headroom(0);
+    check(&mut server, &[("JSON.CLEAR k $", ":1")]);
+}

@@ -1,13 +1,14 @@
 //! Reads the arguments and documents of a JSON command, and accounts for its work.
 
-use trefoil_json::{Budget, OverBudget, Path, PathError, Text, Value};
+use trefoil_json::{Budget, OverBudget, Packed, Path, PathError, Text, Value};
 use trefoil_store::Key;
 use trefoil_store::txn::{Txn, WrongType};
-use trefoil_store::types::json::{Json, JsonError, Node};
+use trefoil_store::types::json::{Json, JsonEdit, JsonError, Node, Plan};
 
 use crate::call::Call;
 use crate::error::CommandError;
 use crate::hold::Hold;
+use crate::types::headroom;
 
 /// The budget while other clients wait for the keys.
 const BRIEF_UNITS: usize = 2_000;
@@ -42,11 +43,15 @@ pub(super) fn metered<'c, 't>(
     call: &mut Call<'c, 't>,
     command: impl FnOnce(&mut Call<'c, 't>, &mut Work) -> Outcome,
 ) -> Outcome {
-    let budget = Budget::new(if call.hold == Hold::Brief { BRIEF_UNITS } else { LONG_UNITS });
+    let units = if call.hold == Hold::Brief { BRIEF_UNITS } else { LONG_UNITS };
+    let budget = Budget::with_memory(units, headroom::available(call.txn));
     let mut work = Work { budget, hold: call.hold, reply_left: call.string_len_max };
-    command(call, &mut work).map_err(|error| match error {
-        CommandError::TakesLong(_) if call.hold == Hold::Long => refusal(PathError::OverBudget),
-        error => error,
+    command(call, &mut work).map_err(|error| match (error, work.budget.excess_memory()) {
+        (_, Some((needed, available))) => headroom::exceeded(needed, available),
+        (CommandError::TakesLong(_), _) if call.hold == Hold::Long => {
+            refusal(PathError::OverBudget)
+        }
+        (error, _) => error,
     })
 }
 
@@ -60,12 +65,15 @@ impl Work {
     pub(super) fn reply(&mut self, bytes: usize) -> Outcome {
         let too_long = CommandError::Other("ERR the reply would exceed proto-max-bulk-len");
         self.reply_left = self.reply_left.checked_sub(bytes).ok_or(too_long)?;
+        self.budget.allocate(bytes)?;
         self.declare(1 + bytes / COPIED_PER_UNIT)
     }
 
     /// Declares a value that the reply will contain as nested RESP values.
     pub(super) fn expand<'a>(&mut self, value: impl Value<'a>) -> Outcome {
         self.reply(value.size())?;
+        // RESP is longer than JSON, and the reply grows by doubling.
+        self.budget.allocate(3 * value.size())?;
         self.declare(value.size() / 4)
     }
 
@@ -78,7 +86,7 @@ impl Work {
     fn allow_for(&mut self, bytes: usize) {
         if self.hold == Hold::Long {
             let left = self.budget.left();
-            self.budget = Budget::new(left.max(left.min(LONG_UNITS) + bytes));
+            self.budget.set_left(left.max(left.min(LONG_UNITS) + bytes));
         }
     }
 
@@ -97,9 +105,36 @@ impl Work {
     }
 
     pub(super) fn value(&mut self, json: &[u8]) -> Outcome<Text> {
+        self.admit(json)?;
         self.declare(1 + json.len() / PARSED_PER_UNIT)?;
         self.allow_for(json.len());
+        self.parse(json)
+    }
+
+    /// Declares the text of an argument, and the copy of the request that a long command takes.
+    pub(super) fn admit(&mut self, json: &[u8]) -> Outcome {
+        Ok(self.budget.allocate(2 * (json.len() + size_of::<Text>()))?)
+    }
+
+    /// Parses an argument whose text and work have been declared.
+    pub(super) fn parse(&mut self, json: &[u8]) -> Outcome<Text> {
+        self.budget.allocate(Packed::memory_to_index(json))?;
         Text::parse(json).map_err(refusal)
+    }
+
+    /// Checks edits and declares their memory, which the record keeps until the transaction ends.
+    pub(super) fn plan(
+        &mut self,
+        txn: &mut Txn<'_>,
+        key: &Key<'_>,
+        edits: &[JsonEdit<'_>],
+    ) -> Outcome<Plan> {
+        let (mut plan, mut of_txn) = (txn.plan_json(key, edits)?, txn.budget());
+        self.budget.allocate(plan.memory())?;
+        of_txn.add_bytes(plan.memory() as u64);
+        txn.reserve(of_txn)?;
+        plan.limit_fold(self.budget.memory_left());
+        Ok(plan)
     }
 
     /// The root of a document that the command reads.

@@ -3,12 +3,12 @@
 use trefoil_store::Key;
 use trefoil_store::record::Edits;
 use trefoil_store::stream::{Stream, StreamId};
-use trefoil_store::txn::{Txn, WrongType};
+use trefoil_store::txn::{Kept, Txn, WrongType};
 use trefoil_store::types::{ElementEdit, Elements};
 
 use super::{describe, feed, rdb, read, replicate, sample};
 use crate::call::DataHandler;
-use crate::feed::{Described, Feed};
+use crate::feed::{Described, Feed, OperationsPart};
 use crate::rdb_format::form;
 use crate::rdb_format::input::Input;
 use crate::spec::Command;
@@ -88,6 +88,10 @@ impl TypeSpec for StreamSpec {
 
     fn feed_value(&self, value: &dyn Elements, out: &mut Feed<'_>) {
         feed::value(stream_of(value), out);
+    }
+
+    fn feed_parts(&self, value: &Kept, event_bytes: usize) -> Option<Vec<OperationsPart>> {
+        Some(feed::parts(value, event_bytes))
     }
 
     fn feed_edits(&self, edits: Edits<'_>, _: bool, out: &mut Feed<'_>) -> Described {

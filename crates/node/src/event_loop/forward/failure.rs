@@ -110,7 +110,9 @@ impl LaneFailure {
     fn doubt(&self) -> String {
         unknown_error(match self {
             LaneFailure::Resolved { is_complete: true, .. } => "this command's reply is not logged",
-            LaneFailure::Resolved { .. } => "another region or shard may have received it",
+            LaneFailure::Resolved { .. } => {
+                "a former leader or another region or shard may have received it"
+            }
             _ => self.reason(),
         })
     }

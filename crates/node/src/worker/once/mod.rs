@@ -189,6 +189,7 @@ impl Worker {
         }
         let mut reply = ReplyBuf::new();
         reply.allow(self.reply_len_max(session));
+        let logged = txn.record_len();
         let result = match run(self, session, txn, &mut reply) {
             Ok(ending @ (Ending::Restart(_) | Ending::Postponed)) => return Ok(ending),
             result => result.map(|_| reply.into_bytes()),
@@ -196,7 +197,13 @@ impl Worker {
         // A script may have selected another database.
         txn.select(session.db);
         let deadline = txn.now_ms() + self.node.settings.once_ttl_ms.load(Relaxed);
-        key.store(txn, session.protocol, &result, deadline);
+        // Clients retry -OOM with the same id.
+        let is_refusal = result
+            .as_ref()
+            .map_or_else(CommandError::is_out_of_memory, |it| it.starts_with(b"-OOM "));
+        if !is_refusal || txn.record_len() != logged {
+            key.store(txn, session.protocol, &result, deadline);
+        }
         reservation::release(txn, &key.name);
         out.extend(&result?);
         Ok(Ending::Replied)

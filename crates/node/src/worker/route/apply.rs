@@ -70,15 +70,19 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
         let is_behind_others = session.restrictions.has(Restrictions::IN_FLIGHT);
-        let last = session.freshness.as_ref().and_then(|freshness| freshness.at);
+        let last = session.freshness.as_ref().and_then(|it| Some((it.at?, it.reads_on_follower)));
+        let stream_of = |target: &Target| (target.node, target.kind == Kind::FollowerRead);
         Some(match route {
             Route::Local(_) => return None,
-            // Commands in flight on another node must be answered or returned first.
+            // Commands in flight on another stream must be answered or returned first. After a
+            // failover, a proxy's follower and its leader can briefly be the same node.
             Route::Forward(target)
                 if self.may_send(session, &target)
-                    && (!is_behind_others || last == Some(target.node)) =>
+                    && (!is_behind_others || last == Some(stream_of(&target))) =>
             {
-                session.freshness.get_or_insert_default().at = Some(target.node);
+                let freshness = session.freshness.get_or_insert_default();
+                (freshness.at, freshness.reads_on_follower) =
+                    (Some(target.node), target.kind == Kind::FollowerRead);
                 send(&self.node, session, entry, target)
             }
             Route::Dismiss => self.send_peer_away(session, out),

@@ -8,7 +8,7 @@ use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group};
 use trefoil_replica::multi_leader;
 use trefoil_replica::wal::LogHealth;
-use trefoil_script::{Abort, Host, LogLevel};
+use trefoil_script::{Abort, Host, LogLevel, ScriptFlags};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_telemetry::timing::Lap;
 use trefoil_telemetry::timing::redact::shown;
@@ -131,6 +131,11 @@ impl<'h, 't> ScriptHost<'h, 't> {
         }
         if flags.has(Flags::WRITE) && !self.has_written {
             self.admit_first_write(flags)?;
+        }
+        if self.has_written
+            || self.script.target.flags.is_some_and(|it| it.has(ScriptFlags::ALLOW_OOM))
+        {
+            self.txn.ignore_headroom();
         }
         if entry.spec.group == Group::Pubsub {
             // Messages are held back until the script ends.

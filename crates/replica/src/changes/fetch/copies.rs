@@ -5,6 +5,9 @@
 //! from applying twice.
 
 use trefoil_clock::{Lsn, Shards};
+use trefoil_cluster::sharding::Holdings;
+use trefoil_cluster::state::SlotSet;
+use trefoil_commands::changes::{describe_in_parts, describe_value};
 use trefoil_log::Disk;
 use trefoil_store::record::codec::Table;
 use trefoil_store::record::{Cause, Effect};
@@ -15,6 +18,12 @@ use super::Fetch;
 use crate::changes::FeedError;
 use crate::changes::position::{await_commit, check_served};
 use crate::changes::records::Records;
+use crate::slots::stored_holdings;
+
+/// Values that would take a batch beyond this size are encoded while they are sent.
+const BUFFERED_BYTES_MAX: usize = 2 << 20;
+/// That saves nothing for a smaller value.
+const STREAMED_BYTES_MIN: usize = 4 << 10;
 
 impl Fetch<'_, '_> {
     /// Returns to ordinary events, once the log has been read past the values of all earlier batches.
@@ -33,9 +42,12 @@ impl Fetch<'_, '_> {
     ) -> Result<(), FeedError> {
         let replica = self.replica;
         let (mut copies, mut count, mut extent) = (Vec::new(), self.events.count, 0);
-        let is_owned =
-            |slot| replica.sharding.table().is_none_or(|table| table.owned.has_slot(slot));
-        for slot in (self.copied..copy_end).take_while(|slot| is_owned(*slot)) {
+        // A lagging follower may own a slot and still have its keys from an aborted migration.
+        let readable = replica.sharding.table().map_or(SlotSet::ALL, |table| {
+            let holdings = stored_holdings(&replica.keyspace);
+            table.readable(holdings.unwrap_or(Holdings::initial(table.own)))
+        });
+        for slot in (self.copied..copy_end).take_while(|slot| readable.has_slot(*slot)) {
             let mut copy = self.in_gate(|| copy_slot(&replica.keyspace, slot))?;
             copy.keys.retain(|(table, key, _)| {
                 self.is_wanted(*table, key) && !self.is_target(*table, key)
@@ -94,12 +106,29 @@ impl Fetch<'_, '_> {
         value: Option<&Carried>,
         cause: &'static str,
     ) -> Result<(), FeedError> {
-        let mut bytes = Vec::new();
-        match value {
-            Some(value) => value.encode(table, key, &mut bytes),
-            None => Effect::Delete { table, key, cause: Cause::Command }.encode(&mut bytes),
+        let Some(value) = value else {
+            self.put(&Effect::Delete { table, key, cause: Cause::Command }, cause);
+            return Ok(());
+        };
+        self.begin_tx();
+        let (db, is_merged, bytes) =
+            (self.part.db_of(table), self.part.causal.is_some(), value.memory());
+        if bytes >= STREAMED_BYTES_MIN && self.events.len() + bytes > BUFFERED_BYTES_MAX {
+            if let Some(parts) = describe_in_parts(value, key.len(), is_merged) {
+                let key = key.into();
+                parts.into_iter().for_each(|it| self.events.put_streamed(db, &key, cause, it));
+                return Ok(());
+            }
+            // The value is serialized, and then copied into its event.
+            let (needed, left) = (2 * bytes as u64, self.replica.keyspace.headroom());
+            if bytes > BUFFERED_BYTES_MAX && needed > left {
+                return Err(FeedError::Unavailable(format!(
+                    "sending the next value needs {needed} bytes, but only {left} are left below \
+                     the memory limit; raise the limit, or use another node"
+                )));
+            }
         }
-        self.put(&Effect::decode(&mut &bytes[..])?, cause);
+        describe_value(value, is_merged, &mut |it| self.events.put(db, Some(key), cause, it));
         Ok(())
     }
 

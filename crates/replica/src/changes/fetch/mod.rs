@@ -4,7 +4,7 @@ mod copies;
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{Lsn, Origin, Shards};
+use trefoil_clock::{Lsn, Origin, Shards, VersionVector};
 use trefoil_commands::changes::{Described, Detail, Operation, describe};
 use trefoil_commands::glob_match;
 use trefoil_log::Disk;
@@ -20,7 +20,7 @@ use super::position::{
 };
 use super::records::Records;
 use super::targets::{Targets, checkpoint_slot, writes_stream_in};
-use super::{FeedError, Fetched, Query, Reading, Request, causal, migration};
+use super::{Encoded, FeedError, Fetched, Query, Reading, Request, causal, migration};
 use crate::Replica;
 use crate::change_slots::{Part, fold_id};
 use crate::slots::{HOLDINGS, SOURCE, decode_holdings, decode_source};
@@ -35,6 +35,9 @@ type TableKey = (Table, Box<[u8]>);
 pub struct LogReader<D: Disk> {
     records: Records<D>,
     pin: Option<LogPin>,
+    /// The writes that the consumer had before a change of region moved its cursor back. Only a slot's
+    /// appender keeps them between requests, because several consumers can share a connection.
+    delivered: VersionVector,
 }
 
 /// The state of one request.
@@ -42,6 +45,7 @@ struct Fetch<'f, 'r> {
     replica: &'f Replica,
     reading: &'f mut Reading<'r>,
     query: &'f Query,
+    delivered: &'f VersionVector,
     targets: Targets,
     part: Part,
     within: causal::Within,
@@ -65,7 +69,7 @@ struct Fetch<'f, 'r> {
 impl<D: Disk> LogReader<D> {
     /// Creates a reader of the log on `disk`.
     pub fn new(disk: D) -> LogReader<D> {
-        LogReader { records: Records::new(disk), pin: None }
+        LogReader { records: Records::new(disk), pin: None, delivered: VersionVector::default() }
     }
 
     /// Advances a part of a cursor by one batch.
@@ -84,7 +88,7 @@ impl<D: Disk> LogReader<D> {
         self.records.begin(replication.epochs());
         let copied = request.copied;
         let without_events =
-            |part| Fetched { part, copied, has_more: false, count: 0, events: Vec::new() };
+            |part| Fetched { part, copied, has_more: false, count: 0, events: Encoded::default() };
         let (lsn, mut fetched) = match &request.query {
             None if part.awaits.is_some() => {
                 let check = |awaited| migration::check(replica, &mut self.records, &part, awaited);
@@ -97,10 +101,14 @@ impl<D: Disk> LogReader<D> {
                 (end, without_events(part))
             }
             Some(query) => {
+                if query.appending_slot.is_none() {
+                    self.delivered = VersionVector::default();
+                }
+                part.causal.iter().for_each(|it| self.delivered.join(&it.complete));
                 let lsn = locate(replica, &mut self.records, &mut part, reading.wait)?;
                 self.hold(replica, lsn);
                 part.log = replica.log_id();
-                Fetch::new(replica, reading, query, (part, lsn), copied)
+                Fetch::new(replica, reading, query, (part, lsn), copied, &self.delivered)
                     .run(&mut self.records, request.copy_end)?
             }
         };
@@ -131,11 +139,13 @@ impl<'f, 'r> Fetch<'f, 'r> {
         query: &'f Query,
         (part, lsn): (Part, Lsn),
         copied: u16,
+        delivered: &'f VersionVector,
     ) -> Fetch<'f, 'r> {
         Fetch {
             replica,
             reading,
             query,
+            delivered,
             targets: Targets::default(),
             within: replica.keyspace.holdings().map(|_| part.shards()),
             events: Events::new(part.log, query.is_resp3),
@@ -176,10 +186,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         let has_more =
             is_paused || self.must_stop || self.copied > copied || was_syncing != self.is_syncing();
         let Fetch { lsn, part, copied, events, .. } = self;
-        Ok((
-            lsn,
-            Fetched { part, copied, has_more, count: events.count, events: events.into_bytes() },
-        ))
+        Ok((lsn, Fetched { part, copied, has_more, count: events.count, events: events.finish() }))
     }
 
     fn is_syncing(&self) -> bool {
@@ -220,7 +227,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
             self.scanned_bytes += effects.len() + size_of::<Stamp>();
             (self.lsn, self.part.time_ms) = (stamp.lsn, stamp.hlc.millis());
             self.next_tx = Some((stamp.lsn, origin));
-            self.on_record(effects)?;
+            self.on_record(effects, origin)?;
             if may_pause && (self.reading.is_late)() {
                 break;
             }
@@ -228,7 +235,14 @@ impl<'f, 'r> Fetch<'f, 'r> {
         Ok(())
     }
 
-    fn on_record(&mut self, mut effects: &[u8]) -> Result<(), FeedError> {
+    /// Whether the consumer has had the current record, a write of `origin`, from another region.
+    fn is_repeat(&self, origin: Option<Origin>) -> bool {
+        let syncing = self.part.causal.iter().filter(|it| it.is_syncing && self.within.is_none());
+        let mut ends = syncing.flat_map(|it| it.complete.ends());
+        ends.any(|dot| Some(dot.origin) == origin && self.delivered.covers(dot))
+    }
+
+    fn on_record(&mut self, mut effects: &[u8], origin: Option<Origin>) -> Result<(), FeedError> {
         // A merge logs every deletion as a command's, so the remote effects have the cause.
         let (mut cause, mut remote) = ("command", &[][..]);
         let appended = self.query.appending_slot.and_then(|_| checkpoint_slot(effects));
@@ -249,6 +263,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
                     self.part.tables.swap(a.into(), b.into());
                     self.put_keyless(a, "swapdb", &[("other", Detail::Number(b.into()))]);
                 }
+                Effect::Flush { .. } if self.is_repeat(origin) => {}
                 Effect::Flush { table } => self.on_flush(table),
                 // A record with another replica's state can have any keys beside a checkpoint.
                 effect

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use trefoil_clock::Lsn;
-use trefoil_log::{Disk, Positions, Upkeep, UpkeepDone, WriteError};
+use trefoil_log::{Disk, FrameSeq, Positions, SegmentInfo, Upkeep, UpkeepDone, WriteError};
 
 use super::{LogDriver, LogFailure, RETRY_AFTER};
 use crate::data_dir::stream;
@@ -52,6 +52,7 @@ impl<D: Disk> LogDriver<D> {
 
     /// Drops segments whose records are all in a valid snapshot, and that no follower needs.
     pub(super) fn retain(&mut self) -> Result<(), LogFailure> {
+        self.discard_damaged()?;
         let covered = self.queue.take_retain().unwrap_or(self.segments.covered);
         (self.segments.covered, self.segments.checked_at) = (covered, (self.clock)());
         let needed_after = self.queue.needed_after().unwrap_or(covered).min(covered);
@@ -70,7 +71,12 @@ impl<D: Disk> LogDriver<D> {
         {
             let mut positions = Positions::new();
             positions.set(stream(), needed_after);
-            match self.writer.start_retire(&positions).map_err(|error| self.lost(error))? {
+            let upkeep = match self.writer.retirable(&positions).map(|it| it.first_seq) {
+                // A damaged file is never recycled. Waiting for its repair could keep a disk full.
+                Some(oldest) if self.is_oldest_damaged() => self.writer.start_discard(oldest, true),
+                _ => self.writer.start_retire(&positions).map_err(|error| self.lost(error))?,
+            };
+            match upkeep {
                 Some(upkeep) => self.start(upkeep, true)?,
                 None => {
                     (self.segments.retained_after, self.segments.retire_after) =
@@ -80,6 +86,34 @@ impl<D: Disk> LogDriver<D> {
             }
         }
         Ok(())
+    }
+
+    /// Removes the log up to the last damaged segment once a snapshot replaces it, despite all holds.
+    /// Segments go oldest first, so that a crash leaves no hole.
+    fn discard_damaged(&mut self) -> Result<(), LogFailure> {
+        let discard = self.queue.integrity.lock().discard;
+        let Some(discard) = discard.filter(|it| it.is_covered) else { return Ok(()) };
+        while self.may_start(self.segments.retire_after) {
+            let is_damaged = self.is_oldest_damaged();
+            let Some(upkeep) = self.writer.start_discard(discard.through, is_damaged) else {
+                let mut state = self.queue.integrity.lock();
+                state.discard = None;
+                state.on_retired(self.first_frame());
+                break;
+            };
+            self.start(upkeep, true)?;
+        }
+        Ok(())
+    }
+
+    fn is_oldest_damaged(&self) -> bool {
+        let oldest = self.writer.segments().next().map(SegmentInfo::name);
+        oldest.is_some_and(|name| self.queue.integrity.lock().damaged.contains_key(&name))
+    }
+
+    /// The first frame that is still in the log.
+    fn first_frame(&self) -> FrameSeq {
+        self.writer.segments().next().map_or(self.writer.appended_seq().next(), |it| it.first_seq)
     }
 
     /// Does a step of the work that the next rotation would otherwise wait for.
@@ -126,6 +160,9 @@ impl<D: Disk> LogDriver<D> {
 
     fn start(&mut self, upkeep: Upkeep<D>, is_retiring: bool) -> Result<(), LogFailure> {
         self.segments.is_retiring = is_retiring;
+        if is_retiring {
+            self.queue.integrity.lock().retired = self.first_frame();
+        }
         match &mut self.syncer {
             Some(syncer) => syncer.begin_upkeep(upkeep),
             None => self.finish_upkeep(upkeep.run())?,
@@ -152,6 +189,7 @@ impl<D: Disk> LogDriver<D> {
         }
         if self.segments.is_retiring {
             self.tell_extent();
+            self.queue.integrity.lock().on_retired(self.first_frame());
         }
         Ok(())
     }

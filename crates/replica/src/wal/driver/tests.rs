@@ -119,6 +119,20 @@ fn a_full_disk_refuses_writes_while_those_under_way_still_fit() {
 }
 
 #[test]
+fn a_full_disk_declines_an_epoch_and_keeps_the_log_running() {
+    let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
+    let mut driver = driver_on(&disk, &queue);
+    let mut begin = |epoch| {
+        let entry = EpochEntry { epoch: Epoch(epoch), leader: NodeId(1), first_lsn: Lsn(1) };
+        driver.begin_epoch(entry, EpochCause::Grant).expect("a full disk ends nothing")
+    };
+    disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
+    let declined = (2..10_000).find(|epoch| matches!(begin(*epoch), Outcome::Failed(_)));
+    disk.plan(FaultPlan::default());
+    assert!(matches!(begin(declined.expect("the segment fills up")), Outcome::Done));
+}
+
+#[test]
 fn writes_go_on_while_the_sync_thread_is_stuck() {
     let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
     let (syncer, thread) = Syncer::pair(&queue);

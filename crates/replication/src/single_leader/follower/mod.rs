@@ -80,6 +80,8 @@ struct Link {
     speaks_for: Option<(ClusterId, Epoch)>,
     /// The id of the last heartbeat received.
     heartbeat: u64,
+    /// The end of the leader's log in the first heartbeat of the current stream.
+    first_end: Option<Lsn>,
     stage: Stage,
 }
 
@@ -142,6 +144,7 @@ impl Follower {
             heard_at_ms: now_ms,
             speaks_for: None,
             heartbeat: 0,
+            first_end: None,
             stage: Stage::Holding,
         });
         self.ask(out);
@@ -175,6 +178,7 @@ impl Follower {
             adopts: self.options.adopts,
             client_port: self.options.client_port,
             slot_name: String::new(),
+            in_doubt: false,
         });
         out.push(FollowerAction::Send { message });
     }

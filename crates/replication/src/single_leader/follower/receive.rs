@@ -49,7 +49,11 @@ impl Follower {
             Message::Pull { after } => self.on_pull(*after, out),
             Message::Restart => self.ask(out),
             Message::Publish(publish) => out.push(FollowerAction::Deliver { after: publish.after }),
+            // The driver handles it.
+            Message::Mark(_) => {}
             Message::Follow(_)
+            | Message::MarkReply(_)
+            | Message::Resync
             | Message::Ack(_)
             | Message::Probe { .. }
             | Message::Fetch { .. }
@@ -57,6 +61,7 @@ impl Follower {
             | Message::Subscribe(_)
             | Message::RecordBatch(_)
             | Message::Compare { .. }
+            | Message::Inspect { .. }
             | Message::Relay { .. } => {
                 self.close(now_ms, FollowerCloseReason::Malformed, out);
             }
@@ -210,6 +215,7 @@ impl Follower {
         self.partial = None;
         if let Some(link) = &mut self.link {
             link.stage = Stage::Streaming;
+            link.first_end = None;
         }
         if self.epochs != theirs {
             self.epochs = theirs.clone();
@@ -260,7 +266,8 @@ impl Follower {
     fn on_heartbeat(&mut self, heartbeat: Heartbeat, out: &mut Vec<FollowerAction>) {
         let Some(link) = &mut self.link else { return };
         link.heartbeat = link.heartbeat.max(heartbeat.id);
-        if self.is_streaming() {
+        if matches!(link.stage, Stage::Streaming) {
+            link.first_end.get_or_insert(heartbeat.end);
             self.leader_end = heartbeat.end;
             self.told_commit = self.told_commit.max(heartbeat.commit);
             self.told_safe = self.told_safe.max(heartbeat.safe);

@@ -37,7 +37,10 @@ impl Follower {
         let told = self.epochs.position(self.told_commit);
         // The very first epoch inherits no records.
         let is_its_own = told.epoch == led.epoch || led.first_lsn <= Lsn(1);
-        self.is_streaming() && self.received >= self.told_commit && is_its_own
+        // A leader that continues its epoch after a restart has forgotten its commit position.
+        let first_end = self.link.as_ref().and_then(|link| link.first_end);
+        let has_reached = first_end.is_some_and(|end| self.received >= end.max(self.told_commit));
+        self.is_streaming() && has_reached && is_its_own
     }
 
     /// The send time of the newest probe whose answer is applied. The visible data is at least this fresh.

@@ -76,6 +76,7 @@ mod tests {
             adopts,
             client_port: 0,
             slot_name: String::new(),
+            in_doubt: false,
         })
     }
 

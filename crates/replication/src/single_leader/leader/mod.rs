@@ -72,6 +72,8 @@ pub struct Leader {
     /// The follower on each open link.
     links: BTreeMap<LinkId, NodeId>,
     snapshots: Source,
+    /// No snapshot that starts earlier is offered, because a follower may have acknowledged more.
+    resync_floor: Lsn,
     beats: Beats,
     next_beat_ms: u64,
     /// When absent members were last checked for.
@@ -123,6 +125,7 @@ impl Leader {
             followers: members.iter().map(away).collect(),
             links: BTreeMap::new(),
             snapshots: Source::None,
+            resync_floor: Lsn::ZERO,
             beats: Beats::default(),
             next_beat_ms: now_ms,
             presence_judged_ms: now_ms,
@@ -229,10 +232,14 @@ impl Leader {
 
     /// Reports that the log no longer has the records that a Stream action asked for.
     pub fn on_gone(&mut self, now_ms: u64, link: LinkId, out: &mut Vec<LeaderAction>) {
-        let streams = self.attached_by(link).is_some_and(|it| it.stage.flow().is_some());
-        if streams {
-            self.begin_snapshot(now_ms, link, out);
-        }
+        let Some(flow) = self.attached_by(link).and_then(|it| it.stage.flow()) else { return };
+        // If the log is damaged, its floor has not moved yet. A snapshot from there would make the
+        // follower forget records that it has acknowledged.
+        let missing = flow.sent().next();
+        // A relay's snapshots have only committed records.
+        let floor = self.upstream.map_or(missing, |commit| missing.min(commit));
+        self.resync_floor = self.resync_floor.max(floor);
+        self.begin_snapshot(now_ms, link, out);
     }
 
     /// Changes the acknowledgement policy. The old one also applies until the committed log satisfies the new one.

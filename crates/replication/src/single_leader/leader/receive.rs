@@ -51,9 +51,11 @@ impl Leader {
             Message::Fetch { snapshot, offset } => {
                 self.on_fetch(now_ms, link, *snapshot, *offset, out);
             }
-            // Late replies to a Pull from this node's recovery, which has finished.
-            Message::Pulled { .. } | Message::Append(_) => {}
+            Message::Resync => self.on_resync(now_ms, link, out),
+            // Late replies to a Pull from this node's recovery, and a reply that the driver handles.
+            Message::Pulled { .. } | Message::Append(_) | Message::MarkReply(_) => {}
             Message::Welcome(_)
+            | Message::Mark(_)
             | Message::Refuse(_)
             | Message::Heartbeat(_)
             | Message::ProbeAnswer { .. }
@@ -65,6 +67,7 @@ impl Leader {
             | Message::Subscribe(_)
             | Message::RecordBatch(_)
             | Message::Compare { .. }
+            | Message::Inspect { .. }
             | Message::Relay { .. } => self.close(now_ms, link, CloseReason::Malformed, out),
         }
     }

@@ -64,9 +64,21 @@ impl Leader {
         self.provide_snapshot(now_ms, out);
     }
 
+    /// Starts a full sync for a follower that has the log. An older snapshot would make it forget
+    /// records that it has acknowledged.
+    pub(super) fn on_resync(&mut self, now_ms: u64, link: LinkId, out: &mut Vec<LeaderAction>) {
+        let Some(progress) = self.progress_by(link).filter(|it| it.flow().is_some()) else {
+            return;
+        };
+        progress.is_lost = true;
+        self.resync_floor = self.log.end;
+        self.begin_snapshot(now_ms, link, out);
+        self.advance(now_ms, out);
+    }
+
     /// Offers the existing snapshot to the waiting followers, or requests a new one.
     fn provide_snapshot(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
-        let floor = self.log.floor;
+        let floor = self.log.floor.max(self.resync_floor);
         if let Source::Ready(ready) = self.snapshots {
             if ready.start.lsn >= floor {
                 return self.offer(now_ms, ready, out);
@@ -142,6 +154,15 @@ impl Leader {
             progress.flaps.hold_until(hold_until_ms);
             self.give_up(now_ms, link, CloseReason::SnapshotsInVain, out);
         }
+    }
+
+    /// Reports that the offered snapshot, or the log after it, may be damaged. Its followers get
+    /// another one, and their failed attempts do not count against them.
+    pub fn on_snapshot_unusable(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
+        let Source::Ready(ready) = self.snapshots else { return };
+        self.followers.values_mut().for_each(|progress| progress.snapshots_in_vain = 0);
+        self.discard_snapshot(now_ms, ready, out);
+        self.provide_snapshot(now_ms, out);
     }
 
     /// Reports that the requested snapshot could not be taken.

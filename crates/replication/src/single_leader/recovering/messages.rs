@@ -78,7 +78,7 @@ impl Recovering {
             self.pulling = None;
         }
         if let Some(waiting) = self.links.get_mut(&link) {
-            waiting.end = Some(follow.end);
+            (waiting.end, waiting.in_doubt) = (Some(follow.end), follow.in_doubt);
         }
         self.proceed(now_ms, out);
     }
@@ -192,7 +192,24 @@ mod tests {
             adopts: false,
             client_port: 0,
             slot_name: String::new(),
+            in_doubt: false,
         })
+    }
+
+    #[test]
+    fn a_member_that_may_have_lost_records_counts_only_with_all_others() {
+        let Message::Follow(report) = follow(at(15), table().entries()) else { unreachable!() };
+        let report = Message::Follow(Follow { in_doubt: true, ..report });
+        for is_strict in [false, true] {
+            let mut core = start(Acks::Sync, 2, &mut Vec::new());
+            if is_strict {
+                core.require_intact_reports();
+            }
+            for (node, leads) in [(2, false), (3, !is_strict)] {
+                core.on_link(1, LinkId(node), NodeId(node.into()), &mut Vec::new());
+                assert_eq!(say(&mut core, node, 2, &report, &[]).contains(&lead(3)), leads);
+            }
+        }
     }
 
     fn lead(epoch: u64) -> RecoveringAction {

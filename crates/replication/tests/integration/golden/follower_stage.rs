@@ -76,6 +76,7 @@ impl FollowerStage {
                 follower.fresh_at(),
                 if follower.is_ready() { " ready" } else { "" },
             )],
+            "complete" => vec![follower.has_all_committed().to_string()],
             _ => Vec::new(),
         }
     }

@@ -120,6 +120,7 @@ impl LeaderStage {
             adopts: line.has("adopts"),
             client_port: 7_000,
             slot_name: String::new(),
+            in_doubt: false,
         })
     }
 

@@ -125,10 +125,12 @@ golden! {
     sync_without_members_commits_nothing
     what_a_follower_lost_does_not_count_any_more
     who_falls_behind_the_kept_log_is_lost_and_seeded
+    a_damaged_log_never_sends_a_follower_back_to_an_older_snapshot
 
     a_diverged_tail_is_archived_and_cut
     a_duplicate_is_acknowledged_and_a_gap_asks_again
     a_follower_applies_what_is_committed
+    a_follower_is_complete_only_at_the_end_of_a_restarted_leader
     a_follower_is_ready_when_what_it_replayed_is_committed
     a_person_may_give_up_a_whole_history
     a_recovering_leader_gets_the_tail

@@ -23,6 +23,7 @@ use trefoil_store::stream::StreamId;
 use super::client::{Appended, RequestLimits, SlotClient, TOO_BIG};
 use super::entries;
 use super::owner::{is_responsible, uses_quorums};
+use crate::changes::logs::batch_bytes_max;
 use crate::changes::reader::Reader;
 use crate::clock::wall_ms;
 
@@ -32,6 +33,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 const RETRY_TOO_BIG_AFTER: Duration = Duration::from_secs(60);
 /// A batch is read up to this fraction of a command's limit. Entries are larger than their events.
 const BATCHES_PER_COMMAND: u64 = 8;
+/// A batch is in memory as events, arguments, a command, entries and a log record.
+const COPIES_PER_APPEND: u64 = 8;
 /// Shorter failures, such as those of a failover, are not logged.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +74,7 @@ pub(super) fn run(node: &Arc<Node>, slot: &Slot, is_stopping: &AtomicBool) {
     let mut appender = Appender::new(node, slot, target, is_stopping);
     let (name, mut failing_since, mut logged) = (&slot.name, None, None);
     while appender.is_needed() {
-        let limits = RequestLimits::of(node);
+        let (limits, headroom) = (RequestLimits::of(node), node.keyspace.headroom());
         let result = catch_unwind(AssertUnwindSafe(|| appender.step()));
         let result = result.unwrap_or_else(|_| Err("internal error; see the server log".into()));
         node.slot_errors.set(slot.id, result.clone().err());
@@ -92,7 +95,10 @@ pub(super) fn run(node: &Arc<Node>, slot: &Slot, is_stopping: &AtomicBool) {
         appender.cursor = appender.stored.clone();
         let retry_at = Instant::now() + if is_too_big { RETRY_TOO_BIG_AFTER } else { RETRY_AFTER };
         thread::sleep(RETRY_AFTER);
-        while Instant::now() < retry_at && RequestLimits::of(node) == limits && appender.is_needed()
+        while Instant::now() < retry_at
+            && RequestLimits::of(node) == limits
+            && node.keyspace.headroom() / 2 <= headroom
+            && appender.is_needed()
         {
             thread::sleep(RETRY_AFTER);
         }
@@ -209,7 +215,14 @@ impl<'a> Appender<'a> {
         let Some(reader) = &mut self.reader else { return Ok(Vec::new()) };
         let is_cancelled = || self.is_stopping.load(Relaxed);
         let batch = reader.read(&mut self.cursor, &query, Some(READ_TIMEOUT), is_cancelled);
-        batch.map(|batch| batch.events).map_err(|error| error.to_string())
+        let events = batch.map_err(|error| error.to_string())?.events;
+        if events.size() > batch_bytes_max(self.node, COPIES_PER_APPEND) {
+            return Err(format!(
+                "{TOO_BIG} a batch of {} bytes does not fit in memory; raise the node's memory limit",
+                events.size()
+            ));
+        }
+        Ok(events.into_bytes())
     }
 
     /// Appends entries and stores `cursor`, or else continues from the checkpoint that is there.

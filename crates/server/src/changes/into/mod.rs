@@ -15,8 +15,6 @@ use std::thread::{self, JoinHandle};
 
 use trefoil_node::node::Node;
 
-use crate::allocator::spawn_with_empty_heap;
-
 pub(super) use client::check_stream;
 pub(crate) use client::install_mailboxes;
 
@@ -38,7 +36,7 @@ impl Appenders {
             let (shared, owned, stop) =
                 (Arc::clone(node), slot.clone(), Arc::clone(&self.is_stopping));
             let thread = thread::Builder::new().name("changes-into".into());
-            match spawn_with_empty_heap(thread, move || appender::run(&shared, &owned, &stop)) {
+            match thread.spawn(move || appender::run(&shared, &owned, &stop)) {
                 Ok(thread) => drop(self.threads.insert(slot.id, thread)),
                 Err(error) => {
                     node.slot_errors.set(slot.id, Some(format!("cannot start a thread: {error}")));

@@ -112,8 +112,18 @@ impl Consumer {
     #[cfg(test)]
     pub(super) fn read_from(&mut self, cluster: &mut Cluster, host: Host) -> Option<&FeedError> {
         self.host = host;
-        self.read(cluster, Query::default().count);
+        if let Some(sources) = self.read(cluster, Query::default().count) {
+            self.compare(cluster, &sources);
+        }
         self.last_error.as_ref()
+    }
+
+    /// Creates a cursor for a snapshot, without reading from it.
+    #[cfg(test)]
+    pub(super) fn start_snapshot(&mut self, cluster: &Cluster, host: Host) {
+        let node = responsive(&cluster.world, host).expect("the node runs");
+        let logs = &mut ReachableLogs::of(&cluster.world, host, false);
+        self.cursor = Some(feed::start(node, logs, Start::Snapshot).expect("a healthy cluster"));
     }
 
     /// Sends one CHANGES READ. If it succeeds, returns the nodes whose logs were read.
@@ -133,7 +143,7 @@ impl Consumer {
         let ReachableLogs { sources, gaps, .. } = logs;
         match result {
             Ok((cursor, batch)) => {
-                self.on_batch(cluster, cursor, &batch);
+                self.on_batch(cluster, cursor, batch);
                 Some(sources)
             }
             Err(error) => {
@@ -143,10 +153,10 @@ impl Consumer {
         }
     }
 
-    fn on_batch(&mut self, cluster: &mut Cluster, cursor: Cursor, batch: &Batch) {
+    fn on_batch(&mut self, cluster: &mut Cluster, cursor: Cursor, batch: Batch) {
         let Cluster { world, checker, .. } = cluster;
         let (number, host) = (self.number, self.host);
-        let events = self.mirror.apply(&batch.events, &mut world.coverage);
+        let events = self.mirror.apply(&batch.events.into_bytes(), &mut world.coverage);
         assert_eq!(events.len(), batch.count, "a batch counts its events");
         checker.on_feed_batch(host, &self.mirror);
         let before = self.cursor.as_ref();
@@ -233,7 +243,8 @@ impl Consumer {
                 let last = node.replication.epochs().position(node.keyspace.sequencer().last_lsn());
                 // In the merging modes, an event can include writes that only the leader has yet.
                 let is_exact = (group_of(node).0, last) == (place.log, place.position)
-                    && (node.replication.is_leading() || !plan.is_merging());
+                    && (node.replication.is_leading() || !plan.is_merging())
+                    && !checker.is_uncommitted_import(node, slot);
                 (is_exact && !place.is_switching && cursor.has_copied(slot)).then_some((host, node))
             });
             is_complete &= source.is_some();

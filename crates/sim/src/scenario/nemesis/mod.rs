@@ -2,6 +2,7 @@
 //!
 //! Every fault ends by itself. Some wait for a moment that a node announces in its log, such as a full sync.
 
+mod files;
 mod losses;
 mod network;
 mod partial;
@@ -45,6 +46,7 @@ const AMBUSHES: [Ambush; 8] = [
 enum Delayed {
     Kill(Host),
     FreeDisk(Host),
+    EndCorruption(Host),
     RestoreSyncTime(Host, Micros),
     RestoreLatency(Host, Host),
 }
@@ -62,6 +64,8 @@ pub(super) struct Nemesis {
     losses: u64,
     /// A copy of each machine's disk.
     copies: Vec<Option<FaultDisk>>,
+    /// The machine whose files are damaged during the other faults.
+    bad_disk: Option<Host>,
     /// Nodes have lost more than any failover survives, and the operator must recover the cluster.
     pub(super) needs_recovery: bool,
 }
@@ -76,6 +80,7 @@ impl Nemesis {
             ambushes: Vec::new(),
             losses: 0,
             copies: vec![None; machines],
+            bad_disk: None,
             needs_recovery: false,
         }
     }
@@ -95,6 +100,9 @@ impl Nemesis {
             match delayed {
                 Delayed::Kill(host) if cluster.is_running(host) => cluster.kill(host),
                 Delayed::Kill(_) => {}
+                Delayed::EndCorruption(host) => {
+                    cluster.world.machines[host].disk.cancel_corruption();
+                }
                 Delayed::FreeDisk(host) => {
                     cluster.world.machines[host].plan_disk(|it| it.capacity_bytes = None);
                 }
@@ -147,13 +155,14 @@ impl Nemesis {
             Some(Focus::LaggingFollowers) => return self.stall_applier(cluster, any),
             Some(Focus::Races) => return self.isolate_primary(cluster),
             Some(Focus::Zones) => return self.strike_zone(cluster, host),
-            None => {}
+            Some(Focus::DamagedFiles) | None => {}
         }
         match cluster.world.rng.below(16) {
             0..=2 => self.crash(cluster, host),
             3 => self.ambushes.push(cluster.world.rng.one_of(AMBUSHES)),
             4..=7 => self.break_network(cluster, host),
             8..=11 => self.fail_in_part(cluster, host),
+            _ if cluster.plan.damages_files() => self.damage_file(cluster, host),
             _ => self.lose_data(cluster, host),
         }
     }

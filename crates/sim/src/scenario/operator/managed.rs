@@ -148,7 +148,7 @@ fn act(cluster: &mut Cluster, host: Host) -> Option<Order> {
             Some(request_failover(cluster, host, None, is_forced))
         }
         // A node that has just lost its disk may still count as alive.
-        3 if cluster.checker.promises.lost.is_empty() => {
+        3 if cluster.checker.promises.lost.is_empty() && !cluster.plan.damages_files() => {
             cluster.checker.agreed.voters_changed_at = cluster.world.now + 3 * SECOND;
             Some((host, format!("CLUSTER DEMOTE-VOTER {node}")))
         }
@@ -193,7 +193,14 @@ fn fail_over(
     }
     let electable: Vec<NodeId> = shard.electable.difference(lost).copied().collect();
     let plan = &cluster.plan;
-    let is_barred = |node: &NodeId| view.state.preference(*node) == Preference::Barred;
+    // A damaged node rejoins only once another one leads.
+    let is_damaged = |node| {
+        let mut hosts = cluster.world.hosts().filter(|it| cluster.checker.last_node(*it) == node);
+        hosts.any(|host| cluster.world.machines[host].rejoin_problem().is_some())
+    };
+    let is_barred = |node: &NodeId| {
+        view.state.preference(*node) == Preference::Barred || is_damaged(Some(*node))
+    };
     let needs_choice =
         plan.is_failover_manual || plan.far_from < plan.nodes || electable.iter().all(is_barred);
     let lacks_reports = !view.state.is_election_quorum(shard, |node| electable.contains(&node))

@@ -28,7 +28,7 @@ impl Operator {
         }
         let leader = reach(cluster, intended);
         match leader.as_ref().map(|node| node.replication.role()) {
-            Some(Role::Leading) => {
+            Some(Role::Leading) if !self.needs_promotion => {
                 let leader = leader?;
                 (self.history, self.missing_since) = (leader.replication.epochs(), None);
                 let order = acts.then(|| act(cluster)).flatten();
@@ -79,7 +79,7 @@ impl Operator {
         cluster.checker.promises.has_skipped_epoch |=
             self.history.last().is_some_and(|last| end.epoch < last.epoch);
         cluster.note("promotions", best);
-        (cluster.intended, self.missing_since) = (best, None);
+        (cluster.intended, self.missing_since, self.needs_promotion) = (best, None, false);
         Some((best, "REPLICAOF NO ONE".to_owned()))
     }
 

@@ -2,6 +2,7 @@
 //!
 //! It reads a node's state directly instead of parsing INFO, but only while that node could answer.
 
+mod damaged;
 mod managed;
 mod manual;
 mod members;
@@ -49,6 +50,8 @@ pub(super) struct Operator {
     /// Under REPLICAOF: the intended leader's last known history, and since when it has not been seen leading.
     history: EpochTable,
     missing_since: Option<Micros>,
+    /// Under REPLICAOF: the intended leader has lost records, and leads without recovering them.
+    needs_promotion: bool,
     /// The nodes that a log message has called old copies.
     old_copies: BTreeSet<NodeId>,
     /// A log message has said that an election needs the reports of all electable nodes.
@@ -65,6 +68,7 @@ impl Operator {
             wants_spares: false,
             history: EpochTable::default(),
             missing_since: None,
+            needs_promotion: false,
             old_copies: BTreeSet::new(),
             needs_all_reports: false,
         }
@@ -87,6 +91,7 @@ impl Operator {
 
     pub(super) fn on_due(&mut self, cluster: &mut Cluster, stage: Stage) {
         self.due = cluster.world.now + cluster.world.rng.within(40..160) * MS;
+        self.needs_promotion |= damaged::tend_damaged(cluster, stage);
         let machines = &cluster.world.machines;
         self.awaited.take_if(|(it, starts)| {
             machines[it.host].node().is_none() || machines[it.host].starts != *starts

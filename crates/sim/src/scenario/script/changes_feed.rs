@@ -1,15 +1,18 @@
 //! The changes feed on a witness, on a slow node, and when the source of a migration loses the end of its log.
 
 use trefoil_clock::ShardId;
+use trefoil_clock::defect::{Defect, plant};
 use trefoil_replica::changes::Query;
 use trefoil_replica::changes::feed::{self, Start};
+use trefoil_replica::slots::stored_holdings;
 use trefoil_store::slot::slot_of;
 
 use super::Script;
 use crate::invariants::client_keys;
 use crate::scenario::Topology;
 use crate::scenario::consumer::{Consumer, ReachableLogs};
-use crate::world::SECOND;
+use crate::scenario::nemesis::strand_until;
+use crate::world::{Host, SECOND, Thread};
 
 /// Moves slots away from a leader whose followers miss its last writes, and then kills it. A consumer that has not read
 /// those writes must still end with the cluster's data. Returns how often it got GAP.
@@ -21,11 +24,8 @@ fn lose_the_log_of_a_source(is_over: impl Fn(&Script) -> bool) -> u64 {
     assert_eq!(consumer.catch_up(&mut script.cluster), None);
 
     let source = script.cluster.leader_of(ShardId(1)).expect("the cluster has formed");
-    let world = &script.cluster.world;
-    for follower in 3..6 {
-        let route = &mut world.network.lock().routes[source][follower];
-        route.streams_blocked_until = world.now + 20 * SECOND;
-    }
+    let until = script.cluster.world.now + 20 * SECOND;
+    strand_until(&mut script.cluster, source, until);
     let is_moved = |key: &String| !key.contains("log") && slot_of(key.as_bytes()) >= 8_192;
     let write = |key| script.send(source, &format!("SET {key} unread"));
     let _connections: Vec<_> = client_keys().filter(is_moved).map(write).collect();
@@ -44,8 +44,12 @@ fn lose_the_log_of_a_source(is_over: impl Fn(&Script) -> bool) -> u64 {
 
 /// The number of slots that the target owns, and that its log says it holds.
 fn target_slots(script: &Script) -> Option<(u32, u32)> {
-    let node = script.cluster.world.machines[script.leader()?].node()?;
-    let held = trefoil_replica::slots::stored_holdings(&node.keyspace)?;
+    slots_of(script, script.leader()?)
+}
+
+fn slots_of(script: &Script, host: Host) -> Option<(u32, u32)> {
+    let node = script.cluster.world.machines[host].node()?;
+    let held = stored_holdings(&node.keyspace)?;
     Some((node.sharding.table()?.owned.slot_count(), held.slots.slot_count()))
 }
 
@@ -59,6 +63,69 @@ fn writes_that_only_the_target_of_a_migration_still_has_are_a_gap() {
 fn a_migration_that_a_failover_aborts_is_no_gap() {
     let is_sealed = |it: &Script| target_slots(it).is_some_and(|(owned, held)| held > owned);
     assert_eq!(lose_the_log_of_a_source(is_sealed), 0);
+}
+
+/// A follower of the target stops applying at an import that is then aborted, and the slots move
+/// again after more writes. Consumers read from it, with or without a finished snapshot.
+fn read_from_an_aborted_import(has_snapshot: bool, defect: Option<Defect>) -> Option<String> {
+    let mut script = Script::forwarding(Topology::Sharded, 1);
+    let set_all = |script: &mut Script, value: &str| {
+        for key in client_keys().filter(|key| !key.contains("log")) {
+            assert_eq!(script.call(0, &format!("SET {key} {value}")), "OK");
+        }
+    };
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks async"), "OK");
+    set_all(&mut script, "stale");
+    script.run(3_000);
+    let follower = 2;
+    let mut consumer = Consumer::all(1, &script.cluster.plan).remove(0);
+    consumer.start_snapshot(&script.cluster, follower);
+    if has_snapshot {
+        assert_eq!(consumer.catch_up(&mut script.cluster), None);
+    }
+
+    let source = script.cluster.leader_of(ShardId(1)).expect("the cluster has formed");
+    // The move after this one has the key `list`.
+    let owned = 12_288;
+    assert_eq!(script.call(0, "CLUSTER REMOVE-SHARD 1"), "OK");
+    script.wait(5_000, |it| target_slots(it).is_some_and(|(now, _)| now == owned));
+    let until = script.cluster.world.now + 5 * SECOND;
+    strand_until(&mut script.cluster, source, until);
+    script.wait(5_000, |it| slots_of(it, follower).is_some_and(|(_, held)| held > owned));
+    let (_, held) = slots_of(&script, follower).expect("it has imported slots");
+    script.stall(follower, &[Thread::Applier], 10_000);
+    script.kill(source);
+    script.call(0, "CLUSTER REBALANCE CANCEL");
+    script.wait(5_000, |it| it.cluster.leader_of(ShardId(1)).is_some());
+    script.start(source);
+    set_all(&mut script, "current");
+    assert_eq!(script.call(0, "CLUSTER REMOVE-SHARD 1"), "OK");
+    script.wait(8_000, |it| slots_of(it, follower).is_some_and(|(now, _)| now > owned));
+    script.call(0, "CLUSTER REBALANCE CANCEL");
+    script.run(100);
+
+    assert_eq!(slots_of(&script, follower).map(|(_, held)| held), Some(held));
+    plant(defect);
+    for _ in 0..20 {
+        consumer.read_from(&mut script.cluster, follower);
+    }
+    assert_eq!(script.cluster.checker.violation(), None);
+    script.run(10_000);
+    let missing = (0..5).map(|_| consumer.catch_up(&mut script.cluster)).last().flatten();
+    script.cluster.checker.violation().map(|it| it.to_string()).or(missing)
+}
+
+#[test]
+fn a_follower_with_an_aborted_import_sends_no_stale_keys() {
+    for has_snapshot in [false, true] {
+        assert_eq!(read_from_an_aborted_import(has_snapshot, None), None);
+    }
+}
+
+#[test]
+fn detects_a_snapshot_of_an_aborted_import() {
+    let violation = read_from_an_aborted_import(false, Some(Defect::ReadWithoutHoldings));
+    assert!(violation.as_ref().is_some_and(|it| it.starts_with("P22: mirror")), "{violation:?}");
 }
 
 #[test]

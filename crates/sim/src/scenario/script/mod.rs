@@ -2,6 +2,7 @@
 
 mod changes_feed;
 mod crashes;
+mod damaged_files;
 mod deposed_primary;
 mod failover;
 mod forwarding;
@@ -81,7 +82,10 @@ impl Script {
                         self.kill(host);
                     }
                 }
-                Happening::Logged(host, message) => self.logged.push((host, message)),
+                Happening::Logged(host, message) => {
+                    cluster.checker.on_logged(host, &message);
+                    self.logged.push((host, message));
+                }
                 Happening::Exited(host, exit) => {
                     if let Exit::Failed(error) = &exit {
                         let is_expected = self.expected_exit.is_some_and(|it| error.contains(it));

@@ -126,8 +126,11 @@ fn voters_can_be_far_apart() {
     script.run(60_000);
     assert!(!script.has_logged(0, "lease expired"), "{:#?}", script.logged);
     assert_eq!((script.leader(), script.causes(0)), (Some(0), Vec::new()));
+    // Unlike TCP, the simulated network could deliver the last renewal after the connection's end.
+    script.pause(0, 200);
+    script.run(190);
     script.kill(0);
-    script.wait_for_successor(5_000, 0);
+    script.wait_for_successor(4_500, 0);
 }
 
 #[test]

@@ -159,6 +159,37 @@ fn callers_notice_a_proxy_that_does_not_recover_their_commands() {
 }
 
 #[test]
+fn a_pipeline_keeps_its_order_when_the_replica_for_reads_becomes_the_leader() {
+    let replica_of = |script: &Script, proxy| {
+        let replica = script.cluster.world.node_at(proxy)?.proxy.get()?.view().replica?;
+        script.cluster.host_of(replica)
+    };
+    let mut clusters = (1..).map(|seed| Script::with_proxy(Topology::Managed, seed));
+    let (mut script, proxy) =
+        clusters.find(|(it, proxy)| replica_of(it, *proxy).is_some()).unwrap();
+    for round in 0..3 {
+        let replica = replica_of(&script, proxy).expect("a follower serves reads");
+        let successor = script.id(replica);
+        let mut connection = script.send(proxy, &format!("SET count {round}"));
+        assert_eq!(script.reply(1_000, &mut connection), "OK");
+        let _failover = script.send(replica, &format!("FAILOVER NOW NODE {successor}"));
+        script.wait(5_000, |it| {
+            let link = it.cluster.world.node_at(proxy).and_then(|node| node.replication.leader());
+            link.is_some_and(|link| link.node == Some(successor))
+        });
+        // The proxy learns of a new leader before it chooses another replica.
+        let node = script.cluster.world.node_at(proxy).expect("it runs");
+        node.proxy.get().expect("it is a proxy").view().replica = Some(successor);
+        connection.send(&["INCR count", "GET count", "INCR count"].map(words));
+        let number = |added: i64| format!("{:?}", Value::Integer(round + added));
+        for expected in [number(1), (round + 1).to_string(), number(2)] {
+            assert_eq!(script.reply(5_000, &mut connection), expected);
+        }
+        script.run(3_000);
+    }
+}
+
+#[test]
 fn a_proxy_is_unready_while_it_is_cut_off_from_any_leader() {
     let (mut script, proxy) = Script::with_proxy(Topology::Sharded, 1);
     let leader = script.cluster.leader_of(SECOND_SHARD).expect("the cluster has formed");
@@ -188,4 +219,26 @@ fn a_subscription_on_a_proxy_survives_a_failover() {
     script.call(successor, "PUBLISH news hello");
     let message = ["message", "news", "hello"].map(|word| Value::Bulk(word.into()));
     assert_eq!(script.reply(1_000, &mut subscriber), format!("{:?}", Value::Array(message.into())));
+}
+
+#[test]
+fn a_leader_that_no_follower_has_acknowledged_rules_out_no_write() {
+    let (mut script, proxy) = Script::with_proxy(Topology::Manual, 1);
+    assert_eq!(script.call(1, "KEYSPACE ALTER default acks semi-sync:1"), "OK");
+    let mut connection = script.send(proxy, "SET key first");
+    assert_eq!(script.reply(1_000, &mut connection), "OK");
+    script.run(100);
+    (1..script.cluster.plan.nodes).for_each(|host| script.pause(host, 100));
+    connection.send(&[words("SET key second")]);
+    script.run(20);
+    script.cluster.world.hosts().for_each(|host| script.kill(host));
+    let until = script.cluster.world.now + 1_000 * MS;
+    partition_until(&mut script.cluster, &[proxy], until, "proxies cut off");
+    script.start(1);
+    script.run(200);
+    assert_eq!(script.call(1, "REPLICAOF NO ONE"), "OK");
+    script.kill(1);
+    script.start(1);
+    let reply = script.reply(10_000, &mut connection);
+    assert!(reply.starts_with("UNKNOWN") && !reply.contains("leader-wait"), "{reply}");
 }

@@ -44,7 +44,7 @@ impl Booting {
             random: Box::new(move || std::array::from_fn(|_| random.roll() as u8)),
             workers: machine.config.workers,
             log: machine.config.log.clone(),
-            boot: Some(format!("boot-{}", machine.boots)),
+            boot: Some(machine.boot_name()),
             dir: format!("n{host}").into(),
         };
         trefoil_admin::install_commands();

@@ -123,6 +123,7 @@ pub(in crate::world) fn start(
 }
 
 fn set_hooks(node: &Node, wakeups: &Wakeups) {
+    node.rejoin.on_change.set(wakeups.waker(Thread::FeatureLevel));
     node.sharding.on_change.set(wakeups.waker(Thread::Slots));
     if let Some(regions) = &node.regions {
         regions.redial.on_subscribe.set(wakeups.waker(Thread::Receivers));

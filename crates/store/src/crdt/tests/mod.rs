@@ -87,7 +87,11 @@ struct Record {
 impl Region {
     fn hear(&mut self, record: &Record) {
         let clocks = Clocks { own: &self.clock, theirs: &record.clock };
-        let changes = self.dots.join(&record.delta, clocks, &self.value);
+        let mut delta = record.delta.clone();
+        let changes = match delta.take_places() {
+            Some(places) => self.dots.join_taken((&delta, places), clocks, &self.value),
+            None => self.dots.join(&delta, clocks, &self.value),
+        };
         self.value.change(&changes, &self.dots);
         self.clock.advance(record.dot);
     }

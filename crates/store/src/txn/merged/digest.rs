@@ -63,7 +63,7 @@ pub(super) fn number(value: &Carried) -> u64 {
     let mut bytes = Vec::new();
     value.encode(0, b"", &mut bytes);
     let effect = Effect::decode(&mut &bytes[..]).expect("it was encoded just now");
-    let mut places = KeyWrite::of(&effect).places;
+    let mut places: Vec<_> = KeyWrite::of(&effect).into_places().collect();
     places.sort();
     bytes.clear();
     for (place, held) in &places {

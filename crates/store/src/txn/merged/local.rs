@@ -113,9 +113,14 @@ impl Txn<'_> {
     }
 
     /// Returns what an effect writes, and logs the term of those values if they have one.
-    fn log_term(&mut self, dots: &DotMap, own: Option<Dot>, effect: &Effect<'_>) -> KeyWrite {
+    fn log_term<'e>(
+        &mut self,
+        dots: &DotMap,
+        own: Option<Dot>,
+        effect: &Effect<'e>,
+    ) -> KeyWrite<'e> {
         let mut write = KeyWrite::of(effect);
-        if write.places.iter().any(|(_, value)| value.is_some())
+        if write.places().any(|it| it.1.is_some())
             && let (Some(term), Some((table, key))) =
                 (own.max(dots.replaced_term(&write)), effect.key())
         {
@@ -202,12 +207,12 @@ fn note_write(
     crdt: &CrdtState,
     dots: &mut DotMap,
     (dot, ends): (Dot, PlaceValue),
-    write: KeyWrite,
+    write: KeyWrite<'_>,
     creates: bool,
     Reach { is_narrow, added, removal, .. }: Reach<'_>,
 ) -> Vec<Detail> {
     let author = write.author(dot);
-    let KeyWrite { is_whole, is_expiry, places, .. } = write;
+    let KeyWrite { is_whole, is_expiry, .. } = write;
     let is_whole = is_whole && !is_narrow;
     let mut details = Vec::new();
     if removal == Removal::Expiry {
@@ -225,14 +230,14 @@ fn note_write(
         let cleared = cleared.into_iter();
         details.extend(cleared.map(|(place, sums)| (place, Scope::Key, sums)));
     }
-    if let Some(kind) = places.iter().find_map(|(place, _)| place.class()).filter(|_| !is_whole) {
+    if !is_whole && let Some(kind) = write.places().find_map(|it| it.0.class()) {
         // Writing to the visible type resolves a type conflict in its favor.
         for place in dots.hidden_by(kind) {
             let sums = dots.hold(&place, None);
             details.push((place, Scope::Nothing, sums));
         }
     }
-    for (place, held) in places {
+    for (place, held) in write.into_places() {
         if is_narrow && place == Place::Deadline {
             continue;
         }

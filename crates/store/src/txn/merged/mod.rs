@@ -13,6 +13,8 @@ mod ahead;
 pub(super) mod catalog;
 mod conflict;
 mod digest;
+mod flush;
+mod inspect;
 mod lists;
 mod local;
 mod memory;
@@ -39,7 +41,6 @@ use crate::crdt::{
     put_clock,
 };
 use crate::entry::Entry;
-use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::record::{DecodeError, Effect, Note};
@@ -48,6 +49,7 @@ use super::{Mode, Outcome, StripeId, Txn, Writer};
 pub use ahead::prefetch_told;
 pub use conflict::set_handler;
 pub use digest::{Comparison, KeyDigest, compare, key_digests, stripe_digest, tell_digest};
+pub use inspect::{InspectedKey, StripeLocked, ValueHash};
 pub(super) use local::{Addition, Reach, Removal};
 use local::{catch_up, note};
 pub(super) use pending::PendingWrite;
@@ -183,7 +185,7 @@ pub fn merge(
     let may_withdraw = !clock.includes_within(&crdt.known().restored, shard);
     txn.restore_before(crdt, &told, clocks, may_withdraw);
     txn.begin_merged(crdt, foreign);
-    txn.join_all(crdt, &told, shard, clocks);
+    txn.join_all(crdt, told, shard, clocks);
     let outcome = txn.commit();
     writer.prepared = Prepared::default();
     Ok(Merged::Yes(outcome))
@@ -245,7 +247,7 @@ impl Txn<'_> {
                 if !self.replay_plain_remote(crdt, dot, &clock, effects)? {
                     let told = RecordDelta::of(|_| dot, effects)?;
                     let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
-                    self.join_all(crdt, &told, dot.origin.shard().into(), clocks);
+                    self.join_all(crdt, told, dot.origin.shard().into(), clocks);
                 }
                 crdt.known().merged.advance(dot);
             }
@@ -274,7 +276,7 @@ impl Txn<'_> {
                 let shard_of = |key: &[u8]| crdt.shard_of(self.keyspace.key(key).stripe());
                 let told = RecordDelta::of(|key| name(shard_of(key)), effects)?;
                 let clocks = Clocks { own: &own, theirs: &crdt.clock() };
-                self.join_all(crdt, &told, Shards::ALL, clocks);
+                self.join_all(crdt, told, Shards::ALL, clocks);
             }
         }
         Ok(())
@@ -284,24 +286,24 @@ impl Txn<'_> {
     fn join_all(
         &mut self,
         crdt: &CrdtState,
-        told: &RecordDelta,
+        told: RecordDelta,
         shards: Shards,
         clocks: Clocks<'_>,
     ) {
         let table = self.table;
         for &table in &told.flushed {
-            self.join_flush(crdt, (table, shards), told, clocks);
+            self.join_flush(crdt, (table, shards), &told, clocks);
         }
-        for ((table, key), KeyDelta { delta, seen, .. }) in &told.keys {
-            self.table = *table;
+        for ((table, key), KeyDelta { delta, seen, .. }) in told.keys {
+            self.table = table;
             let mut theirs = clocks.theirs;
             let mut with = VersionVector::default();
-            if *seen != with {
-                with.clone_from(seen);
+            if seen != with {
+                with = seen;
                 with.join(theirs);
                 theirs = &with;
             }
-            self.join(crdt, key, delta, Clocks { theirs, ..clocks });
+            self.join(crdt, &key, delta, Clocks { theirs, ..clocks });
         }
         self.table = table;
         if let Some(handler) = &told.handler
@@ -313,38 +315,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Merges a remote flush of a table's `shards`: removes the writes that its origin had observed, from every key
-    /// that the record does not otherwise mention.
-    fn join_flush(
-        &mut self,
-        crdt: &CrdtState,
-        (table, shards): (Table, Shards),
-        told: &RecordDelta,
-        clocks: Clocks<'_>,
-    ) {
-        let nothing = Delta { is_whole: true, ..Delta::default() };
-        self.table = table;
-        for stripe in (0..STRIPES).filter(|stripe| shards.has(crdt.shard_of(*stripe))) {
-            self.note_invisible_merge(crdt, stripe);
-            let mut lately_written = crdt.keys(table, stripe);
-            catch_up(crdt, &mut lately_written, None);
-            let mut keys: Vec<Box<[u8]>> = lately_written.known.keys().map(Box::from).collect();
-            drop(lately_written);
-            if self.keyspace.has_table(table) {
-                let held = self.keyspace.hold(table, stripe as u16);
-                let mut meet = |pointer| keys.push(Entry::from_pointer(pointer).key().into());
-                held.state().index.for_each(&mut meet);
-            }
-            keys.sort_unstable();
-            keys.dedup();
-            keys.retain(|key| !told.keys.contains_key(&(table, key.clone())));
-            keys.iter().for_each(|key| self.join(crdt, key, &nothing, clocks));
-            self.let_go();
-        }
-    }
-
     /// Merges the delta of one key in the selected table.
-    fn join(&mut self, crdt: &CrdtState, bytes: &[u8], delta: &Delta, clocks: Clocks<'_>) {
+    fn join(&mut self, crdt: &CrdtState, bytes: &[u8], mut delta: Delta, clocks: Clocks<'_>) {
         let (own, theirs);
         let clocks = match crdt.is_divided() {
             false => clocks,
@@ -355,8 +327,10 @@ impl Txn<'_> {
                 Clocks { own: &own, theirs: &theirs }
             }
         };
-        self.join_key(crdt, bytes, delta, clocks, |dots, clocks, shown| {
-            dots.join(delta, clocks, shown)
+        let places = delta.take_places();
+        self.join_key(crdt, bytes, &delta, clocks, |dots, clocks, shown| match places {
+            Some(places) => dots.join_taken((&delta, places), clocks, shown),
+            None => dots.join(&delta, clocks, shown),
         });
     }
 

@@ -10,6 +10,7 @@ use trefoil_clock::{Shards, VersionVector};
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{CrdtState, DotMap};
 use crate::key::Key;
+use crate::record::codec::Table;
 use crate::record::{Cause, DecodeError, Effect, Note};
 use crate::txn::{Carried, Mode, Touch, Txn};
 
@@ -45,6 +46,13 @@ impl KeySample {
         payload.extend_from_slice(&fnv(&payload).to_le_bytes());
         payload
     }
+}
+
+/// The token of a key in a locked stripe. A missing key has the version of the last delete.
+pub(super) fn token_of(crdt: &CrdtState, table: Table, stripe: usize, version: u64) -> String {
+    let unseen = crdt.keys(table, stripe).last_invisible_merge;
+    // LSNs can be reused after a failover, which also changes the origin.
+    format!("{}-{version}-{}", crdt.known().origin.0, unseen.0)
 }
 
 impl<'a> Txn<'a> {
@@ -105,9 +113,7 @@ impl<'a> Txn<'a> {
             Some((_, entry)) => entry.version(),
             None => self.held(key.stripe() as u16).state().last_delete,
         };
-        let unseen = self.crdt().keys(self.table, key.stripe()).last_invisible_merge;
-        // LSNs can be reused after a failover, which also changes the origin.
-        format!("{}-{version}-{}", self.crdt().known().origin.0, unseen.0)
+        token_of(self.crdt(), self.table, key.stripe(), version)
     }
 
     /// Whether the key has no metadata besides stable siblings. Other metadata can hold a copy
@@ -144,7 +150,7 @@ impl<'a> Txn<'a> {
             _ => return Err(DecodeError::NotAPut),
         }
         let latest = self.keyspace.sequencer().last().hlc;
-        DotMap::default().whole(KeyWrite::of(&effect).places).check(latest)?;
+        DotMap::default().whole(KeyWrite::of(&effect).into_places().collect()).check(latest)?;
         Ok(effect)
     }
 }

@@ -132,5 +132,6 @@ impl Txn<'_> {
 fn places_of(entry: Entry) -> Vec<(Place, PlaceValue)> {
     let mut encoded = Vec::new();
     Carried::of_entry(entry).inspect(|value| value.encode(0, b"", &mut encoded));
-    Effect::decode(&mut &encoded[..]).map_or_else(|_| Vec::new(), |put| KeyWrite::of(&put).places)
+    Effect::decode(&mut &encoded[..])
+        .map_or_else(|_| Vec::new(), |put| KeyWrite::of(&put).into_places().collect())
 }

@@ -1,5 +1,7 @@
 //! Connects CRDT metadata to stored values: reads a key's value for a merge, and writes back the visible result.
 
+use std::collections::BTreeMap;
+
 use crate::collection::{Field, ListView, Score};
 use crate::crdt::effects::{
     PlaceValue, exact_score, field_of_bytes, field_to_bytes, score_of_bytes,
@@ -40,12 +42,12 @@ impl Txn<'_> {
                 }
             }
             Some(kind) => {
-                let decided = |place| (place, self.decided(key, place, dots));
-                let places: Vec<_> = places.map(decided).collect();
+                let decided = |place| Some((place, self.decided(key, place, dots)?));
+                let decided: BTreeMap<_, _> = places.clone().filter_map(decided).collect();
                 let mut editor = Editor::open(self, *key, kind)
                     .unwrap_or_else(|WrongType| unreachable!("another kind was cleared"));
-                for (place, held) in &places {
-                    editor.show(place, reading(dots, place, held.as_deref()));
+                for place in places {
+                    editor.show(place, reading(dots, place, decided.get(place).map(Box::as_ref)));
                 }
                 editor.remove_orphans();
             }

@@ -217,7 +217,7 @@ impl<'r> State<'r> {
                 Effect::PutString { .. } if !recents.contains_key(key) => {
                     strings.push((key, effect));
                 }
-                _ => drop(values.insert(key, KeyWrite::of(&effect).places)),
+                _ => drop(values.insert(key, KeyWrite::of(&effect).into_places().collect())),
             }
         }
         let mut keys = BTreeMap::new();
@@ -285,7 +285,9 @@ impl Txn<'_> {
         if is_new && names.is_empty() {
             self.take_strings(state);
         } else {
-            let told = |effect| RecordDelta::new(DotMap::default(), KeyWrite::of(effect).places);
+            let told = |effect| {
+                RecordDelta::new(DotMap::default(), KeyWrite::of(effect).into_places().collect())
+            };
             strings.extend(state.strings.iter().map(|(key, effect)| (*key, told(effect))));
         }
         names.extend(state.keys.keys().chain(strings.keys()).map(|key| Box::from(*key)));

@@ -4,6 +4,7 @@
 mod conflicts;
 mod detached;
 mod expiry;
+mod flush;
 mod histories;
 mod json;
 mod repair;
@@ -20,7 +21,7 @@ use crate::apply::{Record, Stop, apply, apply_alone, apply_live, load_piece};
 use crate::collection::{Direction, Field, Score};
 use crate::crdt::clock_of_bytes;
 use crate::hyperloglog::{Encoding, Registers, Update};
-use crate::key::Key;
+use crate::key::{Key, STRIPES};
 use crate::record::{LogBatch, Note, Stamp};
 use crate::txn::tests::{contents, keyspace, records, writer};
 use crate::txn::{Deadline, WrongType};

@@ -6,6 +6,7 @@
 
 mod copy;
 mod in_txn;
+mod sampler;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -25,6 +26,8 @@ use crate::stripe::place_of;
 use crate::txn::{Writer, merged};
 
 pub use copy::{Copied, copy_key, copy_slot};
+pub use sampler::{Population, random_key};
+pub(crate) use sampler::{Sampler, random_key_of_table};
 
 const STRIPE_SHIFT: u32 = 38;
 const PLACE_DROPPED_BITS: u32 = 64 - STRIPE_SHIFT;
@@ -220,90 +223,6 @@ pub fn visit_slot(
                 enough = visit(entry.key()).is_break();
             }
         });
-    }
-}
-
-/// A live key of a database, about uniformly. None: there is none, as far as can be seen.
-pub fn random_key(keyspace: &Keyspace, writer: &mut Writer, db: u8) -> Option<Vec<u8>> {
-    random_key_of_table(keyspace, writer, keyspace.table_of(db))
-}
-
-/// [`random_key`] of a table, whatever database it is.
-pub(crate) fn random_key_of_table(
-    keyspace: &Keyspace,
-    writer: &mut Writer,
-    table: Table,
-) -> Option<Vec<u8>> {
-    for _ in 0..100 {
-        let mut picked = None;
-        let mut candidates = 0;
-        sample(keyspace, writer, table, Population::AllKeys, |met, random| {
-            candidates += 1;
-            if random % candidates == 0 {
-                picked = Some((met.key.to_vec(), met.deadline));
-            }
-        });
-        let now_ms = writer.stored_expiry_ms();
-        if let Some((key, _)) =
-            picked.filter(|(_, deadline)| deadline.is_none_or(|deadline| deadline > now_ms))
-        {
-            return Some(key);
-        }
-        if keyspace.sum(|tally| tally.keys(table)) <= 0 {
-            return None;
-        }
-    }
-    None
-}
-
-/// Which keys a sample is drawn from.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Population {
-    /// All keys of the table.
-    AllKeys,
-    /// Those with a deadline.
-    WithDeadline,
-}
-
-/// Visits the keys of one random bucket of a table, the first that is not empty from a random place
-/// on, each with a random number. One stripe is locked at a time.
-pub fn sample(
-    keyspace: &Keyspace,
-    writer: &mut Writer,
-    table: Table,
-    population: Population,
-    mut visit: impl FnMut(Met<'_>, u32),
-) {
-    if !keyspace.has_table(table) {
-        return;
-    }
-    let start = writer.random() as usize % STRIPES;
-    let mut place = (u64::from(writer.random()) << 32) | u64::from(writer.random());
-    for i in 0..STRIPES {
-        let stripe = ((start + i) % STRIPES) as u16;
-        if !keyspace.serves(stripe) || writer.hides(stripe) {
-            continue;
-        }
-        let held = keyspace.hold(table, stripe);
-        let index = match population {
-            Population::AllKeys => &held.state().index,
-            Population::WithDeadline => &held.state().deadlines,
-        };
-        // From the place to the end of the stripe, then from its beginning to the place.
-        for from in [place, 0] {
-            let mut next = Some(from);
-            while let Some(place) = next {
-                let mut met = false;
-                next = index.visit_bucket(place, place_of(keyspace.hasher()), |pointer| {
-                    met = true;
-                    visit(met_of(Entry::from_pointer(pointer)), writer.random());
-                });
-                if met {
-                    return;
-                }
-            }
-        }
-        place = 0;
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use trefoil_clock::FeatureLevel;
 
 use super::{Document, ELEMENT_BYTES, Generation, Name, Progress};
+use crate::mover::{ELEMENTS_PER_STEP, Mover};
 use crate::types::{DataType, ElementEdit, Elements, MergeRule, Registered, Typed, Visit};
 
 /// The rules of documents.
@@ -74,8 +75,8 @@ impl Elements for Document {
     }
 
     fn memory(&self) -> usize {
-        // The first nodes of the maps, and the cache slot.
-        size_of::<Document>() + 1_000 + self.bytes
+        // The first nodes of the maps, the cache slot, and nodes that appends leave half empty.
+        size_of::<Document>() + 1_000 + 24 * self.elements.len() + self.bytes
     }
 
     fn value_of(&self, name: &[u8]) -> Option<Box<[u8]>> {
@@ -134,6 +135,17 @@ impl Elements for Document {
             .filter(|name| Name::decode(name).is_some_and(is_orphan))
             .cloned()
             .collect()
+    }
+
+    fn rebox(&mut self) -> Box<dyn Elements> {
+        Box::new(std::mem::take(self))
+    }
+
+    fn defragment(&mut self, cursor: u64, mover: &mut Mover<'_>) -> Option<u64> {
+        let next = cursor + ELEMENTS_PER_STEP;
+        let updates = self.elements.values_mut().take(next as usize).skip(cursor as usize);
+        updates.for_each(|update| mover.bytes(update));
+        (next < self.element_count()).then_some(next)
     }
 
     fn duplicate(&self) -> Box<dyn Elements> {

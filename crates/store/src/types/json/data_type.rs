@@ -6,12 +6,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::FeatureLevel;
-use trefoil_json::{DEPTH_MAX, Text, Value};
+use trefoil_json::{DEPTH_MAX, Packed, Text};
 
 use super::name::{self, Content, ROOT, Role, Segment, TOMBSTONE, VALUE};
 use super::node::{Child, Node};
 use super::patch::Patch;
 use super::slot::{ROW_BYTES, Slot, Totals, Written};
+use crate::mover::{ELEMENTS_PER_STEP, Mover};
 use crate::types::{
     DataType, ElementEdit, Elements, Garbage, MergeRule, Registered, Typed, Visit, VisitHidden,
 };
@@ -32,17 +33,13 @@ impl Json {
     /// A document with this value.
     #[must_use]
     pub fn new(text: &Text) -> Json {
-        Json::of_text(text.as_str())
-    }
-
-    fn of_text(text: &str) -> Json {
         let mut json = Json::default();
-        json.set(ROOT, Some(Content { rank: 0, hides: 0, text }.into()));
+        json.set(ROOT, Some(Written::new(Packed::of(text), 0, 0)));
         json
     }
 
     /// Returns the change of the number of elements.
-    fn set(&mut self, name: &[u8], new: Option<Written>) -> isize {
+    pub(crate) fn set(&mut self, name: &[u8], new: Option<Written>) -> isize {
         let change = self.root.set(&[], name, new);
         self.totals += change;
         self.name_bytes =
@@ -217,7 +214,7 @@ impl Elements for Json {
     /// Folds all edits into the root value.
     fn remove_oldest(&mut self, _: u64) {
         if let Some(root) = self.root() {
-            *self = Json::of_text(&root.text());
+            *self = Json::new(&Text::of_value(root));
         }
     }
 
@@ -242,6 +239,16 @@ impl Elements for Json {
             child = node.child(segment.key);
         }
         self.hidden_in(child, &mut path, visit);
+    }
+
+    fn rebox(&mut self) -> Box<dyn Elements> {
+        Box::new(std::mem::take(self))
+    }
+
+    fn defragment(&mut self, cursor: u64, mover: &mut Mover<'_>) -> Option<u64> {
+        let next = cursor + ELEMENTS_PER_STEP;
+        self.root.defragment(cursor as isize..next as isize, mover);
+        (next < self.element_count()).then_some(next)
     }
 
     fn duplicate(&self) -> Box<dyn Elements> {

@@ -4,14 +4,15 @@ use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Origin;
-use trefoil_json::{Kind, Number, Step, Text, Value};
+use trefoil_json::{Kind, Number, Packed, Step, Text, Value};
 
 use super::data_type::Json;
 use super::name::{
     Content, FLOAT_SUM, INTEGER_SUM, ItemKey, ROOT, Role, Segment, TOMBSTONE, VALUE,
 };
-use super::node::{Child, Node, amount_of};
+use super::node::{Child, Node, amount_of, write_all};
 use super::patch::{Patch, path_of};
+use super::slot::Written;
 use crate::amount::Amount;
 use crate::position::{Inserted, between_any};
 use crate::types::Elements;
@@ -75,6 +76,8 @@ pub(crate) fn addressable_ancestor<'e>(edits: &[JsonEdit<'e>]) -> Option<&'e [St
 #[derive(Debug)]
 pub(crate) enum Operation {
     Put(Vec<u8>, Vec<u8>),
+    /// Puts a value, which shares a large text with the command.
+    Write(Vec<u8>, Written),
     Remove(Vec<u8>),
     /// Adds to the counter with this name.
     Add(Vec<u8>, Amount),
@@ -102,8 +105,9 @@ impl<'a> Location<'a> {
         [&self.segments[..], &[last]].concat()
     }
 
-    fn content<'t>(&self, rank: u64, text: &'t str) -> Content<'t> {
-        Content { rank, hides: self.child.inherited.map_or(0, Value::size) as u32, text }
+    /// See [`Content::hides`].
+    fn hides(&self) -> u32 {
+        self.child.inherited.map_or(0, Value::size) as u32
     }
 
     /// Whether to remove `count` children by writing the rest of the container.
@@ -144,7 +148,7 @@ impl Json {
         let Some(at) = self.locate(edit.path) else { return Vec::new() };
         let mut out = Operations { list: Vec::new(), path: edit.path, is_merged };
         match (&edit.change, at.child.node().map(|node| (node, node.kind())), first) {
-            (Change::Set(text), ..) => out.set(&at, text.as_str()),
+            (Change::Set(text), ..) => out.set(&at, text),
             (Change::Delete, Some(_), _) if !edit.path.is_empty() => {
                 // Redis deletes a document that JSON.DEL leaves empty, so a replica gets a JSON.SET.
                 let root = at.parent.filter(|_| !is_merged && edit.path.len() == 1);
@@ -193,9 +197,9 @@ impl Operations<'_> {
         }
     }
 
-    fn put(&mut self, at: &Location<'_>, rank: u64, text: &str) {
-        let value = at.content(rank, text).encode(Role::Value(0));
-        self.list.push(Operation::Put(at.name(VALUE), value));
+    fn put(&mut self, at: &Location<'_>, rank: u64, text: &Text) {
+        let written = Written::new(Packed::of(text), rank, at.hides());
+        self.list.push(Operation::Write(at.name(VALUE), written));
     }
 
     fn remove_below(&mut self, at: &Location<'_>) {
@@ -207,7 +211,7 @@ impl Operations<'_> {
         }
     }
 
-    fn set(&mut self, at: &Location<'_>, text: &str) {
+    fn set(&mut self, at: &Location<'_>, text: &Text) {
         let rank = match (at.child.slot.and_then(|slot| slot.written.as_ref()), at.parent) {
             (Some(written), _) => written.rank,
             (None, Some(parent)) if at.child.node().is_none() => {
@@ -226,7 +230,7 @@ impl Operations<'_> {
             self.list.push(Operation::Remove(at.name(VALUE)));
         }
         if at.child.inherited.is_some() {
-            let value = at.content(0, "").encode(Role::Tombstone);
+            let value = Content { rank: 0, hides: at.hides(), text: "" }.encode(Role::Tombstone);
             self.list.push(Operation::Put(at.name(TOMBSTONE), value));
         }
     }
@@ -247,7 +251,7 @@ impl Operations<'_> {
         for item in items {
             let position = between_any(left.as_deref(), right.position, new);
             let key = ItemKey { position: Some(&position), ..right }.encode();
-            self.put(&Location::below(at.segments.clone(), array, &key), 0, item.as_str());
+            self.put(&Location::below(at.segments.clone(), array, &key), 0, item);
             (left, new.index) = (Some(position), new.index + 1);
         }
     }
@@ -255,8 +259,9 @@ impl Operations<'_> {
     fn remove_items(&mut self, at: &Location<'_>, array: Node<'_>, range: Range<usize>) {
         if at.rewrites(array, range.len(), self.is_merged) {
             let kept = array.items().enumerate().filter(|(index, _)| !range.contains(index));
-            let kept: Vec<_> = kept.map(|(_, item)| item.text()).collect();
-            return self.set(at, &format!("[{}]", kept.join(",")));
+            let mut text = String::with_capacity(array.size());
+            write_all(&mut text, ['[', ']'], kept, |out, (_, item)| item.write(out));
+            return self.set(at, &Text::of_canonical(text));
         }
         if !range.is_empty() {
             let Range { start, end } = range;
@@ -270,7 +275,7 @@ impl Operations<'_> {
     fn remove_members(&mut self, at: &Location<'_>, object: Node<'_>) {
         let count = object.child_count();
         if count > 0 && (!self.is_merged || at.rewrites(object, count, true)) {
-            return self.set(at, "{}");
+            return self.set(at, &Text::of_canonical("{}".into()));
         }
         for (name, _) in object.members() {
             self.delete(&Location::below(at.segments.clone(), object, name.escaped().as_bytes()));
@@ -282,7 +287,7 @@ impl Operations<'_> {
             let last = string.edits.and_then(|edits| edits.rows.before(&[u8::MAX]));
             let position = between_any(last, None, new);
             self.announce(|path| Patch::Append(path).encode());
-            self.put(&Location::below(at.segments, string, &position), 0, suffix.as_str());
+            self.put(&Location::below(at.segments, string, &position), 0, suffix);
         }
     }
 
@@ -298,7 +303,7 @@ impl Operations<'_> {
                 let counter = Location::below(at.segments, number, key);
                 self.list.push(Operation::Add(counter.name(VALUE), by));
             }
-            None => self.set(&at, Text::from(sum).as_str()),
+            None => self.set(&at, &Text::from(sum)),
         }
     }
 }

@@ -5,13 +5,14 @@
 //! them, and ignore edits whose value has been replaced or deleted. ADR 57 gives the reasons.
 
 mod data_type;
+mod defrag;
 pub(crate) mod edit;
 mod name;
 mod node;
 mod patch;
 pub(crate) mod plan;
 mod rows;
-mod slot;
+pub(crate) mod slot;
 #[cfg(test)]
 pub(crate) mod tests;
 

@@ -108,6 +108,12 @@ impl<'a> Node<'a> {
             || self.child_count() > count
     }
 
+    /// The bytes that [`Value::text`] allocates.
+    #[must_use]
+    pub fn memory_for_text(self) -> usize {
+        self.edits.map_or(0, |_| self.size())
+    }
+
     fn slot(self, key: &[u8]) -> Option<&'a Slot> {
         self.edits?.rows.get(key)
     }
@@ -146,7 +152,7 @@ impl<'a> Node<'a> {
         integer.map_or_else(|| Number::Float(sum.to_float()), Number::Integer)
     }
 
-    fn write(self, out: &mut String) {
+    pub(super) fn write(self, out: &mut String) {
         let text = self.span.as_str();
         match self.kind() {
             _ if self.edits.is_none() => out.push_str(text),
@@ -167,7 +173,7 @@ impl<'a> Node<'a> {
     }
 }
 
-fn write_all<T>(
+pub(super) fn write_all<T>(
     out: &mut String,
     [open, close]: [char; 2],
     children: impl Iterator<Item = T>,
@@ -198,7 +204,7 @@ impl<'a> Value<'a> for Node<'a> {
         if self.edits.is_none() {
             return self.span.text();
         }
-        let mut text = String::with_capacity(self.size() + 16);
+        let mut text = String::with_capacity(self.size() + self.size() / 16 + 16);
         self.write(&mut text);
         text.into()
     }

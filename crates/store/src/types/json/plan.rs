@@ -14,6 +14,10 @@ const LOGGED_MAX: usize = 4 * BYTES_MAX;
 const NAME_BYTES_MAX: usize = 4 * BYTES_MAX;
 /// Changing an element takes as long as scanning this many bytes.
 const ELEMENT_WORK: usize = 256;
+/// How often a single leader holds the logged bytes at once.
+const LOGGED_COPIES: usize = 2;
+/// The same for a node that merges the write. It cannot refuse, so the writer does.
+const LOGGED_COPIES_MERGED: usize = 6;
 
 /// Why edits were refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -33,6 +37,8 @@ pub enum JsonError {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     work: usize,
+    memory: usize,
+    fold_memory: usize,
     /// About the most bytes that the edits log.
     pub(crate) logged: usize,
     /// Whether all edits are then folded into the root value.
@@ -45,12 +51,25 @@ impl Plan {
     pub fn work(self) -> usize {
         self.work
     }
+
+    /// The approximate bytes that the edits allocate.
+    #[must_use]
+    pub fn memory(self) -> usize {
+        self.memory
+    }
+
+    /// Leaves the fold to a later edit if it needs more than `available` bytes.
+    pub fn limit_fold(&mut self, available: usize) {
+        self.folds &= self.fold_memory <= available;
+    }
 }
 
 /// The estimated effect of edits, in bytes.
 #[derive(Default)]
 struct Estimate {
     added: usize,
+    /// The logged bytes of rewritten containers that `logged` counts, but that are removed.
+    dropped: usize,
     logged: usize,
     names: usize,
     /// The memory of the tree that they need.
@@ -100,6 +119,7 @@ impl Estimate {
             && at.rewrites(node, elements, is_merged)
         {
             (elements, self.logged) = (1, self.logged + size);
+            self.dropped += removed;
         }
         // The edits below a removed value are removed one by one.
         let below = node.and_then(|node| node.edits).filter(|_| removed > size / 2);
@@ -157,6 +177,11 @@ impl Json {
         let folded = if folds { size + self.totals.elements as usize * ELEMENT_WORK } else { 0 };
         // At worst, the edits also remove every element.
         let logged = sum.logged + self.name_bytes + 16 * self.totals.elements as usize;
-        Ok(Plan { work: sum.work + sum.logged + folded, logged, folds })
+        let copies = if is_merged { LOGGED_COPIES_MERGED } else { LOGGED_COPIES };
+        // Several edits may each copy the same text.
+        let texts = if edits.len() > 1 { sum.added } else { 0 };
+        let memory = copies * (sum.logged.saturating_sub(sum.dropped) + sum.tree) + texts;
+        let work = sum.work + sum.logged + folded;
+        Ok(Plan { work, memory, fold_memory: 2 * size, logged, folds })
     }
 }

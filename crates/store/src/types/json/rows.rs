@@ -42,12 +42,12 @@ type Entry<V> = (Box<[u8]>, V);
 
 #[derive(Clone, Debug)]
 pub(super) struct Rows<V> {
-    node: Node<V>,
+    pub(super) node: Node<V>,
     counts: Counts,
 }
 
 #[derive(Clone, Debug)]
-enum Node<V> {
+pub(super) enum Node<V> {
     Leaf(Vec<Entry<V>>),
     /// No child is empty. Sparse children are not merged.
     Branch(Vec<Rows<V>>),

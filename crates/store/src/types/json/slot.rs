@@ -6,9 +6,10 @@ use std::ops::{AddAssign, ControlFlow, Sub};
 
 use trefoil_json::{Packed, Value};
 
-use super::name::{Content, ItemKey, LayerId, Segment, TOMBSTONE, VALUE, segments};
+use super::name::{Content, ItemKey, LayerId, Role, Segment, TOMBSTONE, VALUE, segments};
 use super::rows::{Counts, Row, Rows};
 use crate::types::Garbage;
+use crate::varint;
 
 /// The approximate memory of a row and of a layer, with their allocations.
 pub(super) const ROW_BYTES: usize = size_of::<(Box<[u8]>, Slot)>() + 24;
@@ -28,7 +29,7 @@ pub(super) struct Slot {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Written {
+pub(crate) struct Written {
     pub(super) text: Packed,
     pub(super) digest: u64,
     pub(super) rank: u64,
@@ -38,8 +39,25 @@ pub(super) struct Written {
 impl From<Content<'_>> for Written {
     /// Copies and indexes the text.
     fn from(Content { rank, hides, text }: Content<'_>) -> Written {
-        let text = Packed::new(text);
+        Written::new(Packed::new(text), rank, hides)
+    }
+}
+
+impl Written {
+    pub(super) fn new(text: Packed, rank: u64, hides: u32) -> Written {
         Written { digest: text.digest(), text, rank, hides }
+    }
+
+    /// Appends its encoded [`Content`], preceded by the length.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let header =
+            Content { rank: self.rank, hides: self.hides, text: "" }.encode(Role::Value(0));
+        let text = self.text.value().as_str();
+        // With some room for later edits, which would otherwise move a large text.
+        out.reserve(text.len() + text.len() / 16 + 32);
+        varint::put(out, (header.len() + text.len()) as u64);
+        out.extend_from_slice(&header);
+        out.extend_from_slice(text.as_bytes());
     }
 }
 
@@ -162,11 +180,11 @@ impl Slot {
         change
     }
 
-    fn own_elements(&self) -> isize {
+    pub(super) fn own_elements(&self) -> isize {
         isize::from(self.written.is_some()) + isize::from(self.tombstone.is_some())
     }
 
-    fn counts(&self, items: isize) -> Counts {
+    pub(super) fn counts(&self, items: isize) -> Counts {
         let below = self.layers.iter().map(|layer| layer.rows.counts().elements);
         Counts { items, elements: self.own_elements() + below.sum::<isize>() }
     }

@@ -36,13 +36,13 @@ impl Item<'_> {
 }
 
 /// Packed items. The owner drops a block as soon as it is empty.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(crate) struct Block {
     pub(super) last: StreamId,
     pub(super) len: u64,
     base_ms: u64,
     header_len: usize,
-    bytes: Vec<u8>,
+    pub(super) bytes: Vec<u8>,
 }
 
 impl Block {

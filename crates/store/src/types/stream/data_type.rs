@@ -6,6 +6,7 @@ use trefoil_clock::FeatureLevel;
 
 use super::element::is_entry;
 use super::{Element, Name, Stream, StreamEntry, StreamId};
+use crate::mover::Mover;
 use crate::types::{DataType, ElementEdit, Elements, Garbage, MergeRule, Registered, Typed, Visit};
 
 /// The rules of streams.
@@ -137,6 +138,17 @@ impl Elements for Stream {
 
     fn duplicate(&self) -> Box<dyn Elements> {
         Box::new(self.clone())
+    }
+
+    fn rebox(&mut self) -> Box<dyn Elements> {
+        Box::new(std::mem::take(self))
+    }
+
+    fn defragment(&mut self, cursor: u64, mover: &mut Mover<'_>) -> Option<u64> {
+        mover.vec(&mut self.counters);
+        let maps = self.by_source.values_mut().chain([&mut self.entries]);
+        let pages = maps.filter_map(|map| map.defragment(cursor as usize, mover)).count();
+        (pages > 0).then_some(cursor + 1)
     }
 
     fn into_garbage(self: Box<Self>) -> Vec<Garbage> {

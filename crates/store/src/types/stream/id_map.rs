@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::StreamId;
 use super::block::{Block, Item};
+use crate::mover::Mover;
 
 /// Appends start a new page at this many blocks; inserts split a page at twice as many.
 const PAGE_BLOCKS: usize = 64;
@@ -135,6 +136,16 @@ impl IdMap {
                 excess => self.change(first, |block| block.remove_first(excess)),
             }
         }
+    }
+
+    /// Defragments one page, if it exists.
+    pub(super) fn defragment(&mut self, page: usize, mover: &mut Mover<'_>) -> Option<()> {
+        for block in mover.shared_vec(&mut self.pages.get_mut(page)?.blocks) {
+            if let Some(block) = mover.arc(block, Block::default) {
+                mover.vec(&mut block.bytes);
+            }
+        }
+        Some(())
     }
 
     pub(super) fn into_pages(self) -> impl Iterator<Item = Page> {

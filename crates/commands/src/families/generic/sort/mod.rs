@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use trefoil_store::Kind;
 use trefoil_store::collection::Direction;
-use trefoil_store::txn::{Kept, Txn};
+use trefoil_store::txn::{Budget, Kept, Txn};
 
 use super::KEY;
 use crate::call::{Call, DataHandler};
@@ -99,6 +99,9 @@ enum Storing {
     Refused,
 }
 
+/// The working memory for sorting one element, beside its copy.
+const SORT_KEY_BYTES: u64 = 64;
+
 fn sort(call: &mut Call<'_, '_>, storing: Storing) -> Result<(), CommandError> {
     let options = Options::parse(call, storing)?;
     let key = call.key(1);
@@ -107,12 +110,15 @@ fn sort(call: &mut Call<'_, '_>, storing: Storing) -> Result<(), CommandError> {
         return Err(CommandError::WrongType);
     }
     call.hold.writes(kept.as_ref().map_or(0, Kept::len))?;
+    let mut budget = options.store.map_or(Budget::UNLIMITED, |_| call.txn.budget());
+    budget.add_bytes(kept.as_ref().map_or(0, |it| it.memory() as u64 + it.len() * SORT_KEY_BYTES));
+    budget.check()?;
     let elements = kept.as_ref().map(|kept| elements(call.txn, kept)).unwrap_or_default();
     let is_set = kept.is_some_and(|kept| kept.kind() == Kind::Set);
     let elements = in_order(call.txn, &elements, is_set, &options)?;
     match options.store {
         None => show(call, &elements, &options),
-        Some(at) => store(call, at, &elements, &options),
+        Some(at) => store(call, at, &elements, &options, budget),
     }
 }
 
@@ -163,19 +169,24 @@ fn store(
     at: usize,
     elements: &[&[u8]],
     options: &Options<'_>,
+    mut budget: Budget,
 ) -> Result<(), CommandError> {
     let mut words = Words::default();
     for element in elements {
-        if options.gets.is_empty() {
+        if options.gets.is_empty() && budget.add_element(element.len()) {
             words.push(element);
         }
         for pattern in &options.gets {
-            words.push(&pattern.look_up(call.txn, element).unwrap_or_default());
+            let word = pattern.look_up(call.txn, element).unwrap_or_default();
+            budget.add_element(word.len());
+            budget.check()?;
+            words.push(&word);
             // Many patterns may name one key.
             call.txn.check_room([words.bytes_len()])?;
         }
     }
     call.txn.check_room(words.iter().map(<[u8]>::len))?;
+    call.txn.reserve(budget)?;
     let to = call.key(at);
     call.txn.delete(&to);
     let mut list = call.txn.edit_list(&to)?;

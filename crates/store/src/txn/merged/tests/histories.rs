@@ -161,7 +161,7 @@ pub(super) fn check_convergence(steps: &[Step]) -> Result<(), TestCaseError> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "`cargo xtask soak` sizes the test")]
-fn cases() -> u32 {
+pub(super) fn cases() -> u32 {
     std::env::var("TREFOIL_HISTORIES").map_or(600, |text| text.parse().expect("a number"))
 }
 

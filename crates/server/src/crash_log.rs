@@ -1,5 +1,5 @@
-//! Reports crashes to a test harness, which does not see the output of every process: a node may be
-//! a daemon, a child of `trefoil cluster`, or a command in a shell.
+//! Reports crashes and data mismatches to a test harness, which does not see the output of every
+//! process: a node may be a daemon, a child of `trefoil cluster`, or a command in a shell.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use std::io::Write as _;
 const VARIABLE: &str = "TEST_TREFOIL_CRASH_LOG";
 
 /// Records every panic, including those that become an error reply.
-pub(crate) fn record_panics() {
+pub fn record_panics() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         record(&panic.to_string());
@@ -17,8 +17,15 @@ pub(crate) fn record_panics() {
     }));
 }
 
+/// Records a message of the server log if it says that replicas differ.
+pub(crate) fn record_mismatch(message: &str) {
+    if message.contains("data mismatch") {
+        record(&crate::terminal::escape(message));
+    }
+}
+
 /// Appends a report to the harness's file, if there is one.
-pub(crate) fn record(report: &str) {
+pub fn record(report: &str) {
     let Some(path) = std::env::var_os(VARIABLE) else { return };
     let line = format!("process {}: {report}\n", std::process::id());
     // The caller also prints the report, so a failure here needs no message of its own.

@@ -12,6 +12,8 @@ use crate::target::Target;
 
 /// A node of any shard, region or kind.
 pub(super) struct Node {
+    /// Empty if the node is only known by its address.
+    pub(super) id: String,
     pub(super) name: String,
     pub(super) address: String,
     /// Whether this is the node that the command line names.
@@ -41,18 +43,31 @@ struct Listed {
 pub(super) fn connect_all(target: &Target, other_login: Option<Door>) -> Result<Vec<Node>> {
     let answers = crate::status::all_answers(target)?;
     let doors = Vec::from_iter([target.door()?].into_iter().chain(other_login));
+    Ok(connect_answered(&answers, &doors, &[]))
+}
+
+/// Connects to the nodes that `answers` name. One that is not at its own address is looked for at
+/// the `other_addresses`.
+pub(super) fn connect_answered(
+    answers: &[Answer],
+    doors: &[Door],
+    other_addresses: &[String],
+) -> Vec<Node> {
     let asked = answers.first().and_then(Answer::node);
-    let open = |listed: Listed| {
-        let (address, connection) = connect(&listed, &doors);
+    let open = |mut listed: Listed| {
+        if !listed.id.is_empty() {
+            listed.addresses.extend_from_slice(other_addresses);
+        }
+        let (address, connection) = connect(&listed, doors);
         let is_target = Some(&listed.id) == asked.as_ref();
-        Node { name: listed.name, address, is_target, connection }
+        Node { id: listed.id, name: listed.name, address, is_target, connection }
     };
-    Ok(thread::scope(|scope| {
+    thread::scope(|scope| {
         let open = &open;
         let threads: Vec<_> =
-            list(&answers).into_iter().map(|listed| scope.spawn(move || open(listed))).collect();
+            list(answers).into_iter().map(|listed| scope.spawn(move || open(listed))).collect();
         threads.into_iter().map(|it| it.join().expect("connecting does not panic")).collect()
-    }))
+    })
 }
 
 /// The nodes of the status, and any other that has answered or that is only known by its address.

@@ -1,0 +1,117 @@
+//! The parts of REPLICATION VERIFY and REPLICATION REPAIR that concern a leader's followers.
+
+use std::sync::Arc;
+
+use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_commands::CommandError;
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeCall};
+use trefoil_replica::follower_comparison::{Compared, Obstacle, PassResult, describe_part};
+use trefoil_replica::replication::LinkState;
+use trefoil_store::sample::CATALOG_PART;
+
+use crate::families::fields::{Fields, write_all};
+
+/// Compares the followers, then adds the rows of `others`, which returns `None` until it has them.
+pub(super) fn compare(
+    call: &mut NodeCall<'_>,
+    others: impl FnOnce(&NodeCall<'_>) -> Option<Vec<Fields>>,
+) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let mut request = call.session.comparison.take();
+    let is_alone = node.replication.followers().is_empty() && !node.control_plane.is_managed();
+    call.worker.expect_change();
+    let comparison = &node.follower_comparison;
+    let result = match node.replication.is_leading() {
+        false => PassResult::NotLeader,
+        true if is_alone => PassResult::Ended(Vec::new()),
+        true => comparison.result(*request.get_or_insert_with(|| comparison.request())),
+    };
+    let rows = match result {
+        PassResult::Pending => None,
+        PassResult::Ended(followers) => others(call).map(|others| (others, followers)),
+        PassResult::NotLeader if node.regions.is_some() => {
+            return Err(CommandError::Other("READONLY run VERIFY on this region's leader"));
+        }
+        PassResult::NotLeader => {
+            return Err(CommandError::Other("READONLY run VERIFY on the leader"));
+        }
+    };
+    let Some((mut rows, followers)) = rows else {
+        call.session.comparison = request.filter(|_| !call.worker.is_in_exec());
+        return Ok(Flow::Retry);
+    };
+    rows.extend(followers.iter().map(|(follower, compared)| row(&node, *follower, compared)));
+    write_all(&mut call.reply(), &rows);
+    Ok(Flow::Continue)
+}
+
+fn row(node: &Node, follower: NodeId, compared: &Compared) -> Fields {
+    let state = match compared.obstacle {
+        _ if compared.differs.is_some() => "differs",
+        Some(Obstacle::Offline | Obstacle::Silent) => "down",
+        Some(Obstacle::Busy | Obstacle::FeatureLevel) => "busy",
+        None => "same",
+    };
+    let mut fields = Fields::default();
+    if let Some(regions) = &node.regions {
+        let map = regions.map();
+        fields.text("region", map.name(map.own()));
+    }
+    fields.text("state", state);
+    fields.number("same-stripes", compared.same_stripes.into());
+    fields.number("busy-stripes", CATALOG_PART.saturating_sub(compared.parts).into());
+    fields.text("node", follower.to_string());
+    if let Some(part) = compared.differs {
+        fields.text("differs-in", describe_part(part));
+        fields.text("variant", format!("{:016x}", compared.variant));
+    }
+    if let Some(obstacle) = compared.obstacle {
+        fields.text("unverified", obstacle.text());
+    }
+    fields
+}
+
+/// REPAIR NODE: this node's role, and the leader or the followers that it is linked to.
+pub(super) fn describe(call: &mut NodeCall<'_>) -> Flow {
+    let node = Arc::clone(&call.worker.node);
+    let mut fields = Fields::default();
+    fields.text("node", node.replication.identity().node.to_string());
+    fields.flag("merges", node.regions.is_some());
+    fields.flag("managed", node.control_plane.is_managed());
+    fields.flag("leading", node.replication.is_leading());
+    fields.flag("resyncing", node.follower_comparison.resync_from().is_some());
+    if let Some(leader) = node.replication.leader() {
+        fields.text("leader", leader.node.map(|it| it.to_string()).unwrap_or_default());
+        fields.text("host", leader.host.as_str());
+        fields.number("port", leader.port.into());
+        fields.flag("streaming", leader.state == LinkState::Streaming);
+    }
+    fields.flag("ready", node.replication.is_ready());
+    let followers = node.replication.followers();
+    let followers = followers.iter().map(|row| {
+        let mut fields = Fields::default();
+        fields.text("node", row.node.to_string());
+        fields.text("host", row.ip.map(|ip| ip.to_string()).unwrap_or_default());
+        fields.number("port", row.port.into());
+        fields
+    });
+    fields.maps("followers", followers.collect());
+    fields.write(&mut call.reply());
+    Flow::Continue
+}
+
+/// REPAIR RESYNC leader: starts to replace this follower's data with that leader's.
+pub(super) fn resync(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let allowed = node.feature_level.check(FeatureLevel::V0_4, "REPLICATION REPAIR RESYNC");
+    allowed.map_err(CommandError::Detailed)?;
+    let link = node.replication.leader().filter(|link| link.state == LinkState::Streaming);
+    let is_named = |leader: &NodeId| leader.to_string().as_bytes() == call.args.get(3);
+    let leader = link.and_then(|link| link.node).filter(is_named).ok_or(CommandError::Other(
+        "ERR this node is not receiving the log of that leader; nothing was changed",
+    ))?;
+    node.follower_comparison.request_resync(leader);
+    call.reply().ok();
+    Ok(Flow::Continue)
+}

@@ -1,0 +1,105 @@
+//! Keeps the [end mark](crate::end_mark) current.
+//!
+//! Only its first write must succeed. After a later failure the file has an earlier end, which is
+//! still true.
+
+use std::io;
+
+use trefoil_clock::Epoch;
+
+use super::Writer;
+use crate::disk::{Disk, DiskFile, write_all_at};
+use crate::end_mark::{EndMark, LOG_END, Reach};
+use crate::error::WriteError;
+use crate::position::Stream;
+use crate::small_file::{read_small_file, replace_small_file};
+
+/// The open mark of one stream.
+pub(super) struct Marker<F> {
+    file: F,
+    stream: Stream,
+    mark: EndMark,
+    /// The end that the running sync covers.
+    syncing: Reach,
+    bytes: Vec<u8>,
+}
+
+impl<F: DiskFile> Marker<F> {
+    fn store(&mut self) {
+        self.mark.encode(&mut self.bytes);
+        _ = write_all_at(&self.file, &self.bytes, 0);
+    }
+
+    pub(super) fn on_sync_started(&mut self) {
+        self.syncing = self.mark.written;
+    }
+
+    pub(super) fn on_synced(&mut self) {
+        if std::mem::replace(&mut self.mark.durable, self.syncing) != self.syncing {
+            self.store();
+        }
+    }
+
+    /// Writes the mark by name, which repairs a file that was deleted or replaced.
+    pub(super) fn reopen(&mut self, disk: &impl Disk<File = F>) {
+        if let Ok(file) = open_with(disk, &self.bytes) {
+            self.file = file;
+        }
+    }
+
+    fn is_stored(&self, disk: &impl Disk) -> bool {
+        let stored = read_small_file(disk, LOG_END).ok().flatten();
+        !self.file.is_unlinked() && stored.is_some_and(|it| it.starts_with(&self.bytes))
+    }
+
+    pub(super) fn sync(&self) {
+        _ = self.file.sync_data();
+    }
+}
+
+/// Overwrites the file in place, which needs no free space. Replaces it if it cannot be used.
+fn open_with<D: Disk>(disk: &D, bytes: &[u8]) -> io::Result<D::File> {
+    let is_usable = |file: &D::File| {
+        file.read_at(&mut bytes.to_vec(), 0).is_ok() && write_all_at(file, bytes, 0).is_ok()
+    };
+    match disk.open(LOG_END) {
+        Ok(file) if is_usable(&file) => Ok(file),
+        _ => replace_small_file(disk, LOG_END, bytes).and_then(|()| disk.open(LOG_END)),
+    }
+}
+
+impl<D: Disk> Writer<D> {
+    /// Records the end of `stream` in `log.end` from now on, if the options name a boot. `epoch` is
+    /// the highest one in the log. Call it before the first append.
+    pub fn keep_end_mark(&mut self, stream: Stream, epoch: Epoch) -> Result<(), WriteError> {
+        let Some(boot) = self.options.boot else { return Ok(()) };
+        self.highest_epoch = epoch;
+        let end = Reach { frame: self.durable, lsn: self.durable(stream), epoch };
+        let mark = EndMark { identity: self.identity, boot, written: end, durable: end };
+        let mut bytes = Vec::new();
+        mark.encode(&mut bytes);
+        let file = open_with(&self.disk, &bytes)
+            .and_then(|file| file.sync_data().map(|()| file))
+            .map_err(|source| WriteError::new(LOG_END, bytes.len() as u64, source))?;
+        self.marker = Some(Marker { file, stream, mark, syncing: end, bytes });
+        Ok(())
+    }
+
+    /// Rewrites `log.end` if it is damaged, missing or outdated, and then returns whether that worked.
+    pub fn repair_end_mark(&mut self) -> Option<bool> {
+        let marker = self.marker.as_mut().filter(|it| !it.is_stored(&self.disk))?;
+        marker.reopen(&self.disk);
+        marker.sync();
+        Some(marker.is_stored(&self.disk))
+    }
+
+    /// Called when all accepted frames are written, and before any of them is acknowledged.
+    pub(super) fn mark_end(&mut self) {
+        let Some(marker) = &mut self.marker else { return };
+        if marker.mark.written.frame != self.written {
+            let lsn = self.streams.get(marker.stream).written;
+            marker.mark.written = Reach { frame: self.written, lsn, epoch: self.highest_epoch };
+            marker.store();
+        }
+    }
+}

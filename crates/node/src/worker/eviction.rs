@@ -1,0 +1,141 @@
+//! Paces eviction by bytes.
+//!
+//! A command frees a bounded amount before it runs, and background slices free the rest. A worker that
+//! has added much more than it has evicted delays its writes, so large values cannot outrun the eviction
+//! of small ones. Other excess, such as after `maxmemory` was lowered, delays nothing.
+//!
+//! Background eviction starts with a lowered limit or a command, which in the merging modes has to be a write.
+//! A start with a mistyped `maxmemory`, or a standby region with a lower one, therefore deletes nothing by itself.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Lsn, Shards};
+use trefoil_replica::readiness::readiness;
+use trefoil_replica::wal::LogHealth;
+use trefoil_store::eviction::{Policy, Pool};
+
+use super::Worker;
+use super::memory::Room;
+
+/// The bytes that are evicted before one command, or between two clock reads in the background.
+const STEP_BYTES: i64 = 8 << 10;
+/// Writes wait while their worker has added this many bytes beyond the limit.
+const DEBT_BYTES_MAX: u64 = 256 << 10;
+/// A node that stores only some shards can fill up while the writers' nodes have room. It evicts once their
+/// writes take it this fraction above its limit.
+const FOREIGN_EXCESS_ONE_IN: u64 = 32;
+
+/// One worker's eviction state.
+#[derive(Default)]
+pub(super) struct Eviction {
+    pool: Pool,
+    /// This worker's byte counter without its part of the excess.
+    settled_bytes: i64,
+    /// The limit and the excess at the last tick.
+    last_tick: Option<(u64, u64)>,
+    /// Background eviction has been started, and has not reached the limit.
+    is_started: bool,
+    /// It can continue before the next tick.
+    pub(super) has_backlog: bool,
+    /// The last record when a search found nothing. The next write or tick allows another search.
+    exhausted_at: Option<(Lsn, Policy)>,
+}
+
+impl Worker {
+    /// Evicts one step's worth of keys while more than `limit` bytes are in use.
+    #[cold]
+    pub(super) fn evict(&mut self, limit: u64) -> Room {
+        self.eviction.has_backlog = false;
+        // An eviction is a write, so it is skipped while writes are refused, delayed, paused or forwarded.
+        let (log, settings) = (&self.node.log, &self.node.settings);
+        if self.writer.following_ms.is_some()
+            || self.node.follows_redis()
+            || log.health() != LogHealth::Writing
+            || log.holds_writes()
+            || self.node.held(self.writer.now_ms).is_some()
+        {
+            return Room::Enough;
+        }
+        let Some(policy) = settings.eviction_policy().filter(|_| settings.evicts()) else {
+            return Room::None;
+        };
+        let samples = settings.maxmemory_samples.load(Relaxed) as usize;
+        let search = Some((self.node.keyspace.sequencer().last_lsn(), policy));
+        let goal = self.own_bytes() - STEP_BYTES;
+        while self.own_bytes() > goal && self.memory() > limit {
+            let keyspace = &self.node.keyspace;
+            let keeps = |table, key: &[u8]| self.node.is_slot_target(table, key);
+            let Eviction { pool, exhausted_at, .. } = &mut self.eviction;
+            if *exhausted_at == search
+                || !pool.evict_one(keyspace, &mut self.writer, policy, samples, keeps)
+            {
+                *exhausted_at = search;
+                // Another worker may have made room meanwhile.
+                self.others_bytes = None;
+                return if self.memory() <= limit { Room::Enough } else { Room::None };
+            }
+        }
+        if self.memory() > limit {
+            self.others_bytes = None;
+        }
+        let excess = self.memory().saturating_sub(limit);
+        let debt = self.debt(excess);
+        let starts = debt > 0 || self.node.regions.is_none();
+        self.eviction.is_started = excess > 0 && (self.eviction.is_started || starts);
+        self.eviction.has_backlog = self.eviction.is_started;
+        if debt <= DEBT_BYTES_MAX {
+            return Room::Enough;
+        }
+        self.puts_off = true;
+        Room::Soon
+    }
+
+    /// Starts or resumes background eviction. Call it on each tick.
+    pub(super) fn check_eviction_backlog(&mut self) {
+        let settings = &self.node.settings;
+        let limit = if settings.evicts() { settings.data_limit() } else { u64::MAX };
+        let excess = self.node.eviction_backlog();
+        self.eviction.exhausted_at = None;
+        let Some((last_limit, last_excess)) = self.eviction.last_tick.replace((limit, excess))
+        else {
+            self.eviction.settled_bytes = self.own_bytes();
+            return;
+        };
+        let is_filled_by_peers = excess > last_excess.max(limit / FOREIGN_EXCESS_ONE_IN)
+            && self.node.keyspace.holdings().is_some_and(|it| !it.serves.includes(Shards::DATA));
+        let starts = self.debt(excess) > 0
+            || (self.index == 0 && (limit < last_limit || is_filled_by_peers));
+        self.eviction.is_started = excess > 0 && (self.eviction.is_started || starts);
+        self.eviction.has_backlog |= self.eviction.is_started;
+    }
+
+    /// Evicts until the node is within its limit or `has_time` returns false.
+    pub(super) fn evict_in_background(&mut self, mut has_time: impl FnMut() -> bool) {
+        self.eviction.has_backlog = self.eviction.has_backlog && self.may_evict_unasked();
+        while self.eviction.has_backlog && has_time() {
+            (self.eviction.has_backlog, self.others_bytes) = (false, None);
+            self.room();
+        }
+    }
+
+    /// Whether the node would accept a client's write. See `make_room_for_changes` for the slots.
+    fn may_evict_unasked(&self) -> bool {
+        let node = &self.node;
+        self.pass.is_inside()
+            && !self.writer.hides_expired
+            && node.control_plane.lease.expired_for_ms().is_none()
+            && readiness(node).is_ok()
+            && node.change_slots().iter().flat_map(|slot| &slot.into).all(|it| it.len_max > 0)
+    }
+
+    /// The part of `excess` that this worker's writes have caused.
+    fn debt(&mut self, excess: u64) -> u64 {
+        let own = self.own_bytes();
+        self.eviction.settled_bytes = self.eviction.settled_bytes.clamp(own - excess as i64, own);
+        own.abs_diff(self.eviction.settled_bytes)
+    }
+
+    pub(super) fn own_bytes(&self) -> i64 {
+        self.node.keyspace.tally(self.index).bytes.get()
+    }
+}

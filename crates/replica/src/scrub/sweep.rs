@@ -1,0 +1,298 @@
+//! Reads a list of segments and snapshots, and records those that are damaged.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+
+use trefoil_clock::{Identity, Lsn};
+use trefoil_log::{
+    Disk, DiskFile, SegmentCheck, SegmentInfo, SnapshotCheck, SnapshotError, SnapshotReader,
+    TailError, is_media_error, list_snapshots,
+};
+
+use super::progress::Cursor;
+use crate::wal::{IntegrityState, LogQueue};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    /// The size, header and footer.
+    Ends,
+    /// All bytes, as other readers see them.
+    Cached,
+    /// All bytes, as they are on the device.
+    Uncached,
+}
+
+#[derive(Clone)]
+enum Contents {
+    Segment {
+        info: SegmentInfo,
+        is_sealed: bool,
+    },
+    /// A snapshot with an earlier start is an older copy.
+    Snapshot {
+        start_min: Lsn,
+    },
+}
+
+/// A file that must exist.
+#[derive(Clone)]
+struct Target {
+    name: String,
+    contents: Contents,
+    bytes: u64,
+    depth: Depth,
+    /// The offset up to which an earlier process has verified it.
+    skipped: u64,
+}
+
+enum OpenCheck<F> {
+    Segment(SegmentCheck<F>),
+    Snapshot(SnapshotCheck<F>),
+}
+
+enum Failure {
+    Damaged(String),
+    /// The file may be sound, for example if the process has run out of descriptors.
+    Unverified(String),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        match error.kind() {
+            io::ErrorKind::NotFound => Failure::Damaged("is missing".into()),
+            _ if is_media_error(&error) => Failure::Damaged(format!("cannot be read: {error}")),
+            _ => Failure::Unverified(format!("cannot be read: {error}")),
+        }
+    }
+}
+
+impl From<TailError> for Failure {
+    fn from(error: TailError) -> Failure {
+        match error {
+            TailError::Io { source, .. } => source.into(),
+            TailError::Damaged { offset, fault, .. } => {
+                Failure::Damaged(format!("is damaged at byte {offset}: {fault}"))
+            }
+            other => Failure::Unverified(format!("cannot be read: {other}")),
+        }
+    }
+}
+
+impl From<SnapshotError> for Failure {
+    fn from(error: SnapshotError) -> Failure {
+        match error {
+            SnapshotError::Io(source) => source.into(),
+            other => Failure::Damaged(format!("is damaged: {other}")),
+        }
+    }
+}
+
+impl Target {
+    fn open<D: Disk>(&self, disk: &D, owner: Identity) -> Result<OpenCheck<D::File>, Failure> {
+        let file = match self.depth {
+            Depth::Uncached => disk.open_uncached(&self.name),
+            Depth::Ends | Depth::Cached => disk.open(&self.name),
+        }?;
+        match &self.contents {
+            Contents::Segment { info, is_sealed } => {
+                Ok(OpenCheck::Segment(SegmentCheck::new(file, owner, info, *is_sealed)?))
+            }
+            Contents::Snapshot { start_min } => {
+                let reader = SnapshotReader::from_file(file)?;
+                let (header, is_renamed) = (reader.header(), reader.file_name() != self.name);
+                if is_renamed || header.identity != owner || header.start_lsn < *start_min {
+                    return Err(Failure::Damaged("was replaced by another snapshot".into()));
+                }
+                let mut check = SnapshotCheck::new(reader);
+                check.skip_to(self.skipped);
+                Ok(OpenCheck::Snapshot(check))
+            }
+        }
+    }
+}
+
+/// A check of the files that existed at its start.
+pub(super) struct Sweep<F> {
+    owner: Identity,
+    generation: u64,
+    snapshots_saved: u64,
+    targets: VecDeque<Target>,
+    /// The check of the first target.
+    open: Option<OpenCheck<F>>,
+    finished_bytes: u64,
+    pub(super) total_bytes: u64,
+    pub(super) unverified: Option<String>,
+}
+
+impl<F: DiskFile> Sweep<F> {
+    /// Covers all files from `cursor` on. `None` while they are being replaced.
+    pub(super) fn full(log: &LogQueue, disk: &impl Disk, cursor: &Cursor) -> Option<Sweep<F>> {
+        let state = log.integrity.lock();
+        let owner = state.identity.filter(|_| !state.is_replacing)?;
+        let IntegrityState { generation, snapshots_saved, .. } = *state;
+        let snapshot = state.snapshot.clone();
+        drop(state);
+        let mut targets = [snapshots(disk, snapshot), segments(log)].concat();
+        targets.sort_by(|a, b| a.name.cmp(&b.name));
+        let total_bytes = targets.iter().map(|it| it.bytes).sum();
+        let finished = targets.extract_if(.., |it| it.name < cursor.name);
+        let finished_bytes = finished.map(|it| it.bytes).sum();
+        if let Some(first) = targets.first_mut().filter(|it| it.name == cursor.name) {
+            first.skipped = cursor.offset;
+        }
+        Some(Sweep {
+            owner,
+            generation,
+            snapshots_saved,
+            targets: targets.into(),
+            open: None,
+            finished_bytes,
+            total_bytes,
+            unverified: None,
+        })
+    }
+
+    /// Reads the suspects in full, and only the ends of the other files.
+    pub(super) fn of_suspects(
+        log: &LogQueue,
+        disk: &impl Disk,
+        suspects: &BTreeSet<String>,
+    ) -> Option<Sweep<F>> {
+        let mut sweep = Sweep::full(log, disk, &Cursor::default())?;
+        for target in &mut sweep.targets {
+            target.depth =
+                if suspects.contains(&target.name) { Depth::Cached } else { Depth::Ends };
+        }
+        Some(sweep)
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.targets.is_empty()
+    }
+
+    /// Whether a truncation or full sync has changed the files since the start.
+    pub(super) fn is_outdated(&self, log: &LogQueue) -> bool {
+        log.integrity.lock().generation != self.generation
+    }
+
+    pub(super) fn position(&self) -> u64 {
+        self.finished_bytes
+            + match &self.open {
+                Some(OpenCheck::Segment(check)) => check.offset(),
+                Some(OpenCheck::Snapshot(check)) => check.offset(),
+                None => self.targets.front().map_or(0, |it| it.skipped),
+            }
+    }
+
+    /// Where the next process would continue. A segment is small enough to be read again.
+    pub(super) fn cursor(&self) -> Option<Cursor> {
+        let target = self.targets.front().filter(|_| self.unverified.is_none())?;
+        let offset = match &self.open {
+            Some(OpenCheck::Snapshot(check)) => check.checkpoint(),
+            _ => target.skipped,
+        };
+        Some(Cursor { name: target.name.clone(), offset })
+    }
+
+    /// Skips files that have been deleted on purpose, and closes them so that their space is freed.
+    pub(super) fn skip_obsolete(&mut self, log: &LogQueue) {
+        while self.targets.front().is_some_and(|it| !self.is_needed(it, &log.integrity.lock())) {
+            self.finish_target();
+        }
+    }
+
+    fn is_needed(&self, target: &Target, state: &IntegrityState) -> bool {
+        let is_current = match &target.contents {
+            Contents::Segment { info, .. } => info.first_seq > state.retired,
+            Contents::Snapshot { .. } => state.snapshots_saved == self.snapshots_saved,
+        };
+        is_current
+            && state.generation == self.generation
+            && !state.damaged.contains_key(&target.name)
+    }
+
+    fn finish_target(&mut self) {
+        self.finished_bytes += self.targets.pop_front().map_or(0, |it| it.bytes);
+        self.open = None;
+    }
+
+    /// Reads a part of the next file, and returns the number of verified bytes.
+    pub(super) fn step(&mut self, log: &LogQueue, disk: &impl Disk<File = F>) -> u64 {
+        let before = self.position();
+        match self.read(disk) {
+            Ok(false) => {}
+            Ok(true) => self.finish_target(),
+            Err(failure) => {
+                self.on_failure(failure, log);
+                return 0;
+            }
+        }
+        self.position().saturating_sub(before)
+    }
+
+    fn read(&mut self, disk: &impl Disk<File = F>) -> Result<bool, Failure> {
+        Ok(match (&mut self.open, self.targets.front()) {
+            (Some(OpenCheck::Segment(check)), _) => check.step()?,
+            (Some(OpenCheck::Snapshot(check)), _) => check.step()?,
+            (None, Some(target)) => {
+                self.open = Some(target.open(disk, self.owner)?);
+                target.depth == Depth::Ends
+            }
+            (None, None) => true,
+        })
+    }
+
+    fn on_failure(&mut self, failure: Failure, log: &LogQueue) {
+        self.open = None;
+        // The saved offset may belong to an earlier snapshot of the same name.
+        if std::mem::take(&mut self.targets[0].skipped) > 0 {
+            return;
+        }
+        let (target, mut state) = (&self.targets[0], log.integrity.lock());
+        let name = &target.name;
+        match failure {
+            // It was recycled or deleted during the read.
+            _ if !self.is_needed(target, &state) => {}
+            Failure::Damaged(text) => state.on_damage(name.clone(), format!("{name} {text}")),
+            Failure::Unverified(text) => self.unverified = Some(format!("{name} {text}")),
+        }
+        self.finish_target();
+    }
+}
+
+/// The snapshot that must exist, and any others, which recovery or a full sync might choose.
+fn snapshots(disk: &impl Disk, required: Option<(String, Lsn)>) -> Vec<Target> {
+    let mut others = list_snapshots(disk).unwrap_or_default();
+    others.retain(|other| required.as_ref().is_none_or(|(name, _)| *name != other.name));
+    let target = |(name, start_min): (String, Lsn)| Target {
+        bytes: disk.open(&name).and_then(|file| file.size()).unwrap_or(0),
+        name,
+        contents: Contents::Snapshot { start_min },
+        depth: Depth::Uncached,
+        skipped: 0,
+    };
+    others.into_iter().map(|it| (it.name, Lsn::ZERO)).chain(required).map(target).collect()
+}
+
+/// The segments, up to the last frame that is completely written.
+fn segments(log: &LogQueue) -> Vec<Target> {
+    let Some(end) = log.written_end() else { return Vec::new() };
+    let layout = log.changes_hold.layout();
+    // Either view of the log can be the older one.
+    let current = layout.segments.last().map_or(end.segment, |it| it.first_seq.min(end.segment));
+    let target = |mut info: SegmentInfo| {
+        let is_sealed = info.first_seq < current;
+        if info.first_seq == end.segment {
+            (info.last_seq, info.bytes) = (end.seq, end.bytes);
+        }
+        let (name, bytes) = (info.name(), info.bytes);
+        Target {
+            name,
+            bytes,
+            contents: Contents::Segment { info, is_sealed },
+            depth: Depth::Uncached,
+            skipped: 0,
+        }
+    };
+    layout.segments.iter().filter(|it| it.first_seq <= end.seq).cloned().map(target).collect()
+}

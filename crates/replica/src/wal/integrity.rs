@@ -1,0 +1,138 @@
+//! What is known about damage to the log and the snapshot, shared by their readers, the scrubber
+//! and the log thread.
+//!
+//! Readers only raise suspicions, because a file can also vanish through ordinary retention. The
+//! scrubber confirms them. A damaged segment is repaired in three steps: the log thread starts a new
+//! segment, a snapshot covers the damaged records, and the log thread discards the log up to there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
+
+use trefoil_clock::{Identity, Lsn};
+use trefoil_log::{FrameSeq, parse_segment_name};
+
+use crate::recovery::Report;
+use crate::sync::lock;
+
+/// The part of the log that a repair discards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Discard {
+    /// It ends with the segment that has this frame.
+    pub(crate) through: FrameSeq,
+    /// The snapshot that replaces it must start at or after this record.
+    pub(crate) lsn: Lsn,
+    /// The first frame of the segment that was started for the repair.
+    pub(crate) new_segment: FrameSeq,
+    /// That snapshot is complete.
+    pub(crate) is_covered: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct IntegrityState {
+    /// The owner of the files, once they are loaded.
+    pub(crate) identity: Option<Identity>,
+    /// The name and start of the snapshot that must exist.
+    pub(crate) snapshot: Option<(String, Lsn)>,
+    pub(crate) snapshots_saved: u64,
+    /// Rises when a truncation or full sync begins, which makes running checks meaningless.
+    pub(crate) generation: u64,
+    pub(crate) is_replacing: bool,
+    /// Segments that start at or before this frame may be gone because of retention.
+    pub(crate) retired: FrameSeq,
+    /// The files that readers have failed on. A name stays until the file is checked.
+    pub(crate) suspects: BTreeSet<String>,
+    /// A reader did not find its records, perhaps because a file was deleted.
+    pub(crate) may_lack_files: bool,
+    /// The damaged segments and snapshots, each with a description.
+    pub(crate) damaged: BTreeMap<String, String>,
+    /// How many there have been.
+    pub(crate) found: u64,
+    pub(crate) discard: Option<Discard>,
+    /// The log thread's last step of a repair failed.
+    pub(crate) has_failed: bool,
+    /// The log thread must check the files that it has open.
+    pub(crate) is_check_wanted: bool,
+    /// The damaged spares and end marks that it has found, and whether each is repaired.
+    pub(crate) minor_faults: Vec<(String, bool)>,
+}
+
+impl IntegrityState {
+    pub(crate) fn last_damaged_segment(&self) -> Option<FrameSeq> {
+        self.damaged.keys().filter_map(|name| parse_segment_name(name)).max()
+    }
+
+    pub(crate) fn on_damage(&mut self, name: String, text: String) {
+        if self.damaged.contains_key(&name) {
+            return;
+        }
+        tracing::error!("{text}. Repairing it from memory; keep this node running");
+        let segment = parse_segment_name(&name);
+        self.discard.take_if(|it| Some(it.through) < segment);
+        self.damaged.insert(name, text);
+        self.found += 1;
+    }
+
+    /// Whether a snapshot that starts at `lsn` would advance a repair.
+    pub(crate) fn needs_snapshot(&self, lsn: Lsn) -> bool {
+        let for_log = self.discard.is_some_and(|it| !it.is_covered && it.lsn <= lsn);
+        let for_snapshot = self.damaged.keys().any(|name| parse_segment_name(name).is_none());
+        !self.is_replacing && (for_log || for_snapshot)
+    }
+
+    /// Records a new snapshot, and returns the damaged ones that it replaces. `discard` is the
+    /// value from before it began.
+    pub(crate) fn on_saved(
+        &mut self,
+        (name, start): (String, Lsn),
+        discard: Option<Discard>,
+    ) -> Vec<String> {
+        self.snapshot = Some((name, start));
+        self.snapshots_saved += 1;
+        if let Some(current) = &mut self.discard {
+            current.is_covered |= discard == Some(*current) && current.lsn <= start;
+        }
+        let replaced = self.damaged.extract_if(.., |name, _| parse_segment_name(name).is_none());
+        replaced.map(|(name, _)| name).collect()
+    }
+
+    /// Records that the log now starts with frame `first`.
+    pub(crate) fn on_retired(&mut self, first: FrameSeq) {
+        self.retired = FrameSeq(first.0 - 1);
+        // Until a repair has removed all of its segments, the log may start with void records.
+        if self.discard.is_none_or(|it| it.through < first) {
+            self.damaged.retain(|name, _| parse_segment_name(name).is_none_or(|it| it >= first));
+            self.has_failed &= self.last_damaged_segment().is_some();
+        }
+    }
+
+    /// Suspends checks and repairs until the log driver continues.
+    pub(crate) fn on_replacing(&mut self) {
+        self.generation += 1;
+        (self.is_replacing, self.discard) = (true, None);
+    }
+
+    /// Records the files that recovery has loaded.
+    pub(crate) fn on_loaded(&mut self, report: &Report) {
+        self.identity = Some(report.identity);
+        self.snapshot = report.snapshot_name.clone().map(|name| (name, report.snapshot_lsn));
+        self.retired = FrameSeq::default();
+        self.damaged.clear();
+        self.has_failed = false;
+    }
+}
+
+/// The lock around [`IntegrityState`]. No disk I/O happens under it.
+#[derive(Default)]
+pub(crate) struct Integrity(Mutex<IntegrityState>);
+
+impl Integrity {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, IntegrityState> {
+        lock(&self.0)
+    }
+
+    /// Whether a file is being checked, or is damaged and the log thread can go on with its repair.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        let state = self.lock();
+        !state.suspects.is_empty() || !(state.damaged.is_empty() || state.has_failed)
+    }
+}

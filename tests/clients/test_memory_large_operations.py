@@ -1,0 +1,215 @@
+"""Operations on whole large values stream, stay within a known multiple of the value, or are refused beforehand.
+
+Run with `-s` to see the measured memory.
+"""
+
+import json
+import pathlib
+import socket
+
+import pytest
+import redis
+from change_feeds import Feed, await_feed, slots
+from clusters import caught_up, node, until  # noqa: F401
+from test_limits import limited, replace  # noqa: F401
+from test_metadata_memory import DEADLINE_SECONDS, MB, metadata, send, status_mb, wait_until_stable
+from topologies import YEAR_2100_MS, Deployment
+
+pytestmark = pytest.mark.trefoil
+
+ADD = {
+    "list": "RPUSH list {0}PAD",
+    "set": "SADD set {0}PAD",
+    "hash": "HSET hash {0} PAD",
+    "zset": "ZADD zset {0}.5 {0}PAD",
+    "stream": "XADD stream * {0} PAD",
+    "string": "APPEND string {0}PAD",
+}
+
+
+@pytest.fixture
+def deploy(tmp_path):
+    deployments = []
+
+    def start(topology):
+        deployments.append(Deployment(tmp_path, topology))
+        return deployments[-1].start(threads=1, ack_timeout=60_000)
+
+    yield start
+    for deployment in deployments:
+        deployment.kill()
+
+
+def fill(server, kind, count, size=1_000):
+    """Adds elements to the key that is named after its type."""
+    assert send(server, [ADD[kind].replace("PAD", "v" * size)], range(count)) is None
+
+
+def watch_peak(server):
+    """Returns a function that tells by how many megabytes the resident memory has risen at most from now on."""
+    pathlib.Path(f"/proc/{server.process.pid}/clear_refs").write_text("5")
+    before = status_mb(server, "RssAnon")
+    return lambda: status_mb(server, "VmHWM") - status_mb(server, "RssFile") - before
+
+
+def snapshot(server, pattern, **arguments):
+    feed = Feed(server, "SNAPSHOT", "MATCH", pattern, socket_timeout=DEADLINE_SECONDS, **arguments)
+    events = feed.read()
+    while feed.in_snapshot:
+        events += feed.read()
+    return events
+
+
+def contents(events):
+    return [[it for it in event.items() if it[0] not in ("cause", "origin", "time", "tx")] for event in events]
+
+
+@pytest.mark.parametrize("kind", ADD)
+def test_a_feed_snapshot_does_not_copy_a_large_value(node, kind):  # noqa: F811
+    server = node(threads=1)
+    await_feed(server)
+    fill(server, kind, 12_000, 4_000)
+    rise_mb = watch_peak(server)
+    events = snapshot(server, kind)
+    print(f"{kind}: {rise_mb()} MB")
+    assert sum(len(word) for it in events for word in it.get("elements", [it.get("value")])) > 48_000_000
+    assert rise_mb() < 24
+
+
+@pytest.mark.parametrize(("topology", "protocol"), [("alone", 2), ("regions", 3), ("partitioned", 3)])
+def test_a_streamed_value_has_the_events_of_a_logged_one(deploy, topology, protocol):
+    server = deploy(topology)[0]
+    await_feed(server)
+    for kind in ADD.keys() - {"string"}:
+        fill(server, kind, 1_200, 2_000)
+    server.ask("SET", "string", "v" * 3 * MB)
+    server.ask("JSON.SET", "json", "$", json.dumps(["v" * 1_000] * 3_000))
+    server.ask("JSON.SET", "json", "$[5]", 1)
+    # Long and short runs of fields with the same expiry, among fields that have none.
+    fields = list(server.one().hkeys("hash"))
+    for at, run in enumerate([fields[5:400:2], *zip(fields[400:500]), fields[500:900], fields[-3:]]):
+        server.ask("HPEXPIREAT", "hash", YEAR_2100_MS + at, "FIELDS", len(run), *run)
+    for kind in [*ADD, "json"]:
+        server.ask("PEXPIREAT", kind, YEAR_2100_MS)
+        feed = Feed(server, "$", "MATCH", f"{{{kind}}}*", protocol=protocol)
+        assert server.ask("COPY", kind, f"{{{kind}}}copy")
+        server.ask("SET", f"{{{kind}}}end", 1)
+        logged = feed.through(f"{{{kind}}}end".encode())
+        streamed = snapshot(server, f"{{{kind}}}copy", protocol=protocol)
+        if topology == "partitioned":
+            # Another replica may have merged the copy, and logs that as edits.
+            assert sum(len(str(event)) for event in streamed) > 2 * MB, kind
+        else:
+            is_equal = contents(streamed) == contents(logged)
+            assert is_equal, kind
+
+
+def test_a_slow_reader_gets_the_value_as_of_its_cursor(node):  # noqa: F811
+    server = node(threads=1)
+    await_feed(server)
+    fill(server, "list", 30_000)
+    with socket.create_connection(("127.0.0.1", server.port), DEADLINE_SECONDS) as connection:
+        connection.sendall(b"CHANGES READ SNAPSHOT BLOCK 0\r\nQUIT\r\n")
+        reply = connection.recv(1_000)
+        server.ask("LSET", "list", -1, "changed")
+        server.ask("DEL", "list")
+        reply += connection.makefile("rb").read()
+    assert (reply.count(b"v" * 1_000), reply.count(b"changed"), reply[-5:]) == (30_000, 0, b"+OK\r\n")
+
+
+@pytest.mark.parametrize("topology", ["regions", "leaderless"])
+def test_a_rename_needs_a_bounded_amount_for_each_element(deploy, topology):
+    count, nodes = 100_000, deploy(topology)
+    client = nodes[0].one(socket_timeout=DEADLINE_SECONDS)
+    for start in range(0, count, 2_000):
+        client.zadd("from", {f"member:{at:09}": at for at in range(start, start + 2_000)})
+    wait_until_stable(*nodes)
+    rises_mb = [watch_peak(server) for server in nodes]
+    client.rename("from", "to")
+    wait_until_stable(*nodes)
+    per_element = [rise_mb() * MB // count for rise_mb in rises_mb]
+    print(f"{topology}: {per_element} bytes for each element")
+    # This is the estimate by which the command would be refused.
+    assert max(per_element) < 350 + 9 * 25
+    assert [server.local().zcard("to") for server in nodes] == [count] * len(nodes)
+
+    nodes[-1].kill()
+    client.rename("to", "from")
+    assert 120 < metadata(nodes[0]) / count < 190
+
+
+def test_a_leader_frees_the_buffers_of_a_large_record(node):  # noqa: F811
+    leader = node(threads=1)
+    follower = node(threads=1, replicaof=f"127.0.0.1 {leader.port}")
+    fill(leader, "list", 12_000, 4_000)
+    caught_up(leader, follower)
+    before_mb = status_mb(leader, "RssAnon")
+    leader.ask("RENAME", "list", "renamed")
+    caught_up(leader, follower)
+    until(lambda: status_mb(leader, "RssAnon") < before_mb + 24, "the release of the buffers")
+
+
+def is_refused(client, *words):
+    try:
+        client.execute_command(*words)
+    except redis.ResponseError as error:
+        assert "below the memory limit" in str(error)
+        return True
+    return False
+
+
+def squeeze(server):
+    """Lowers the limit until the node has no room for a copy of its list."""
+    client = server.one(socket_timeout=DEADLINE_SECONDS)
+
+    def is_full():
+        limit = (status_mb(server, "VmRSS") + 30) * MB
+        replace(server, "memory.max", limit)
+        until(lambda: server.info("memory")["cgroup_memory_limit"] == limit, "the lower limit")
+        return is_refused(client, "COPY", "list", "probe") or not client.delete("probe")
+
+    until(is_full, "a refused copy", DEADLINE_SECONDS)
+    return client
+
+
+def test_a_write_that_would_not_fit_is_refused_before_any_change(limited):  # noqa: F811
+    server = limited(1_024, maxmemory=0, threads=1)
+    for kind, count in [("list", 15_000), ("set", 6_000), ("zset", 6_000)]:
+        fill(server, kind, count, 4_000)
+    server.ask("SET", "kept", "small")
+    client = squeeze(server)
+    for line in [
+        "RENAME list kept",
+        "RENAMENX list new",
+        "COPY list kept DB 1",
+        "MOVE list 1",
+        "SORT list ALPHA STORE kept",
+        "SUNIONSTORE kept set",
+        "SINTERSTORE kept set set",
+        "ZUNIONSTORE kept 1 zset",
+        "ZDIFFSTORE kept 1 zset",
+        "ZRANGESTORE kept zset 0 -1",
+    ]:
+        assert is_refused(client, *line.split()), line
+        assert is_refused(client, "EVAL", "return redis.call(unpack(ARGV))", 0, *line.split()), line
+        with pytest.raises(redis.exceptions.ExecAbortError, match="OOM"):
+            client.pipeline().get("kept").execute_command(*line.split()).delete("list").execute()
+    assert client.get("kept") == b"small" and is_refused(client, "ONCE", "id", "RENAME", "list", "kept")
+    assert (client.dbsize(), client.llen("list")) == (4, 15_000)
+    assert not client.renamenx("list", "kept")
+    assert client.zrangestore("few", "zset", 0, 9) == client.zinterstore("few", ["zset", "few"]) == 10
+    # After its first write, a transaction or script runs to its end.
+    assert client.pipeline().delete("kept").rename("list", "kept").execute() == [1, True]
+    assert client.eval("redis.call('DEL', 'few') return redis.call('RENAME', 'kept', 'list')", 0)
+    replace(server, "memory.max", 1_024 * MB)
+    until(lambda: not is_refused(client, "ONCE", "id", "RENAME", "list", "kept"), "room for the rename")
+
+
+def test_a_slot_does_not_append_a_batch_that_would_not_fit(limited):  # noqa: F811
+    server = limited(1_024, maxmemory=0, threads=1)
+    await_feed(server)
+    fill(server, "list", 15_000, 4_000)
+    squeeze(server).execute_command("CHANGES", "SLOT", "CREATE", "all", "SNAPSHOT", "INTO", "events")
+    until(lambda: b"memory limit" in (slots(server)["all"]["error"] or b""), "the slot's error")
+    assert server.ask("XLEN", "events") == 0
+    assert len(snapshot(server, "list")[0]["elements"]) == 15_000
