@@ -77,6 +77,9 @@ def original(tmp_path_factory):
     (folder / "keys").write_text(KEY)
     deployment = Deployment(folder, "alone")
     try:
+        # The base backup must come after a write. Otherwise the restored log is complete, and needs no full sync.
+        deployment.start()
+        deployment.stop()
         (node,) = deployment.start(**archiving(folder / "backups"), backup_key_file=folder / "keys")
         archived(node)
         fill_everything(deployment)
