@@ -4,22 +4,45 @@ import pytest
 from change_feeds import Feed, await_feed, named, summary
 from clusters import SlowLink, caught_up, node, until  # noqa: F401
 from deployments import deploy
-from sharded import forwarding, sharded  # noqa: F401
+from sharded import error_of, forwarding, sharded  # noqa: F401
 from test_repair import corrupt, repair
 
 pytestmark = pytest.mark.trefoil
 
 
-def test_a_shard_is_removed_only_after_a_slot_has_read_it(sharded):
-    cluster = sharded(2, 1)
+def await_postponement(cluster, entry, reason):
+    def is_postponed():
+        status = cluster.status(entry)
+        assert len(status["shards"]) == len(cluster.nodes), "the shard was removed"
+        return reason in (status["last-error"] or "")
+
+    until(is_postponed, "a postponed removal")
+
+
+def drain_with_an_unread_change(cluster):
+    """Drains the last shard, while the slot `slow` lags by one write to the returned key."""
     await_feed(*cluster.nodes)
-    entry, leaving = cluster.leader(0), cluster.leader(1)
-    key, client = cluster.key_in(1), forwarding(entry)
+    last = len(cluster.nodes) - 1
+    entry, leaving = cluster.leader(0), cluster.leader(last)
+    key, client = cluster.key_in(last), forwarding(entry)
     entry.ask("CHANGES", "SLOT", "CREATE", "slow")
     until(lambda: leaving.ask("CHANGES", "SLOT", "LIST"), "the slot in the other shard")
     client.rpush(key, "before")
-    entry.ask("CLUSTER", "REMOVE-SHARD", 1)
-    until(lambda: "changes feed" in (cluster.status(entry)["last-error"] or ""), "a postponed removal")
+    entry.ask("CLUSTER", "REMOVE-SHARD", last)
+    await_postponement(cluster, entry, "until the changes feed has been read")
+    return entry, leaving, key
+
+
+@pytest.mark.parametrize("is_silent", [False, True], ids=["running", "silent"])
+def test_a_shard_is_removed_only_after_a_slot_has_read_it(sharded, is_silent):
+    count = 3 if is_silent else 2
+    cluster = sharded(count, 1)
+    entry, leaving, key = drain_with_an_unread_change(cluster)
+    client = forwarding(entry)
+    if is_silent:
+        with leaving.frozen():
+            await_postponement(cluster, entry, "none of its nodes reports")
+        await_postponement(cluster, entry, "until the changes feed has been read")
     client.rpush(key, "after")
     events = []
 
@@ -28,11 +51,22 @@ def test_a_shard_is_removed_only_after_a_slot_has_read_it(sharded):
         events.extend(map(named, batch))
         entry.ask("CHANGES", "SLOT", "ACK", "slow", cursor)
 
-    until(lambda: consume() or len(cluster.status(entry)["shards"]) == 1, "the removal")
+    until(lambda: consume() or len(cluster.status(entry)["shards"]) == count - 1, "the removal")
     leaving.kill()
     client.rpush(key, "last")
     until(lambda: consume() or len(events) >= 3, "all changes")
     assert [event["elements"] for event in events] == [[b"before"], [b"after"], [b"last"]]
+
+
+def test_a_lost_shard_with_unread_changes_is_removed_only_by_force(sharded):
+    cluster = sharded(3, 1)
+    entry, leaving, _ = drain_with_an_unread_change(cluster)
+    leaving.kill()
+    await_postponement(cluster, entry, "CLUSTER REPLACE-SHARD 2 WITH")
+    until(lambda: entry.ask("CLUSTER", "REPLACE-SHARD", 2, "WITH", 0, "FORCE"), "the replacement")
+    cluster.await_balance()
+    assert [row["shard"] for row in cluster.status(entry)["shards"]] == [0, 1]
+    assert "GAP shard 2 has left" in error_of(entry.one(), "CHANGES", "READ", "SLOT", "slow", "BLOCK", 100)
 
 
 def test_a_lagging_follower_does_not_continue_a_snapshot_from_older_values(node):

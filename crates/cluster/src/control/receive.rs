@@ -166,9 +166,7 @@ impl Control {
             }
             Message::Report(report) => controller.on_report(from, report, input, decisions),
             Message::Memory(memory) => controller.on_memory(from, memory, now_ms),
-            Message::UnreadChanges => {
-                controller.on_unread_changes(input.state.shard_of(from), now_ms);
-            }
+            Message::UnreadChanges => controller.on_unread_changes(from, input),
             Message::Resign(resign) => controller.on_resign(from, resign, input),
             Message::HandoverFailed(kept) => controller.on_handover_failed(from, kept, input),
             Message::Ask { id, epoch, request } if id.node == from => {

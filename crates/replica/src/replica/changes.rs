@@ -34,11 +34,15 @@ impl Replica {
 
     /// Tells the log which records the slots need. Call it periodically, and before log is released.
     pub fn retain_for_slots(&self) {
+        let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
+        self.log.changes_hold.set_slots(self.slot_positions(), bytes_max);
+    }
+
+    /// For each slot that is not lost, the record after which it needs this node's log.
+    pub(crate) fn slot_positions(&self) -> Vec<Lsn> {
         let slots = self.change_slots();
         let needs = slots.iter().map(|slot| self.need(&slot.cursor));
-        let positions = needs.filter(|need| !need.is_lost).map(|need| need.after).collect();
-        let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
-        self.log.changes_hold.set_slots(positions, bytes_max);
+        needs.filter(|need| !need.is_lost).map(|need| need.after).collect()
     }
 
     /// The state and lag of each slot in this node's log.

@@ -7,17 +7,19 @@ use trefoil_cluster::control::{ControlView, Request};
 use trefoil_cluster::sharding::next_step;
 use trefoil_cluster::state::{
     Addresses, Command, ControlState, FIRST_SHARD, GROUP_SLOTS, KeyspacePolicy, Member, MemberKind,
-    Migration, ShardCommand,
+    Migration, ShardCommand, SlotSet,
 };
 use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{FaultDisk, WriterOptions};
 use trefoil_store::KeyHasher;
+use trefoil_store::catalog::Namespace;
 use trefoil_store::record::Effect;
 use trefoil_store::slot::slot_of;
-use trefoil_store::txn::import_effects;
+use trefoil_store::txn::{change_catalog, import_effects};
 
 use super::context::Gate;
 use super::{Exporter, Importer, SlotContext};
+use crate::change_slots::{Cursor, Part, Slot};
 use crate::exclusive::GateHandle;
 use crate::host::NoHost;
 use crate::link::{Dial, Link, LinkDriver, Now};
@@ -241,4 +243,16 @@ fn stepping_down_releases_the_claim_of_a_freeze_that_waits_for_a_command() {
     replica.replication.set_role(Role::Loading);
     cluster.turn();
     assert!(!is_gate_claimed() && !cluster.exporter.link().is_open());
+}
+
+#[test]
+fn a_new_feed_slot_keeps_its_shard_at_once() {
+    let Cluster { source: Shard { replica, context, .. }, now, .. } = Cluster::new();
+    assert!(!replica.has_unread_changes());
+    let cursor = Cursor { copied: 0, parts: vec![Part::at_start(0, SlotSet::ALL)] };
+    let slot = Slot { name: "s".into(), id: 1, pattern: None, into: None, cursor };
+    let created = context.in_gate(now, Gate::Write, |writer, _| {
+        Ok(change_catalog(&replica.keyspace, writer, Namespace::Changes, &[slot.creation()]))
+    });
+    assert!(created.is_ok() && replica.has_unread_changes());
 }

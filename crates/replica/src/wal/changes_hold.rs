@@ -29,10 +29,9 @@ impl ChangesHold {
         *lock(&self.slots) = positions;
     }
 
-    /// The oldest position of a running reader, or of a slot that is not lost.
-    pub(crate) fn oldest(&self) -> Option<Lsn> {
-        let oldest_slot = lock(&self.slots).iter().copied().min();
-        oldest_slot.into_iter().chain(self.readers.lowest()).min()
+    /// The oldest position of a running reader.
+    pub(crate) fn oldest_reader(&self) -> Option<Lsn> {
+        self.readers.lowest()
     }
 
     /// Keeps the records after `lsn` for a running reader.
