@@ -74,7 +74,8 @@ impl<'l> Backup<'l> {
                     }
                     Piece::End { position, hlc, keys } => {
                         snapshot.drain()?;
-                        // An empty log has no timestamp. It was still empty when the backup started.
+                        // An empty log has no timestamp. It was still empty when the backup
+                        // started.
                         let created = Hlc::from_millis(self.manifest.started_ms - 1);
                         let end =
                             Point { position, hlc: if hlc == Hlc(0) { created } else { hlc } };
@@ -96,7 +97,8 @@ impl<'l> Backup<'l> {
     }
 
     /// Puts the last part into the branch that its history continues. Returns why it has started a
-    /// new branch, if it has. `history` is the leader's log, or None if the node is too old to tell.
+    /// new branch, if it has. `history` is the leader's log, or None if the node is too old to
+    /// tell.
     ///
     /// # Errors
     /// The node or the location failed.

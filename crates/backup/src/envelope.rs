@@ -1,7 +1,7 @@
 //! The versioned, compressed, checksummed and optionally encrypted wrapper around every file.
 //!
-//! The checksum and the authentication tag cover the file's name, so a renamed or swapped file counts
-//! as damaged. The checksum needs no key, which tells damage from a wrong key.
+//! The checksum and the authentication tag cover the file's name, so a renamed or swapped file
+//! counts as damaged. The checksum needs no key, which tells damage from a wrong key.
 
 use crc_fast::{CrcAlgorithm, Digest};
 

@@ -15,10 +15,11 @@ use crate::timeline::{Base, Timeline};
 pub struct Inventory {
     /// Complete base backups, oldest first.
     pub backups: Vec<Manifest>,
-    /// Backups without a manifest, with the Unix millisecond of their last upload. They are running,
-    /// interrupted or partly pruned.
+    /// Backups without a manifest, with the Unix millisecond of their last upload. They are
+    /// running, interrupted or partly pruned.
     pub incomplete: BTreeMap<String, u64>,
-    /// Backups whose manifest is unreadable or locked, or that lack a whole chunk, with the first problem.
+    /// Backups whose manifest is unreadable or locked, or that lack a whole chunk, with the first
+    /// problem.
     pub broken: Vec<(String, Error)>,
     /// The branches of each stream that has forked, by the stream's trunk.
     pub(crate) forks: BTreeMap<String, Branches>,

@@ -1,7 +1,8 @@
 //! The key file, and the authenticated encryption of a file's content.
 //!
 //! Each file is encrypted with AES-256-GCM under a key of its own, which HKDF-SHA256 derives from a
-//! master key and a random salt. A key therefore encrypts one message, and the nonce can be constant.
+//! master key and a random salt. A key therefore encrypts one message, and the nonce can be
+//! constant.
 
 use std::fs::File;
 use std::io::Read as _;

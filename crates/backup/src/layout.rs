@@ -42,7 +42,8 @@ pub(crate) fn is_branch(name: &str) -> bool {
     name == MAIN || (name.len() == 9 && name.starts_with('b') && is_component(name))
 }
 
-/// The stream id of a branch. The *trunk* is the id that the nodes know, and that of the main branch.
+/// The stream id of a branch. The *trunk* is the id that the nodes know, and that of the main
+/// branch.
 pub(crate) fn stream_of(trunk: &str, branch: &str) -> String {
     if branch == MAIN { trunk.into() } else { format!("{trunk}-{branch}") }
 }

@@ -4,10 +4,10 @@
 //! region or a leaderless node. A [`Location`] holds base backups and log segments of one cluster's
 //! streams, as described in docs/formats/backup.md.
 //!
-//! Invariants: only committed records are stored; a base backup exists once its manifest does, which
-//! is written last and deleted first; records are identified by epoch and LSN, so the archives of
-//! successive leaders can overlap or fork without corrupting each other; a history that reuses
-//! positions is kept in a [`branch`] of its own.
+//! Invariants: only committed records are stored; a base backup exists once its manifest does,
+//! which is written last and deleted first; records are identified by epoch and LSN, so the
+//! archives of successive leaders can overlap or fork without corrupting each other; a history that
+//! reuses positions is kept in a [`branch`] of its own.
 
 #![forbid(unsafe_code)]
 

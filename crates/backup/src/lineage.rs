@@ -1,8 +1,8 @@
 //! Lets a cluster that was restored from a location archive to that same location.
 //!
 //! A restored cluster has new ids, and may have another mode or other shards, so its streams do not
-//! continue any existing one. It gets a branch that spans the whole cluster: a folder with the layout
-//! of a location. The first cluster's branch is the location itself.
+//! continue any existing one. It gets a branch that spans the whole cluster: a folder with the
+//! layout of a location. The first cluster's branch is the location itself.
 //!
 //! Invariant: a cluster writes only to its own branch, whichever branch readers use by default.
 
@@ -217,7 +217,8 @@ fn has_all_keys(location: &Location) -> Result<bool> {
     })
 }
 
-/// A broken or locked backup counts, so that a reader never falls back to an older cluster silently.
+/// A broken or locked backup counts, so that a reader never falls back to an older cluster
+/// silently.
 fn has_base_backup(
     location: &Location,
     mut suffices: impl FnMut(&Manifest) -> bool,

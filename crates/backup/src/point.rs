@@ -89,7 +89,8 @@ pub fn now_ms() -> u64 {
 /// Parses an RFC 3339 time, or an age such as `10m` or `7 days ago`, into Unix milliseconds.
 ///
 /// # Errors
-/// The text is neither, could be a time of day, has no UTC offset, or is outside the years 1970 to 6000.
+/// The text is neither, could be a time of day, has no UTC offset, or is outside the years 1970
+/// to 6000.
 pub fn parse_time(text: &str) -> Result<u64, &'static str> {
     // The library reads 09:00:00 as nine hours, and the sign of +10m would be lost.
     let by_age = || {

@@ -1,8 +1,8 @@
 //! Deletes the backups and segments that no retained restore point needs.
 //!
 //! Invariants: every point since the cutoff that was restorable stays restorable; each stream keeps
-//! at least one base backup; the backup that replaces older ones is read and checked before they go.
-//! File names are never collected, because this also runs inside the server.
+//! at least one base backup; the backup that replaces older ones is read and checked before they
+//! go. File names are never collected, because this also runs inside the server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +87,8 @@ impl Pruning {
 
     /// A branch that an operator has decided against goes completely once all of it has expired.
     ///
-    /// It has the points before the fork, so it stays until the chosen branch reaches back to the cutoff.
+    /// It has the points before the fork, so it stays until the chosen branch reaches back to the
+    /// cutoff.
     fn add_dismissed_branches(&mut self, inventory: &Inventory) {
         let timelines = inventory.timelines();
         let bases_of = |stream: String| {
@@ -162,7 +163,8 @@ impl Pruning {
         Ok(amount)
     }
 
-    /// Visits the files of the expired backups, the expired segments, and abandoned temporary files.
+    /// Visits the files of the expired backups, the expired segments, and abandoned temporary
+    /// files.
     fn each_file(
         &self,
         location: &Location,

@@ -42,7 +42,8 @@ pub struct Query {
     pub until_ms: u64,
     /// Only this many of the newest matches are returned.
     pub limit: usize,
-    /// The branches to search in the streams that have forked. By default: the chosen one, or else all.
+    /// The branches to search in the streams that have forked. By default: the chosen one, or else
+    /// all.
     pub branches: Vec<String>,
 }
 

@@ -148,11 +148,12 @@ impl<'i> Timeline<'i> {
         }
     }
 
-    /// Fails if the records with timestamps in a range cannot all belong to the history up to its end.
+    /// Fails if the records with timestamps in a range cannot all belong to the history up to its
+    /// end.
     ///
-    /// Release 0.2.0 wrote the records of a rolled-back or copied node between those of the original.
-    /// It wrote no claims. If the last record is `claimed`, its leader has superseded all earlier
-    /// epochs, even those in which a deposed leader wrote at a later time.
+    /// Release 0.2.0 wrote the records of a rolled-back or copied node between those of the
+    /// original. It wrote no claims. If the last record is `claimed`, its leader has superseded all
+    /// earlier epochs, even those in which a deposed leader wrote at a later time.
     pub(crate) fn check_order(
         &self,
         times: RangeInclusive<Hlc>,

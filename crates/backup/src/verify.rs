@@ -24,7 +24,8 @@ pub struct Report {
     pub bytes: u64,
     /// One sentence for each bad file.
     pub problems: BTreeSet<String>,
-    /// Missing head markers. A restore needs none, but without one a lost last segment goes unnoticed.
+    /// Missing head markers. A restore needs none, but without one a lost last segment goes
+    /// unnoticed.
     pub missing_heads: Vec<String>,
 }
 
@@ -68,7 +69,8 @@ struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// Each segment names the previous one and the head names the last, which reveals missing files.
+    /// Each segment names the previous one and the head names the last, which reveals missing
+    /// files.
     fn check_log(&mut self, stream: &str, segments: &[Segment]) -> Result<()> {
         let head = self.note(self.location.read_marker(&layout::head(stream), Segment::parse))?;
         if head == Some(None) && !segments.is_empty() {

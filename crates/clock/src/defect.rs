@@ -1,7 +1,8 @@
-//! Defects that the simulator's tests plant in production code, to show that its checkers detect them.
+//! Defects that the simulator's tests plant in production code, to show that its checkers detect
+//! them.
 //!
-//! A defect applies to one thread, and only in builds with debug assertions. In a release build [`is_planted`] is the
-//! constant `false`, so the defects are not compiled.
+//! A defect applies to one thread, and only in builds with debug assertions. In a release build
+//! [`is_planted`] is the constant `false`, so the defects are not compiled.
 
 use std::cell::Cell;
 
@@ -107,7 +108,8 @@ defects! {
     ProxyLosesReplies,
     /// A leader does not log the replies to forwarded writes, so they look as if they had not run.
     ReplyNotLogged,
-    /// A merge keeps the elements of a deleted document that were written concurrently with the delete.
+    /// A merge keeps the elements of a deleted document that were written concurrently with the
+    /// delete.
     OrphansKept,
     /// The changes feed delivers records that are written but not committed.
     FeedReadsUncommitted,

@@ -113,8 +113,8 @@ pub(crate) enum Message {
     UnreadChanges,
     /// A new node's configured name, sent before each `Join`. Release 0.2.0 ignores it.
     Name(NodeName),
-    /// Raft leader to a node that claims to be a member: the state at this committed index lacks it.
-    /// Unlike the refusal, this lets the node rule out a deposed leader that never knew it.
+    /// Raft leader to a node that claims to be a member: the state at this committed index lacks
+    /// it. Unlike the refusal, this lets the node rule out a deposed leader that never knew it.
     Removed(raft::Index),
     /// One [`Message::Silence`] for each of several shards. It needs feature level 0.3.
     Silences(Vec<Silence>),

@@ -62,7 +62,8 @@ pub enum Action {
         /// The change.
         write: Write,
     },
-    /// Apply committed entries. After a restart, the entries after the snapshot are delivered again.
+    /// Apply committed entries. After a restart, the entries after the snapshot are delivered
+    /// again.
     Commit(Vec<Entry>),
     /// Replace the state machine's contents.
     Install(Snapshot),

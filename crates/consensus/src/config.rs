@@ -23,7 +23,7 @@ impl Config {
         Config { voters, learners, outgoing: BTreeSet::new() }
     }
 
-    /// A cluster of one.
+    /// The configuration of a cluster whose only voter is `node`.
     #[must_use]
     pub fn of_one(node: NodeId) -> Config {
         Config::new(BTreeSet::from([node]), BTreeSet::new())
@@ -67,7 +67,7 @@ impl Quorum {
         self.voters.iter().chain(leaving).copied()
     }
 
-    /// Whether a node votes.
+    /// Whether `node` is a voter.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.outgoing.contains(&node)

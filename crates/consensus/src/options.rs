@@ -11,8 +11,8 @@ pub struct Options {
     pub seed: u64,
     /// The interval between heartbeats, and between retransmissions of a request.
     pub heartbeat_ms: u64,
-    /// With sparse heartbeats, the learners' interval grows by `heartbeat_ms` for this many of them.
-    /// It must not be 0.
+    /// With sparse heartbeats, the learners' interval grows by `heartbeat_ms` for this many of
+    /// them. It must not be 0.
     pub learners_per_round: u64,
     /// The limit of that interval, in rounds of `heartbeat_ms`. It must stay well below
     /// `election_max_ms`.

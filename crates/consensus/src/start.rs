@@ -11,7 +11,7 @@ use crate::entry::{Entry, HardState, Index, LogPosition, Snapshot, Term};
 /// cluster with [`Start::founding`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Start {
-    /// Term and vote.
+    /// The persisted term and vote.
     pub hard: HardState,
     /// The newest snapshot.
     pub snapshot: Option<Snapshot>,
@@ -37,20 +37,21 @@ pub enum StartError {
     /// The snapshot or a command was written by a newer release.
     #[error("this release cannot read the control log up to entry {}", .0.0)]
     Unreadable(Index),
-    /// A founder's host, region or zone has too long a name.
+    /// The name of the founder's host, region or zone is too long.
     #[error("the name of this node's host, region or zone is too long")]
     LongName,
 }
 
 impl Start {
-    /// A cluster of one, with the state that it starts with. [`Start::write`] has to be on disk first.
+    /// The initial state of a new one-node cluster. [`Start::write`] must be on disk before it is
+    /// used.
     #[must_use]
     pub fn founding(node: NodeId, data: Vec<u8>) -> Start {
         Start::default().force_new_cluster(node, data)
     }
 
-    /// Replaces this log by a snapshot with `data` in which `node` is the only member. This overrides
-    /// consensus: the caller must ensure that the other members never take part again.
+    /// Replaces this log by a snapshot with `data` in which `node` is the only member. This
+    /// overrides consensus: the caller must ensure that the other members never take part again.
     #[must_use]
     pub fn force_new_cluster(&self, node: NodeId, data: Vec<u8>) -> Start {
         let covered = self.snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);

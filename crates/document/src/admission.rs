@@ -84,7 +84,8 @@ impl Outline {
         }
     }
 
-    /// Returns an empty range at the section's first new block, which it cuts if it is known in part.
+    /// Returns an empty range at the section's first new block, which it cuts if it is known in
+    /// part.
     fn skip_known(&self, blocks: &mut [Block<'_>], section: &Range<usize>) -> Range<usize> {
         let blocks = &mut blocks[section.clone()];
         let clock = self.clock(blocks[0].id.client);
@@ -123,7 +124,8 @@ impl Planner<'_> {
         self.known.clock(client).max(self.added.clock(client))
     }
 
-    /// Admits blocks of one client from the front. Returns their number, and the unit that the next one needs.
+    /// Admits blocks of one client from the front. Returns their number, and the unit that the next
+    /// one needs.
     fn admit(&mut self, blocks: &mut [Block<'_>]) -> (usize, Option<Id>) {
         for (count, block) in blocks.iter_mut().enumerate() {
             if block.id.clock != self.clock(block.id.client) {

@@ -35,7 +35,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the operation was applied in part, so that the [`crate::LiveDocument`] must be dropped.
+    /// Whether the operation was applied in part, so that the [`crate::LiveDocument`] must be
+    /// dropped.
     #[must_use]
     pub fn is_fatal(self) -> bool {
         matches!(self, Error::TooSlow | Error::Inconsistent)

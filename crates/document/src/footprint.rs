@@ -1,7 +1,7 @@
 //! Estimates the memory that yrs allocates for a document.
 //!
-//! The constants include the allocator's rounding and the spare capacity of vectors and hash tables.
-//! `test_memory_documents.py` compares the result with resident memory.
+//! The constants include the allocator's rounding and the spare capacity of vectors and hash
+//! tables. `test_memory_documents.py` compares the result with resident memory.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +68,8 @@ impl Footprint {
         self.content += ITEM_BYTES + content;
     }
 
-    /// Adds the new `blocks` of an update, and the items that they and the `deletions` may split off.
+    /// Adds the new `blocks` of an update, and the items that they and the `deletions` may split
+    /// off.
     pub(crate) fn add_update<'u, 'a: 'u>(
         &mut self,
         update: &Update<'a>,

@@ -1,9 +1,9 @@
 //! Collaborative documents in the format of [Yjs](https://docs.yjs.dev), version 1 of its encoding.
 //!
 //! A [`LiveDocument`] applies updates from untrusted clients and edits text. yrs orders the
-//! concurrent edits, but it never sees a client's bytes. Each update is parsed here, checked against
-//! the limits, cut to the part that is new and has its dependencies, and encoded again for yrs in
-//! causal order, with all values wrapped so that they come back out unchanged.
+//! concurrent edits, but it never sees a client's bytes. Each update is parsed here, checked
+//! against the limits, cut to the part that is new and has its dependencies, and encoded again for
+//! yrs in causal order, with all values wrapped so that they come back out unchanged.
 //!
 //! This crate knows nothing about keys, the log or replication.
 

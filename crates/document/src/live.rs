@@ -158,7 +158,8 @@ impl LiveDocument {
         self.transact(|txn| Layout::of(txn, root)).map(Layout::into_text)
     }
 
-    /// Edits the Y.Text at a root. `choose` gets its characters, and returns ascending, disjoint splices.
+    /// Edits the Y.Text at a root. `choose` gets its characters, and returns ascending, disjoint
+    /// splices.
     pub fn edit<'s>(
         &mut self,
         root: &str,
@@ -181,7 +182,8 @@ impl LiveDocument {
         self.edit(root, |old| Ok(diff::splices(old, new)))
     }
 
-    /// Hands the planned blocks and the deletions to yrs. Returns the units that were not deleted before.
+    /// Hands the planned blocks and the deletions to yrs. Returns the units that were not deleted
+    /// before.
     fn integrate(
         &mut self,
         update: &Update<'_>,

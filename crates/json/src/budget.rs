@@ -24,7 +24,7 @@ pub struct Budget {
 pub struct OverBudget;
 
 impl Budget {
-    /// A budget of so many units.
+    /// Creates a budget with the given number of units.
     #[must_use]
     pub fn new(units: usize) -> Budget {
         Budget::with_memory(units, usize::MAX)

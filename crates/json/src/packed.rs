@@ -58,8 +58,8 @@ impl Text {
 }
 
 impl Packed {
-    /// Copies and indexes `text`, which must be a valid value without whitespace. Otherwise this or a
-    /// later read may panic.
+    /// Copies and indexes `text`, which must be a valid value without whitespace. Otherwise this or
+    /// a later read may panic.
     #[must_use]
     pub fn new(text: &str) -> Packed {
         if text.len() <= SCAN_MAX {

@@ -48,7 +48,8 @@ impl Text {
         Text(Form::Shared(Arc::new(if is_tight { text } else { text.as_str().into() })))
     }
 
-    /// Parses one value. Of members with the same name, the first gives the place and the last the value.
+    /// Parses one value. Of members with the same name, the first gives the place and the last the
+    /// value.
     ///
     /// # Errors
     /// The input is not JSON, or is nested deeper than [`DEPTH_MAX`].

@@ -1,8 +1,8 @@
 //! Live membership for multi-leader and leaderless clusters.
 //!
 //! All data nodes of such a cluster form one Raft group that replicates the [member table](table).
-//! The group decides nothing else, so clients are served even while it has no majority. [`Agent`] is
-//! one node's part in it. The crate does no I/O and reads no clock.
+//! The group decides nothing else, so clients are served even while it has no majority. [`Agent`]
+//! is one node's part in it. The crate does no I/O and reads no clock.
 
 #![forbid(unsafe_code)]
 

@@ -60,11 +60,11 @@ pub enum Message {
     Table(Box<Table>),
     /// All other traffic.
     Peer(Envelope),
-    /// A new node with a memory limit sends this before each `Join`. Release 0.2.0 ignores this and the
-    /// following messages.
+    /// A new node with a memory limit sends this before each `Join`. Release 0.2.0 ignores this and
+    /// the following messages.
     Limit(u64),
-    /// The reply to `Join` if the node has to wait for a reason that the table does not show, such as
-    /// a share of the data that would exceed that limit.
+    /// The reply to `Join` if the node has to wait for a reason that the table does not show, such
+    /// as a share of the data that would exceed that limit.
     Wait(String),
     /// A new node with a configured name sends this before each `Join`.
     Name(NodeName),

@@ -56,7 +56,8 @@ fn named(setting: &RwLock<Vec<u8>>) -> PathBuf {
     OsStr::from_bytes(&parameters::text(setting)).into()
 }
 
-/// Redis leaves its AOF behind when `appendonly` is turned off. That AOF must not hide a current RDB.
+/// Redis leaves its AOF behind when `appendonly` is turned off. That AOF must not hide a current
+/// RDB.
 fn check_not_outdated(dataset: &Dataset, settings: &Settings, dir: &Path) -> io::Result<()> {
     let rdb = rdb_path(settings, dir);
     let lag = || rdb.metadata().ok()?.modified().ok()?.duration_since(dataset.modified()?).ok();

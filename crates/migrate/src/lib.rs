@@ -1,8 +1,9 @@
 //! Moves data between Trefoil and Redis or Valkey.
 //!
 //! [`files`] reads and writes RDB and AOF files, and [`first_start`] loads them into a new node.
-//! [`inbound`] follows a Redis server or cluster by PSYNC, and [`outbound`] serves SYNC and PSYNC to one.
-//! All of it uses blocking I/O on threads of its own. The encodings are in `trefoil_commands::rdb`.
+//! [`inbound`] follows a Redis server or cluster by PSYNC, and [`outbound`] serves SYNC and PSYNC
+//! to one. All of it uses blocking I/O on threads of its own. The encodings are in
+//! `trefoil_commands::rdb`.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
 //! Applies a Redis server's keys and commands to a keyspace, through the ordinary command handlers.
 //!
-//! Nothing expires during a replay: a later command may extend a deadline that has passed by the local
-//! clock, and the source logs its own deletions.
+//! Nothing expires during a replay: a later command may extend a deadline that has passed by the
+//! local clock, and the source logs its own deletions.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -87,7 +87,8 @@ impl<'k> Replayer<'k> {
         self.change_libraries(self.library_names(), &[])
     }
 
-    /// Takes one step of a scan, and deletes the keys that `is_doomed` accepts. Returns the next cursor.
+    /// Takes one step of a scan, and deletes the keys that `is_doomed` accepts. Returns the next
+    /// cursor.
     pub(crate) fn delete_some(
         &mut self,
         db: u8,

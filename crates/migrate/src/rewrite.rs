@@ -22,8 +22,9 @@ fn is_any(command: &Command, at: usize, words: &[&str]) -> bool {
     words.iter().any(|word| command.is(at, word))
 }
 
-/// Drops options that only decide whether a write happens, or how much of it. The source sends only writes
-/// that did happen, and it replaces an approximate threshold with an exact one that accounts for LIMIT.
+/// Drops options that only decide whether a write happens, or how much of it. The source sends only
+/// writes that did happen, and it replaces an approximate threshold with an exact one that accounts
+/// for LIMIT.
 fn without_conditions(command: &Command, mut at: usize) -> Cow<'_, [Span]> {
     let is_any = |at, words: &[&str]| is_any(command, at, words);
     let (mut spans, mut dropped) = (Cow::Borrowed(&command.spans[..]), 0);
@@ -47,7 +48,8 @@ fn without_conditions(command: &Command, mut at: usize) -> Cow<'_, [Span]> {
     spans
 }
 
-/// Redis 8 accepts and propagates options after the FIELDS block, in which each field has `width` arguments.
+/// Redis 8 accepts and propagates options after the FIELDS block, in which each field has `width`
+/// arguments.
 fn with_fields_last(command: &Command, width: usize) -> Cow<'_, [Span]> {
     let mut spans = Cow::Borrowed(&command.spans[..]);
     let block = (2..spans.len()).find(|&at| command.is(at, "fields")).and_then(|start| {

@@ -125,8 +125,8 @@ fn parse_member(line: &str, asked: &Address, naming: Naming) -> Option<Member> {
 
 /// Returns the primaries that own any of `wanted`, ordered by address.
 ///
-/// A node's own line overrides what others report about it. Of two claims on a slot, the one with the
-/// higher configuration epoch wins, as it does in the cluster.
+/// A node's own line overrides what others report about it. Of two claims on a slot, the one with
+/// the higher configuration epoch wins, as it does in the cluster.
 ///
 /// # Errors
 /// The slots that no primary with an address owns.

@@ -48,7 +48,8 @@ pub struct Lookups {
 }
 
 impl Lookups {
-    /// Requests a lookup. The caller wakes the peer thread, and the workers are woken when the result is set.
+    /// Requests a lookup. The caller wakes the peer thread, and the workers are woken when the
+    /// result is set.
     pub fn request(&self, lookup: &Arc<Lookup>) {
         lock(&self.waiting).push(Arc::downgrade(lookup));
         self.has_waiting.store(true, SeqCst);

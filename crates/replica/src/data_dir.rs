@@ -31,8 +31,9 @@ pub fn mark_shortened<D: Disk>(disk: &D) -> io::Result<()> {
     trefoil_log::replace_small_file(disk, LOG_SHORTENED, &[])
 }
 
-/// Whether a repaired leader must wait for an operator, because it knows no follower to recover from.
-/// Under synchronous `acks` other nodes have its lost records, and would truncate them to follow it.
+/// Whether a repaired leader must wait for an operator, because it knows no follower to recover
+/// from. Under synchronous `acks` other nodes have its lost records, and would truncate them to
+/// follow it.
 pub fn awaits_promotion<D: Disk>(disk: &D, members: &SavedMembers, acks: Acks) -> bool {
     members.nodes.is_empty() && acks != Acks::Async && disk.open(LOG_SHORTENED).is_ok()
 }
@@ -54,7 +55,7 @@ pub(crate) const MEMBER_KIND: &str = "node.kind";
 /// A leader's network address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderAddress {
-    /// Its host.
+    /// The leader's host.
     pub host: String,
     /// Its client or peer port.
     pub port: u16,
@@ -71,12 +72,12 @@ pub enum PortKind {
     Peers,
 }
 
-/// The role that this node was given.
+/// The role that was assigned to this node, as stored in its data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SavedRole {
-    /// It leads.
+    /// This node is the leader.
     Leader,
-    /// It follows.
+    /// This node is a follower.
     Follower {
         /// The leader's address.
         leader: LeaderAddress,
@@ -99,7 +100,7 @@ pub fn save_identity<D: Disk>(disk: &D, identity: Identity) -> io::Result<()> {
 pub struct SavedMembers {
     /// The rule under which writes were last acknowledged.
     pub acks: Acks,
-    /// The nodes, ascending.
+    /// The electable nodes, in ascending order.
     pub nodes: Vec<NodeId>,
 }
 

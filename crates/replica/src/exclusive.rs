@@ -21,7 +21,7 @@ pub struct ExclusiveGate {
     inside: Box<[CachePadded<AtomicBool>]>,
 }
 
-/// Which other workers are to be woken.
+/// The other workers that the caller must wake.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Wake {
     /// No worker is waiting.
@@ -50,12 +50,13 @@ enum Claim {
     Alone,
     /// The gate is claimed, but other threads are still inside.
     Pending,
-    /// Another worker has claimed it.
+    /// Another worker has claimed the gate.
     Refused,
 }
 
 impl ExclusiveGate {
-    /// Creates an open gate with a slot for each worker, and optionally one for a thread that calls `visit`.
+    /// Creates an open gate with a slot for each worker, and optionally one for a thread that calls
+    /// `visit`.
     #[must_use]
     pub fn new(workers: usize) -> ExclusiveGate {
         ExclusiveGate {
@@ -64,8 +65,8 @@ impl ExclusiveGate {
         }
     }
 
-    /// Takes shared access. If the gate is claimed, backs out and returns the claimant, which must be woken because it
-    /// may have seen this worker inside.
+    /// Takes shared access. If the gate is claimed, backs out and returns the claimant, which must
+    /// be woken because it may have seen this worker inside.
     #[inline]
     fn enter(&self, worker: usize) -> Option<usize> {
         self.inside[worker].store(true, SeqCst);
@@ -210,7 +211,8 @@ impl GateHandle {
         claim == Claim::Alone
     }
 
-    /// After [`GateHandle::try_exclusive`] succeeded: enters, and keeps the claim until the turn ends.
+    /// After [`GateHandle::try_exclusive`] succeeded: enters, and keeps the claim until the turn
+    /// ends.
     pub fn stay_exclusive(&mut self, gate: &ExclusiveGate) {
         debug_assert!(self.claiming, "only the claimant is alone");
         gate.inside[self.worker].store(true, SeqCst);

@@ -28,11 +28,12 @@ pub struct FollowerView {
 }
 
 impl FollowerView {
-    /// Refreshes the cache. Call it inside the exclusive gate, so that the applied position can't decrease before the
-    /// turn ends.
+    /// Refreshes the cache. Call it inside the exclusive gate, so that the applied position can't
+    /// decrease before the turn ends.
     pub fn refresh(&mut self, replica: &Replica) {
         let replication = &replica.replication;
-        // An epoch is published before its records are applied, so in this order the table covers `applied`.
+        // An epoch is published before its records are applied, so in this order the table covers
+        // `applied`.
         self.applied = replica.keyspace.sequencer().last_lsn();
         let version = replication.version();
         if version != self.version {

@@ -1,7 +1,8 @@
-//! Tests the synchronization between workers under many thread interleavings. Run with `cargo xtask test --only
-//! shuttle`.
+//! Tests the synchronization between workers under many thread interleavings. Run with
+//! `cargo xtask test --only shuttle`.
 //!
-//! A lost wakeup shows as a deadlock, which shuttle reports. Each test's comment names the bugs that make it fail.
+//! A lost wakeup shows as a deadlock, which shuttle reports. Each test's comment names the bugs
+//! that make it fail.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize as Counter;
@@ -121,9 +122,9 @@ impl Workers {
     }
 }
 
-/// Fails if a refused `GateHandle::enter` omits the store of `false` or the wakeup (a claimant that briefly saw the
-/// worker inside then sleeps forever), if `GateHandle::leave` omits the wakeup, if `give_up` omits `Wake::All`, or if
-/// `claim` checks only its own slot.
+/// Fails if a refused `GateHandle::enter` omits the store of `false` or the wakeup (a claimant that
+/// briefly saw the worker inside then sleeps forever), if `GateHandle::leave` omits the wakeup, if
+/// `give_up` omits `Wake::All`, or if `claim` checks only its own slot.
 #[test]
 fn shuttle_alone_is_alone_and_nobody_waits_for_ever() {
     let check = || {
@@ -147,7 +148,8 @@ fn shuttle_alone_is_alone_and_nobody_waits_for_ever() {
     shuttle::check_pct(check, interleavings(), 3);
 }
 
-/// One worker claims the gate, and `then` closes its connection. The other must not stay locked out.
+/// One worker claims the gate, and `then` closes its connection. The other must not stay locked
+/// out.
 fn claim_and_close(then: fn(&Workers, &mut GateHandle)) {
     shuttle::check_random(
         move || {

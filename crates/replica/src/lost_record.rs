@@ -1,4 +1,5 @@
-//! Tells a failover from a disk rollback, when a backup has a committed record that the leader lacks.
+//! Tells a failover from a disk rollback, when a backup has a committed record that the leader
+//! lacks.
 //!
 //! A rollback also resets what the nodes have stored about their past. The evidence is therefore
 //! limited to what has happened since the record was written.

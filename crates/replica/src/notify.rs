@@ -1,8 +1,10 @@
-//! Keyspace notifications, published on the channels `__keyspace@db__:key` and `__keyevent@db__:event`.
+//! Keyspace notifications, published on the channels `__keyspace@db__:key` and
+//! `__keyevent@db__:event`.
 //!
-//! Events are derived from the effects that a command logged, so no command can omit them. An event is named after its
-//! effect or, where that is ambiguous, by the command's declaration ([`Events`]). They are ordinary pub/sub messages,
-//! so subscribers on followers get them too, after the records that they describe.
+//! Events are derived from the effects that a command logged, so no command can omit them. An event
+//! is named after its effect or, where that is ambiguous, by the command's declaration
+//! ([`Events`]). They are ordinary pub/sub messages, so subscribers on followers get them too,
+//! after the records that they describe.
 //!
 //! Notifications are not stored: a client that is not subscribed misses them.
 
@@ -15,7 +17,7 @@ use trefoil_store::{Keyspace, Kind};
 
 const JSON: Kind = Kind::Other(Registered::Json);
 
-/// Something that happened to a key.
+/// A keyspace event.
 struct Event {
     class: u64,
     name: String,
@@ -126,7 +128,8 @@ fn initial(kind: Kind) -> &'static [char] {
     }
 }
 
-/// Whether the effect created its key. A moved or copied value always counts as new at its destination.
+/// Whether the effect created its key. A moved or copied value always counts as new at its
+/// destination.
 fn creates(effect: &Effect<'_>, call: Events) -> bool {
     match *effect {
         Effect::PutString { creates, .. } => creates || call.change.ends_with('_'),
@@ -147,8 +150,8 @@ pub(crate) fn of_others(
     records.flat_map(|effects| messages(classes, effects, Events::default(), db_of)).collect()
 }
 
-/// The notifications for a command's effects, as (channel, payload). `call` holds the command's event names, and
-/// `db_of` maps a table to its database.
+/// The notifications for a command's effects, as (channel, payload). `call` holds the command's
+/// event names, and `db_of` maps a table to its database.
 pub fn messages(
     classes: u64,
     effects: &[u8],
@@ -156,7 +159,8 @@ pub fn messages(
     db_of: impl Fn(u8) -> Option<u8>,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut rest, mut told) = (effects, Vec::new());
-    // The key just deleted, and the event count before that. If the key is recreated next, it counts as overwritten.
+    // The key just deleted, and the event count before that. If the key is recreated next, it
+    // counts as overwritten.
     let mut deleted: Option<((u8, &[u8]), usize)> = None;
     while let Some(effect) = (!rest.is_empty()).then(|| Effect::decode(&mut rest).ok()).flatten() {
         let Some((table, key)) = effect.key().filter(|(_, key)| !is_internal_key(key)) else {

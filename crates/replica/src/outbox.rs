@@ -1,7 +1,7 @@
 //! The queue of pub/sub messages for subscribers on other nodes.
 //!
-//! Messages are not logged, so a detached follower misses them, as a disconnected client does. The queue is bounded:
-//! messages that don't fit are dropped and counted.
+//! Messages are not logged, so a detached follower misses them, as a disconnected client does. The
+//! queue is bounded: messages that don't fit are dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,7 +40,7 @@ pub struct Outbox {
     /// Whether the queue has a consumer.
     wanted: AtomicBool,
     waiting: Mutex<(VecDeque<Queued>, usize)>,
-    /// Messages that did not fit.
+    /// The number of messages dropped because the queue was full.
     pub dropped: AtomicU64,
 }
 
@@ -106,7 +106,7 @@ impl Outbox {
 pub enum Kind {
     /// SUBSCRIBE and PUBLISH. Patterns match only these.
     Plain,
-    /// SSUBSCRIBE, SPUBLISH.
+    /// SSUBSCRIBE and SPUBLISH.
     Shard,
 }
 

@@ -1,8 +1,9 @@
 //! The policies that reach every member through the catalog: `fsync`, `r`, `w` and `sloppy`.
 //!
 //! KEYSPACE ALTER writes an entry under the policy's name, which overrides every node's own value.
-//! A founder also publishes its flags as `default/NAME`. Those apply only to nodes that have no value
-//! of their own, so a member that omits a flag inherits it and no member's flag is silently weakened.
+//! A founder also publishes its flags as `default/NAME`. Those apply only to nodes that have no
+//! value of their own, so a member that omits a flag inherits it and no member's flag is silently
+//! weakened.
 
 use std::io;
 
@@ -25,7 +26,8 @@ pub fn replicated(name: &[u8]) -> Option<&'static str> {
 /// Puts the catalog's policies in force and into the manifest, if they have changed.
 ///
 /// # Errors
-/// The manifest cannot be written. The policies are in force, and the log restores them at a restart.
+/// The manifest cannot be written. The policies are in force, and the log restores them at a
+/// restart.
 pub fn apply(replica: &Replica) -> io::Result<()> {
     let catalog = replica.keyspace.catalog();
     let mut applied = lock(&replica.applied_policies);

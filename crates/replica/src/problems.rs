@@ -1,7 +1,7 @@
 //! Everything that is wrong with this node, as one list.
 //!
-//! Readiness, `trefoil status`, REPLICATION PROMISE and the metric `trefoil_problem` all derive from
-//! [`problems`], so they cannot disagree. A state in which clients fail, or a guarantee is
+//! Readiness, `trefoil status`, REPLICATION PROMISE and the metric `trefoil_problem` all derive
+//! from [`problems`], so they cannot disagree. A state in which clients fail, or a guarantee is
 //! suspended, needs a [`Cause`].
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -29,7 +29,7 @@ use self::epochs::Epochs;
 pub use self::loss::{AcceptedLoss, accept_loss, has_all_records};
 use crate::data_dir::{Boot, load_boot, save_boot, stream};
 
-/// Why a node does not start.
+/// The reason why a node cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log can't be read or is damaged.
@@ -108,9 +108,9 @@ impl StartError {
 /// A snapshot that recovery could not use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejected {
-    /// The file.
+    /// The snapshot's file name.
     pub name: String,
-    /// What is wrong with it.
+    /// The reason why it was rejected.
     pub reason: String,
     /// False if another user or a later release could read it.
     pub is_damaged: bool,
@@ -129,11 +129,11 @@ pub struct Report {
     pub snapshot_keys: u64,
     /// That snapshot's start, or 0 without one.
     pub snapshot_lsn: Lsn,
-    /// Its file, if there is one.
+    /// That snapshot's file name, if one was loaded.
     pub snapshot_name: Option<String>,
-    /// Bytes of its pieces.
+    /// The size of its pieces in bytes.
     pub snapshot_bytes: u64,
-    /// Newer ones that could not be used.
+    /// Newer snapshots that could not be used.
     pub rejected: Vec<Rejected>,
     /// Nothing is served until this record is applied (safety rule 13). It can exceed the log's end
     /// only if the snapshot came from another node.
@@ -175,11 +175,12 @@ pub struct Loaded<D: Disk> {
 pub struct StartOptions {
     /// This node's identity.
     pub identity: Identity,
-    /// Hashes keys.
+    /// The hash function for keys.
     pub hasher: KeyHasher,
-    /// Counter slots: one per worker and one for all other threads. Also the number of threads that load a snapshot.
+    /// Counter slots: one per worker and one for all other threads. Also the number of threads that
+    /// load a snapshot.
     pub tallies: usize,
-    /// How the log is written.
+    /// Options for the log writer.
     pub log: WriterOptions,
 }
 

@@ -13,7 +13,8 @@ use crate::manifest::read_members;
 
 pub(crate) const MARKER: &str = "node.removed";
 
-/// A node's own files, which may also end in `.part`. The directory can hold an operator's files too.
+/// A node's own files, which may also end in `.part`. The directory can hold an operator's files
+/// too.
 const OWN_FILES: &str = "control.log damaged.segment damaged.snapshot diverged incoming log.boot \
     log.end log.shortened manifest members node.clock node.fenced node.generation node.id node.kind \
     node.peers node.rejoin node.replicated receipt replication.former replication.members replication.policy \

@@ -1,7 +1,7 @@
 //! Requests for and results of the checks that make up a scrub.
 //!
-//! Each [`Check`] has its own driver, which runs passes. Commands request passes, and readers report
-//! the damage that they meet.
+//! Each [`Check`] has its own driver, which runs passes. Commands request passes, and readers
+//! report the damage that they meet.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -42,13 +42,15 @@ pub struct CheckStatus {
     pub applies: bool,
     /// The latest request before the start of a pass that has since ended.
     pub answered: u64,
-    /// The part of the current pass that is done, in units of the driver's choice. Survives restarts.
+    /// The part of the current pass that is done, in units of the driver's choice. Survives
+    /// restarts.
     pub position: u64,
     /// The size of the current pass, in the same units.
     pub total: u64,
     /// Changes as work goes on while `position` stays at a fault or a gap.
     pub activity: u64,
-    /// The end of the last pass that checked everything, in Unix milliseconds, or 0. Survives restarts.
+    /// The end of the last pass that checked everything, in Unix milliseconds, or 0. Survives
+    /// restarts.
     pub verified_ms: u64,
     /// The reason why the last pass could not check everything.
     pub unverified: Option<String>,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use trefoil_clock::Lsn;
 use trefoil_config::SavePoint;
 
-/// A snapshot is being taken already.
+/// The error for a request made while a snapshot is already in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Busy;
 
@@ -75,8 +75,8 @@ impl SnapshotStatus {
         Ok(state.begun + 1)
     }
 
-    /// Polls a session's snapshot, and requests one on the first call. Returns whether it succeeded, or `None` while it
-    /// is running.
+    /// Polls a session's snapshot, and requests one on the first call. Returns whether it
+    /// succeeded, or `None` while it is running.
     pub fn result_for(&self, session: u64) -> Result<Option<bool>, Busy> {
         let mut state = self.lock();
         match state.waiting.iter().position(|&(waiting, _)| waiting == session) {
@@ -119,7 +119,8 @@ impl SnapshotStatus {
         self.lock().held
     }
 
-    /// For the snapshot thread: waits up to `patience` for a request. Returns false if the thread must exit.
+    /// For the snapshot thread: waits up to `patience` for a request. Returns false if the thread
+    /// must exit.
     pub fn wait(&self, patience: Duration) -> bool {
         let idle =
             |state: &mut State| (!state.wanted || state.held) && !state.stop && !state.is_woken;
@@ -127,8 +128,8 @@ impl SnapshotStatus {
         !waited.unwrap_or_else(PoisonError::into_inner).0.stop
     }
 
-    /// For the snapshot thread: records a start at `now_ms` (Unix milliseconds). Returns false if snapshots are
-    /// suspended.
+    /// For the snapshot thread: records a start at `now_ms` (Unix milliseconds). Returns false if
+    /// snapshots are suspended.
     #[must_use]
     pub fn on_begun(&self, now_ms: u64) -> bool {
         let mut state = self.lock();
@@ -179,7 +180,7 @@ impl SnapshotStatus {
         state.begun == state.finished
     }
 
-    /// Snapshots may be taken again.
+    /// Allows snapshots again after `hold`.
     pub fn release(&self) {
         self.lock().held = false;
         self.asked.notify_all();
@@ -197,19 +198,19 @@ impl SnapshotStatus {
         self.in_progress.load(Relaxed)
     }
 
-    /// Whether the last one failed. False before the first.
+    /// Whether the last snapshot failed. False before the first.
     #[must_use]
     pub fn last_failed(&self) -> bool {
         self.last_failed.load(Relaxed)
     }
 
-    /// When the last one succeeded, or the node started: Unix seconds.
+    /// When the last snapshot succeeded, or else when the node started, in Unix seconds.
     #[must_use]
     pub fn last_success_s(&self) -> u64 {
         self.last_success_s.load(Relaxed)
     }
 
-    /// When the last one began, Unix milliseconds; 0: never.
+    /// When the last snapshot began, in Unix milliseconds. 0 means never.
     #[must_use]
     pub fn last_attempt_ms(&self) -> u64 {
         self.last_attempt_ms.load(Relaxed)

@@ -37,8 +37,8 @@ pub struct LogTasks<D: Disk> {
 }
 
 impl<D: Disk> LogTasks<D> {
-    /// Creates the log's driver. `on_progress` is told about each advance, and whether all replies still wait for
-    /// other nodes.
+    /// Creates the log's driver. `on_progress` is told about each advance, and whether all replies
+    /// still wait for other nodes.
     pub fn driver(
         &self,
         writer: Writer<D>,
@@ -55,7 +55,8 @@ impl<D: Disk> LogTasks<D> {
             .after_stop(report.log.clean_stop)
     }
 
-    /// Runs one turn of the log thread, including any task that is due. Returns false once the log has stopped.
+    /// Runs one turn of the log thread, including any task that is due. Returns false once the log
+    /// has stopped.
     ///
     /// # Errors
     ///
@@ -188,7 +189,8 @@ fn on_unusable_files(replica: &Replica, error: &dyn std::error::Error) {
         .update(Check::Files, |it| (it.found, it.repaired) = (it.found + 1, it.repaired + 1));
 }
 
-/// The start of the snapshot from another node, if the log, which ends at `end`, has not reached that snapshot's end.
+/// The start of the snapshot from another node, if the log, which ends at `end`, has not reached
+/// that snapshot's end.
 fn incomplete_seed_start<D: Disk>(disk: &D, end: Lsn) -> Option<Lsn> {
     let seed_end = seeded_until(disk).ok()?.filter(|seed_end| end < *seed_end)?;
     let seed = list_snapshots(disk).ok()?.into_iter().find(|it| it.end_lsn == seed_end)?;
@@ -247,8 +249,8 @@ fn used_epoch(replica: &Replica) -> Epoch {
 ///
 /// # Errors
 ///
-/// The replacement started but could not finish. The log's files may already be renamed, so further writes would be
-/// unreliable. The process must stop, and its next start completes the replacement.
+/// The replacement started but could not finish. The log's files may already be renamed, so further
+/// writes would be unreliable. The process must stop, and its next start completes the replacement.
 fn replace<D: Disk>(
     with: &Replacement,
     driver: &mut LogDriver<D>,

@@ -120,7 +120,8 @@ impl Engine {
         if result.is_err() {
             reply.buf.truncate_to(start);
         }
-        // LuaJIT does not collect when an allocation fails, so garbage must not pile up near the limit.
+        // LuaJIT does not collect when an allocation fails, so garbage must not pile up near the
+        // limit.
         let headroom = self.vm.context().memory_bytes_max.get().saturating_sub(self.memory());
         let growth = self.memory().saturating_sub(memory_before);
         let hit_limit = result.as_ref().is_err_and(|error| error.contains(OUT_OF_MEMORY));

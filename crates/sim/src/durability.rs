@@ -1,4 +1,5 @@
-//! A run: lives of one node on one disk, each ended in another way, and what is checked between them.
+//! The durability simulation: one node runs several times on the same disk. Each life ends in a
+//! crash or a clean stop, and the recovered data is compared with a model after every restart.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,27 +14,27 @@ use crate::model::{Model, State, Transaction};
 use crate::panics;
 use crate::rng::Rng;
 
-/// A defect that is built in, to see that the checkers find it.
+/// A deliberate defect, used to test that the checkers detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sabotage {
-    /// None.
+    /// No defect.
     Nothing,
-    /// Replies leave when the operating system has the record, also under `fsync always`.
+    /// Replies are sent once the operating system has the record, even under `fsync always`.
     AcknowledgeWhenWritten,
-    /// Replies leave when their record is queued, before it is written.
+    /// Replies are sent once their record is queued, before it is written.
     ReplyBeforeWrite,
     /// A transaction of several keys loses its last change.
     HalfTransactions,
 }
 
-/// A promise that was broken.
+/// A violated guarantee.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// The seed that shows it.
+    /// The seed that reproduces it.
     pub seed: u64,
-    /// What was simulated, as the program calls it.
+    /// The simulation, as named by `--mode`.
     pub mode: &'static str,
-    /// What was found.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -48,33 +49,34 @@ impl fmt::Display for Failure {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
     PowerLoss,
-    /// In the middle of something: the disk stops taking changes.
+    /// The power fails in the middle of an operation: the disk stops accepting changes.
     PowerOff,
     Kill,
     Clean,
-    /// A kill, and a bit flips while the node is down.
+    /// The process is killed, and a bit on the disk flips while the node is down.
     Decay,
 }
 
-/// What a run has met, so that a test can tell whether the runs mean anything.
+/// Counts of the situations that a run exercised, so that a test can check that the runs are not
+/// vacuous.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Coverage {
     /// Starts from a snapshot and a log that does not begin at the first record.
     pub from_snapshot: u64,
-    /// Records that were lost by crashes, as they may be.
+    /// Records that crashes lost within the guarantees.
     pub records_lost: u64,
-    /// Starts that refused a damaged file.
+    /// Starts that were refused because of a damaged file.
     pub refusals: u64,
-    /// Starts that said what they left aside.
+    /// Starts that reported a torn log tail or a rejected snapshot.
     pub warnings: u64,
     /// Times that writes were refused because the disk was full.
     pub disk_full: u64,
-    /// Keys that expired, or had fields that did, without being asked for.
+    /// Keys that active expiry deleted, or from which it deleted fields.
     pub expired: u64,
 }
 
 impl Coverage {
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
         self.from_snapshot += other.from_snapshot;
         self.records_lost += other.records_lost;
@@ -97,11 +99,12 @@ struct World {
     model: Model,
     /// The longest time between two turns of the log thread in this life.
     gap_ms: u64,
-    /// The disk was full or off in this life, so time bounds say nothing.
+    /// The disk was full or powered off in this life, so the time bound on lost writes does not
+    /// apply.
     disturbed: bool,
 }
 
-/// What a crash may leave.
+/// How a life ended, and the range in which the last recovered LSN must lie.
 struct Bounds {
     end: End,
     floor: u64,
@@ -109,10 +112,10 @@ struct Bounds {
     died_ms: u64,
 }
 
-/// Runs a seed.
+/// Runs the simulation with one seed.
 ///
 /// # Errors
-/// A promise was broken.
+/// A guarantee was violated.
 pub fn run(seed: u64, sabotage: Sabotage) -> Result<Coverage, Failure> {
     panics::catch(|| simulate(seed, sabotage)).map_err(|what| Failure {
         seed,
@@ -163,7 +166,7 @@ impl World {
             if self.disk.contents(name).is_none() {
                 return self.fail(format!("it refused to start, and yet {name} is gone: {error}"));
             }
-            // Refused, so nothing was changed: with the bit flipped back it starts.
+            // A refused start changes nothing, so the node must start once the bit is restored.
             self.disk.flip_bit(name, *byte, *bit);
             flipped = None;
             self.coverage.refusals += 1;
@@ -213,7 +216,8 @@ impl World {
         Life::begin(&self.disk, setting, &mut self.rng)
     }
 
-    /// P2: the first record that was published more than a second before the end, and is lost.
+    /// Checks the loss window of `fsync everysec`. Returns the first lost record that was published
+    /// more than a second (plus two gaps between turns of the log thread) before the power failed.
     fn lost_too_much(&self, bounds: &Bounds, found: u64) -> Option<u64> {
         let applies = bounds.end == End::PowerLoss && self.fsync == Fsync::Everysec;
         if self.disturbed || !applies {
@@ -230,7 +234,7 @@ impl World {
         None
     }
 
-    /// A life, and what its end may leave.
+    /// Runs one life to its end, and returns the bounds that the next recovery must meet.
     fn live(&mut self, life: &mut Life) -> Result<Bounds, Failure> {
         let end =
             [End::PowerLoss, End::PowerLoss, End::PowerOff, End::Kill, End::Clean, End::Decay]
@@ -265,14 +269,14 @@ impl World {
         self.end(life, end)
     }
 
-    /// Lets the disk be full, or not.
+    /// Makes the disk nearly full, or removes the capacity limit.
     fn fill(&mut self, full: bool) {
         self.disturbed = true;
         let capacity_bytes = full.then(|| self.disk.used_bytes() + self.rng.below(3_000));
         self.disk.plan(FaultPlan { capacity_bytes, ..FaultPlan::default() });
     }
 
-    /// One thing happens. Whether it was a turn of the log thread.
+    /// Performs one random action. Returns whether it was a turn of the log thread.
     fn step(&mut self, life: &mut Life) -> Result<bool, Failure> {
         match self.rng.below(11) {
             0..=4 if !life.refuses() => {
@@ -351,7 +355,7 @@ impl World {
             End::PowerLoss | End::PowerOff => {
                 self.disk.crash(self.rng.roll());
                 self.power_failures += 1;
-                // P1.
+                // P1: under `fsync always`, acknowledged writes survive a power failure.
                 if self.fsync == Fsync::Always { acknowledged.max(durable.0) } else { durable.0 }
             }
             // P2: the operating system keeps what it has, synced or not.
@@ -360,7 +364,7 @@ impl World {
         Ok(Bounds { end, floor, ceiling: life.last_lsn(), died_ms })
     }
 
-    /// Flips a bit of a stored file and says which.
+    /// Flips a random bit of a stored file. Returns the file's name, the byte offset and the bit.
     fn flip_a_bit(&mut self) -> Option<(String, u64, u8)> {
         let names: Vec<String> = trefoil_log::Disk::list(&self.disk).ok()?;
         let name = names.get(self.rng.below(names.len().max(1) as u64) as usize)?.clone();

@@ -1,9 +1,9 @@
 //! Deterministic simulations: one thread and one seed, checked against the documented guarantees.
 //!
-//! * [`run`]: a cluster of production nodes in the simulated world, with clients, faults and an operator.
-//!   PITFALLS.md says which known pitfall is tested where.
-//! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits, compared with a model
-//!   after every restart.
+//! * [`run`]: a cluster of production nodes in the simulated world, with clients, faults and an
+//!   operator. PITFALLS.md says which known pitfall is tested where.
+//! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits,
+//!   compared with a model after every restart.
 //! * [`regions`]: a unit model of merging, on hand-driven nodes.
 //! * [`scale`]: the load of the control plane in a large, idle cluster.
 
@@ -20,7 +20,8 @@ mod rng;
 mod scenario;
 mod world;
 
-// Declared here so that the tests use the server's allocator too. It is much faster than the system's.
+// Declared here so that the tests use the server's allocator too. It is much faster than the
+// system's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,5 @@
-//! One life of the node, from a start to a crash: workers, the log's driver, perhaps a snapshot.
+//! One life of a node, from its start to a crash or stop. The simulation steps its workers, its log
+//! driver and its snapshots.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -26,24 +27,24 @@ use crate::data::{Lengths, Line, Shown, draw};
 use crate::model::{Change, DBS, State, Transaction};
 use crate::rng::Rng;
 
-/// Workers; their records interleave in the log.
+/// The number of workers. Their records interleave in the log.
 pub(crate) const WORKERS: usize = 2;
-/// Keys of each type.
+/// The number of keys of each type.
 const KEYS_OF_KIND: u64 = 5;
 
-/// A region among others.
+/// A node's place in a deployment with several regions.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Place {
     pub(crate) own: u32,
-    /// How many there are, or were.
+    /// The number of regions, including a removed one.
     pub(crate) count: u32,
-    /// The one that writes no more.
+    /// The region that was removed and no longer writes.
     pub(crate) gone: Option<u32>,
-    /// So many of them have each key. None: all.
+    /// The replication factor. `None` means that every region has every key.
     pub(crate) copies: Option<usize>,
-    /// It came to others that had begun.
+    /// This region joins a deployment that is already running.
     pub(crate) joins: bool,
-    /// Others stand in for those that are away.
+    /// Sloppy quorums: other nodes stand in for unreachable replicas.
     pub(crate) sloppy: bool,
 }
 
@@ -53,15 +54,16 @@ pub(crate) struct Setting<'s> {
     pub(crate) fsync: Fsync,
     /// The machine's boot. Without one, the node keeps no `log.end`.
     pub(crate) boot: Option<BootId>,
-    /// Its clock.
+    /// The node's simulated clock, in milliseconds.
     pub(crate) now_ms: &'s Arc<AtomicU64>,
-    /// As far as several regions write.
+    /// The node's region, if several regions accept writes.
     pub(crate) region: Option<Place>,
-    /// A defect: it goes on in its first epoch, whatever was lost.
+    /// A deliberate defect: the node stays in its first epoch even if it has lost records.
     pub(crate) forgets_epochs: bool,
 }
 
-/// Decides between values by their length, in this way or another.
+/// A conflict handler that picks the value with the greatest length modulo its parameter, so that
+/// different handlers pick different values.
 struct Handler(usize);
 
 impl Resolver for Handler {
@@ -77,7 +79,7 @@ impl Post for NoPost {
     fn post(&self, _worker: u32, _mail: Mail) {}
 }
 
-/// See the module.
+/// A running node without threads: the caller steps its writers, log driver and snapshot.
 pub(crate) struct Life {
     pub(crate) node: Arc<Node>,
     disk: FaultDisk,
@@ -85,12 +87,12 @@ pub(crate) struct Life {
     writers: Vec<Writer>,
     snapshot: Option<Snapshot<FaultDisk>>,
     expiry: ExpiryCursor,
-    /// The log can't be written any more: the process would have ended.
+    /// The log has failed permanently, so a real process would have exited.
     lost: bool,
 }
 
 impl Life {
-    /// Starts a node on what the disk holds.
+    /// Starts a node by recovering from `disk`.
     pub(crate) fn begin(
         disk: &FaultDisk,
         Setting { fsync, boot, now_ms, region, forgets_epochs }: Setting<'_>,
@@ -166,11 +168,11 @@ impl Life {
         Ok((life, report))
     }
 
-    /// What the node holds.
+    /// Returns the contents of all databases.
     pub(crate) fn contents(&self) -> State {
         let mut state = State::default();
         let keyspace = &self.node.keyspace;
-        // Its time is the beginning, when nothing has expired.
+        // This writer's clock is at zero, so it treats nothing as expired.
         let reader = Writer::new(0, 1);
         for (db, held) in state.iter_mut().enumerate() {
             let mut keys = Vec::new();
@@ -181,7 +183,7 @@ impl Life {
         state
     }
 
-    /// The last record that was numbered.
+    /// The last LSN that was assigned.
     pub(crate) fn last_lsn(&self) -> u64 {
         self.node.keyspace.sequencer().last_lsn().0
     }
@@ -200,14 +202,14 @@ impl Life {
         txn.commit();
     }
 
-    /// Sets who decides between values that several regions wrote at once.
+    /// Installs the handler that resolves concurrent writes from several regions.
     pub(crate) fn set_handler(&mut self, now_ms: u64, source: &[u8]) {
         let writer = &mut self.writers[0];
         writer.now_ms = now_ms;
         set_handler(&self.node.keyspace, writer, (b"handler", source), None);
     }
 
-    /// Runs commands on a random worker, in one transaction. Its record, if it wrote one.
+    /// Runs commands in one transaction on a random worker. Returns its LSN if it wrote a record.
     pub(crate) fn run(
         &mut self,
         now_ms: u64,
@@ -236,7 +238,8 @@ impl Life {
         text.unwrap_or_else(|error| panic!("the document {name} is unreadable: {error:?}"))
     }
 
-    /// Runs a random transaction on a random worker. Its record, if it wrote one, and what there is now.
+    /// Runs a random transaction on a random worker. Returns its LSN if it wrote a record, and the
+    /// resulting changes for the model.
     pub(crate) fn transact(&mut self, now_ms: u64, rng: &mut Rng) -> (Option<Lsn>, Vec<Change>) {
         let db = rng.below(DBS as u64) as u8;
         if rng.one_in(40) {
@@ -263,7 +266,8 @@ impl Life {
         Change::Became(db.into(), key, shown)
     }
 
-    /// Looks for keys and fields that have expired, and deletes them: each key by a record of its own.
+    /// Runs up to `steps` steps of active expiry, stopping at the first that deletes something.
+    /// Returns one transaction per key, because each key gets its own record.
     pub(crate) fn expire(&mut self, now_ms: u64, steps: u64) -> Vec<Transaction> {
         let (writer, keyspace) = (&mut self.writers[0], &self.node.keyspace);
         writer.now_ms = now_ms;
@@ -283,7 +287,8 @@ impl Life {
         transactions.collect()
     }
 
-    /// A worker's turn ends: its records go to the log. Up to which LSN they go.
+    /// Ends a worker's turn by queueing its records for the log. Returns the batch's runs without
+    /// their bytes, or `None` if the worker had no records.
     pub(crate) fn publish(&mut self, worker: usize) -> Option<LogBatch> {
         let writer = &mut self.writers[worker];
         if writer.log.is_empty() {
@@ -295,12 +300,12 @@ impl Life {
         Some(shown)
     }
 
-    /// A turn of the log thread.
+    /// Runs one turn of the log thread.
     fn drive(&mut self) -> Result<Turn, LogFailure> {
         self.driver.turn()
     }
 
-    /// The same while serving.
+    /// Runs one turn of the log thread, and records a failure for `is_lost`.
     pub(crate) fn drive_or_note_the_loss(&mut self) {
         self.lost |= self.drive().is_err();
     }
@@ -315,12 +320,12 @@ impl Life {
         self.node.released().0.min(self.last_lsn())
     }
 
-    /// Whether the process would have ended by itself.
+    /// Whether the log has failed, so that a real process would have exited.
     pub(crate) fn is_lost(&self) -> bool {
         self.lost
     }
 
-    /// A little work on a snapshot; begins one if there is none.
+    /// Advances the running snapshot by up to `steps` steps, or starts one if none is running.
     pub(crate) fn work_on_snapshot(&mut self, steps: u64) {
         for _ in 0..steps {
             let Some(snapshot) = &mut self.snapshot else {
@@ -335,7 +340,7 @@ impl Life {
                 }
                 Ok(_) => {}
                 Err(_) => {
-                    // The disk is full or off; what is left of the file is removed by the next start.
+                    // The disk is full or powered off. The next start removes the partial file.
                     let _ = self.snapshot.take().map(Snapshot::abandon);
                     return;
                 }
@@ -343,7 +348,7 @@ impl Life {
         }
     }
 
-    /// Stops as a signal stops it. Whether the stop could be marked as clean.
+    /// Shuts down gracefully, as on a signal. Returns whether the clean-stop marker was written.
     pub(crate) fn stop(&mut self) -> bool {
         for worker in 0..WORKERS {
             self.publish(worker);
@@ -359,7 +364,7 @@ impl Life {
         false
     }
 
-    /// What the log says of itself: (handed to the system, durable).
+    /// The last LSN written to the operating system, and the last durable LSN.
     pub(crate) fn progress(&self) -> (Lsn, Lsn) {
         (self.node.log.appended(), self.node.log.durable())
     }

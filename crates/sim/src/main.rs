@@ -15,7 +15,8 @@ use trefoil_clock::defect::Defect;
 use trefoil_sim::durability::{self, Failure, Sabotage};
 use trefoil_sim::{Coverage, Keep, Topology, regions, scale};
 
-/// The simulated time that `--scale` measures. It includes one of the Raft leader's periodic commits.
+/// The simulated time that `--scale` measures. It includes one of the Raft leader's periodic
+/// commits.
 const SCALE_SECONDS: u32 = 10;
 
 /// Simulates failing nodes and checks Trefoil's guarantees.

@@ -1,10 +1,10 @@
-//! What the node should hold: what each transaction left behind, in the order of their LSNs.
+//! The reference model of a node's data: the result of each transaction, in LSN order.
 
 use std::collections::BTreeMap;
 
 use crate::data::Shown;
 
-/// Databases that the simulation uses.
+/// The number of databases that the simulation uses.
 pub(crate) const DBS: usize = 2;
 
 /// The contents of all databases.
@@ -13,40 +13,41 @@ pub(crate) type State = [BTreeMap<Vec<u8>, Shown>; DBS];
 /// A change of one key, or of whole databases.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// A key of a database holds this, or nothing.
+    /// The new value of a key in a database, or `None` if the key does not exist.
     Became(usize, Vec<u8>, Option<Shown>),
     Flush(usize),
     Swap,
 }
 
-/// A transaction: all of it or nothing.
+/// The changes of one record, which survive or are lost together.
 #[derive(Clone, Debug)]
 pub(crate) struct Transaction {
     pub(crate) lsn: u64,
     pub(crate) changes: Vec<Change>,
-    /// When its worker handed it to the log, simulated milliseconds.
+    /// When its worker handed it to the log, in simulated milliseconds.
     pub(crate) published_ms: Option<u64>,
 }
 
-/// See the module.
+/// The expected contents of the node at every LSN since its last restart.
 #[derive(Default)]
 pub(crate) struct Model {
     /// The state at the last restart.
     base: State,
-    /// Transactions since, ascending.
+    /// The transactions since that restart, in LSN order.
     pub(crate) since: Vec<Transaction>,
     /// The state after all of them.
     now: State,
 }
 
 impl Model {
-    /// A transaction was done.
+    /// Records a committed transaction.
     pub(crate) fn add(&mut self, transaction: Transaction) {
         transaction.changes.iter().for_each(|change| apply(&mut self.now, change));
         self.since.push(transaction);
     }
 
-    /// The first of these changes that would change something.
+    /// Returns the first of these changes that would alter the current state. A transaction that
+    /// wrote no record must have none.
     pub(crate) fn misses<'c>(&self, changes: &'c [Change]) -> Option<&'c Change> {
         changes.iter().find(|change| match change {
             Change::Became(db, key, shown) => self.now[*db].get(key) != shown.as_ref(),
@@ -64,7 +65,7 @@ impl Model {
         state
     }
 
-    /// What came after this LSN never happened.
+    /// Discards the transactions after this LSN, and makes the resulting state the new base.
     pub(crate) fn cut(&mut self, lsn: u64) {
         self.base = self.state_at(lsn);
         self.now = self.base.clone();

@@ -30,7 +30,8 @@ pub(crate) fn assert_none() {
     }
 }
 
-/// Returns the result of `run`, or a description of its first panic, whether or not `run` caught it.
+/// Returns the result of `run`, or a description of its first panic, whether or not `run` caught
+/// it.
 pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     watch();
     let result = panic::catch_unwind(AssertUnwindSafe(run));

@@ -29,7 +29,7 @@ pub struct Contact {
 pub struct Answer {
     /// The node that was expected to answer.
     pub contact: Contact,
-    /// Why it did not answer.
+    /// The error, if the node did not answer.
     pub trouble: Option<String>,
     /// Its report is overdue but may still arrive.
     pub(crate) is_late: bool,
@@ -50,8 +50,8 @@ impl Answer {
         Answer { contact, trouble: Some(why), ..Answer::default() }
     }
 
-    /// Like [`Answer::failed`], but keeps the id, name and addresses from this earlier report, so that
-    /// monitoring systems go on probing the node.
+    /// Like [`Answer::failed`], but keeps the id, name and addresses from this earlier report, so
+    /// that monitoring systems go on probing the node.
     #[must_use]
     pub fn then_failed(&self, mut contact: Contact, why: String) -> Answer {
         let node = self.node().unwrap_or_default();
@@ -87,7 +87,8 @@ impl Answer {
             && self.status().is_some_and(|it| !it.is_witness)
     }
 
-    /// Whether the node answered, but not to REPLICATION STATUS, so that it may not name all others.
+    /// Whether the node answered, but not to REPLICATION STATUS, so that it may not name all
+    /// others.
     #[must_use]
     pub fn is_partial(&self) -> bool {
         self.trouble.is_none() && self.report.max_lag_ms.is_none()

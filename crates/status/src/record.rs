@@ -14,7 +14,7 @@ impl<'v> Record<'v> {
         Record(value)
     }
 
-    /// Its values, in order.
+    /// The names and values, in order.
     pub fn fields(self) -> Vec<(String, &'v Value)> {
         match self.0 {
             Value::Map(pairs) => {
@@ -40,7 +40,7 @@ impl<'v> Record<'v> {
         }
     }
 
-    /// Empty if it is not there.
+    /// The named value as text, or an empty string if it is missing.
     pub fn text(self, name: &str) -> String {
         self.get(name).and_then(text).unwrap_or_default()
     }
@@ -72,7 +72,7 @@ impl<'v> Record<'v> {
     }
 }
 
-/// The elements of an array of named values.
+/// Wraps each element of an array as a record.
 pub fn rows(value: &Value) -> Vec<Record<'_>> {
     value.as_elements().unwrap_or_default().iter().map(Record).collect()
 }
@@ -85,7 +85,7 @@ pub(crate) fn flag(value: &Value) -> bool {
     *value == Value::Boolean(true) || value.as_integer().is_some_and(|number| number != 0)
 }
 
-/// A text or a number, as text.
+/// Converts a string, integer or boolean to text.
 pub fn text(value: &Value) -> Option<String> {
     match value {
         Value::Integer(number) => Some(number.to_string()),

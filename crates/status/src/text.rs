@@ -58,7 +58,7 @@ pub fn node_count(count: u64) -> String {
     if count == 1 { "1 node".into() } else { format!("{count} nodes") }
 }
 
-/// Bytes, in powers of 1,000 as disks are sold and networks are measured.
+/// Formats a size in powers of 1,000, the convention for disks and networks.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 4] = ["kB", "MB", "GB", "TB"];
     if count < 1_000 {
@@ -74,7 +74,7 @@ pub fn bytes(count: u64) -> String {
     format!("{value:.digits$} {}", UNITS[unit])
 }
 
-/// A span of time.
+/// Formats a duration given in milliseconds.
 pub fn span(ms: u64) -> String {
     let (seconds, minutes, hours) = (ms / 1_000, ms / 60_000, ms / 3_600_000);
     match ms {
@@ -87,7 +87,7 @@ pub fn span(ms: u64) -> String {
     }
 }
 
-/// A time, Unix milliseconds, in UTC.
+/// Formats a time given in Unix milliseconds as UTC.
 pub fn utc(at_ms: u64) -> String {
     let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     at.unwrap_or(Timestamp::MAX).strftime("%F %T UTC").to_string()

@@ -20,7 +20,8 @@ pub(crate) enum Phase {
     Open,
     /// The client has left. The connection closes once its last edits are stored.
     Ending,
-    /// The last words are queued. Input is discarded, because closing with unread input would lose them.
+    /// The last words are queued. Input is discarded, because closing with unread input would lose
+    /// them.
     Closing {
         until_ms: u64,
     },
@@ -60,7 +61,8 @@ pub(crate) struct Browser {
     pub(crate) sent_ms: u64,
     pub(crate) out: Vec<u8>,
     written: usize,
-    /// The longest message since `out` was empty. One document always fits, whatever the output limit.
+    /// The longest message since `out` was empty. One document always fits, whatever the output
+    /// limit.
     longest: usize,
     /// Writing has failed. The edits that the client has sent are still read.
     is_broken: bool,
@@ -153,7 +155,8 @@ impl Browser {
         }
     }
 
-    /// Whether the client reads too slowly. It may have missed messages, so it must be disconnected.
+    /// Whether the client reads too slowly. It may have missed messages, so it must be
+    /// disconnected.
     pub(crate) fn is_overrun(&self, limit: usize) -> bool {
         self.out.len() - self.written > limit + self.longest
     }

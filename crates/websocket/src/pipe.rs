@@ -74,7 +74,8 @@ impl Pipes {
         std::mem::take(&mut lock(&self.0).for_hub)
     }
 
-    /// Reports new requests and closed pipes. This must precede the loop's next turn, which may reuse tokens.
+    /// Reports new requests and closed pipes. This must precede the loop's next turn, which may
+    /// reuse tokens.
     pub(crate) fn notify(&self, event_loop: &mut EventLoop) {
         let events = std::mem::take(&mut lock(&self.0).for_loop);
         events.into_iter().for_each(|event| event_loop.on_event(event));

@@ -1,7 +1,8 @@
 //! The presence of a document's editors: Yjs calls it awareness. It is never logged.
 //!
 //! Each client id has a clock and a JSON state, and the higher clock wins. Clients repeat the
-//! states and removals that they receive, so only the editor that last advanced a state may remove it.
+//! states and removals that they receive, so only the editor that last advanced a state may remove
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,8 @@ struct Entry {
 
 impl Presence {
     /// Applies an update from an editor, or from another hub if `from` is `None`. States beyond the
-    /// limits are skipped. Returns whether anything must be sent, or `None` if the update is malformed.
+    /// limits are skipped. Returns whether anything must be sent, or `None` if the update is
+    /// malformed.
     pub fn apply(&mut self, update: &[u8], from: Option<usize>, now_ms: u64) -> Option<bool> {
         let (mut input, mut is_changed, mut usage) = (update, false, None);
         for _ in 0..take_number(&mut input).ok().filter(|count| *count <= IDS_MAX as u64)? {
@@ -58,7 +60,8 @@ impl Presence {
                     known.owner == from && clock >= known.clock && *known.state != *REMOVED
                 }
                 Some(known) if (known.clock, &*known.state) == (clock, REMOVED) => {
-                    // The client has reconnected. It advances its clock when it sees its own removal.
+                    // The client has reconnected. It advances its clock when it sees its own
+                    // removal.
                     (known.is_unsent, is_changed) = (true, true);
                     false
                 }

@@ -50,7 +50,8 @@ pub(super) struct Schedule {
     retry: Duration,
 }
 
-/// A backup may complete only once its last record is claimed; otherwise it could join a rival's branch.
+/// A backup may complete only once its last record is claimed; otherwise it could join a rival's
+/// branch.
 struct Running {
     thread: JoinHandle<Option<LastBase>>,
     /// Receives the last record when the data is uploaded.
@@ -75,7 +76,8 @@ impl Schedule {
         Schedule { context, stream, last, running: None, not_before, retry: RETRY_MIN }
     }
 
-    /// Whether the newest base backup is gone: it was pruned, or the location was emptied or unmounted.
+    /// Whether the newest base backup is gone: it was pruned, or the location was emptied or
+    /// unmounted.
     pub(super) fn has_lost_base(&self) -> Result<bool> {
         let Some(base) = self.last.as_ref().filter(|_| self.running.is_none()) else {
             return Ok(false);

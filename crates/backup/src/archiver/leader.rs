@@ -115,7 +115,8 @@ impl Leader {
         Ok(())
     }
 
-    /// In a manual switchover, the old leader leads a little longer. That is no fork unless it lasts.
+    /// In a manual switchover, the old leader leads a little longer. That is no fork unless it
+    /// lasts.
     fn await_demotion(
         &mut self,
         Placement { survey, log, .. }: &Placement,

@@ -71,7 +71,8 @@ impl Shipper {
         }
     }
 
-    /// Continues at the end of this history in the branch. Returns the base backup that leads there.
+    /// Continues at the end of this history in the branch. Returns the base backup that leads
+    /// there.
     pub(super) fn resume(&mut self, placement: &Placement) -> Option<LastBase> {
         let Placement { survey, log, is_verified, .. } = placement;
         let (committed, base) = (self.archived, survey.base(log));

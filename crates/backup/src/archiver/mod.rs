@@ -1,8 +1,8 @@
 //! Continuous log archiving and scheduled base backups inside the server.
 //!
-//! Only a leader writes to the location. It keeps no state of its own: after a restart or a failover,
-//! it resumes at the last archived record of its history. A follower only tracks that position, to
-//! keep the log that it would need as the leader.
+//! Only a leader writes to the location. It keeps no state of its own: after a restart or a
+//! failover, it resumes at the last archived record of its history. A follower only tracks that
+//! position, to keep the log that it would need as the leader.
 
 mod base;
 mod history;
@@ -41,7 +41,8 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens the location in `backup-to`, if that is set.
 ///
 /// # Errors
-/// The URL, the credential settings or the key file are invalid, or the key file would have no effect.
+/// The URL, the credential settings or the key file are invalid, or the key file would have no
+/// effect.
 pub fn configured_location(settings: &Settings) -> Result<Option<Location>> {
     let text = settings.backup.location.read().unwrap_or_else(PoisonError::into_inner);
     let key_file = settings.backup.key_file.read().unwrap_or_else(PoisonError::into_inner);
@@ -150,7 +151,8 @@ impl Context {
         Source { stream, member, members, shards, sharded }
     }
 
-    /// Whether the archive is encrypted, and the cluster may have nodes of release 0.2.0, which could not continue it.
+    /// Whether the archive is encrypted, and the cluster may have nodes of release 0.2.0, which
+    /// could not continue it.
     fn awaits_level(&self) -> bool {
         self.location.keys().current_id().is_some()
             && !self.replica.feature_level.allows(FeatureLevel::V0_3)

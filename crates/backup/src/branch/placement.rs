@@ -88,7 +88,8 @@ pub(crate) struct Placement {
     pub(crate) is_verified: bool,
 }
 
-/// Returns the branch that suits a log best. If that diverges, all do. `current` wins among the others.
+/// Returns the branch that suits a log best. If that diverges, all do. `current` wins among the
+/// others.
 pub(crate) fn place(
     location: &Location,
     trunk: &str,

@@ -64,7 +64,7 @@ impl Inventory {
         branches.names.iter().map(describe).collect()
     }
 
-    /// The error for a stream whose branches nobody has chosen from.
+    /// The error for a stream on which no branch has been selected.
     #[must_use]
     pub fn undecided(&self, trunk: &str) -> Error {
         Error::Forked(self.describe_branches(trunk).join("; "))

@@ -1,4 +1,5 @@
-//! Reads the end of one branch. Time and memory do not depend on the other streams or on older files.
+//! Reads the end of one branch. Time and memory do not depend on the other streams or on older
+//! files.
 
 use trefoil_clock::{EpochTable, Hlc, Lsn, Position};
 
@@ -25,7 +26,8 @@ pub(crate) struct Survey {
 
 impl Survey {
     pub(super) fn read(location: &Location, stream: &str, log: &LogState) -> Result<Survey> {
-        // Whatever is uploaded after this read has replaced the claim, which the next write notices.
+        // Whatever is uploaded after this read has replaced the claim, which the next write
+        // notices.
         let claim = Claim::read(location, stream)?.value;
         let (backups, from) = newest_backups(location, stream, log)?;
         let (mut spans, mut shared) = (Spans::default(), None::<(Lsn, Segment)>);

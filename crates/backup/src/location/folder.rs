@@ -125,7 +125,8 @@ impl Folder {
                     let text = format!("another process keeps {} locked", path.display());
                     return Err(io::Error::other(text));
                 }
-                // On a file system without locks, the comparison alone is still better than no backup.
+                // On a file system without locks, the comparison alone is still better than no
+                // backup.
                 Ok(()) | Err(TryLockError::Error(_)) => return Ok(file),
             }
         }

@@ -167,7 +167,8 @@ impl Location {
             if envelope::has_current_key(&self.keys(), &version.file) {
                 return Ok(false);
             }
-            // A large file is no marker, so its content never changes. It may need several requests.
+            // A large file is no marker, so its content never changes. It may need several
+            // requests.
             if version.file.len() > layout::FILE_BYTES {
                 return self.write(name, &content).map(|_| true);
             } else if self.write_if(name, &content, Some(&version))? {

@@ -1,7 +1,8 @@
 //! Chooses the stream from which each shard is restored.
 //!
-//! A member that was down or partitioned at the restore point has a log without gaps, but stale data.
-//! So each loaded stream's version vector is checked against the writes that any stream knows of.
+//! A member that was down or partitioned at the restore point has a log without gaps, but stale
+//! data. So each loaded stream's version vector is checked against the writes that any stream knows
+//! of.
 
 use std::path::Path;
 

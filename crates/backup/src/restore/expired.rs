@@ -40,7 +40,8 @@ impl Restore<'_> {
         self.expired.get()
     }
 
-    /// Applies the policy to the wanted keys of some slots. Returns the Unix millisecond used as now.
+    /// Applies the policy to the wanted keys of some slots. Returns the Unix millisecond used as
+    /// now.
     pub(crate) fn handle_expired(
         &self,
         keyspace: &Keyspace,

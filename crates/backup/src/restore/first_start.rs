@@ -1,7 +1,8 @@
 //! Fills the data directory of a new node from `restore-from`.
 //!
-//! The files are written to a staging folder, and then moved into the directory. The folder is removed
-//! last. A start that finds it deletes whatever was moved, so a node never loads part of a restore.
+//! The files are written to a staging folder, and then moved into the directory. The folder is
+//! removed last. A start that finds it deletes whatever was moved, so a node never loads part of a
+//! restore.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

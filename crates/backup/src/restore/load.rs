@@ -83,7 +83,8 @@ impl Restore<'_> {
     }
 }
 
-/// Loads a copy of the files of a single-leader directory, except those in `skipped`. Recovery writes to them.
+/// Loads a copy of the files of a single-leader directory, except those in `skipped`. Recovery
+/// writes to them.
 pub(super) fn load_copy(
     disk: &FsDisk,
     identity: Identity,

@@ -24,7 +24,8 @@ pub struct Member {
 }
 
 impl Member {
-    /// A member of a static list. Takes the values of the server's `--region`, `--regions` and `--n`.
+    /// A member of a static list. Takes the values of the server's `--region`, `--regions` and
+    /// `--n`.
     ///
     /// # Errors
     /// The server would refuse them.
@@ -35,7 +36,8 @@ impl Member {
         Ok(Member { map, founds: None })
     }
 
-    /// The first member of a cluster. Takes the values of the server's `--mode`, `--region` and `--n`.
+    /// The first member of a cluster. Takes the values of the server's `--mode`, `--region` and
+    /// `--n`.
     ///
     /// # Errors
     /// The server would refuse them.
@@ -54,7 +56,8 @@ impl Member {
         Member { map: map_of(table, RegionId(0), node), founds: None }
     }
 
-    /// The member that wrote a stream. Its addresses are never used, and its snapshot has its shards.
+    /// The member that wrote a stream. Its addresses are never used, and its snapshot has its
+    /// shards.
     pub(super) fn of_source(source: &Source) -> Result<Member> {
         let own = source.number().filter(|_| source.members.len() <= IDS_MAX);
         let own =

@@ -152,7 +152,8 @@ impl<'i> Restore<'i> {
     /// Writes a data directory with a new identity: that of a standalone node, or of `member`.
     ///
     /// # Errors
-    /// The directory is not empty, or a file cannot be read. The directory is left without new files.
+    /// The directory is not empty, or a file cannot be read. The directory is left without new
+    /// files.
     pub fn into_directory(&self, dir: &Path, member: Option<&Member>) -> Result<Vec<Restored>> {
         create_directory(dir, member, |disk, identity| self.fill(disk, identity, member))
     }

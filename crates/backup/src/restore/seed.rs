@@ -1,4 +1,5 @@
-//! Writes data from several streams, or from or for a CRDT mode, as the first snapshot of a new cluster.
+//! Writes data from several streams, or from or for a CRDT mode, as the first snapshot of a new
+//! cluster.
 //!
 //! CRDT metadata names the old cluster's members, so it is dropped and each key keeps its visible
 //! value. For a [`Member`], all values count as one causally stable write of epoch 0, which no node
@@ -204,7 +205,8 @@ fn metadata(keyspace: &Keyspace) -> Vec<u8> {
     bytes
 }
 
-/// Copies a list or a stream between a single-leader and a CRDT keyspace, which encode them differently.
+/// Copies a list or a stream between a single-leader and a CRDT keyspace, which encode them
+/// differently.
 fn convert(from: &Keyspace, to: &Keyspace, db: u8, name: &[u8], deadline: Option<u64>) {
     let (mut reader, mut writer) = (Writer::new(0, 1), Writer::new(0, 1));
     let (old_key, key) = (from.key(name), to.key(name));

@@ -25,7 +25,7 @@ const DOWNLOAD: &str = "restore.part";
 
 /// A description of the files that a plan has produced.
 pub(super) struct Unpacked {
-    /// Their last record.
+    /// The last record in the files.
     pub(super) end: Point,
     /// The cluster was sharded after the base backup began, so they may lack slots.
     pub(super) has_holdings: bool,

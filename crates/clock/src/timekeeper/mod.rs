@@ -1,7 +1,8 @@
 //! Decides a node's time, which stamps its records and expires its keys. See docs/clocks.md.
 //!
-//! The time is the monotonic clock plus an offset, so a step of the system clock has no effect until
-//! this state machine moves the offset. Every clock is kept as such an offset, in microseconds.
+//! The time is the monotonic clock plus an offset, so a step of the system clock has no effect
+//! until this state machine moves the offset. Every clock is kept as such an offset, in
+//! microseconds.
 //!
 //! Invariant: with peers, the time moves by more than [`FOLLOW_US`] only to a value that a peer
 //! reported, that a majority of the system clocks show, or that an operator accepted. An unchecked
@@ -153,7 +154,8 @@ pub struct Timekeeper {
     undisputed_at_us: i64,
     /// Since when all system clocks have shown the same time.
     unanimous_since_us: Option<i64>,
-    /// The system clock was wrong by the cluster's standard. Losing the peers does not make it right.
+    /// The system clock was wrong by the cluster's standard. Losing the peers does not make it
+    /// right.
     is_system_refuted: bool,
     /// An operator has allowed the next pacing, however far the stamps are ahead.
     accepts_stamps: bool,
@@ -316,7 +318,7 @@ impl Timekeeper {
                     && peer.time.agrees_with(system_us)
                     && !peer.time.agrees_with(self.offset_us)
             };
-            // A follower may hear only its leader, so it lets the leader decide.
+            // A follower may receive readings only from its leader, so it lets the leader decide.
             (has_lasted && is_small && !follows) || self.same_generation().any(has_moved)
         };
         if is_due {
@@ -433,7 +435,7 @@ impl Timekeeper {
     fn adopt(&mut self, now_us: i64, time: Reading) {
         self.move_near(now_us, time);
         self.trust = Trust::Checked;
-        // The peers that vouch for this time may be ignoring system clocks with the same error.
+        // The peers that confirm this time may be ignoring system clocks with the same error.
         self.is_system_refuted |= self.is_system_off();
     }
 

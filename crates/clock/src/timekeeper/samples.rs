@@ -38,7 +38,8 @@ impl ClockReport {
         [self.time_us, self.system_us, self.is_checked.into(), generation, until]
     }
 
-    /// Reads a report, unless a number is missing or out of range. Later releases may append numbers.
+    /// Reads a report, unless a number is missing or out of range. Later releases may append
+    /// numbers.
     #[must_use]
     pub fn from_numbers(numbers: &[i64]) -> Option<ClockReport> {
         let &[time_us, system_us, checked, generation, until] = numbers.first_chunk()?;
@@ -70,7 +71,8 @@ impl Reading {
     }
 }
 
-/// The reading that most others agree with, and their number including itself. The earliest wins a tie.
+/// The reading that most others agree with, and their number including itself. The earliest wins a
+/// tie.
 pub(super) fn most_common<I: Iterator<Item = Reading>>(
     readings: impl Fn() -> I,
 ) -> Option<(Reading, usize)> {

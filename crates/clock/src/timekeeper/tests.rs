@@ -363,7 +363,7 @@ fn a_promoted_follower_does_not_return_to_the_clock_that_its_leader_refuted() {
 fn a_follower_adopts_a_step_only_after_its_leader() {
     let mut keeper = Timekeeper::new(0, START_US, None);
     let inputs = ClockInputs { peers: 1, follows: true, ..Default::default() };
-    // Another follower, which this one does not hear, holds the leader back until second 20.
+    // Another follower, whose reports this one does not get, holds the leader back until second 20.
     for second in 0..=20 {
         let now_us = second * SECOND_US;
         let [system_us, time_us] =

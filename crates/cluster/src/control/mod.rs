@@ -174,7 +174,8 @@ impl Control {
         self.memory = memory;
     }
 
-    /// Takes whether the changes feed still needs this shard's log, which delays the shard's removal.
+    /// Takes whether the changes feed still needs this shard's log, which delays the shard's
+    /// removal.
     pub fn set_unread_changes(&mut self, has_unread_changes: bool) {
         self.has_unread_changes = has_unread_changes;
     }

@@ -27,8 +27,8 @@ pub struct ControlView {
     pub voters: BTreeSet<NodeId>,
     /// The members that receive the log without voting.
     pub learners: BTreeSet<NodeId>,
-    /// Whether this node has just started and may still have to take over another node's vote, or its
-    /// place in the electable set.
+    /// Whether this node has just started and may still have to take over another node's vote, or
+    /// its place in the electable set.
     pub awaits_vote: bool,
     /// On the Raft leader: the time since each other member last responded.
     pub silent_ms: BTreeMap<NodeId, u64>,

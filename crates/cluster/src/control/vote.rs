@@ -19,7 +19,7 @@ pub(super) struct Watches {
     of: BTreeMap<ShardId, LeaderWatch>,
     /// When the next periodic report to the Raft leader is due.
     next_ms: u64,
-    /// What `of` was last brought in line with.
+    /// The state from which `of` was last updated.
     basis: Option<Basis>,
 }
 
@@ -125,8 +125,8 @@ impl Control {
         *basis = Some(Basis { applied, voters: voters.clone(), watches: of.len() });
     }
 
-    /// Tells the Raft leader how long each shard's leader has been silent: periodically, and at once
-    /// when one of them has been silent for too long.
+    /// Tells the Raft leader how long each shard's leader has been silent: periodically, and at
+    /// once when one of them has been silent for too long.
     pub(super) fn report_silences(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         self.update_watches(now_ms);
         let is_due = self.voting_ms().is_some_and(|at_ms| at_ms <= now_ms);

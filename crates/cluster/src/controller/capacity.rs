@@ -1,5 +1,5 @@
-//! Predicts whether the shards' data fits after a join or a rebalance. It assumes that a shard's data
-//! is spread evenly over its slots.
+//! Predicts whether the shards' data fits after a join or a rebalance. It assumes that a shard's
+//! data is spread evenly over its slots.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::message::JoinRefused;
 use crate::sharding::plan;
 use crate::state::{ControlState, MEMBERS_MAX};
 
-/// How long a join waits for the leader's next report. A leader that is down sends none, and neither
-/// does release 0.2.0.
+/// How long a join waits for the leader's next report. A leader that is down sends none, and
+/// neither does release 0.2.0.
 const REPORT_WAIT_MS: u64 = 2_000;
 
 /// Whether a new node can hold its shard.

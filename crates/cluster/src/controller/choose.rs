@@ -333,7 +333,7 @@ impl Election<'_> {
         let (old, end) = (self.shard.leader, self.reports[&best].end);
         let is_leader_intact = self.intact_reporters().any(|node| node == old);
         if is_leader_intact && self.reports[&old].end <= end {
-            // What earlier leaders had beyond that was given up when `old` was elected.
+            // Any further records of earlier leaders were given up when `old` was elected.
             return 0;
         }
         let others = self.reporters().filter(|&node| node != old && !is_leader_intact);

@@ -87,7 +87,8 @@ impl Controller {
         name.is_some() && self.joining.keys().any(|node| self.names.get(node) == name)
     }
 
-    /// A node with a member's name or address has lost its disk, and returns to that member's shard.
+    /// A node with a member's name or address has lost its disk, and returns to that member's
+    /// shard.
     fn former_shard(&self, input: &ControllerInput<'_>, member: &Member) -> Option<ShardId> {
         let state = input.state;
         let is_alike = |node: &NodeId| {

@@ -21,7 +21,7 @@ const LINGER_MS: u64 = 1_000;
 #[derive(Debug)]
 pub(super) struct Maintenance {
     next_ms: u64,
-    /// Since when the number of voters is even.
+    /// When the number of voters became even, if it is even.
     pub(super) even_since_ms: Option<u64>,
     transferred_ms: Option<u64>,
     /// When the members' synced indexes are next committed.
@@ -125,8 +125,8 @@ impl Controller {
         }
     }
 
-    /// Removes superseded members and the nodes of removed shards, once they have handed their votes
-    /// over and no election counts on them.
+    /// Removes superseded members and the nodes of removed shards, once they have handed their
+    /// votes over and no election counts on them.
     fn remove_retired(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
         let may_go = |node: &&NodeId| {
             input.may_reconfigure

@@ -1,7 +1,8 @@
 //! The vote in a cluster of two data nodes.
 //!
-//! Two voters tolerate no failure, so a pair has one. It follows the leadership, so that the follower
-//! can always be stopped: the leader becomes a second voter, takes over Raft, and demotes the other.
+//! Two voters tolerate no failure, so a pair has one. It follows the leadership, so that the
+//! follower can always be stopped: the leader becomes a second voter, takes over Raft, and demotes
+//! the other.
 
 use trefoil_clock::{FeatureLevel, NodeId};
 

@@ -1,7 +1,7 @@
 //! Moves leadership to the node that `leader-zones` and `replica-priority` prefer.
 //!
-//! An interim leader hands over at once. Any other does so only for a better zone, and only once the
-//! successor has kept up for a while, so that a flapping zone does not pause writes repeatedly.
+//! An interim leader hands over at once. Any other does so only for a better zone, and only once
+//! the successor has kept up for a while, so that a flapping zone does not pause writes repeatedly.
 
 use trefoil_clock::{Epoch, NodeId};
 

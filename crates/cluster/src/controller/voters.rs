@@ -110,7 +110,7 @@ impl Controller {
         }
         let is_sharded = state.sharding.is_enabled();
         let shard = |node| (is_sharded && !is_witness(input, node)).then(|| state.shard_of(node));
-        // What `node` adds to the crowding of the voters other than `voter`.
+        // How much `node` adds to the crowding of the voters other than `voter`.
         let cost = |voter, node| {
             let rest = || config.voters.iter().copied().filter(|it| *it != voter);
             let zone = rest().filter(|it| state.location(*it) == state.location(node)).count();

@@ -45,8 +45,9 @@ impl Settling {
         }
     }
 
-    /// Updates the outlook, given the peer addresses being polled and the members that are not known
-    /// to support this release's level. Returns false if the node should stop waiting for good.
+    /// Updates the outlook, given the peer addresses being polled and the members that are not
+    /// known to support this release's level. Returns false if the node should stop waiting for
+    /// good.
     pub fn step(
         &mut self,
         now_ms: u64,

@@ -15,7 +15,7 @@ use super::{Addresses, ControlState, Granted, MemberKind};
 pub enum Directive {
     /// No role: the node is a witness or not a member.
     Nothing,
-    /// Lead in this epoch.
+    /// Become the leader of this epoch.
     Lead {
         /// The epoch.
         epoch: Epoch,

@@ -147,7 +147,8 @@ impl ControlState {
             || !self.sharding.assigned.is_empty()
     }
 
-    /// Whether the shard's leader provably has every write that was acknowledged in `epoch` or later.
+    /// Whether the shard's leader provably has every write that was acknowledged in `epoch` or
+    /// later.
     #[must_use]
     pub fn has_all_writes_since(&self, shard: ShardId, epoch: Epoch) -> bool {
         self.lossless_from.get(&shard).is_some_and(|first| *first <= epoch.next())

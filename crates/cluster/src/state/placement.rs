@@ -93,7 +93,8 @@ impl ControlState {
         self.barred.contains(&node) || self.is_read_replica(node)
     }
 
-    /// Whether the cluster is unsharded, and at most two members may vote, of which none is a witness.
+    /// Whether the cluster is unsharded, and at most two members may vote, of which none is a
+    /// witness.
     #[must_use]
     pub fn is_pair(&self) -> bool {
         let may_vote = || self.members.values().filter(|member| !self.is_barred(member.node));

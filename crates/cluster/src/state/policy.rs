@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
-/// Who starts a failover.
+/// Whether the control plane or an operator starts a failover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Failover {
     /// The control plane.

@@ -1,4 +1,5 @@
-//! Gives up a shard whose nodes are all lost, and passes its slots to another one without their keys.
+//! Gives up a shard whose nodes are all lost, and passes its slots to another one without their
+//! keys.
 //!
 //! The heir has its own log and archive, so nothing of the lost history is continued or reused.
 

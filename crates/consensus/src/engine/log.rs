@@ -25,10 +25,12 @@ struct Unsynced {
 #[derive(Default)]
 pub(crate) struct Log {
     pub(crate) hard: HardState,
-    /// Whether `hard.vote` is known to have won. Not stored: a restarted leader has to be re-elected.
+    /// Whether `hard.vote` is known to have won. Not stored: a restarted leader has to be
+    /// re-elected.
     pub(super) is_elected: bool,
     pub(super) entries: BTreeMap<u64, Entry>,
-    /// The last entry dropped from memory. The disk drops entries as soon as a snapshot covers them.
+    /// The last entry dropped from memory. The disk drops entries as soon as a snapshot covers
+    /// them.
     pub(super) purged: Option<LogPosition>,
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) applied: Option<LogPosition>,

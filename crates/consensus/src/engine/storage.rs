@@ -121,8 +121,8 @@ impl RaftStateMachine<Types> for Store {
         Ok(())
     }
 
-    /// Only the caller can encode its state, so this extends the caller's last snapshot over entries
-    /// without commands, and no further.
+    /// Only the caller can encode its state, so this extends the caller's last snapshot over
+    /// entries without commands, and no further.
     async fn get_snapshot_builder(&mut self) -> Built {
         let mut log = self.0.borrow_mut();
         let snapshot = log.snapshot.as_ref();

@@ -56,8 +56,8 @@ impl Raft {
     /// Starts a membership change and returns the index of its first entry.
     ///
     /// Any number of voters can change at once, through joint consensus. Once the first entry is
-    /// committed, this leader or a later one completes the change. Voters that leave become learners,
-    /// so removing them entirely takes a second call.
+    /// committed, this leader or a later one completes the change. Voters that leave become
+    /// learners, so removing them entirely takes a second call.
     ///
     /// # Errors
     /// The membership is unchanged.
@@ -192,7 +192,8 @@ impl Raft {
         }
     }
 
-    /// Whether this leader's heartbeats only keep the other voters from electing one that can commit.
+    /// Whether this leader's heartbeats only keep the other voters from electing one that can
+    /// commit.
     fn is_disk_hung(&self) -> bool {
         let limit_ms = self.stretched(HUNG_DISK_TIMEOUTS * self.options.election_max_ms);
         self.unsynced_ms(self.now_ms) >= limit_ms

@@ -1,7 +1,7 @@
 //! Sends fewer heartbeats to the learners of a large cluster.
 //!
-//! A learner counts in no quorum, so its heartbeats only show that both sides are alive. Entries and
-//! the commit index reach it at once in either case.
+//! A learner counts in no quorum, so its heartbeats only show that both sides are alive. Entries
+//! and the commit index reach it at once in either case.
 //!
 //! Invariant: the interval stays below `election_max_ms`, so a healthy learner always counts as
 //! reachable, and can become a voter at any time.
@@ -19,7 +19,8 @@ pub enum LearnerHeartbeats {
 }
 
 impl Raft {
-    /// Sets how often this node sends heartbeats to learners while it leads. They start out frequent.
+    /// Sets how often this node sends heartbeats to learners while it leads. They start out
+    /// frequent.
     pub fn set_learner_heartbeats(&mut self, heartbeats: LearnerHeartbeats) {
         self.learner_heartbeats = heartbeats;
     }

@@ -90,8 +90,8 @@ impl Pacing {
         self.granted.insert(from);
     }
 
-    /// Backs off if a majority took part in the failed election. An isolated node keeps its pace, so
-    /// that it is quick once the network is back.
+    /// Backs off if a majority took part in the failed election. An isolated node keeps its pace,
+    /// so that it is quick once the network is back.
     pub(super) fn on_election_timeout(&mut self, now_ms: u64, own: NodeId, quorum: &Quorum) {
         let granted = std::mem::take(&mut self.granted);
         if !granted.is_empty() && quorum.is_met(|node| node == own || granted.contains(&node)) {

@@ -3,8 +3,8 @@
 //! ```text
 //! update   count, sections; count, deletions
 //! section  count, client, first clock, blocks
-//! block    u8 info (content type | has key | has right origin | has origin), [origin], [right origin],
-//!          [without origins: parent, [key]], content
+//! block    u8 info (content type | has key | has right origin | has origin), [origin],
+//!          [right origin], [without origins: parent, [key]], content
 //! deletion client, count, (clock, length) each
 //! vector   count, (client, clock) each
 //! ```

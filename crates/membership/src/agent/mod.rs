@@ -32,7 +32,8 @@ const RETRY_MS: u64 = 300;
 /// The effects of the calls since the last [`Agent::take_output`].
 #[derive(Default, Debug)]
 pub struct Output {
-    /// The new `members` file. It must be durable before the caller sends, answers, or uses the table.
+    /// The new `members` file. It must be durable before the caller sends, answers, or uses the
+    /// table.
     pub file: Option<Vec<u8>>,
     /// Messages to send.
     pub messages: Vec<(NodeId, Message)>,

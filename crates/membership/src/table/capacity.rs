@@ -1,5 +1,5 @@
-//! Predicts whether the members' data fits after a change. It assumes that a member's data is spread
-//! evenly over its shards.
+//! Predicts whether the members' data fits after a change. It assumes that a member's data is
+//! spread evenly over its shards.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use trefoil_cluster::memory::{Memory, Shortfall};
 use super::{ReplicaId, State, Table};
 
 impl Table {
-    /// The replicas of each shard once all moves are complete. Without a placement there is one shard.
+    /// The replicas of each shard once all moves are complete. Without a placement there is one
+    /// shard.
     fn final_homes(&self) -> Vec<Vec<ReplicaId>> {
         let Some(mut placement) = self.placement.clone() else {
             return vec![

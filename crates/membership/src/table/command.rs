@@ -17,7 +17,7 @@ pub struct Candidate {
     pub node: NodeId,
     /// Its region, or its own name in leaderless mode.
     pub name: String,
-    /// Where it is reached.
+    /// The node's network addresses.
     pub endpoints: Endpoints,
 }
 

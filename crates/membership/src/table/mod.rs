@@ -98,12 +98,12 @@ impl State {
     }
 }
 
-/// Where a node is reached.
+/// A node's network addresses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Endpoints {
-    /// For other nodes.
+    /// The address for other nodes.
     pub peer: PeerAddress,
-    /// For clients, as `host:port`.
+    /// The address for clients, as `host:port`.
     pub client: String,
 }
 
@@ -139,8 +139,8 @@ pub struct Table {
     pub vacancy: Option<ReplicaId>,
     /// None if no change is in progress.
     pub round: Option<Round>,
-    /// The nodes' names, from feature level 0.3. They are encoded after everything else, so that the
-    /// other fields keep the encoding of release 0.2.0.
+    /// The nodes' names, from feature level 0.3. They are encoded after everything else, so that
+    /// the other fields keep the encoding of release 0.2.0.
     #[serde(skip)]
     pub names: BTreeMap<NodeId, NodeName>,
 }
@@ -191,7 +191,8 @@ impl Table {
         self
     }
 
-    /// Whether nothing has changed since the cluster was founded, except that nodes got their names.
+    /// Whether nothing has changed since the cluster was founded, except that nodes got their
+    /// names.
     #[must_use]
     pub fn is_as_founded(&self) -> bool {
         // Each name takes a revision of its own.
@@ -206,7 +207,8 @@ impl Table {
         bytes
     }
 
-    /// Completes a decoded table from the bytes that were left over. None unless the result is valid.
+    /// Completes a decoded table from the bytes that were left over. None unless the result is
+    /// valid.
     pub(crate) fn with_names(mut self, rest: &[u8]) -> Option<Table> {
         if !rest.is_empty() {
             self.names = postcard::from_bytes(rest).ok()?;

@@ -1,4 +1,5 @@
-//! The files that make up one server's data: an RDB, an AOF, or the parts that an AOF manifest lists.
+//! The files that make up one server's data: an RDB, an AOF, or the parts that an AOF manifest
+//! lists.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -15,8 +16,8 @@ use crate::error::{Fault, FileError};
 
 const MANIFEST_LEN_MAX: u64 = 1 << 20;
 
-/// Open files in the order of their replay. Each pass reads the same bytes, even if a running server
-/// appends to a file or replaces it.
+/// Open files in the order of their replay. Each pass reads the same bytes, even if a running
+/// server appends to a file or replaces it.
 pub struct Dataset {
     parts: Vec<Part>,
     /// Whether the last file may end inside a command, as it does after a crash.

@@ -29,7 +29,8 @@ pub(crate) fn check_no_circle(context: &Context, replica_id: &[u8]) -> io::Resul
     if client::describe(&mut link)?.role == "master" {
         return Ok(());
     }
-    // The source is a replica. A server that feeds it has its history, or has just lost it as a replica.
+    // The source is a replica. A server that feeds it has its history, or has just lost it as a
+    // replica.
     let info = client::info(&mut link, "replication")?.unwrap_or_default();
     let position = replica.redis_entry(POSITION).and_then(|bytes| Position::decode(&bytes));
     let ids = [client::field(&info, "master_replid"), position.as_ref().map(|it| &*it.id)];

@@ -1,4 +1,5 @@
-//! Replaces the node's data, or a link's slots, with the source's RDB. Nothing changes until the whole file is verified.
+//! Replaces the node's data, or a link's slots, with the source's RDB. Nothing changes until the
+//! whole file is verified.
 
 use std::fs::File;
 use std::io::{self, Write as _};

@@ -1,8 +1,8 @@
 //! Writes a source's data to the running leader, in batches behind the exclusive gate.
 //!
-//! Invariant: a position in the catalog describes exactly the data at that point of the log. A batch
-//! first invalidates the position and stores the new one last, so a log that ends inside a batch
-//! causes a full sync instead of applying commands twice.
+//! Invariant: a position in the catalog describes exactly the data at that point of the log. A
+//! batch first invalidates the position and stores the new one last, so a log that ends inside a
+//! batch causes a full sync instead of applying commands twice.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};

@@ -1,7 +1,8 @@
 //! Follows a Redis or Valkey server, or all primaries of a cluster, by PSYNC.
 //!
-//! The catalog names the source and holds the position in its stream. The leader applies the stream as
-//! ordinary writes, so after a restart or a failover the next leader continues with a partial resync.
+//! The catalog names the source and holds the position in its stream. The leader applies the stream
+//! as ordinary writes, so after a restart or a failover the next leader continues with a partial
+//! resync.
 
 mod circle;
 mod client;

@@ -1,4 +1,5 @@
-//! Finds out whether the target of REPLICAOF is a Redis server, and polls the source's offset for the lag.
+//! Finds out whether the target of REPLICAOF is a Redis server, and polls the source's offset for
+//! the lag.
 
 use std::time::Instant;
 use std::{io, thread};
@@ -64,7 +65,8 @@ fn identify(context: &Context, target: &Source) -> io::Result<ServerKind> {
     if !reply.starts_with("-ERR unknown command") {
         return Ok(ServerKind::Trefoil);
     }
-    // Elsewhere the link finds out whether the server is part of a cluster, and reports a failed login.
+    // Elsewhere the link finds out whether the server is part of a cluster, and reports a failed
+    // login.
     if !context.replica.sharding.is_enabled() {
         return Ok(ServerKind::Redis);
     }

@@ -10,7 +10,8 @@ use trefoil_store::record::{Edit, Edits};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::format_double;
 
-/// Inserts `ARGV[2]` before index `ARGV[1]`, using a marker that the list does not contain as the pivot.
+/// Inserts `ARGV[2]` before index `ARGV[1]`, using a marker that the list does not contain as the
+/// pivot.
 const LIST_INSERT: &[u8] = b"local r,k,i,m=redis.call,KEYS[1],ARGV[1]+0,'\\0trefoil' \
     while r('LPOS',k,m) do m=m..'.' end \
     local old=r('LINDEX',k,i) r('LSET',k,i,m) r('LINSERT',k,'AFTER',m,old) r('LSET',k,i,ARGV[2])";

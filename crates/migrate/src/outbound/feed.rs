@@ -73,7 +73,8 @@ impl Feed<'_> {
         }
     }
 
-    /// A replica reads nothing while it loads the RDB, so this waits for as long as it sends keepalives.
+    /// A replica reads nothing while it loads the RDB, so this waits for as long as it sends
+    /// keepalives.
     fn send(
         &mut self,
         mut bytes: &[u8],

@@ -1,7 +1,7 @@
 //! Maps the byte offsets that Redis replicas count to positions in the write-ahead log.
 //!
-//! There is no backlog. Each connection gets its own replication id, and a checkpoint after each PING.
-//! The bytes between two checkpoints can be translated from the log again.
+//! There is no backlog. Each connection gets its own replication id, and a checkpoint after each
+//! PING. The bytes between two checkpoints can be translated from the log again.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

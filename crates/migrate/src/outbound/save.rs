@@ -102,8 +102,8 @@ fn await_snapshot(context: &Context) -> io::Result<()> {
 
 /// Says why saves may not write to `path`.
 ///
-/// Clients can set `dbfilename`, and keep it across a restart with CONFIG REWRITE. It must therefore
-/// never name one of the node's own files, including those that do not exist yet.
+/// Clients can set `dbfilename`, and keep it across a restart with CONFIG REWRITE. It must
+/// therefore never name one of the node's own files, including those that do not exist yet.
 fn name_obstacle(dir: &Path, path: &Path) -> Option<&'static str> {
     if path.parent() != Some(dir) {
         return Some("dbfilename must be a file name, not a path");

@@ -1,9 +1,9 @@
 //! Writes a point-in-time RDB while clients keep writing.
 //!
-//! The first phase copies the keyspace to a spool file piece by piece, as an ordinary snapshot does.
-//! The second phase recovers that copy one slice of stripes at a time: it loads a slice into a private
-//! keyspace, replays the log of the first phase over it, and writes its keys. Slices are independent
-//! because no effect reads another key.
+//! The first phase copies the keyspace to a spool file piece by piece, as an ordinary snapshot
+//! does. The second phase recovers that copy one slice of stripes at a time: it loads a slice into
+//! a private keyspace, replays the log of the first phase over it, and writes its keys. Slices are
+//! independent because no effect reads another key.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};

@@ -1,7 +1,7 @@
 //! Translates log records into Redis commands.
 //!
-//! Invariant: the bytes depend only on the record and the [`State`], never on the data or the clock.
-//! A partial resync relies on that to regenerate the stream from the log.
+//! Invariant: the bytes depend only on the record and the [`State`], never on the data or the
+//! clock. A partial resync relies on that to regenerate the stream from the log.
 
 use trefoil_clock::{Hlc, Lsn};
 use trefoil_commands::rdb::{Flavor, encode_portable};

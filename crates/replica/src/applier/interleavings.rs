@@ -67,7 +67,7 @@ fn start(replica: &Arc<Replica>, bell: &Arc<Bell>) -> thread::JoinHandle<()> {
     thread::spawn(move || applier.run().expect("good records"))
 }
 
-/// What a connection waits for.
+/// An operation that a connection waits for.
 #[derive(Clone, Copy, PartialEq)]
 enum Job {
     BeAlone,
@@ -104,8 +104,8 @@ fn work(replica: &Replica, bell: &Bell, jobs: &[Job]) {
     }
 }
 
-/// Fails if `push` or `set_commit` does not notify, if `wait` loses a wakeup, if `step` drops the gate's wakeups, or if
-/// `tell` skips the callback after the last slice.
+/// Fails if `push` or `set_commit` does not notify, if `wait` loses a wakeup, if `step` drops the
+/// gate's wakeups, or if `tell` skips the callback after the last slice.
 #[test]
 fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
     let check = || {
@@ -131,8 +131,8 @@ fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
     explore(check);
 }
 
-/// Fails if `pause`, `disengage` or `resume` does not notify, if `wait` keeps sleeping with a claim while paused, or if
-/// `end` keeps the claim.
+/// Fails if `pause`, `disengage` or `resume` does not notify, if `wait` keeps sleeping with a claim
+/// while paused, or if `end` keeps the claim.
 #[test]
 fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
     let check = || {

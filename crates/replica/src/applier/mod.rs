@@ -85,7 +85,8 @@ impl Applier {
         Ok(())
     }
 
-    /// For a caller without a thread: whether [`Applier::run`] would wake up now. This consumes the wake-up.
+    /// For a caller without a thread: whether [`Applier::run`] would wake up now. This consumes the
+    /// wake-up.
     #[must_use]
     pub fn take_wakeup(&self) -> bool {
         self.replica.applier.try_wait(self.patience)
@@ -205,7 +206,8 @@ impl Applier {
         Ok(Slice::Done)
     }
 
-    /// Advances the expiry clock, which follows the newest applied record until a leader sends its time.
+    /// Advances the expiry clock, which follows the newest applied record until a leader sends its
+    /// time.
     fn note_time(&self, last: Option<&Record<'_>>) {
         if let Some(last) = last {
             self.replica.replication.observe_stream_ms(last.stamp.hlc.millis());

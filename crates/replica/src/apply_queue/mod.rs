@@ -26,7 +26,7 @@ const BYTES_MAX_FLOOR: u64 = 4 << 20;
 /// Received records, with the commit and applied positions.
 pub struct ApplyQueue {
     state: Mutex<State>,
-    /// The applier sleeps here.
+    /// Wakes the applier.
     bell: Condvar,
     /// Threads that pause the applier wait here.
     idle: Condvar,

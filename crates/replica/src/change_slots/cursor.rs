@@ -30,7 +30,8 @@ pub struct Place {
     pub position: Position,
     /// The hash slots whose changes come from this log.
     pub slots: SlotSet,
-    /// The consumer's values do not match the position yet, because the slots came from another log.
+    /// The consumer's values do not match the position yet, because the slots came from another
+    /// log.
     pub is_switching: bool,
 }
 

@@ -89,7 +89,8 @@ pub(super) fn move_to_end(
     Ok(end)
 }
 
-/// Fails if a part is from another cluster. All shards have the same cluster id, but regions do not.
+/// Fails if a part is from another cluster. All shards have the same cluster id, but regions do
+/// not.
 pub(super) fn check_origin(replica: &Replica, part: &Part) -> Result<(), FeedError> {
     let is_comparable =
         part.cluster != 0 && (part.causal.is_none() || part.log == replica.log_id());
@@ -200,7 +201,8 @@ pub(super) fn lagging() -> FeedError {
     )
 }
 
-/// Moves a part from another log to the last progress report that the consumer is known to have passed.
+/// Moves a part from another log to the last progress report that the consumer is known to have
+/// passed.
 fn switch<D: Disk>(
     replica: &Replica,
     records: &mut Records<D>,

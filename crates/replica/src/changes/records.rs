@@ -39,7 +39,8 @@ impl<D: Disk> Records<D> {
         }
     }
 
-    /// Returns the record that follows `after`. The log has committed records up to `end`, a later one.
+    /// Returns the record that follows `after`. The log has committed records up to `end`, a later
+    /// one.
     pub(super) fn next(
         &mut self,
         replica: &Replica,

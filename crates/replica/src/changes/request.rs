@@ -26,7 +26,8 @@ pub struct Query {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Request {
     pub(super) part: Part,
-    /// `None` asks for the end of the log or, if the part awaits a shard, for a check of that migration.
+    /// `None` asks for the end of the log or, if the part awaits a shard, for a check of that
+    /// migration.
     pub(super) query: Option<Query>,
     /// The hash slot that the snapshot has reached, and up to which it may continue from this log.
     pub(super) copied: u16,

@@ -13,7 +13,8 @@ const UNSET: i64 = i64::MIN;
 const READING_US_MAX: i64 = 200;
 const READINGS_MAX: usize = 100;
 
-/// The node's time in Unix milliseconds. It ignores steps of the system clock until they are adopted.
+/// The node's time in Unix milliseconds. It ignores steps of the system clock until they are
+/// adopted.
 #[inline]
 #[must_use]
 pub fn now_ms() -> u64 {

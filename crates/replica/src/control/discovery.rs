@@ -63,8 +63,8 @@ impl Discovery {
         survey(&self.seeds, network).unwrap_or_default()
     }
 
-    /// The feature level of a cluster that the node `own` founds now: the newest that all its initial
-    /// `nodes` support. A node whose link is down counts as old.
+    /// The feature level of a cluster that the node `own` founds now: the newest that all its
+    /// initial `nodes` support. A node whose link is down counts as old.
     pub fn founding_level(
         own: NodeId,
         nodes: &BTreeSet<NodeId>,

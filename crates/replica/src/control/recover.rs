@@ -20,8 +20,8 @@ pub enum RecoverError {
     Refused(#[from] RecoveryError),
 }
 
-/// Plans the recovery of a stopped node's cluster, and carries it out if `confirm` accepts the plan.
-/// Returns whether it did.
+/// Plans the recovery of a stopped node's cluster, and carries it out if `confirm` accepts the
+/// plan. Returns whether it did.
 ///
 /// # Errors
 /// The node is not a data member, or its directory is unusable.

@@ -1,6 +1,7 @@
 //! The control log: Raft's votes, entries and snapshots on disk.
 //!
-//! The server calls [`ControlStorage::execute`] on its own thread, so that a slow sync delays no lease.
+//! The server calls [`ControlStorage::execute`] on its own thread, so that a slow sync delays no
+//! lease.
 //!
 //! Invariants: writes are synced in the order of their tickets, and reported only then; after an
 //! error from `execute`, the node must stop.

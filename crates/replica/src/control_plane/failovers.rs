@@ -50,7 +50,7 @@ pub struct Failovers(Mutex<All>);
 
 #[derive(Default)]
 struct All {
-    /// The request, and the epoch that is to end.
+    /// The pending request's id, and the epoch in which it was made.
     asked: Option<(u64, Epoch)>,
     last: Option<Answer>,
 }

@@ -1,8 +1,8 @@
 //! The leader lease, which prevents split brain (safety rules 5 to 11). The control thread renews
 //! it. Workers check it after executing commands and before replying. A standalone node needs none.
 //!
-//! Invariants: the expiry time only rises, except in [`Lease::require`] and [`Lease::end`]; it is compared with a
-//! clock reading taken after the commands ran.
+//! Invariants: the expiry time only rises, except in [`Lease::require`] and [`Lease::end`]; it is
+//! compared with a clock reading taken after the commands ran.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use trefoil_clock::NodeId;
 use trefoil_gossip::{MemberRow, MemberState, NodeRecord};
 
-/// A member, as gossip shows it.
+/// A member's status according to gossip.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
     /// The member's id.

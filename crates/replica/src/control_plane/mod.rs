@@ -36,7 +36,7 @@ pub struct ControlPlane {
     pub requests: Requests,
     /// The failover that this node's clients asked for.
     pub failovers: Failovers,
-    /// What gossip shows.
+    /// The other members' status according to gossip.
     pub membership: Membership,
     /// The member table across regions or leaderless nodes.
     pub live: LiveMembers,
@@ -44,7 +44,8 @@ pub struct ControlPlane {
     pub log_check: Mutex<Option<Arc<OnceLock<Scrubbed>>>>,
     managed: AtomicBool,
     interim: AtomicBool,
-    /// The most records that an asynchronous leader may be ahead of its best follower. `u64::MAX` means no limit.
+    /// The most records that an asynchronous leader may be ahead of its best follower. `u64::MAX`
+    /// means no limit.
     max_loss: AtomicU64,
     view: Mutex<Option<Arc<ControlView>>>,
     /// When this node saw the latest epochs granted, in milliseconds of the lease's clock.
@@ -124,7 +125,8 @@ impl ControlPlane {
         Some(self.max_loss.load(Ordering::Acquire)).filter(|&records| records != u64::MAX)
     }
 
-    /// Records when a new epoch was granted. The age of an epoch that predates this process is unknown.
+    /// Records when a new epoch was granted. The age of an epoch that predates this process is
+    /// unknown.
     fn note_reign(&self, view: &ControlView) {
         let epoch = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.epoch);
         let before = self.view().and_then(|before| epoch(&before));

@@ -10,11 +10,11 @@ use trefoil_replication::single_leader::Acks;
 /// This node's replication state, as used in elections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ShardStatus {
-    /// The epoch that it leads in.
+    /// The epoch in which this node leads, if any.
     pub led: Option<Epoch>,
     /// It rejects records of this epoch or older, and has logged all that it accepted.
     pub fenced: Option<Epoch>,
-    /// Where its log ends.
+    /// The end of its log.
     pub end: Position,
     /// Its log reaches the end of any snapshot that it installed.
     pub whole: bool,
@@ -25,20 +25,20 @@ pub struct ShardStatus {
 /// A proposed set of electable nodes, with the acknowledgement rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Electable {
-    /// The epoch that it is for.
+    /// The epoch to which the set applies.
     pub epoch: Epoch,
     /// The electable nodes, including the leader.
     pub nodes: BTreeSet<NodeId>,
-    /// The rule.
+    /// The acknowledgement rule.
     pub acks: Acks,
 }
 
 /// A leader's voluntary resignation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Resigned {
-    /// The epoch that is over.
+    /// The epoch that the leader resigns from.
     pub epoch: Epoch,
-    /// Where its log ends.
+    /// The end of the leader's log.
     pub end: Position,
     /// The requested successor, if any.
     pub to: Option<NodeId>,
@@ -82,7 +82,7 @@ impl PendingProposals {
         self.with(|all| all.electable = Some(electable));
     }
 
-    /// Taken by the control thread.
+    /// Takes the pending electable set. Called by the control thread.
     pub fn take_electable(&self) -> Option<Electable> {
         self.with(|all| all.electable.take())
     }
@@ -92,7 +92,7 @@ impl PendingProposals {
         self.with(|all| all.resigned = Some(resigned));
     }
 
-    /// Taken by the control thread.
+    /// Takes the pending resignation. Called by the control thread.
     pub fn take_resigned(&self) -> Option<Resigned> {
         self.with(|all| all.resigned.take())
     }
@@ -102,7 +102,7 @@ impl PendingProposals {
         self.with(|all| all.kept = true);
     }
 
-    /// Taken by the control thread.
+    /// Returns whether a handover has timed out since the last call. Called by the control thread.
     pub fn take_handover_aborted(&self) -> bool {
         self.with(|all| std::mem::take(&mut all.kept))
     }

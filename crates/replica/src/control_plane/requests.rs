@@ -12,7 +12,7 @@ const KEPT_MAX: usize = 256;
 /// The result of a request.
 pub type Answer = Result<Done, RequestError>;
 
-/// A request on its way to the control thread.
+/// A request that is queued for the control thread.
 pub struct QueuedRequest<R = Request> {
     /// Its id on this node.
     pub id: u64,
@@ -48,7 +48,7 @@ impl<R, A> Requests<R, A> {
         Some(id)
     }
 
-    /// Taken by the control thread.
+    /// Takes the oldest queued request. Called by the control thread.
     pub fn take(&self) -> Option<QueuedRequest<R>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).asked.pop_front()
     }

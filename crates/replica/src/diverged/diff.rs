@@ -106,9 +106,9 @@ pub struct Diff {
     reader: DivergedReader<FsFile>,
     fork: Lsn,
     keys_max: usize,
-    /// By database and key.
+    /// The changed keys, by database and name.
     pub keys: BTreeMap<(u8, Box<[u8]>), KeyDiff>,
-    /// Changes of whole databases.
+    /// The number of changes that affect whole databases.
     pub whole: u64,
     /// Changes omitted because of the key limit.
     pub left_off: u64,

@@ -4,8 +4,8 @@
 //! effects that create it are applied even if the new history deleted it, and partial updates are
 //! skipped. FLUSHDB, SWAPDB, expiry and eviction are never reapplied.
 //!
-//! A forwarded write whose reply may not have arrived is an exception: its node may have sent it again. It creates no
-//! key that the new history may have deleted.
+//! A forwarded write whose reply may not have arrived is an exception: its node may have sent it
+//! again. It creates no key that the new history may have deleted.
 
 use std::collections::HashMap;
 
@@ -24,9 +24,9 @@ use crate::completions::for_each_completion;
 pub struct Reapplied {
     /// Records read.
     pub records: u64,
-    /// Changes that were made.
+    /// The number of changes that were reapplied.
     pub applied: u64,
-    /// Changes that were not made, because the key has changed since.
+    /// The number of changes that were skipped because the key has changed since.
     pub changed: u64,
     /// Changes of kinds that are never reapplied, or of keys that belong to another shard now.
     pub ignored: u64,
@@ -39,7 +39,8 @@ pub struct Reapply {
     reader: DivergedReader<FsFile>,
     /// The first pass, which fills `settled`.
     survey: Option<DivergedReader<FsFile>>,
-    /// For each forwarding stream, the number of the first command whose reply may not have arrived.
+    /// For each forwarding stream, the number of the first command whose reply may not have
+    /// arrived.
     settled: HashMap<u64, u64>,
     /// The last record that both histories have.
     fork: Lsn,

@@ -74,11 +74,11 @@ pub struct Receipt {
     pub acknowledged: u64,
     /// It is certain that none of them was. `acknowledged` alone is a lower bound after a restart.
     pub is_lossless: bool,
-    /// Keys that they changed.
+    /// The number of keys that the lost records changed.
     pub keys: u64,
-    /// Bytes of their changes.
+    /// The size of their changes in bytes.
     pub bytes: u64,
-    /// The first of those keys, in quotes.
+    /// The names of the first few of those keys, quoted.
     pub keys_named: Vec<String>,
     /// When the archive was dropped, or 0 if it was not.
     pub dropped_at_ms: u64,

@@ -8,7 +8,7 @@ use trefoil_store::record::{Cause, Edit, Effect, Note};
 
 use super::DivergedError;
 
-/// Bytes of a value that are shown.
+/// The maximum number of bytes shown of a value.
 pub(super) const SHOWN_MAX: usize = 256;
 
 /// Formats the first `lines_max` changes of an archive.

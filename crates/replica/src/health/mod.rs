@@ -1,4 +1,4 @@
-//! The vocabulary of a node's health, and the state from which the watchdog judges it.
+//! The types that describe a node's health, and the state from which the watchdog derives it.
 
 mod cause;
 mod vitals;

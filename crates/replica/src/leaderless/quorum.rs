@@ -100,7 +100,8 @@ impl Regions {
             || replica.vitals.drain().is_some()
             || self.is_blocked_by_doubt(replica)
             || replica.log.health() != LogHealth::Writing;
-        // This must not wait for the cluster's level, which cannot rise while a member's disk hangs.
+        // This must not wait for the cluster's level, which cannot rise while a member's disk
+        // hangs.
         let is_stalled = is_stalled && link_level >= FeatureLevel::V0_3;
         let mut core = self.quorum_core();
         core.primaries.set_condition(replica.feature_level.allows(FeatureLevel::V0_3), is_stalled);

@@ -1,8 +1,8 @@
 //! Infers the manifest of a directory that has none, as written by release 0.1.0. Writes nothing.
 //!
 //! Multi-leader and leaderless nodes log their replication progress, which names their position in
-//! the member list and the shards that they serve. Addresses and quorums were never stored, so those
-//! come from the flags.
+//! the member list and the shards that they serve. Addresses and quorums were never stored, so
+//! those come from the flags.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;

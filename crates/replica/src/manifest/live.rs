@@ -1,4 +1,5 @@
-//! Checks flags against a directory with live membership, where the `members` file holds the topology.
+//! Checks flags against a directory with live membership, where the `members` file holds the
+//! topology.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -118,7 +119,8 @@ impl Manifest {
             let assigned = map.shards_of(map.own()).among(Shards::DATA);
             map = map.starting_with(assigned);
         } else if is_first_start || table.version.group.founder != node {
-            // Shards may have moved already, so a founding member has only those that its log names.
+            // Shards may have moved already, so a founding member has only those that its log
+            // names.
             map = map.starting_with(Shards::NONE);
         }
         settings.replication.live_maps.get_or_init(|| MapHistory::new(map));

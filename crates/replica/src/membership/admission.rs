@@ -140,7 +140,8 @@ impl<D: Disk> Admission<D> {
             let table = Table::found(options.new_cluster, mode, n, &founder);
             founding = Some(Stored::of_founder(table.map_err(MembershipError::InvalidName)?));
         }
-        // A node that has restored a backup has its table already. Any other must not found without it.
+        // A node that has restored a backup has its table already. Any other must not found without
+        // it.
         let can_found = founding.is_some() && !settings.backup.restores();
         let rank = if can_found { Rank::Empty } else { Rank::Witness };
         let succession = Succession::read(&disk).map_err(MembershipError::Read)?;
@@ -221,7 +222,8 @@ impl<D: Disk> Admission<D> {
         Ok(Some(Admitted { stored, endpoints: endpoints.clone(), generation: self.generation }))
     }
 
-    /// Joins the seeds' cluster, or founds one if there are no seeds or bootstrap chooses this node.
+    /// Joins the seeds' cluster, or founds one if there are no seeds or bootstrap chooses this
+    /// node.
     fn enter(
         &mut self,
         now_ms: u64,

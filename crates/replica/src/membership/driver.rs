@@ -116,8 +116,8 @@ impl<D: Disk> MembershipDriver<D> {
         self.check_removal()
     }
 
-    /// Under `rejoin-after-removal`, ends a process whose node was removed before it started. One that
-    /// is removed while it runs stays, or a restart would bring it straight back.
+    /// Under `rejoin-after-removal`, ends a process whose node was removed before it started. One
+    /// that is removed while it runs stays, or a restart would bring it straight back.
     fn check_removal(&mut self) -> Result<(), MembershipError> {
         let Some(view) = self.replica.control_plane.live.view() else { return Ok(()) };
         let is_member = view.table.member_of(self.replica.replication.identity().node).is_some();

@@ -1,8 +1,8 @@
 //! Live membership of multi-leader and leaderless nodes, without threads or sockets.
 //!
 //! [`Admission`] gives a node its replica id before it loads any data. [`MembershipDriver`] then
-//! runs its [`trefoil_membership::Agent`]. Both use one [`crate::control::network::ControlNetwork`],
-//! which is separate from the control plane's.
+//! runs its [`trefoil_membership::Agent`]. Both use one
+//! [`crate::control::network::ControlNetwork`], which is separate from the control plane's.
 
 mod admission;
 mod driver;

@@ -32,9 +32,9 @@ impl Regions {
 
     /// The newest of the records up to `end` that peers may receive.
     ///
-    /// A member sends only synced records until its initial sync, and each change of its shards, is on disk. A power
-    /// failure could otherwise take it back to a state that its peers have seen it leave. They could not tell that from
-    /// a lost disk, and would refuse it for good.
+    /// A member sends only synced records until its initial sync, and each change of its shards, is
+    /// on disk. A power failure could otherwise take it back to a state that its peers have seen it
+    /// leave. They could not tell that from a lost disk, and would refuse it for good.
     pub(crate) fn limit_to_sync_barrier(&self, replica: &Replica, end: Lsn) -> Lsn {
         let durable = replica.log.durable();
         if !self.is_joining(replica) && durable.0 >= self.sync_barrier.load(SeqCst) {
@@ -46,7 +46,8 @@ impl Regions {
         end.min(durable)
     }
 
-    /// Runs `write`, whose records must be on disk before peers receive them. The caller holds the merge lock.
+    /// Runs `write`, whose records must be on disk before peers receive them. The caller holds the
+    /// merge lock.
     pub(crate) fn with_sync_barrier(&self, replica: &Replica, write: impl FnOnce()) {
         self.sync_barrier.store(u64::MAX, SeqCst);
         write();

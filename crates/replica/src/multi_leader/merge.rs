@@ -25,7 +25,7 @@ const SLICE_BYTES: usize = 32 << 10;
 /// How far a message's records were delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
-    /// All of them.
+    /// All records were delivered.
     All,
     /// A slice of them; call again at once.
     More,
@@ -163,7 +163,8 @@ impl Merger {
         let set = |writer: &mut Writer| {
             is_newer().then(|| set_handler(keyspace, writer, handler, Some(dot)))
         };
-        // A reservation from an earlier attempt must end, or the next note would run outside the gate.
+        // A reservation from an earlier attempt must end, or the next note would run outside the
+        // gate.
         let needs_gate = is_newer() || self.reserved_by.is_some();
         !needs_gate || self.exclusively(replica, from, set).is_some()
     }

@@ -36,7 +36,8 @@ impl Regions {
         let (keyspace, map) = (&replica.keyspace, self.map());
         let Some(mut report) = keyspace.standing() else { return };
         let writers = report.clock.ends().map(|end| end.origin.region());
-        // The new epoch marks all earlier barriers as answered, so the gate must not poll meanwhile.
+        // The new epoch marks all earlier barriers as answered, so the gate must not poll
+        // meanwhile.
         let mut expiry_gate = lock(&self.expiry_gate);
         *expiry_gate = ExpiryGate::default();
         self.quorum_core().begin_epoch(wall_ms);

@@ -27,7 +27,8 @@ impl Regions {
         wall_ms: u64,
     ) -> Option<Subscription> {
         let standing = replica.keyspace.standing()?;
-        // Under live membership a retired id may share its bit, and the member list names it anyway.
+        // Under live membership a retired id may share its bit, and the member list names it
+        // anyway.
         let is_unreachable = |peer: &RegionId| match self.map().is_gone(*peer) {
             true => !self.map().is_live(),
             false => self.is_away(*peer, wall_ms),

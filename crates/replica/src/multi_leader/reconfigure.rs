@@ -1,4 +1,5 @@
-//! Replaces the member map at run time, and tests the conditions that a membership change waits for.
+//! Replaces the member map at run time, and tests the conditions that a membership change waits
+//! for.
 
 use trefoil_clock::{Origin, RegionId, Shards, VersionVector};
 use trefoil_config::region_map::{Participation, RegionMap};

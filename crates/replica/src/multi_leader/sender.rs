@@ -178,8 +178,8 @@ impl<D: Disk> WalSender<D> {
                 return Ok(());
             }
             if is_gone && let Some(regions) = &replica.regions {
-                // The stream continues from a report, and the log may have none left. Until there is a
-                // new one, a second transfer would end like the first.
+                // The stream continues from a report, and the log may have none left. Until there
+                // is a new one, a second transfer would end like the first.
                 regions.merger().stability.repeat_report();
                 let newest = replica.keyspace.stood_before(0).unwrap_or_default();
                 if self.report_when_gone.replace(newest) == Some(newest) {

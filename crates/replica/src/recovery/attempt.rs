@@ -23,7 +23,8 @@ pub(super) struct LoadedSnapshot {
     pub(super) bytes: u64,
     pub(super) start_lsn: Lsn,
     pub(super) end: (Lsn, Hlc),
-    /// Whether it came from another node and the log may not have reached its end yet.
+    /// Whether the snapshot came from another node, so that the log may not have reached its end
+    /// yet.
     pub(super) is_seed: bool,
     pub(super) epochs: Vec<EpochEntry>,
 }
@@ -171,7 +172,8 @@ struct Replay<'a> {
     from: Lsn,
     /// The last record that was applied.
     applied: Lsn,
-    /// Whether truncated records were applied. The rest of the log is then read only to find all truncations.
+    /// Whether truncated records were applied. The rest of the log is then read only to find all
+    /// truncations.
     spoiled: bool,
     /// A record that could not be applied. This is harmless if it turns out to be truncated.
     failed: Option<Failed>,

@@ -32,7 +32,8 @@ impl Epochs {
         for entry in of_snapshot.iter().chain(log.epochs.get(&SHARD).into_iter().flatten()) {
             continue_with(&mut table, *entry);
         }
-        // A seed reflects records that the log does not have yet, so the log's notes must not displace their epochs.
+        // A seed reflects records that the log does not have yet, so the log's notes must not
+        // displace their epochs.
         let end = log.end.positions.get(stream());
         for entry in of_snapshot.iter().filter(|entry| end < seed_end && end < entry.first_lsn) {
             if table.last().is_none_or(|last| last.epoch < entry.epoch) {
@@ -57,13 +58,13 @@ fn continue_with(table: &mut EpochTable, entry: EpochEntry) {
 }
 
 impl<D: Disk> Loaded<D> {
-    /// Durably starts a new epoch of this node after the last record. After a clean stop as the leader, continues the
-    /// old epoch instead and logs that.
+    /// Durably starts a new epoch of this node after the last record. After a clean stop as the
+    /// leader, continues the old epoch instead and logs that.
     ///
     /// # Errors
     ///
-    /// Writing fails, or the log has not reached the end of a snapshot from another node ([`StartError::Hole`]). This
-    /// node can then only follow that node's history.
+    /// Writing fails, or the log has not reached the end of a snapshot from another node
+    /// ([`StartError::Hole`]). This node can then only follow that node's history.
     pub fn lead(&mut self) -> Result<(), StartError> {
         let end = self.end();
         let report = &mut self.report;
@@ -73,8 +74,8 @@ impl<D: Disk> Loaded<D> {
         if report.cause == EpochCause::CleanRestart
             && let Some(entry) = report.epochs.last()
         {
-            // Supersede the clean-stop marker. Later records may reach followers and be lost here, and the next start
-            // must not then treat the stop as clean.
+            // Supersede the clean-stop marker. Later records may reach followers and be lost here,
+            // and the next start must not then treat the stop as clean.
             let cause = report.cause;
             self.writer.append_note(&Note::EpochStart { shard: SHARD, entry, cause })?;
             return Ok(self.writer.sync()?);

@@ -1,7 +1,8 @@
 //! Finds and accepts the loss of records in a stopped node's directory.
 //!
 //! [`accept_loss`] deletes nothing. It first marks the log as not intact, so a crash at any later
-//! step leaves a node that either refuses to start or vouches for nothing.
+//! step leaves a node that either refuses to start or does not claim to have all the records that
+//! it acknowledged.
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! The state of replication from and to Redis servers. Commands read it; the `migrate` crate runs the links.
+//! The state of replication from and to Redis servers. Commands read it; the `migrate` crate runs
+//! the links.
 
 mod coverage;
 mod slots;

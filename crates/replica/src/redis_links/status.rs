@@ -1,4 +1,5 @@
-//! The measured state of the links to a source: one link, or one for each primary of a Redis Cluster.
+//! The measured state of the links to a source: one link, or one for each primary of a Redis
+//! Cluster.
 
 use std::collections::VecDeque;
 
@@ -36,7 +37,8 @@ impl LinkPhase {
     }
 }
 
-/// One link. Offsets count bytes of its server's replication stream, and times are Unix milliseconds.
+/// One link. Offsets count bytes of its server's replication stream, and times are Unix
+/// milliseconds.
 #[derive(Clone, Default, Debug)]
 pub struct LinkStatus {
     /// The address of a Redis Cluster primary. Empty for any other source.
@@ -70,7 +72,8 @@ impl LinkStatus {
         LinkStatus { primary, ..LinkStatus::default() }
     }
 
-    /// Records that the link works and has reached `phase`. Earlier polls may describe another history.
+    /// Records that the link works and has reached `phase`. Earlier polls may describe another
+    /// history.
     pub fn enter(&mut self, phase: LinkPhase) {
         (self.phase, self.error, self.source_offset, self.polled_ms) = (phase, None, None, None);
         self.polls.clear();

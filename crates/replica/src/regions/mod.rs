@@ -50,7 +50,8 @@ pub struct Regions {
     pub pressure: Pressure,
     /// Ends a receiver's reconnect delay early.
     pub redial: Redial,
-    /// Called between two tries for the exclusive gate. A process with threads lets its workers run.
+    /// Called between two tries for the exclusive gate. A process with threads lets its workers
+    /// run.
     pub on_gate_busy: Hook,
     pub(crate) links: Mutex<BTreeMap<RegionId, LinkStatus>>,
     pub(crate) homes: Mutex<BTreeMap<RegionId, Arc<Home>>>,

@@ -32,8 +32,9 @@ impl Replica {
         self.replication.is_leading() && self.replication.followers().iter().any(waits)
     }
 
-    /// Whether this leader must refuse writes: it is an interim leader, or too few followers are attached. The peer thread evaluates it on
-    /// each tick, and workers read the result from `Replication::is_blocked`.
+    /// Whether this leader must refuse writes: it is an interim leader, or too few followers are
+    /// attached. The peer thread evaluates it on each tick, and workers read the result from
+    /// `Replication::is_blocked`.
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         self.replication.is_leading()

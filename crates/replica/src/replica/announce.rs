@@ -33,7 +33,8 @@ impl Replica {
         }
     }
 
-    /// Publishes the latest committed cluster state, and announces any leader change. Called by the control thread.
+    /// Publishes the latest committed cluster state, and announces any leader change. Called by the
+    /// control thread.
     pub fn publish_view(&self, view: Arc<ControlView>) {
         let leader = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.leader);
         let before = self.control_plane.view().as_deref().and_then(leader);

@@ -32,7 +32,8 @@ impl Replica {
         targets.any(|it| it.key == key && self.keyspace.table_of(it.db) == table)
     }
 
-    /// Tells the log which records the slots need. Call it periodically, and before log is released.
+    /// Tells the log which records the slots need. Call it periodically, and before log is
+    /// released.
     pub fn retain_for_slots(&self) {
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
         self.log.changes_hold.set_slots(self.slot_positions(), bytes_max);

@@ -39,7 +39,8 @@ impl Replica {
             || (self.regions.is_none() && self.replication.role() == Role::Loading)
     }
 
-    /// Whether this is, or may turn out to be, a REPLICAOF leader whose followers will report their clocks.
+    /// Whether this is, or may turn out to be, a REPLICAOF leader whose followers will report their
+    /// clocks.
     #[must_use]
     pub fn awaits_followers(&self) -> bool {
         let follows = self.replication.leader().is_some();

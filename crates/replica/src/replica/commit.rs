@@ -13,7 +13,8 @@ use crate::wal::LogHealth;
 /// The replicas that must acknowledge a record before a reply is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteQuorum {
-    /// The quorum size, as an index into [`trefoil_config::settings::QUORUMS`]. `None` uses the keyspace's policy.
+    /// The quorum size, as an index into [`trefoil_config::settings::QUORUMS`]. `None` uses the
+    /// keyspace's policy.
     pub word: Option<u8>,
     /// The shards that each need a quorum, or `None` for all local shards.
     pub shards: Option<Shards>,
@@ -68,7 +69,8 @@ impl Replica {
         self.released_by(None)
     }
 
-    /// The release position for a given write quorum. `None` uses the keyspace's policy for all local shards.
+    /// The release position for a given write quorum. `None` uses the keyspace's policy for all
+    /// local shards.
     #[inline]
     #[must_use]
     pub fn released_by(&self, holders: Option<WriteQuorum>) -> Lsn {
@@ -91,8 +93,9 @@ impl Replica {
         if self.has_log() { self.released_by_log().min(remote) } else { remote }
     }
 
-    /// The bound that the local log puts on replies. While it is stalled, reads may show the records that were merged
-    /// after the last local write, because those are in their writers' logs.
+    /// The bound that the local log puts on replies. While it is stalled, reads may show the
+    /// records that were merged after the last local write, because those are in their writers'
+    /// logs.
     #[inline]
     fn released_by_log(&self) -> Lsn {
         if is_planted(Defect::ReplyBeforeWrite) {
@@ -127,7 +130,8 @@ impl Replica {
     #[inline]
     #[must_use]
     pub fn released_in(&self, role_generation: u64, holders: Option<WriteQuorum>) -> Option<Lsn> {
-        // Read in this order, so that a position from the next role generation is never paired with the old generation.
+        // Read in this order, so that a position from the next role generation is never paired with
+        // the old generation.
         let released = self.released_by(holders);
         (self.replication.role_generation() == role_generation).then_some(released)
     }
@@ -138,8 +142,8 @@ impl Replica {
         self.regions.as_ref().map_or(0, |regions| regions.quorum.releases())
     }
 
-    /// Whether replies wait for the log, other nodes or the lease. A follower shows only records that its leader has
-    /// already written.
+    /// Whether replies wait for the log, other nodes or the lease. A follower shows only records
+    /// that its leader has already written.
     #[inline]
     #[must_use]
     pub fn is_gated(&self) -> bool {

@@ -213,7 +213,8 @@ impl Replica {
         self.change_levels(|_, own| Levels { required: own.required.max(level), ..own })
     }
 
-    /// Sets the level of a cluster that this node is about to found, and that has no other member yet.
+    /// Sets the level of a cluster that this node is about to found, and that has no other member
+    /// yet.
     ///
     /// # Errors
     /// The levels cannot be stored, and are unchanged.

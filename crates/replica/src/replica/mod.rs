@@ -97,7 +97,8 @@ pub struct Replica {
     pub vitals: Vitals,
     /// The slow log and latency events.
     pub timing: Timing,
-    /// Flags for conditions that put every command through extra checks, such as a pause. 0 means none.
+    /// Flags for conditions that put every command through extra checks, such as a pause. 0 means
+    /// none.
     pub special: AtomicU64,
     /// Pub/sub messages for the followers' clients or, on a follower, for its own.
     pub outbox: Outbox,
@@ -121,7 +122,8 @@ pub struct Replica {
 impl Replica {
     /// In [`Replica::special`]: CLIENT PAUSE.
     pub const PAUSED: u64 = 1;
-    /// In [`Replica::special`]: this node is not the leader, its lease has expired, or too few followers are attached.
+    /// In [`Replica::special`]: this node is not the leader, its lease has expired, or too few
+    /// followers are attached.
     pub const RESTRAINED: u64 = 2;
     /// In [`Replica::special`]: multi-leader or leaderless mode, which refuses some commands.
     pub const MERGES: u64 = 4;
@@ -141,7 +143,8 @@ impl Replica {
         keyspace.databases = settings.databases.load(Ordering::Relaxed) as u8;
         let map =
             RegionMap::configured(&settings.replication).expect("it was checked at the start");
-        // The applier runs only on followers and the merger only on leaders, so they share a counter slot.
+        // The applier runs only on followers and the merger only on leaders, so they share a
+        // counter slot.
         let regions = map.map(|map| {
             Regions::new(MapHistory::of(&settings.replication, map), workers, workers + 2)
         });
@@ -154,8 +157,8 @@ impl Replica {
             feature_level: FeatureLevels::new(identity.node),
             sharding: Sharding::default(),
             sessions: Sessions::default(),
-            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot migration, the changes feed,
-            // defragmentation and snapshots.
+            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot
+            // migration, the changes feed, defragmentation and snapshots.
             exclusive: ExclusiveGate::new(workers + 8),
             changes_seat: Mutex::new(GateHandle::new(workers + 5)),
             change_slots: SlotCache::default(),
@@ -274,13 +277,14 @@ impl Replica {
         }
     }
 
-    /// Stops serving reads, because the data may contain uncommitted records or is about to be replaced.
+    /// Stops serving reads, because the data may contain uncommitted records or is about to be
+    /// replaced.
     pub fn hide(&self) {
         self.replication.hide(self.keyspace.sequencer().last_lsn());
     }
 
-    /// Publishes a message to a channel and returns the number of local subscribers. Delivery waits until all earlier
-    /// writes are committed.
+    /// Publishes a message to a channel and returns the number of local subscribers. Delivery waits
+    /// until all earlier writes are committed.
     pub fn tell(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
         let depends_on = self.keyspace.sequencer().last_lsn();
         if self.outbox.is_wanted() {

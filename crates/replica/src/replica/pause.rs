@@ -1,8 +1,10 @@
 //! CLIENT PAUSE: holds all commands, or only writes, until a deadline.
 //!
-//! The pause is checked only while its flag is set. The first worker that notices the deadline has passed ends it.
+//! The pause is checked only while its flag is set. The first worker that notices the deadline has
+//! passed ends it.
 //!
-//! Invariant: [`Replica::PAUSED`] is set exactly while there is a pause. Both change under the lock.
+//! Invariant: [`Replica::PAUSED`] is set exactly while there is a pause. Both change under the
+//! lock.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
@@ -10,10 +12,10 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::replica::Replica;
 
-/// Which commands wait.
+/// The commands that a pause holds back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Held {
-    /// Those that may write.
+    /// Commands that may write.
     Writes,
     /// All except connection commands.
     All,

@@ -16,7 +16,8 @@ impl Replica {
     /// In [`Replica::special`]: the data is part of the source's RDB.
     const LOADS_REDIS: u64 = 1 << 13;
 
-    /// Whether client writes, expiry and eviction are off because the cluster follows a Redis server.
+    /// Whether client writes, expiry and eviction are off because the cluster follows a Redis
+    /// server.
     #[inline]
     #[must_use]
     pub fn follows_redis(&self) -> bool {

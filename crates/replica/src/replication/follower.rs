@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use trefoil_clock::{Lsn, NodeId};
 
-/// A follower as its leader sees it.
+/// The leader's view of one follower.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FollowerRow {
     /// The follower's id.
@@ -27,13 +27,15 @@ pub struct FollowerRow {
     pub flushed: Lsn,
     /// The last record visible to its readers.
     pub applied: Lsn,
-    /// Records that it has not applied.
+    /// The number of records that it has not applied.
     pub lag_records: u64,
     /// The estimated size of those records.
     pub lag_bytes: u64,
-    /// The maximum age of its visible data in milliseconds, measured by heartbeats. `None` until it has answered one.
+    /// The maximum age of its visible data in milliseconds, measured by heartbeats. `None` until it
+    /// has answered one.
     pub lag_ms: Option<u64>,
-    /// Whether its lag exceeds a `max-lag` threshold. Lagging followers are not recommended for reads.
+    /// Whether its lag exceeds a `max-lag` threshold. Lagging followers are not recommended for
+    /// reads.
     pub is_lagging: bool,
     /// Milliseconds since its last message, or `u64::MAX` if it has no link.
     pub silent_ms: u64,
@@ -104,7 +106,7 @@ impl FollowerState {
     }
 }
 
-/// A leader as its follower sees it.
+/// A follower's view of its leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderLink {
     /// Its client host, from REPLICAOF or as it advertises it.

@@ -41,7 +41,8 @@ impl LagKind {
         }
     }
 
-    /// The follower's lag in this unit. A detached follower's data is at least as old as its last message.
+    /// The follower's lag in this unit. A detached follower's data is at least as old as its last
+    /// message.
     fn lag(self, row: &FollowerRow) -> u64 {
         match self {
             LagKind::Records => row.lag_records,
@@ -53,7 +54,7 @@ impl LagKind {
     }
 }
 
-/// An alert begins or ends.
+/// The start or end of a lag alert.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LagEvent {
     /// The lagging follower.
@@ -78,7 +79,7 @@ pub enum LagChange {
 }
 
 impl LagEvent {
-    /// The message on the channel.
+    /// Formats the event as a Pub/Sub message.
     #[must_use]
     pub fn message(&self) -> String {
         let LagEvent { follower, kind, lag, limit, .. } = self;

@@ -72,8 +72,8 @@ pub struct Replication {
     role: AtomicU8,
     /// Counts changes of the role.
     role_generation: AtomicU64,
-    /// The role generation and commit position at the last voluntary resignation. Replies up to that position may still
-    /// be sent afterward.
+    /// The role generation and commit position at the last voluntary resignation. Replies up to
+    /// that position may still be sent afterward.
     parting: Mutex<(u64, Lsn)>,
     /// A follower's data is known to be committed, so it may be read.
     ready: AtomicBool,
@@ -87,11 +87,13 @@ pub struct Replication {
     degraded: AtomicBool,
     remote: AtomicU64,
     commit: AtomicU64,
-    /// The leader's clock as this follower knows it, in Unix milliseconds. It decides when keys expire.
+    /// The leader's clock as this follower knows it, in Unix milliseconds. It decides when keys
+    /// expire.
     stream_ms: AtomicU64,
     /// A leader has sent its time, so stamps, which can be in the future, no longer count.
     has_leader_time: AtomicBool,
-    /// The send time of the newest probe whose answer is applied, in local Unix milliseconds. Used for `bounded` reads.
+    /// The send time of the newest probe whose answer is applied, in local Unix milliseconds. Used
+    /// for `bounded` reads.
     fresh_at_ms: AtomicU64,
     /// Replies abandoned because their outcome is unknown.
     pub unknown: AtomicU64,
@@ -112,7 +114,8 @@ pub struct Replication {
     /// Whether a command is waiting for a change.
     expects_change: AtomicBool,
     configuration: AtomicU64,
-    /// The configuration version that the peer thread has applied, or `u64::MAX` if there is no peer thread.
+    /// The configuration version that the peer thread has applied, or `u64::MAX` if there is no
+    /// peer thread.
     configured: AtomicU64,
     /// The record before the first one that the log still holds, for INFO.
     log_floor: AtomicU64,
@@ -121,7 +124,8 @@ pub struct Replication {
     state: Mutex<State>,
     /// The peer port, or 0 if there is none.
     pub peer_port: AtomicU16,
-    /// Divides the sizes of replication windows and messages by this power of two. Only the simulator sets it.
+    /// Divides the sizes of replication windows and messages by this power of two. Only the
+    /// simulator sets it.
     pub transfer_shift: AtomicU8,
     /// Commands for the peer thread.
     pub orders: PeerCommands,
@@ -286,7 +290,8 @@ impl Replication {
     /// Sets [`Self::remote`]; `None` requires no followers. Returns whether it releases replies.
     pub fn set_remote(&self, remote: Option<Lsn>) -> bool {
         let after = remote.map_or(u64::MAX, |lsn| lsn.0);
-        // Store this first, so that a reply that is not waiting yet sees the gate before it relies on the position.
+        // Store this first, so that a reply that is not waiting yet sees the gate before it relies
+        // on the position.
         self.gates.store(remote.is_some(), Ordering::SeqCst);
         self.remote.swap(after, Ordering::AcqRel) < after
     }
@@ -322,7 +327,8 @@ impl Replication {
         }
     }
 
-    /// The leader's clock as a follower knows it, in Unix milliseconds. It decides when keys expire.
+    /// The leader's clock as a follower knows it, in Unix milliseconds. It decides when keys
+    /// expire.
     #[must_use]
     pub fn stream_ms(&self) -> u64 {
         self.stream_ms.load(Ordering::Relaxed)
@@ -335,7 +341,8 @@ impl Replication {
         }
     }
 
-    /// Takes the leader's time. It goes back only for a correction, not for the skew between leaders.
+    /// Takes the leader's time. It goes back only for a correction, not for the skew between
+    /// leaders.
     pub(crate) fn set_leader_ms(&self, ms: u64) {
         // A recovering leader sends no time.
         if ms == 0 {
@@ -489,7 +496,8 @@ impl Replication {
         self.on_change();
     }
 
-    /// Whether the peer thread has applied the latest configuration. True if there is no peer thread.
+    /// Whether the peer thread has applied the latest configuration. True if there is no peer
+    /// thread.
     #[must_use]
     pub fn is_configured(&self) -> bool {
         self.configured.load(Ordering::Acquire) >= self.configuration()

@@ -13,7 +13,7 @@ use crate::control_plane::Electable;
 pub enum PeerCommand {
     /// REPLICAOF: discard the local history and follow the leader at this client address.
     Follow {
-        /// Its host.
+        /// The leader's host.
         host: String,
         /// Its client port.
         port: u16,
@@ -32,7 +32,7 @@ pub enum PeerCommand {
     Agreed {
         /// The cluster that issued it.
         cluster: ClusterId,
-        /// What this node is to do.
+        /// The role that this node must take.
         directive: Directive,
     },
     /// The control plane has committed an electable set.

@@ -1,4 +1,4 @@
-//! Followers for tests.
+//! Builds follower rows for tests.
 
 use trefoil_clock::{Lsn, NodeId};
 

@@ -1,6 +1,7 @@
 //! The file `scrub.progress`, which lets passes continue after a restart (docs/formats/log.md).
 //!
-//! It is overwritten in place and never synced. If it is missing or invalid, all passes start again.
+//! It is overwritten in place and never synced. If it is missing or invalid, all passes start
+//! again.
 
 use std::fmt::Write as _;
 use std::io;

@@ -16,8 +16,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The records that the session wrote or read through this node. Other connections wait for them, so add only
-    /// positions that are known to exist.
+    /// The records that the session wrote or read through this node. Other connections wait for
+    /// them, so add only positions that are known to exist.
     pub fn observed(&self) -> MutexGuard<'_, Observed> {
         lock(&self.observed)
     }

@@ -1,14 +1,16 @@
 //! A node's session clocks, which provide read-your-writes and monotonic reads on followers.
 //!
-//! A follower keeps a clock for each session: the newest record that the session wrote or read through this node. The
-//! leader keeps none, because its replies are always current. Connections with the same name, or from the same host,
-//! share a session, because a pooled client writes on one connection and reads on another.
+//! A follower keeps a clock for each session: the newest record that the session wrote or read
+//! through this node. The leader keeps none, because its replies are always current. Connections
+//! with the same name, or from the same host, share a session, because a pooled client writes on
+//! one connection and reads on another.
 //!
-//! The least recently used clocks that no connection holds are evicted. That is safe, because a connection without a
-//! clock starts a new session, which probes the leader before its first read.
+//! The least recently used clocks that no connection holds are evicted. That is safe, because a
+//! connection without a clock starts a new session, which probes the leader before its first read.
 //!
-//! Invariants: a clock never decreases, and holds only records that exist or once existed; a reply from the leader is
-//! relayed only once the clock covers it; a new connection's first read is at least as fresh as the connection.
+//! Invariants: a clock never decreases, and holds only records that exist or once existed; a reply
+//! from the leader is relayed only once the clock covers it; a new connection's first read is at
+//! least as fresh as the connection.
 
 mod clock;
 mod probes;
@@ -112,7 +114,8 @@ impl Sessions {
         self.reload_count.load(Ordering::Acquire)
     }
 
-    /// The reload that matters to a connection that has run no command since there were `known` of them.
+    /// The reload that matters to a connection that has run no command since there were `known` of
+    /// them.
     pub fn reload_after(&self, known: u32) -> Option<Reload> {
         let reloads = lock(&self.reloads);
         let missed = reloads.get(known as usize..)?;
@@ -120,8 +123,8 @@ impl Sessions {
     }
 }
 
-/// Evicts only clocks that no connection holds. Otherwise the session's next connection would get a second clock, and
-/// miss the writes of the open ones.
+/// Evicts only clocks that no connection holds. Otherwise the session's next connection would get a
+/// second clock, and miss the writes of the open ones.
 fn forget_oldest(clocks: &mut HashMap<Key, Arc<Clock>>) {
     let idle_since = |clock: &Arc<Clock>| {
         (Arc::strong_count(clock) == 1).then(|| clock.used.load(Ordering::Relaxed))

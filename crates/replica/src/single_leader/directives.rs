@@ -18,7 +18,8 @@ use crate::data_dir::{LeaderAddress, PortKind, SavedMembers};
 use crate::replication::{PeerCommand, Role};
 use crate::wal::LogHealth;
 
-/// How many milliseconds a handover's write pause outlasts its deadline. The role change normally ends it sooner.
+/// How many milliseconds a handover's write pause outlasts its deadline. The role change normally
+/// ends it sooner.
 const PAUSE_MARGIN_MS: u64 = 1_000;
 
 /// This node's progress in executing directives.
@@ -125,7 +126,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// The first node of a new shard starts the shard's log, and has no leader to take the cluster id from.
+    /// The first node of a new shard starts the shard's log, and has no leader to take the cluster
+    /// id from.
     fn must_adopt(&self, cluster: ClusterId) -> bool {
         self.replica.sharding.shard() != FIRST_SHARD
             && self.replica.replication.cluster() != cluster
@@ -195,7 +197,8 @@ impl<D: Disk> Peers<D> {
             }
         };
         let is_logged = logged >= taken_in.lsn;
-        // The report still counts in an election, but electing this node again would only use up epochs.
+        // The report still counts in an election, but electing this node again would only use up
+        // epochs.
         self.agreed.lacks_room &= self.replica.log.health() != LogHealth::Writing;
         let standing = ShardStatus {
             led: matches!(self.part, Part::Leading(_)).then(|| replication.epoch()),

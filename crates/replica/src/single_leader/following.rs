@@ -23,7 +23,8 @@ use crate::data_dir::{LeaderAddress, SHARD, SavedRole};
 use crate::outbox::{Kind, Posted};
 use crate::wal::{Received, ReceivedRun};
 
-/// Bounds of the reconnect backoff, in milliseconds. It starts short, because a newly elected leader is ready soon.
+/// Bounds of the reconnect backoff, in milliseconds. It starts short, because a newly elected
+/// leader is ready soon.
 const REDIAL_MS_MIN: u64 = 5;
 const REDIAL_MS_MAX: u64 = 250;
 

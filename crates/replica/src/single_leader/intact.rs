@@ -68,7 +68,8 @@ pub(super) struct Found {
     pub(super) is_empty: bool,
 }
 
-/// An empty log proves something only on a node that has never run: a power failure can empty a young log.
+/// An empty log proves something only on a node that has never run: a power failure can empty a
+/// young log.
 fn was_intact(kept: Option<Boot>, boot: Option<&str>, found: Found) -> bool {
     match kept {
         None => found.stopped_cleanly || found.is_empty,
@@ -81,7 +82,8 @@ fn was_intact(kept: Option<Boot>, boot: Option<&str>, found: Found) -> bool {
     }
 }
 
-/// Saves the marker. A failure is only logged: without the file, a restart distrusts the log unless the stop was clean.
+/// Saves the marker. A failure is only logged: without the file, a restart distrusts the log unless
+/// the stop was clean.
 fn keep<D: Disk>(disk: &D, boot: &Boot) {
     if let Err(error) = save_boot(disk, boot) {
         tracing::error!("cannot save the integrity marker of the write-ahead log: {error}");

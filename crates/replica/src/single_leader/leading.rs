@@ -21,8 +21,8 @@ use crate::data_dir::{SavedMembers, save_members, stream};
 use crate::replica::Replica;
 use crate::replication::PeerCommand;
 
-/// In a managed cluster, how many milliseconds `sync` waits for an absent member. Chosen to beat a client timeout of
-/// one second.
+/// In a managed cluster, how many milliseconds `sync` waits for an absent member. Chosen to beat a
+/// client timeout of one second.
 const ABSENT_AFTER_MS: u64 = 700;
 
 /// How many milliseconds a new leader retains log for its predecessor's followers.
@@ -39,7 +39,7 @@ pub(super) struct Leading<D: Disk> {
     pub(super) sent_snapshots: BTreeMap<NodeId, String>,
     /// The release position last published.
     released: Lsn,
-    /// Probes that wait for the lease: the newest of each link.
+    /// The newest probe of each link that is waiting for the lease.
     unanswered: BTreeMap<LinkId, u64>,
     runs: Vec<u8>,
 }
@@ -83,8 +83,8 @@ pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOpt
     }
 }
 
-/// The rule under which a restarted leader needs more reports from its members. Any other rule beats `async`, which
-/// waits for reports only until a timeout.
+/// The rule under which a restarted leader needs more reports from its members. Any other rule
+/// beats `async`, which waits for reports only until a timeout.
 fn careful(one: Acks, other: Acks, members: usize) -> Acks {
     match (one, other) {
         (Acks::Async, rule) | (rule, Acks::Async) => rule,
@@ -93,8 +93,8 @@ fn careful(one: Acks, other: Acks, members: usize) -> Acks {
 }
 
 impl<D: Disk> Peers<D> {
-    /// Starts leading in the last epoch of the table. `committed` is the known commit position. `barrier` is the first
-    /// record of a new epoch, and nothing commits before it does.
+    /// Starts leading in the last epoch of the table. `committed` is the known commit position.
+    /// `barrier` is the first record of a new epoch, and nothing commits before it does.
     pub(super) fn begin_leading(
         &mut self,
         epochs: EpochTable,
@@ -132,8 +132,9 @@ impl<D: Disk> Peers<D> {
         self.update_leader_progress();
     }
 
-    /// A new leader's initial policy. If the configured rule would make elections need more reports, the leader keeps
-    /// the rule that elections use now, until the control plane commits the new one (safety rule 10).
+    /// A new leader's initial policy. If the configured rule would make elections need more
+    /// reports, the leader keeps the rule that elections use now, until the control plane commits
+    /// the new one (safety rule 10).
     fn first_policy(&mut self) -> AckPolicy {
         let policy = self.policy();
         let SavedMembers { acks, nodes } = &self.members;
@@ -224,10 +225,11 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Answers a probe with the acknowledged position, or defers it if the lease is not held, because another leader
-    /// may be acknowledging writes.
+    /// Answers a probe with the acknowledged position, or defers it if the lease is not held,
+    /// because another leader may be acknowledging writes.
     fn answer_probe(&mut self, link: LinkId, id: u64, commit: Lsn) {
-        // Replies that don't wait for followers leave before the state machine learns of their records.
+        // Replies that don't wait for followers leave before the state machine learns of their
+        // records.
         let gates = self.replica.replication.gates();
         let commit = if gates { commit } else { commit.max(self.replica.acknowledged()) };
         // Check the lease last, to prove that no other node led when the position was read.
@@ -238,7 +240,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Answers the probes that waited for the lease. An answer also covers the link's earlier probes.
+    /// Answers the probes that waited for the lease. An answer also covers the link's earlier
+    /// probes.
     fn answer_late_probes(&mut self) {
         let Part::Leading(leading) = &mut self.part else { return };
         let commit = leading.core.commit();
@@ -319,7 +322,8 @@ impl<D: Disk> Peers<D> {
             || self.replica.sharding.wants_flush.load(Relaxed)
     }
 
-    /// The clock that decides expiry. It covers the last record's stamp, unless that is in the future.
+    /// The clock that decides expiry. It covers the last record's stamp, unless that is in the
+    /// future.
     pub(super) fn clock(&self) -> Hlc {
         let last = self.replica.keyspace.sequencer().last().hlc;
         let now = Hlc::from_millis((self.options.wall_ms)());
@@ -351,7 +355,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Waives acknowledgements. A managed node must first commit `async` in the control plane, which elections rely on.
+    /// Waives acknowledgements. A managed node must first commit `async` in the control plane,
+    /// which elections rely on.
     fn waive(&mut self, more: &mut Vec<LeaderAction>) {
         let is_async = |saved: &SavedMembers| saved.acks == Acks::Async;
         let is_agreed = self.agreed.asked.all().chain([&self.members]).all(is_async);
@@ -364,7 +369,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// The rule that elections must use. It is `async` while a managed leader is degraded or about to be.
+    /// The rule that elections must use. It is `async` while a managed leader is degraded or about
+    /// to be.
     fn rule(&self) -> Acks {
         match &self.part {
             Part::Leading(leading) if self.is_managed() && leading.core.is_degrading() => {
@@ -374,8 +380,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Persists the acknowledgement rule with the members, for use after a restart. During a change, it must let an
-    /// election find the writes acknowledged under either rule.
+    /// Persists the acknowledgement rule with the members, for use after a restart. During a
+    /// change, it must let an election find the writes acknowledged under either rule.
     fn keep_acks(&mut self) {
         let Part::Leading(leading) = &self.part else { return };
         // A configured rule does not govern commits until the core has adopted it.
@@ -484,7 +490,8 @@ impl<D: Disk> Peers<D> {
 
     pub(super) fn on_follower_link(&mut self, link: LinkId, peer: NodeId) {
         if self.is_unknown_node(peer) {
-            // The leader would wait for this node, which the control plane would never accept as electable.
+            // The leader would wait for this node, which the control plane would never accept as
+            // electable.
             let text =
                 "only cluster members can replicate from this leader: start the node with --join";
             return self.refuse(link, RefuseReason::Busy, text);
@@ -552,8 +559,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Whether the log has yet to write records that were accepted under `async`. The old rule must commit those,
-    /// so that they stay readable under the new one.
+    /// Whether the log has yet to write records that were accepted under `async`. The old rule must
+    /// commit those, so that they stay readable under the new one.
     pub(super) fn is_behind_old_rule(&mut self) -> bool {
         if !matches!(self.part, Part::Leading(_)) || self.acks() == Acks::Async {
             self.waits_from = None;

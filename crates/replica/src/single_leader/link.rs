@@ -65,7 +65,7 @@ impl Inbound {
         }
     }
 
-    /// Whether more is to be read from the socket.
+    /// Whether there is room to read more from the socket.
     pub(super) fn has_room(&self) -> bool {
         self.incomplete || self.reader.unread().len() < UNREAD_MAX
     }
@@ -112,7 +112,7 @@ impl Outbound {
         }
     }
 
-    /// Whether the link is to be closed once everything is sent.
+    /// Whether the link must be closed once its output is sent.
     #[must_use]
     pub fn is_closing(&self) -> bool {
         self.closing

@@ -1,7 +1,7 @@
 //! Searches the log for the replies to forwarded commands.
 //!
-//! After a failover many streams ask about the same records, so one pass serves all lookups that are waiting when it
-//! starts.
+//! After a failover many streams ask about the same records, so one pass serves all lookups that
+//! are waiting when it starts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -18,7 +18,8 @@ const STEP_BYTES: u64 = 4 << 20;
 
 /// One pass over the log.
 pub(super) struct Pass<D: Disk> {
-    /// Created once the log has all the records, and again after each truncation in them, whose frame it is paired with.
+    /// Created once the log has all the records, and again after each truncation in them, whose
+    /// frame it is paired with.
     reader: Option<(TailReader<D>, FrameSeq)>,
     end: Lsn,
     /// By stream, each with its first command of interest.
@@ -93,7 +94,8 @@ impl<D: Disk> Pass<D> {
         if is_intact { Ok(reader.after() >= self.end) } else { Err("a record is malformed".into()) }
     }
 
-    /// Fails the lookups whose records have left the log, and returns the record after which the others start.
+    /// Fails the lookups whose records have left the log, and returns the record after which the
+    /// others start.
     fn start(&self, written: &WrittenEnd) -> Lsn {
         let mut start = self.end;
         for lookup in self.lookups.values().filter_map(|(lookup, ..)| lookup.upgrade()) {

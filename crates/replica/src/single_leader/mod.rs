@@ -63,14 +63,16 @@ const GREETING_MS_MAX: u64 = 5_000;
 const CHANGE_POLL_MS: u64 = 1;
 /// The maximum number of open links.
 const LINKS_MAX: usize = 256;
-/// The maximum number of links still in their handshake, so that unidentified peers can't use up file descriptors.
+/// The maximum number of links still in their handshake, so that unidentified peers can't use up
+/// file descriptors.
 const GREETINGS_MAX: usize = 32;
 
 /// The environment and startup facts that the server or simulator provides.
 pub struct PeersOptions {
     /// Random bytes for handshake nonces and snapshot ids.
     pub random: Box<dyn FnMut() -> [u8; 32] + Send>,
-    /// The wall clock in Unix milliseconds, for timestamps and key deadlines. Replication timeouts don't use it.
+    /// The wall clock in Unix milliseconds, for timestamps and key deadlines. Replication timeouts
+    /// don't use it.
     pub wall_ms: Box<dyn Fn() -> u64 + Send>,
     /// This node's client port.
     pub client_port: u16,
@@ -80,7 +82,8 @@ pub struct PeersOptions {
     pub stopped_cleanly: bool,
     /// The machine's boot id, if known.
     pub boot: Option<String>,
-    /// The end of a snapshot loaded from another node. The data is consistent once this record is applied.
+    /// The end of a snapshot loaded from another node. The data is consistent once this record is
+    /// applied.
     pub ready_after: Lsn,
 }
 
@@ -118,7 +121,8 @@ pub struct Peers<D: Disk> {
     changes: u64,
     /// The last record accepted under `async`. The new rule takes effect once the log has it.
     waits_from: Option<Lsn>,
-    /// The last handshake with a leader of another cluster, whose level applies if its data is adopted.
+    /// The last handshake with a leader of another cluster, whose level applies if its data is
+    /// adopted.
     foreign_leader: Option<Peer>,
     agreed: ControlState,
     intact: LogIntegrity,
@@ -319,8 +323,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Registers an accepted connection. Returns `None` if there are too many links. The oldest of too
-    /// many handshakes is dropped.
+    /// Registers an accepted connection. Returns `None` if there are too many links. The oldest of
+    /// too many handshakes is dropped.
     pub fn on_accepted(&mut self, ip: Option<IpAddr>, keys: Credentials) -> Option<LinkId> {
         let greetings = self.inbound.iter().filter(|(_, it)| it.greeting.is_some() && !it.dialled);
         let greetings: Vec<LinkId> = greetings.map(|(link, _)| *link).collect();
@@ -396,7 +400,8 @@ impl<D: Disk> Peers<D> {
         if let Part::Leading(leading) = &self.part { Some(&leading.core) } else { None }
     }
 
-    /// Whether the role or the data is changing. The log, the epochs and the keyspace may disagree meanwhile.
+    /// Whether the role or the data is changing. The log, the epochs and the keyspace may disagree
+    /// meanwhile.
     #[must_use]
     pub fn is_in_transition(&self) -> bool {
         self.change.is_some()
@@ -632,8 +637,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Runs `act` with exclusive access, while no command runs and no record is applied. Returns false if it must be
-    /// retried.
+    /// Runs `act` with exclusive access, while no command runs and no record is applied. Returns
+    /// false if it must be retried.
     fn alone(&mut self, act: impl FnOnce(&Replica)) -> bool {
         let gate = &self.replica.exclusive;
         let alone = self.pass.try_exclusive(gate);
@@ -652,8 +657,8 @@ impl<D: Disk> Peers<D> {
         self.replica.snapshots.hold()
     }
 
-    /// Resumes snapshots once the data is consistent, which is when replay has reached the end of any installed
-    /// snapshot.
+    /// Resumes snapshots once the data is consistent, which is when replay has reached the end of
+    /// any installed snapshot.
     fn allow_snapshots(&mut self) {
         let whole = self.replica.keyspace.sequencer().last_lsn() >= self.options.ready_after;
         if self.snapshots_held && whole {

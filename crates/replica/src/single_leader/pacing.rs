@@ -1,7 +1,8 @@
 //! Batches the shipping of records that no reply waits for.
 //!
-//! Workers write the log in every turn. Waking the peer thread and sending a message each time would cost more than the
-//! write, so the peer thread ships the first record at once and then polls for as long as the log keeps moving.
+//! Workers write the log in every turn. Waking the peer thread and sending a message each time
+//! would cost more than the write, so the peer thread ships the first record at once and then polls
+//! for as long as the log keeps moving.
 
 use trefoil_clock::Lsn;
 use trefoil_log::Disk;

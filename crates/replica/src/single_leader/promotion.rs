@@ -13,10 +13,12 @@ use crate::replication::Role;
 use crate::wal::{LogHealth, Outcome, Task};
 
 impl<D: Disk> Peers<D> {
-    /// The epoch that a follower gives up on an operator's order, if it is newer than this leader's.
+    /// The epoch that a follower gives up on an operator's order, if it is newer than this
+    /// leader's.
     ///
-    /// The leader must start an epoch above it before it accepts the follower. Otherwise the session tokens and feed
-    /// cursors of that epoch would seem to be ahead of the log instead of lost, and a later promotion could reuse it.
+    /// The leader must start an epoch above it before it accepts the follower. Otherwise the
+    /// session tokens and feed cursors of that epoch would seem to be ahead of the log instead of
+    /// lost, and a later promotion could reuse it.
     pub(super) fn abandoned_epoch(&self, fence: &Fence, message: &Message<'_>) -> Option<Epoch> {
         let Message::Follow(follow) = message else { return None };
         let replication = &self.replica.replication;
@@ -27,8 +29,9 @@ impl<D: Disk> Peers<D> {
         (follow.adopts && is_ahead && may_start).then_some(epoch)
     }
 
-    /// Takes the exclusive gate and keeps it until [`Peers::finish_leading`], so that a leader's commands wait while it
-    /// starts another epoch. Returns false until it has the gate and all their records are in the log.
+    /// Takes the exclusive gate and keeps it until [`Peers::finish_leading`], so that a leader's
+    /// commands wait while it starts another epoch. Returns false until it has the gate and all
+    /// their records are in the log.
     fn hold_commands(&mut self) -> bool {
         let gate = &self.replica.exclusive;
         let is_held = self.pass.try_exclusive(gate);
@@ -98,7 +101,8 @@ impl<D: Disk> Peers<D> {
             Part::Recovering(gathering) => gathering.end(),
             _ => self.replica.keyspace.sequencer().last_lsn(),
         };
-        // A new leader's history includes everything that it has received. Its barrier commits that.
+        // A new leader's history includes everything that it has received. Its barrier commits
+        // that.
         self.replica.applier.resume();
         self.replica.applier.set_commit(end);
         let Replica { log, applier, .. } = &*self.replica;
@@ -132,7 +136,8 @@ impl<D: Disk> Peers<D> {
         again(Stage::Asked(self.replica.log.submit_task(task), Some(entry)))
     }
 
-    /// Saves the leader role before it is published, because REPLICAOF NO ONE is answered at that moment.
+    /// Saves the leader role before it is published, because REPLICAOF NO ONE is answered at that
+    /// moment.
     fn on_epoch_logged(&mut self, entry: EpochEntry, next: NextEpoch) -> Result<(), Transition> {
         let mut epochs = self.replica.replication.epochs();
         epochs.push(entry);
@@ -146,8 +151,8 @@ impl<D: Disk> Peers<D> {
         Err(Transition::Lead { epoch: next, stage: Stage::Quiet })
     }
 
-    /// The newest epoch known to have been used, even in a discarded history. Reusing one would give two histories the
-    /// same epoch and leader.
+    /// The newest epoch known to have been used, even in a discarded history. Reusing one would
+    /// give two histories the same epoch and leader.
     fn newest_epoch(&self) -> std::io::Result<Epoch> {
         let archived = list_diverged(&self.disk)?.into_iter().map(|archive| archive.epoch).max();
         let used = used_epoch(&self.disk)?.max(archived.unwrap_or_default());

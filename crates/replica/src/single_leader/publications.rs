@@ -18,7 +18,8 @@ impl<D: Disk> Peers<D> {
     pub(super) fn send_publications(&mut self, links: &[LinkId]) {
         self.replica.outbox.set_wanted(!links.is_empty());
         while let Some((posted, origin)) = self.replica.outbox.take_with_origin(Lsn(u64::MAX)) {
-            // The origin has delivered the message already, but may have to relay it, or get it relayed.
+            // The origin has delivered the message already, but may have to relay it, or get it
+            // relayed.
             let view = origin.and_then(|_| self.replica.control_plane.view());
             let has_relays =
                 view.is_some_and(|it| it.state.read_replicas_of(it.shard).next().is_some());

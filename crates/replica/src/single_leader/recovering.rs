@@ -14,7 +14,7 @@ use super::{Part, Peers};
 use crate::data_dir::{LOG_SHORTENED, SHARD, awaits_promotion};
 use crate::replication::Role;
 
-/// With `async`: how long all members are waited for.
+/// How long to wait for all members under `async`.
 const ASYNC_WAIT_MS: u64 = 3_000;
 
 const PROMOTION_ADVICE: &str = "if they cannot supply them, run REPLICAOF NO ONE on the most \

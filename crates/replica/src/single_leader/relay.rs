@@ -1,7 +1,7 @@
 //! Drives a relay: a follower that passes the leader's log on to read replicas in its zone.
 //!
-//! Invariant: a relay exists only while this node itself receives that epoch's log, so a read replica
-//! never takes a relay's heartbeats for those of a leader that is gone.
+//! Invariant: a relay exists only while this node itself receives that epoch's log, so a read
+//! replica never takes a relay's heartbeats for those of a leader that is gone.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -116,7 +116,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Passes on the leader's answer to this node's probe `answered`, which covers the earlier ones.
+    /// Passes on the leader's answer to this node's probe `answered`, which covers the earlier
+    /// ones.
     pub(super) fn relay_probe_answer(&mut self, answered: u64, commit: Lsn) {
         while let Some((_, link, id)) =
             self.relay().and_then(|it| it.probes.pop_front_if(|(own, ..)| *own <= answered))

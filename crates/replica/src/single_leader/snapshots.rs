@@ -1,8 +1,8 @@
 //! Snapshot transfer for a full sync.
 //!
 //! The leader reuses a recent enough snapshot or takes a new one. It keeps the file open, so a
-//! later snapshot can unlink it during the transfer. If a slot of the changes feed needs records from
-//! before the snapshot's start, their segments are sent as further bytes of the same file.
+//! later snapshot can unlink it during the transfer. If a slot of the changes feed needs records
+//! from before the snapshot's start, their segments are sent as further bytes of the same file.
 
 use std::io;
 
@@ -256,8 +256,9 @@ impl<D: Disk> Incoming<D> {
         Ok(Incoming { file: disk.create(INCOMING)?, drops_attachment: false })
     }
 
-    /// Stores a chunk. If a write fails after the snapshot's end, the file is cut back to the plain snapshot and the
-    /// transfer continues, so that a lack of room for the attached log cannot prevent the full sync.
+    /// Stores a chunk. If a write fails after the snapshot's end, the file is cut back to the plain
+    /// snapshot and the transfer continues, so that a lack of room for the attached log cannot
+    /// prevent the full sync.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if self.drops_attachment {
             return Ok(());

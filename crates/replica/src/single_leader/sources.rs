@@ -50,7 +50,8 @@ pub(super) struct Sources {
     attempts: BTreeMap<NodeId, u32>,
 }
 
-/// Whether gossip suggests that `node` can relay. With an epoch, it must have records of that epoch.
+/// Whether gossip suggests that `node` can relay. With an epoch, it must have records of that
+/// epoch.
 fn is_promising(seen: &[MemberStatus], node: NodeId, epoch: Option<Epoch>) -> bool {
     let status = seen.iter().find(|it| it.node == node);
     let ends = status.and_then(|it| it.record.as_ref()).map(|it| &it.metadata.shards);

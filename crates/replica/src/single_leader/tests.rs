@@ -26,8 +26,8 @@ fn options() -> PeersOptions {
     }
 }
 
-/// Returns the session floor after a reload of the data. The node has one record, has just started in `role`, and has
-/// released replies up to `remote`.
+/// Returns the session floor after a reload of the data. The node has one record, has just started
+/// in `role`, and has released replies up to `remote`.
 fn seen_before_an_exchange(role: SavedRole, remote: Option<Lsn>) -> Position {
     let replica = Replica::for_tests(NoHost);
     replica.keyspace.sequencer().resume(Lsn(1), Hlc(1));

@@ -88,9 +88,10 @@ impl<D: Disk> Peers<D> {
         self.begin_leading(self.replica.replication.epochs(), committed, None);
     }
 
-    /// REPLICAOF host port.
+    /// Handles `REPLICAOF host port`.
     pub(super) fn order_follow(&mut self, leader: LeaderAddress) {
-        // Repeating the command for a leader that can't be followed also allows discarding the local history.
+        // Repeating the command for a leader that can't be followed also allows discarding the
+        // local history.
         if let Part::Following(following) = &self.part
             && following.leader == leader
             && following.trouble.is_none()
@@ -110,7 +111,7 @@ impl<D: Disk> Peers<D> {
         self.advance_transition();
     }
 
-    /// REPLICAOF NO ONE.
+    /// Handles `REPLICAOF NO ONE`.
     pub(super) fn order_lead(&mut self) {
         match &self.part {
             Part::Leading(_) => {}
@@ -223,7 +224,8 @@ impl<D: Disk> Peers<D> {
         Ok(())
     }
 
-    /// Suspends reads, because records applied from now on may be uncommitted. Returns false if it must be retried.
+    /// Suspends reads, because records applied from now on may be uncommitted. Returns false if it
+    /// must be retried.
     pub(super) fn hide(&mut self) -> bool {
         !self.replica.replication.is_ready() || self.alone(Replica::hide)
     }
@@ -297,7 +299,8 @@ impl<D: Disk> Peers<D> {
                 if !self.replica.applier.try_pause() || !self.stand_still() {
                     return again(Stage::Begun);
                 }
-                // The apply queue is cleared only once the data is replaced. If the install fails, it is still needed.
+                // The apply queue is cleared only once the data is replaced. If the install fails,
+                // it is still needed.
                 let own = self.replica.replication.identity();
                 let cluster = adopting.unwrap_or(own.cluster);
                 self.adopt_level(cluster);
@@ -431,7 +434,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Stops the process, because the data and the log may disagree. Recovery at the next start repairs that.
+    /// Stops the process, because the data and the log may disagree. Recovery at the next start
+    /// repairs that.
     fn stop_node(&mut self, error: &str) -> Result<(), Transition> {
         tracing::error!("stopping; restart the node to recover from disk: {error}");
         self.replica.host.stop_process();

@@ -26,7 +26,8 @@ use crate::replica::Replica;
 
 /// Shorter than the source's timeout, so that the operator sees this side's reason.
 const FOLLOWERS_TIMEOUT_US: u64 = 20 * SECOND_US;
-/// A source that fails after the seal is not replaced under manual failover, so the wait is bounded.
+/// A source that fails after the seal is not replaced under manual failover, so the wait is
+/// bounded.
 const OUTCOME_TIMEOUT_US: u64 = 10 * SECOND_US;
 const EVICTION_SAMPLES: usize = 5;
 

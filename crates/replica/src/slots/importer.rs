@@ -38,8 +38,8 @@ enum State {
     CheckDialer,
     AwaitCatalog,
     AwaitBegin,
-    /// Waits until this node has the dialer's feature level. It would otherwise refuse commands that
-    /// clients already use on the moving slots.
+    /// Waits until this node has the dialer's feature level. It would otherwise refuse commands
+    /// that clients already use on the moving slots.
     AwaitLevel {
         id: u64,
         tables: [Table; TABLES as usize],

@@ -38,7 +38,8 @@ use crate::data_dir::SHARD;
 use crate::replica::Replica;
 use crate::wal::{Discard, LogHealth};
 
-/// Low bits of a position within a stripe that are dropped from a piece's range, to make room for the stripe number.
+/// Low bits of a position within a stripe that are dropped from a piece's range, to make room for
+/// the stripe number.
 const PLACE_DROPPED_BITS: u32 = 10;
 
 /// The result of a step.
@@ -63,7 +64,7 @@ pub struct Finished {
     pub keys: u64,
     /// The file's size.
     pub bytes: u64,
-    /// Older snapshots that it replaced.
+    /// The number of older snapshots that it replaced.
     pub removed: usize,
     /// Its start. The log before this record is no longer needed.
     pub start_lsn: Lsn,
@@ -78,7 +79,7 @@ pub struct Snapshot<D: Disk> {
     start_lsn: Lsn,
     /// The table, stripe and position of the next piece, or `None` once all are taken.
     at: Option<(u8, u16, u64)>,
-    /// Large values of the last piece that are still to be written, the next one last.
+    /// The large values of the last piece that remain to be written, in reverse order.
     large: Vec<LargeEntry>,
     /// The header of the last piece.
     head: PieceHead,
@@ -233,7 +234,8 @@ impl<D: Disk> Snapshot<D> {
         file.piece(&PieceHead { records, raw_len, ..head }, payload)
     }
 
-    /// Completes the file, and reads its next part from the device. Returns whether all is verified.
+    /// Completes the file, and reads its next part from the device. Returns whether all is
+    /// verified.
     fn read_back(&mut self, end: SnapshotEnd) -> io::Result<bool> {
         let failed = |error: SnapshotError| {
             io::Error::other(format!("the new file failed its read-back; check the disk: {error}"))
@@ -252,7 +254,8 @@ impl<D: Disk> Snapshot<D> {
         check.step().map_err(failed)
     }
 
-    /// Gives the file its final name, then deletes older snapshots and releases the log before its start.
+    /// Gives the file its final name, then deletes older snapshots and releases the log before its
+    /// start.
     fn finish(&mut self, end: SnapshotEnd) -> io::Result<Finished> {
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();

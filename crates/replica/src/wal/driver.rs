@@ -48,9 +48,9 @@ pub struct LogFailure(#[source] pub WriteError, pub Lsn);
 /// A notification from the log thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// More is written.
+    /// More records have been written.
     Written,
-    /// More is durable, and perhaps more is written.
+    /// More records are durable, and more may have been written.
     Synced,
     /// Backpressure has ended.
     Room,
@@ -58,7 +58,7 @@ pub enum Progress {
 
 /// The result of one iteration.
 pub enum Turn {
-    /// There is more to come.
+    /// The log thread keeps running.
     Continue,
     /// All queued records are synced, and the caller must run this task.
     Asked(Task, Ticket),
@@ -93,7 +93,8 @@ pub struct LogDriver<D: Disk> {
     last_sync: Duration,
     /// When the oldest unsynced record was written, and how far the log was durable then.
     unsynced: Option<(Duration, FrameSeq)>,
-    /// When the current hold on clients' writes began, and when all of those were last known to be synced.
+    /// When the current hold on clients' writes began, and when all of those were last known to be
+    /// synced.
     held_at: Option<Duration>,
     admitted_at: Duration,
     /// A requested sync is owed until records up to this one are durable.
@@ -158,8 +159,9 @@ impl<D: Disk> LogDriver<D> {
         self
     }
 
-    /// After a clean stop, the first records are synced before they count as appended. A power failure could otherwise
-    /// leave the marker at the end of the log, which the next start would take as proof that nothing is missing.
+    /// After a clean stop, the first records are synced before they count as appended. A power
+    /// failure could otherwise leave the marker at the end of the log, which the next start would
+    /// take as proof that nothing is missing.
     #[must_use]
     pub fn after_stop(mut self, was_clean: bool) -> LogDriver<D> {
         self.ends_clean = was_clean;
@@ -174,9 +176,9 @@ impl<D: Disk> LogDriver<D> {
         self
     }
 
-    /// Writes queued batches on the calling thread, to save waking the log thread. It only appends to the current
-    /// segment, and never syncs. Returns false if it left the batches in the queue; the caller must then
-    /// [pass them on](LogQueue::pass_on).
+    /// Writes queued batches on the calling thread, to save waking the log thread. It only appends
+    /// to the current segment, and never syncs. Returns false if it left the batches in the queue;
+    /// the caller must then [pass them on](LogQueue::pass_on).
     pub fn write_inline(&mut self) -> Result<bool, LogFailure> {
         let is_busy = self.failing || !self.tasks.is_empty() || !self.received.is_empty();
         let must_sync = self.ends_clean || self.queue.fsync() == Fsync::Always;
@@ -296,8 +298,8 @@ impl<D: Disk> LogDriver<D> {
         Ok(Turn::Stopped)
     }
 
-    /// Syncs the written records: on this thread under `fsync always`, and otherwise in the background if there is a
-    /// syncer.
+    /// Syncs the written records: on this thread under `fsync always`, and otherwise in the
+    /// background if there is a syncer.
     fn sync(&mut self, records: usize) -> Result<(), WriteError> {
         let beside = self.queue.fsync() != Fsync::Always;
         if beside && let Some(syncer) = &mut self.syncer {
@@ -345,7 +347,8 @@ impl<D: Disk> LogDriver<D> {
         (self.clock)().saturating_sub(self.last_sync)
     }
 
-    /// How long to [wait](LogQueue::wait) before the next turn, unless work arrives or the sync thread finishes a job.
+    /// How long to [wait](LogQueue::wait) before the next turn, unless work arrives or the sync
+    /// thread finishes a job.
     #[must_use]
     pub fn patience(&self) -> Option<Duration> {
         if self.failing {
@@ -372,7 +375,8 @@ impl<D: Disk> LogDriver<D> {
         let durable = self.writer.durable_seq();
         let has_synced = self.unsynced.is_some_and(|(_, before)| before != durable);
         if has_synced && self.held_at.is_some_and(|at| at <= self.last_sync) {
-            // Replicated records are not held, so the log may never be clean. All clients' writes are synced.
+            // Replicated records are not held, so the log may never be clean. All clients' writes
+            // are synced.
             self.admitted_at = (self.clock)();
         }
         let unsynced = self.is_dirty().then(|| match self.unsynced {
@@ -426,7 +430,8 @@ impl<D: Disk> LogDriver<D> {
         self.writer.write()
     }
 
-    /// Writes the leader's records unchanged. A run that starts an epoch is preceded by an epoch note.
+    /// Writes the leader's records unchanged. A run that starts an epoch is preceded by an epoch
+    /// note.
     fn write_received(&mut self) -> Result<(), WriteError> {
         while let Some(message) = self.received.front().cloned() {
             while let Some(run) = message.runs.get(self.runs_written) {
@@ -456,8 +461,8 @@ impl<D: Disk> LogDriver<D> {
         Ok(())
     }
 
-    /// Logs the epoch of the records that follow. This is also needed after a truncation, because the same epoch number
-    /// may then have another leader.
+    /// Logs the epoch of the records that follow. This is also needed after a truncation, because
+    /// the same epoch number may then have another leader.
     fn enter_epoch(&mut self, epoch: Epoch) -> Result<(), WriteError> {
         let epochs = self.queue.epochs();
         let entry = epochs.entries().iter().find(|entry| entry.epoch == epoch).copied();
@@ -577,8 +582,8 @@ impl<D: Disk> LogDriver<D> {
         self.queue.set_health(health);
     }
 
-    /// Handles a write error. A full or failing disk refuses new writes, keeps the queued records and retries. A failed
-    /// sync, or a record too large for any frame, stops the node.
+    /// Handles a write error. A full or failing disk refuses new writes, keeps the queued records
+    /// and retries. A failed sync, or a record too large for any frame, stops the node.
     fn failed(&mut self, error: WriteError, stop: bool) -> Result<Turn, LogFailure> {
         let hopeless = match error {
             WriteError::SyncFailed { .. } | WriteError::Stopped | WriteError::TooLarge { .. } => {

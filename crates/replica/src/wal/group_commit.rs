@@ -23,7 +23,7 @@ impl GroupCommit {
         (self.last + self.before).div_ceil(2)
     }
 
-    /// How long it may wait for them.
+    /// How long the next group may wait to reach its target size.
     pub(super) fn patience(&self) -> Duration {
         (self.sync / 2).min(WAIT_MAX)
     }

@@ -2,8 +2,9 @@
 //! and the log thread.
 //!
 //! Readers only raise suspicions, because a file can also vanish through ordinary retention. The
-//! scrubber confirms them. A damaged segment is repaired in three steps: the log thread starts a new
-//! segment, a snapshot covers the damaged records, and the log thread discards the log up to there.
+//! scrubber confirms them. A damaged segment is repaired in three steps: the log thread starts a
+//! new segment, a snapshot covers the damaged records, and the log thread discards the log up to
+//! there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};

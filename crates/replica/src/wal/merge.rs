@@ -74,7 +74,8 @@ impl ReorderBuffer {
         self.waiting.push(Waiting { first: first.base.lsn, at: 0, batch });
     }
 
-    /// Joins the short runs that are next in LSN order. Batches that have no runs left go into `used`.
+    /// Joins the short runs that are next in LSN order. Batches that have no runs left go into
+    /// `used`.
     pub(super) fn join(&mut self, used: &mut Vec<LogBatch>) {
         // A single batch has no consecutive short runs.
         if self.waiting.len() < 2 {
@@ -90,7 +91,8 @@ impl ReorderBuffer {
         }
     }
 
-    /// The next run in LSN order and its bytes, if it has arrived. It stays until [`ReorderBuffer::done`].
+    /// The next run in LSN order and its bytes, if it has arrived. It stays until
+    /// [`ReorderBuffer::done`].
     #[must_use]
     pub(super) fn peek(&self) -> Option<(Run, &[u8])> {
         let head = self.waiting.peek();

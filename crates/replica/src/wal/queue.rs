@@ -1,7 +1,7 @@
 //! The queue of records waiting for the log thread, from workers or from the leader.
 //!
-//! At the end of each turn, a worker swaps its batch for an empty one. Its replies wait until the batch
-//! is written, so it either writes the batch itself or wakes the log thread at once.
+//! At the end of each turn, a worker swaps its batch for an empty one. Its replies wait until the
+//! batch is written, so it either writes the batch itself or wakes the log thread at once.
 //!
 //! Backpressure: workers run no writes while more than [`BYTES_MAX`] bytes are unwritten.
 
@@ -24,25 +24,27 @@ use crate::wal::offsets::Offsets;
 use crate::wal::pin::{LogPin, Pins};
 use crate::wal::{BackupHold, Received, ReplyHold, SyncStats, Task, Ticket};
 
-/// Bytes that may wait for the log thread before writes have to wait.
+/// The number of bytes that may be queued for the log thread before writes must wait.
 const BYTES_MAX: usize = 64 << 20;
 
 /// The most that one batch counts towards `BYTES_MAX`.
 const COUNTED_MAX: usize = 8 << 20;
 
-/// Emptied batches kept for reuse, and the largest that is kept.
+/// The number of empty batches kept for reuse, and the largest capacity that is kept.
 const SPARES_MAX: usize = 8;
 const SPARE_CAPACITY_MAX: usize = 128 << 10;
 
-/// Whether the log takes records.
+/// Whether the log accepts records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum LogHealth {
     /// The log accepts records.
     Writing = 0,
-    /// The log is running out of space. New writes are refused, but queued records are still written.
+    /// The log is running out of space. New writes are refused, but queued records are still
+    /// written.
     Refusing = 1,
-    /// The disk is full or fails. New writes are refused, and queued records wait until it recovers.
+    /// The disk is full or fails. New writes are refused, and queued records wait until it
+    /// recovers.
     Stalled = 2,
 }
 
@@ -54,7 +56,8 @@ pub struct LogQueue {
     fsync: AtomicU8,
     /// The [`FormatVersion`] that queued records need.
     format_version: AtomicU64,
-    /// Ship progress immediately, because this node waits for acknowledgements or a leader waits for this node's.
+    /// Ship progress immediately, because this node waits for acknowledgements or a leader waits
+    /// for this node's.
     urgent: AtomicBool,
     health: AtomicU8,
     appended: AtomicU64,
@@ -72,7 +75,7 @@ pub struct LogQueue {
     pub(crate) reply_hold: ReplyHold,
     /// Suspected and known damage, and the progress of its repair.
     pub(crate) integrity: Integrity,
-    /// Bytes of records written since an arbitrary beginning.
+    /// A running total of the record bytes written. Its base is arbitrary.
     bytes_logged: AtomicU64,
     /// Sync times, and the age of the unsynced records.
     pub syncs: SyncStats,
@@ -86,9 +89,9 @@ struct State {
     tasks: VecDeque<(Task, Ticket)>,
     /// The epochs that received records belong to.
     epochs: EpochTable,
-    /// Records in `batches`.
+    /// The number of records in `batches`.
     records: usize,
-    /// Under `fsync always` the log thread is woken when there are this many.
+    /// Under `fsync always`, the log thread is woken once this many records are queued.
     records_wanted: usize,
     spares: Vec<LogBatch>,
     sync_wanted: bool,
@@ -100,7 +103,7 @@ struct State {
     waits: bool,
 }
 
-/// How the log thread ends.
+/// The kind of shutdown that the log thread performs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stop {
     /// The log has every record that this node wrote, so the next start can continue the epoch.
@@ -131,7 +134,7 @@ pub struct LogWork {
     pub task: Option<(Task, Ticket)>,
     /// A sync was requested.
     pub sync_wanted: bool,
-    /// The node stops; nothing comes after this.
+    /// The node is stopping, and no work follows this.
     pub stop: Option<Stop>,
 }
 
@@ -186,7 +189,7 @@ impl LogQueue {
         self.format_version.store(version.0.into(), Ordering::SeqCst);
     }
 
-    /// The policy in force.
+    /// The current fsync policy.
     #[inline]
     #[must_use]
     pub fn fsync(&self) -> Fsync {
@@ -197,7 +200,7 @@ impl LogQueue {
         }
     }
 
-    /// Changes the policy. What was acknowledged under the old one is synced soon.
+    /// Changes the fsync policy, and requests a sync of the writes acknowledged under the old one.
     pub fn set_fsync(&self, fsync: Fsync) {
         self.fsync.store(fsync as u8, Ordering::SeqCst);
         self.want_sync();
@@ -234,7 +237,7 @@ impl LogQueue {
         followers.into_iter().chain(self.pins.lowest()).min()
     }
 
-    /// Whether the log takes records.
+    /// Whether the log accepts records.
     #[must_use]
     pub fn health(&self) -> LogHealth {
         match self.health.load(Ordering::Relaxed) {
@@ -262,7 +265,8 @@ impl LogQueue {
         Lsn(self.durable.load(Ordering::Acquire))
     }
 
-    /// Bytes of records written so far, including those replayed at startup. Only differences are meaningful.
+    /// Bytes of records written so far, including those replayed at startup. Only differences are
+    /// meaningful.
     #[must_use]
     pub fn bytes_logged(&self) -> u64 {
         self.bytes_logged.load(Ordering::Relaxed)
@@ -329,13 +333,13 @@ impl LogQueue {
         self.bytes.load(Ordering::Relaxed) > BYTES_MAX
     }
 
-    /// Bytes that wait for the log thread.
+    /// The number of bytes queued for the log thread.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Hands over a batch, and returns an emptied one.
+    /// Queues a batch for the log thread, and returns an empty one for reuse.
     pub fn push(&self, batch: LogBatch) -> LogBatch {
         let mut state = self.lock();
         let spare = self.add(&mut state, batch);
@@ -399,7 +403,7 @@ impl LogQueue {
         self.lock().epochs = epochs;
     }
 
-    /// See [`LogQueue::set_epochs`].
+    /// The epochs of the received records, as last set by [`LogQueue::set_epochs`].
     #[must_use]
     pub fn epochs(&self) -> EpochTable {
         self.lock().epochs.clone()
@@ -532,7 +536,8 @@ impl LogQueue {
     }
 }
 
-/// A batch's weight for backpressure. It is capped, so that one huge record does not block all other writes.
+/// A batch's weight for backpressure. It is capped, so that one huge record does not block all
+/// other writes.
 fn counted(batch: &LogBatch) -> usize {
     batch.bytes.len().min(COUNTED_MAX)
 }

@@ -8,7 +8,7 @@ use trefoil_store::record::Stamp;
 /// The contiguous runs of one message, in order.
 #[derive(Debug)]
 pub struct Received {
-    /// The runs; at least one.
+    /// The runs. There is at least one.
     pub runs: Vec<ReceivedRun>,
     /// The buffer that the runs index into.
     pub bytes: Vec<u8>,
@@ -21,14 +21,14 @@ pub struct ReceivedRun {
     pub epoch: Epoch,
     /// The stamp of the first record.
     pub base: Stamp,
-    /// Records, at least 1.
+    /// The number of records, at least 1.
     pub count: u32,
-    /// Their bytes, as the log has them.
+    /// The range of their bytes in the buffer, encoded as in the log.
     pub range: Range<usize>,
 }
 
 impl Received {
-    /// The last record in it.
+    /// The LSN of the last record.
     #[must_use]
     pub fn last(&self) -> Lsn {
         self.runs.last().map_or(Lsn::ZERO, |run| Lsn(run.base.lsn.0 + u64::from(run.count) - 1))

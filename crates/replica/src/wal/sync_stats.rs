@@ -1,14 +1,14 @@
 //! How long syncs take, and how old the unsynced part of the log is.
 //!
-//! `fsync everysec` promises that a power loss takes at most one second of acknowledged writes. Once
-//! the oldest unsynced record is that old, new writes are held until a sync completes.
+//! `fsync everysec` promises that a power loss takes at most one second of acknowledged writes.
+//! Once the oldest unsynced record is that old, new writes are held until a sync completes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// A clock that never goes back.
+/// A monotonic clock.
 pub type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The measurements that the log thread publishes.

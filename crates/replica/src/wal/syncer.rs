@@ -1,6 +1,8 @@
-//! Runs background syncs and file maintenance on their own thread, so that a slow disk does not stall log writes.
+//! Runs background syncs and file maintenance on their own thread, so that a slow disk does not
+//! stall log writes.
 //!
-//! At most one sync and one maintenance step are outstanding. They run in the order in which they began.
+//! At most one sync and one maintenance step are outstanding. They run in the order in which they
+//! began.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};

@@ -16,7 +16,7 @@ pub enum Task {
     BeginEpoch {
         /// The epoch.
         entry: EpochEntry,
-        /// Why it begins.
+        /// The reason for the new epoch.
         cause: EpochCause,
     },
     /// Archives and truncates the records after `to`.

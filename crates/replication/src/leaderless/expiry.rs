@@ -14,7 +14,8 @@ use super::{LOCAL, Quorums, Watermarks};
 
 /// The minimum time between two polls, which limits the rate of barriers.
 const POLL_MS: u64 = 40;
-/// An unanswered barrier is requested again at this interval: a smaller quorum may have replaced it.
+/// An unanswered barrier is requested again at this interval: a smaller quorum may have replaced
+/// it.
 const RETRY_MS: u64 = 250;
 /// A replica whose barrier is unanswered for this long counts as cut off.
 const CUT_OFF_MS: u64 = 2_000;

@@ -93,7 +93,8 @@ impl Membership {
         self.placement.as_ref().map(Placement::copies).or(self.assigned.as_ref().map(|(n, _)| *n))
     }
 
-    /// Whether every member that stores data stores all of it, as in a cluster of at most `n` nodes.
+    /// Whether every member that stores data stores all of it, as in a cluster of at most `n`
+    /// nodes.
     #[must_use]
     pub fn is_fully_replicated(&self) -> bool {
         self.shards.iter().all(|it| it.includes(Shards::DATA) || it.among(Shards::DATA).is_empty())

@@ -174,8 +174,9 @@ impl Watermarks {
     }
 
     /// Whether an unhedged request goes to `peer`. Peers in this zone rank first, importing and
-    /// stalled ones later, and stand-ins that accept no more hints last. Ties go round the ring from this node,
-    /// which spreads the load. All replicas are asked while one of them is in doubt.
+    /// stalled ones later, and stand-ins that accept no more hints last. Ties go round the ring
+    /// from this node, which spreads the load. All replicas are asked while one of them is in
+    /// doubt.
     pub fn is_preferred(&self, peer: RegionId, replicas: usize, shards: Shards) -> bool {
         let Some(own) = self.peer(peer) else { return false };
         let doubtful = if replicas > 1 { self.shards_with_doubts() } else { Shards::NONE };

@@ -197,8 +197,8 @@ impl Primaries {
         had_dissent && !self.terms.is_empty()
     }
 
-    /// Routes a conditional command, and starts elections if this node is the candidate. There may be
-    /// several `shards` only if the data is fully replicated.
+    /// Routes a conditional command, and starts elections if this node is the candidate. There may
+    /// be several `shards` only if the data is fully replicated.
     pub fn on_command(
         &mut self,
         view: PrimaryView<'_>,

@@ -181,7 +181,8 @@ impl ReceiverView<'_> {
         if fit.is_ready { Verdict::Merge } else { Verdict::AwaitDependencies }
     }
 
-    /// Whether a record changes no keys, or begins an epoch of a member that has received nothing yet.
+    /// Whether a record changes no keys, or begins an epoch of a member that has received nothing
+    /// yet.
     fn needs_no_history(&self, record: &Foreign<'_>, first: &Effect<'_>) -> bool {
         let origin = record.dot.origin;
         match first {

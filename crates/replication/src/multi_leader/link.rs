@@ -144,7 +144,8 @@ impl LinkStatus {
         self.last_error = error;
     }
 
-    /// Whether the link has been down for more than `limit_ms`, or since before the time moved back.
+    /// Whether the link has been down for more than `limit_ms`, or since before the time moved
+    /// back.
     #[must_use]
     pub fn is_down_for(&self, limit_ms: u64, wall_ms: u64) -> bool {
         !self.is_up && self.down_since_ms > 0 && wall_ms.abs_diff(self.down_since_ms) > limit_ms

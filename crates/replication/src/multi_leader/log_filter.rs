@@ -337,7 +337,8 @@ fn by_shard(mut effects: &[u8]) -> Result<BTreeMap<ShardId, Vec<u8>>, DecodeErro
     Ok(by_shard)
 }
 
-/// Removes the replies of forwarded commands, which other regions have no use for, from the `rest` of a record.
+/// Removes the replies of forwarded commands, which other regions have no use for, from the `rest`
+/// of a record.
 fn without_completions<'r>(
     effects: &'r [u8],
     mut rest: &[u8],

@@ -1,6 +1,7 @@
 //! Computes the commit position from the followers' acknowledgements.
 //!
-//! `leader/receive.rs` validates the acknowledgements, and `leader/members.rs` switches between commit rules.
+//! `leader/receive.rs` validates the acknowledgements, and `leader/members.rs` switches between
+//! commit rules.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +82,7 @@ impl Rule {
     }
 }
 
-/// The highest record that at least `k` of the acknowledgements cover.
+/// The highest LSN that at least `k` of the acknowledgements cover.
 fn kth_highest(acks: impl Iterator<Item = Lsn>, k: usize) -> Lsn {
     let mut acks: Vec<Lsn> = acks.collect();
     acks.sort_unstable_by(|a, b| b.cmp(a));
@@ -101,7 +102,7 @@ mod tests {
         }
     }
 
-    /// Node n received 30n, flushed 20n, applied 10n.
+    /// Node n has received up to LSN 30n, flushed up to 20n and applied up to 10n.
     fn acked(node: NodeId) -> Acked {
         let at = |factor: u64| Lsn(factor * node.0 as u64);
         Acked { received: at(30), flushed: at(20), applied: at(10) }
@@ -109,7 +110,7 @@ mod tests {
 
     #[test]
     fn quorum_sizes_are_these() {
-        // Acks, members, needed to commit, reports needed to lead.
+        // Columns: policy, members, acknowledgements needed to commit, reports needed to lead.
         let cases = [
             (Acks::Async, 0, Some(0), 0),
             (Acks::Async, 3, Some(0), 3),

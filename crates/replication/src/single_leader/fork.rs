@@ -7,9 +7,10 @@ use crate::single_leader::RunHead;
 /// How another history relates to the local one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Fork {
-    /// The last record in common.
+    /// The last record that both logs share.
     pub(crate) at: Position,
-    /// An epoch for which the histories name different leaders, and the leader in the other history.
+    /// An epoch for which the histories name different leaders, and the leader in the other
+    /// history.
     pub(crate) two_leaders: Option<(Epoch, NodeId)>,
 }
 
@@ -23,7 +24,8 @@ pub(crate) fn fork(own: &EpochTable, end: Lsn, other: &EpochTable, other_end: Ls
     Fork { at, two_leaders }
 }
 
-/// Returns the last LSN of `runs` if they are contiguous, start right after `prev` and match the epoch table.
+/// Returns the last LSN of `runs` if they are contiguous, start right after `prev` and match the
+/// epoch table.
 pub(crate) fn last_of_runs(prev: Lsn, runs: &[RunHead], epochs: &EpochTable) -> Option<Lsn> {
     let mut last = prev;
     for run in runs {

@@ -1,18 +1,21 @@
-//! Single-leader replication as state machines: log shipping, commits, and truncation of diverged logs.
+//! Single-leader replication as state machines: log shipping, commits, and truncation of diverged
+//! logs.
 //!
-//! This module does no I/O and reads no clock. Messages and progress come in as calls, side effects go out as a list of
-//! actions, and time is a monotonic count of milliseconds. It sees the position, epoch and count of records, never
-//! their bytes.
+//! This module does no I/O and reads no clock. Messages and progress come in as calls, side effects
+//! go out as a list of actions, and time is a monotonic count of milliseconds. It sees the
+//! position, epoch and count of records, never their bytes.
 //!
-//! Every state machine has the same interface: `on_<event>(now_ms, .., out)`, `on_timeout(now_ms, out)` once
-//! [`Leader::deadline`] has passed, and `validate()` for tests and simulations. The driver executes actions in order.
+//! Every state machine has the same interface: `on_<event>(now_ms, .., out)`,
+//! `on_timeout(now_ms, out)` once [`Leader::deadline`] has passed, and `validate()` for tests and
+//! simulations. The driver executes actions in order.
 //!
 //! Invariants:
 //!
 //! * The commit and release positions never decrease during a state machine's life.
 //! * Only members of the electable set count towards a commit, fenced by cluster, shard and epoch.
 //! * A follower appends only when its log is a prefix of its leader's history.
-//! * A follower never truncates records that it knows to be safely committed, except on an operator's request.
+//! * A follower never truncates records that it knows to be safely committed, except on an
+//!   operator's request.
 
 mod commit;
 mod follower;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Whose acknowledgements a commit needs, besides the leader's own log.
+/// The acknowledgements that a commit needs besides the leader's own log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Acks {
     /// None.
@@ -18,8 +18,9 @@ pub enum Acks {
 }
 
 impl Acks {
-    /// How many of `members` must acknowledge, or `None` if the rule can't be met and nothing commits. Detached members
-    /// count too, and `sync` is never met by an empty set. Under `cross-zone`, the zone matters as well.
+    /// How many of `members` must acknowledge, or `None` if the rule can't be met and nothing
+    /// commits. Detached members count too, and `sync` is never met by an empty set. Under
+    /// `cross-zone`, the zone matters as well.
     #[must_use]
     pub fn needed(self, members: usize) -> Option<usize> {
         match self {
@@ -30,8 +31,8 @@ impl Acks {
         }
     }
 
-    /// Whether every committed record is on one of the `electable` nodes, which include the leader, without some of
-    /// them. `missing` has the zone of each of those.
+    /// Whether every committed record is on one of the `electable` nodes, which include the leader,
+    /// without some of them. `missing` has the zone of each of those.
     #[must_use]
     pub fn survives_without<Z: PartialEq>(self, electable: usize, missing: &[Z]) -> bool {
         missing.len() < electable
@@ -42,20 +43,23 @@ impl Acks {
             }
     }
 
-    /// How many of `members` must report before a leader is chosen, so that one of them has every committed record
-    /// (safety rule 9). Under `async` all must report, and a suffix may still be missing.
+    /// How many of `members` must report before a leader is chosen, so that one of them has every
+    /// committed record (safety rule 9). Under `async` all must report, and a suffix may still be
+    /// missing.
     #[must_use]
     pub fn reports_needed(self, members: usize) -> usize {
         match self.needed(members) {
             Some(0) => members,
             Some(needed) => members - needed + 1,
-            // This rule never committed anything, and the one before it required fewer acknowledgements.
+            // This rule never committed anything, and the one before it required fewer
+            // acknowledgements.
             None => members,
         }
     }
 
-    /// Returns the rule that requires fewer acknowledgements from `members`, and therefore more reports in an election.
-    /// A tie returns `self`. `cross-zone` is not comparable with a count, but implies `semi-sync:1`.
+    /// Returns the rule that requires fewer acknowledgements from `members`, and therefore more
+    /// reports in an election. A tie returns `self`. `cross-zone` is not comparable with a count,
+    /// but implies `semi-sync:1`.
     #[must_use]
     pub fn more_careful(self, other: Acks, members: usize) -> Acks {
         if self != other && [self, other].contains(&Acks::CrossZone) {
@@ -127,13 +131,14 @@ impl AckLevel {
     }
 }
 
-/// What happens while too few followers are attached.
+/// The leader's behaviour while too few followers are attached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum OnLost {
     /// Writes are refused.
     Block = 0,
-    /// After a delay, the leader commits without acknowledgements. Such writes are counted and reported.
+    /// After a delay, the leader commits without acknowledgements. Such writes are counted and
+    /// reported.
     Degrade = 1,
 }
 
@@ -161,7 +166,7 @@ pub struct AckPolicy {
     pub acks: Acks,
     /// The level of their acknowledgements.
     pub level: AckLevel,
-    /// What happens while too few members are attached.
+    /// The leader's behaviour while too few members are attached.
     pub on_lost: OnLost,
     /// How long too few members must be attached before the leader degrades.
     pub degrade_after_ms: u64,

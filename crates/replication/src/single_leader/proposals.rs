@@ -1,5 +1,5 @@
-//! Tracks a leader's pending proposals to the control plane. Until the newest one commits, any of them may, even one
-//! that the leader has abandoned (safety rule 10).
+//! Tracks a leader's pending proposals to the control plane. Until the newest one commits, any of
+//! them may, even one that the leader has abandoned (safety rule 10).
 
 /// The proposals made since the last one that committed, newest last.
 #[derive(Clone, Debug)]

@@ -1,8 +1,10 @@
-//! Recovery of a leader after a crash: it collects its members' log positions before it leads again (safety rule 2).
+//! Recovery of a leader after a crash: it collects its members' log positions before it leads again
+//! (safety rule 2).
 //!
-//! The leader has lost its unsynced records, which followers may have and clients may have seen acknowledged. It waits
-//! for enough reports to intersect every commit quorum (safety rule 9), pulls the missing records from the most
-//! advanced member, and then leads a new epoch. It serves nothing until then.
+//! The leader has lost its unsynced records, which followers may have and clients may have seen
+//! acknowledged. It waits for enough reports to intersect every commit quorum (safety rule 9),
+//! pulls the missing records from the most advanced member, and then leads a new epoch. It serves
+//! nothing until then.
 //!
 //! Invariants:
 //!
@@ -29,7 +31,7 @@ pub struct RecoveringOptions {
     pub shard: ShardId,
     /// The electable set, as persisted.
     pub members: Vec<NodeId>,
-    /// The acknowledgements that commits needed.
+    /// The acknowledgement rule under which records were committed.
     pub acks: Acks,
     /// With `async`: how long to wait for all members.
     pub async_wait_ms: u64,
@@ -59,15 +61,15 @@ pub enum RecoveringAction {
         /// The link.
         link: LinkId,
     },
-    /// A member knows a newer epoch, or another leader of this node's epoch. This node must not lead unless an operator
-    /// calls for [`Recovering::force`].
+    /// A member knows a newer epoch, or another leader of this node's epoch. This node must not
+    /// lead unless an operator calls for [`Recovering::force`].
     StepDown {
         /// The newest epoch seen.
         epoch: Epoch,
     },
-    /// The log has every record that may have been committed: sync it, then lead in `epoch`. Links stay open and pass
-    /// to a [`crate::single_leader::Leader`] through [`crate::single_leader::Leader::on_link`]. Their nodes send a new
-    /// Follow request.
+    /// The log has every record that may have been committed: sync it, then lead in `epoch`. Links
+    /// stay open and pass to a [`crate::single_leader::Leader`] through
+    /// [`crate::single_leader::Leader::on_link`]. Their nodes send a new Follow request.
     Lead {
         /// The new epoch, higher than every epoch seen.
         epoch: Epoch,
@@ -91,12 +93,12 @@ pub struct Recovering {
     accepts_doubt: bool,
 }
 
-/// A member that is attached.
+/// A member that is connected to the recovering leader.
 #[derive(Debug)]
 struct Waiting {
     node: NodeId,
     heard_at_ms: u64,
-    /// The end of its log, once it reported.
+    /// The end of its log, once it has reported it.
     end: Option<Position>,
     /// It may have lost records, so its report counts only once all members have reported.
     in_doubt: bool,
@@ -113,8 +115,8 @@ enum Stage {
 }
 
 impl Recovering {
-    /// Creates a recovering leader whose log ends at `end`. Without members, it pushes the Lead action to `out`
-    /// immediately.
+    /// Creates a recovering leader whose log ends at `end`. Without members, it pushes the Lead
+    /// action to `out` immediately.
     #[must_use]
     pub fn new(
         options: RecoveringOptions,
@@ -157,7 +159,8 @@ impl Recovering {
         }
     }
 
-    /// Reports that a link to a follower has completed its handshake. Closes any older link to the same node.
+    /// Reports that a link to a follower has completed its handshake. Closes any older link to the
+    /// same node.
     pub fn on_link(
         &mut self,
         now_ms: u64,
@@ -188,7 +191,7 @@ impl Recovering {
         }
     }
 
-    /// When [`Recovering::on_timeout`] is to be called next.
+    /// When to call [`Recovering::on_timeout`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         if self.stage != Stage::Gathering {

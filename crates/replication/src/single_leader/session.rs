@@ -1,7 +1,7 @@
 //! Decides whether a follower may serve a read now.
 //!
-//! A session's clock is the last record that it wrote or read. The epoch table, never the LSN alone, decides whether
-//! that record is part of the follower's history (safety rule 3).
+//! A session's clock is the last record that it wrote or read. The epoch table, never the LSN
+//! alone, decides whether that record is part of the follower's history (safety rule 3).
 
 mod history;
 mod token;
@@ -25,12 +25,12 @@ pub enum Consistency {
     Linearizable,
 }
 
-/// What a session has seen.
+/// The log position that a session has observed, which its reads must not fall behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionClock {
     /// The connection is new, and the leader has not been probed since it opened.
     Unknown,
-    /// Everything up to this record.
+    /// The session has observed all records up to this one.
     At(Position),
 }
 
@@ -41,7 +41,7 @@ pub struct ReadView<'a> {
     pub epochs: &'a EpochTable,
     /// The last record visible to readers.
     pub applied: Lsn,
-    /// Whether it may serve at all.
+    /// Whether the follower may serve reads at all.
     pub ready: bool,
     /// Whether the leader can be probed.
     pub attached: bool,
@@ -49,7 +49,7 @@ pub struct ReadView<'a> {
     pub fresh_at: Option<u64>,
 }
 
-/// What to do with a read.
+/// How a follower handles a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision {
     /// Serve it locally.
@@ -137,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    /// Epoch 1 from record 1, epoch 3 from record 10.
+    /// Epoch 1 starts at record 1, and epoch 3 at record 10.
     fn table() -> EpochTable {
         let leader = NodeId(1);
         EpochTable::from_entries(vec![

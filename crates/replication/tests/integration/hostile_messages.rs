@@ -1,4 +1,5 @@
-//! No message, in any order and with any numbers, breaks a core: links are closed, invariants hold.
+//! Sends arbitrary messages in arbitrary order to the state machines. They may close links, but
+//! their invariants must hold.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -19,7 +20,7 @@ const SHARD: ShardId = ShardId(0);
 const SELF: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 
-/// Small numbers, which may fit, and the greatest ones.
+/// Mostly small numbers, which are often valid, and sometimes numbers near `u64::MAX`.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0..12_u64, 1 => (u64::MAX - 2)..=u64::MAX]
 }
@@ -36,7 +37,7 @@ fn entry() -> impl Strategy<Value = EpochEntry> {
     })
 }
 
-/// Epochs that may fit: the history that the cores have, or any.
+/// An epoch table: either a history that the state machines start with, or a random one.
 fn epochs() -> impl Strategy<Value = Vec<EpochEntry>> {
     prop_oneof![
         Just(history(SELF).entries().to_vec()),
@@ -117,7 +118,7 @@ fn letters() -> impl Strategy<Value = Vec<(Fence, Message<'static>, Vec<RunHead>
     vec((fence(), message(), vec(run(), 0..3)), 0..40)
 }
 
-/// Epoch 1 from record 1 and epoch 2 from record 5, the latter of `leader`.
+/// Epoch 1 starts at record 1. Epoch 2 starts at record 5 and belongs to `leader`.
 fn history(leader: NodeId) -> EpochTable {
     EpochTable::from_entries(vec![
         EpochEntry { epoch: Epoch(1), leader: SELF, first_lsn: Lsn(1) },

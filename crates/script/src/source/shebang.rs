@@ -33,7 +33,8 @@ impl ScriptFlags {
     }
 }
 
-/// Returns the text after `#!` and the body. The body keeps the line break, and so its line numbers.
+/// Returns the text after `#!` and the body. The body keeps the line break, and so its line
+/// numbers.
 pub(crate) fn split(source: &[u8]) -> (Option<&[u8]>, &[u8]) {
     let Some(rest) = source.strip_prefix(b"#!") else { return (None, source) };
     let (line, body) =

@@ -1,11 +1,12 @@
-//! Draws commands that write, a key's type being what its name says: `list:3`.
+//! Generates random write commands. A key's name gives its type, as in `list:3`.
 
 use trefoil_commands::types::spec_of;
 use trefoil_store::Kind;
 
 use crate::rng::Rng;
 
-/// Names of elements, fields and members: few, so that commands meet each other's.
+/// The number of distinct element, field and member names. It is small, so that commands often
+/// touch the same ones.
 const ELEMENTS: u64 = 12;
 /// A deadline beyond the end of every run.
 const FAR_MS: u64 = 1 << 40;
@@ -13,9 +14,10 @@ const FAR_MS: u64 = 1 << 40;
 /// How long values may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Lengths {
-    /// A collection stays a row of bytes.
+    /// Values are short, so collections keep their packed encoding.
     Short,
-    /// Some are so long that collections become trees, and strings are shared with snapshots.
+    /// Some values are long enough that collections become trees and strings are shared with
+    /// snapshots.
     Any,
 }
 
@@ -49,7 +51,7 @@ fn command(kind: Kind, key: &str, now_ms: u64, lengths: Lengths, rng: &mut Rng) 
     }
 }
 
-/// A number, or a word.
+/// A random element name: an integer or a word.
 fn name(rng: &mut Rng) -> String {
     let number = rng.below(ELEMENTS);
     if number < ELEMENTS / 2 { number.to_string() } else { format!("e{number}") }

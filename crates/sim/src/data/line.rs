@@ -1,4 +1,4 @@
-//! A command as a line of words, and how it is run: by its handler, within a transaction.
+//! Parses a command from a line of words, and runs its handler within a transaction.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use trefoil_store::txn::Txn;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use trefoil_wire::{Args, Span};
 
-/// See the module.
+/// A command or script, split into arguments and ready to run.
 pub(crate) struct Line {
     text: String,
     spans: Vec<Span>,
@@ -16,7 +16,8 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Of words between blanks, the first one a command on data, or `EVAL key command ; command ;`.
+    /// Parses words separated by spaces: either a data command, or a script in the form
+    /// `EVAL key command ; command ;`.
     pub(crate) fn new(text: String) -> Line {
         let mut spans = Vec::new();
         let mut start = 0;
@@ -33,7 +34,7 @@ impl Line {
         Args::new(self.text.as_bytes(), &self.spans)
     }
 
-    /// The keys that it names.
+    /// The keys that the command accesses.
     pub(crate) fn keys(&self) -> Vec<Vec<u8>> {
         let Some(command) = self.command else { return vec![self.args().get(1).to_vec()] };
         let specs = command.spec.keys.iter();
@@ -41,13 +42,13 @@ impl Line {
         indexes.map(|at| self.args().get(at).to_vec()).collect()
     }
 
-    /// Runs it on a database. `txn` holds the stripes of its keys. A command that is refused has changed
-    /// nothing.
+    /// Runs the command on a database. `txn` must hold the stripes of its keys. A refused command
+    /// changes nothing.
     pub(crate) fn run(&self, txn: &mut Txn<'_>, db: u8) {
         let Some(command) = self.command else {
             return super::script::run(self.args().skip(1), txn, db);
         };
-        // An error is an answer like others.
+        // An error reply is a normal outcome of a random command.
         let _refused = run_handler(command, self.args(), txn, db, &mut ReplyBuf::new());
     }
 

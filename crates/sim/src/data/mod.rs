@@ -1,8 +1,8 @@
-//! Data as clients make it: the real commands on strings, lists, hashes, sets and sorted sets, drawn at
-//! random, and all that a key holds, to be compared.
+//! The simulated workload: random real commands on strings, lists, hashes, sets and sorted sets,
+//! and a comparable copy of a key's contents.
 //!
-//! What a command should do is no question here (Valkey answers it elsewhere), but whether replay and
-//! replication make the same of it.
+//! The simulations check that replay and replication reproduce each command's result. Other tests
+//! check the result itself against Valkey.
 
 mod draw;
 mod line;

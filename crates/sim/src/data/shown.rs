@@ -1,4 +1,4 @@
-//! All that a key holds.
+//! A copy of a key's complete contents, for comparing nodes with each other and with the model.
 
 use std::fmt;
 use std::hash::Hash as _;
@@ -8,15 +8,15 @@ use trefoil_store::collection::Direction;
 use trefoil_store::txn::{Txn, Writer};
 use trefoil_store::{Keyspace, Kind, Marks};
 
-/// See the module. Expired keys and fields that nobody has deleted yet count: nodes must agree on
-/// them, too.
+/// A key's type, encoding, deadline and elements. It includes expired keys and fields that have not
+/// been deleted yet, because nodes must agree on those too.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Shown {
     kind: u8,
-    /// What OBJECT ENCODING goes by.
+    /// The flags that determine the reply of OBJECT ENCODING.
     marks: u8,
     deadline: Option<u64>,
-    /// In order; sorted where there is none.
+    /// The elements in the collection's order, or sorted if the type is unordered.
     elements: Vec<Element>,
 }
 
@@ -29,9 +29,9 @@ struct Element {
 }
 
 impl Shown {
-    /// What a key of a database holds. None: it is not there.
+    /// Reads a key of a database. Returns `None` if the key does not exist.
     pub(crate) fn of(keyspace: &Keyspace, db: u8, name: &[u8]) -> Option<Shown> {
-        // Its time is the beginning, when nothing has expired.
+        // This writer's clock is at zero, so it treats nothing as expired.
         let mut writer = Writer::new(0, 1);
         let key = keyspace.key(name);
         let mut txn = Txn::single(keyspace, &mut writer, db, &key);
@@ -68,24 +68,25 @@ impl Shown {
         Some(Shown { kind, marks, deadline: meta.deadline, elements })
     }
 
-    /// The same, however it came to be.
+    /// Clears the encoding flags, which depend on the key's history, so that only contents are
+    /// compared.
     pub(crate) fn unmarked(self) -> Shown {
         Shown { marks: 0, ..self }
     }
 
-    /// Names of the elements in their order; of a string its value.
+    /// The names of the elements in order. For a string, this is its value.
     pub(crate) fn names(&self) -> Vec<Vec<u8>> {
         self.elements.iter().map(|element| element.name.clone()).collect()
     }
 
-    /// When the first of it expires, the key or a field.
+    /// The earliest deadline of the key or of any of its fields.
     pub(crate) fn soonest(&self) -> Option<u64> {
         let is_hash = self.kind == Kind::Hash.number();
         let fields = self.elements.iter().filter_map(|element| element.number.filter(|_| is_hash));
         fields.chain(self.deadline).min()
     }
 
-    /// A number that equal contents have in common, never 0.
+    /// A fingerprint that is equal for equal contents. It is never 0.
     pub(crate) fn print(&self) -> u32 {
         let mut hasher = Fnv(0x811c_9dc5);
         self.hash(&mut hasher);
@@ -125,7 +126,7 @@ impl fmt::Debug for Shown {
     }
 }
 
-/// The beginning of long bytes, and how many there are.
+/// Formats bytes for display. Long values are cut to a prefix and their length.
 fn short(bytes: &[u8]) -> String {
     match bytes.split_at_checked(20) {
         Some((start, _)) => format!("{}...({} bytes)", start.escape_ascii(), bytes.len()),

@@ -1,5 +1,5 @@
-//! P3 and P4, as clients see them: if every acknowledgement waits for followers, then the final lists contain all that
-//! any client has written or read, in the same places.
+//! P3 and P4, as clients see them: if every acknowledgement waits for followers, then the final
+//! lists contain all that any client has written or read, in the same places.
 
 use super::history::{Outcome, WriteId};
 use super::{Checker, Survivor};
@@ -10,7 +10,8 @@ impl Checker {
         list.get(index) == Some(&id) || (self.promises.is_merging && list.contains(&id))
     }
 
-    /// Under any policy, a write is lost only together with its record. Migrations and purges lose none.
+    /// Under any policy, a write is lost only together with its record. Migrations and purges lose
+    /// none.
     pub(super) fn check_logged_survive(&mut self, lost: &[WriteId], survivors: &[Survivor]) {
         let is_logged = |id: &&WriteId| {
             let write = &self.history.writes[**id];

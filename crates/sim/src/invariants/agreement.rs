@@ -1,5 +1,5 @@
-//! Consensus: all nodes have the same state after the same entry, a term has one Raft leader, and an epoch is granted
-//! to one node.
+//! Consensus: all nodes have the same state after the same entry, a term has one Raft leader, and
+//! an epoch is granted to one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::world::{Host, Micros, World};
 /// A region, and the number of its recoveries.
 type RaftGroup = (u32, u64);
 
-/// What nodes have reported. Each region has its own Raft group, and a recovery starts a new one. Epochs must be unique
-/// across recoveries.
+/// What nodes have reported. Each region has its own Raft group, and a recovery starts a new one.
+/// Epochs must be unique across recoveries.
 #[derive(Default)]
 pub(crate) struct Agreed {
     states: BTreeMap<(RaftGroup, Index), Arc<ControlView>>,
@@ -104,7 +104,8 @@ impl Checker {
         self.check_regions(&view);
     }
 
-    /// A node that the placement policies bar becomes the leader only in the interim, or on request.
+    /// A node that the placement policies bar becomes the leader only in the interim, or on
+    /// request.
     fn check_placement(&mut self, view: &ControlView, id: ShardId, shard: &Shard) {
         let [.., from, to] = &shard.grants[..] else { return };
         let is_wanted = self.promises.is_forced || self.promises.named.contains(&to.leader);

@@ -1,5 +1,6 @@
-//! P22: a consumer that applies the changes feed has the data of the log position that it has reached, so no event is
-//! missing or repeated. It gets only committed writes, and is told to start over only for a reason.
+//! P22: a consumer that applies the changes feed has the data of the log position that it has
+//! reached, so no event is missing or repeated. It gets only committed writes, and is told to start
+//! over only for a reason.
 
 use std::collections::BTreeMap;
 
@@ -147,7 +148,8 @@ impl Checker {
         }
     }
 
-    /// A node has refused to continue from these places, or from the start of its log if there are none.
+    /// A node has refused to continue from these places, or from the start of its log if there are
+    /// none.
     pub(crate) fn on_feed_gap(&mut self, world: &World, host: Host, places: &[Place], cause: &str) {
         let Some(node) = world.machines[host].node() else { return };
         if cause.starts_with("a failover") {
@@ -167,7 +169,8 @@ impl Checker {
         let may_switch = self.promises.is_merging;
         let oldest = places.iter().filter(is_own).map(|place| place.position.lsn).min();
         let is_trimmed = floor > oldest.filter(|_| !may_switch).unwrap_or_default().next();
-        // A replica has no log of what it got by state transfer, or of the time when it did not store a key.
+        // A replica has no log of what it got by state transfer, or of the time when it did not
+        // store a key.
         let was_never_logged =
             may_switch && (cause.contains("state transfer") || node.keyspace.holdings().is_some());
         let may_lack_segment = self.damaged_files(host).any(|name| name.starts_with("wal-"));

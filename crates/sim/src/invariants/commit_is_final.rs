@@ -1,5 +1,5 @@
-//! A leader commits a record only when enough members have it (P3, P4 and safety rules 7, 9 and 10), and every later
-//! history contains that record.
+//! A leader commits a record only when enough members have it (P3, P4 and safety rules 7, 9 and
+//! 10), and every later history contains that record.
 
 use trefoil_clock::{Epoch, Lsn, NodeId};
 use trefoil_node::node::Node;

@@ -57,7 +57,8 @@ impl Races {
             End::Returned { at_us: now, reply: Reply::Number(has_changed.into()) };
     }
 
-    /// The tokens that may be in the lock: the last one that acquired it, and those whose outcome is unknown.
+    /// The tokens that may be in the lock: the last one that acquired it, and those whose outcome
+    /// is unknown.
     pub(crate) fn possible_owners(&self) -> Vec<&str> {
         let acquired = Some(&Reply::Number(1));
         let attempts = self.lock.iter().rev().filter_map(|operation| match &operation.action {

@@ -1,5 +1,5 @@
-//! P10 and P11: in the merging modes, all replicas of a key end with the same value, which has every element that was
-//! acknowledged.
+//! P10 and P11: in the merging modes, all replicas of a key end with the same value, which has
+//! every element that was acknowledged.
 
 use trefoil_node::node::Node;
 

@@ -1,5 +1,5 @@
-//! P19: a forwarded write ends in `-UNKNOWN` only within the guarantee's limits. [`super::honest_errors`] checks that
-//! none runs twice.
+//! P19: a forwarded write ends in `-UNKNOWN` only within the guarantee's limits.
+//! [`super::honest_errors`] checks that none runs twice.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;

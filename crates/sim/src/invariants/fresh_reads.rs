@@ -1,5 +1,6 @@
-//! P6, P8 and P14: a linearizable or quorum read shows every write that was acknowledged before it began, and a bounded read every
-//! write that was acknowledged before its bound began. Writes that a failover has lost do not count while they are lost.
+//! P6, P8 and P14: a linearizable or quorum read shows every write that was acknowledged before it
+//! began, and a bounded read every write that was acknowledged before its bound began. Writes that
+//! a failover has lost do not count while they are lost.
 //!
 //! The lists only grow, and a write's reply gives its place. Together with
 //! [`acknowledged_survive`](super::acknowledged_survive), this is therefore linearizability.
@@ -11,7 +12,8 @@ use crate::world::{Micros, SECOND};
 impl Checker {
     /// Whether a read that has just ended must show the writes up to `time`.
     pub(super) fn owes_freshness(&self, time: Micros, is_bounded: bool) -> bool {
-        // The simulated nodes have no timekeeper, so a step of the system clock reaches their timers.
+        // The simulated nodes have no timekeeper, so a step of the system clock reaches their
+        // timers.
         let is_stepped = self.promises.clock_stepped_at.is_some_and(|at| at + 10 * SECOND > time);
         // Without leases, a replaced leader cannot know that it is stale.
         let has_one_leader =
@@ -38,7 +40,8 @@ impl Checker {
         }
     }
 
-    /// The elements of the final list that were acknowledged before `time`, and that a read does not show.
+    /// The elements of the final list that were acknowledged before `time`, and that a read does
+    /// not show.
     fn missed_writes(&self, read: &Read, time: Micros, list: &[WriteId]) -> Vec<WriteId> {
         let is_owed = |id: &WriteId| {
             let Outcome::Acknowledged { at, .. } = self.history.writes[*id].outcome else {

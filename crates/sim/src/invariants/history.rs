@@ -26,7 +26,8 @@ pub(super) struct Write {
     pub(super) record: Option<(EpochId, Lsn)>,
     /// An upper bound of its LSN.
     pub(super) lsn_max: Lsn,
-    /// The epoch and `lsn_max` of each earlier run. A forwarded write runs again if its record was lost.
+    /// The epoch and `lsn_max` of each earlier run. A forwarded write runs again if its record was
+    /// lost.
     pub(super) earlier_records: Vec<(EpochId, Lsn)>,
     pub(super) outcome: Outcome,
     /// It was counted against `max-loss`.

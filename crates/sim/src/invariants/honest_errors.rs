@@ -40,8 +40,8 @@ impl Checker {
         let lists: Vec<BTreeSet<_>> = lists.iter().map(|list| list.iter().collect()).collect();
         let finding = self.history.writes.iter().enumerate().find_map(|(id, write)| {
             let kept = write.keys.iter().filter(|key| lists[**key].contains(&id)).count();
-            // Only a forwarded write is refused after a failover has discarded its record: it finds no leader, or the
-            // new one lacks what its session has seen.
+            // Only a forwarded write is refused after a failover has discarded its record: it finds
+            // no leader, or the new one lacks what its session has seen.
             let has_run = |error: &str| {
                 write.record.is_some_and(|(epoch, _)| {
                     !(error.contains("MASTERDOWN") || error.contains("LOSTBRANCH"))

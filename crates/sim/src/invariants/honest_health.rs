@@ -1,4 +1,5 @@
-//! Honest health: if the writes of a node's clients keep failing, then that node is unready or its status has an alert.
+//! Honest health: if the writes of a node's clients keep failing, then that node is unready or its
+//! status has an alert.
 
 use std::collections::BTreeMap;
 

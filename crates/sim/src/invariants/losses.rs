@@ -1,4 +1,5 @@
-//! Which failovers have lost a write. Other checkers excuse a missing write only if it is found here.
+//! Which failovers have lost a write. Other checkers excuse a missing write only if it is found
+//! here.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ pub(super) struct Promotion {
     pub(super) epoch: EpochId,
     /// The last record of each epoch in the new leader's log.
     pub(super) inherited: BTreeMap<EpochId, Lsn>,
-    /// After a forced failover, the writes that are missing from the shard's slots. Another shard may have run them.
+    /// After a forced failover, the writes that are missing from the shard's slots. Another shard
+    /// may have run them.
     pub(super) lost_imports: Vec<WriteId>,
 }
 
@@ -70,8 +72,8 @@ impl Checker {
 
 #[cfg(test)]
 impl Checker {
-    /// Writes 0 and 1 are acknowledged in shard 0 at time 10. Epoch 2 starts at time 100 without write 1, and epoch 3
-    /// brings it back at time 200.
+    /// Writes 0 and 1 are acknowledged in shard 0 at time 10. Epoch 2 starts at time 100 without
+    /// write 1, and epoch 3 brings it back at time 200.
     pub(super) fn with_lost_write() -> Checker {
         let (mut checker, shard) = (Checker::default(), ShardId(0));
         let epoch = |number| (trefoil_clock::Epoch(number), trefoil_clock::NodeId(1));

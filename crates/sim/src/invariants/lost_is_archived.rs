@@ -1,5 +1,5 @@
-//! P5: an acknowledged write that a failover has lost is in an archive on its leader's disk, if that disk still had it.
-//! An automatic rejoin excuses no loss.
+//! P5: an acknowledged write that a failover has lost is in an archive on its leader's disk, if
+//! that disk still had it. An automatic rejoin excuses no loss.
 
 use trefoil_log::{Disk as _, FaultDisk};
 

@@ -1,8 +1,9 @@
-//! What must hold in every run. Each file checks one guarantee or safety rule.
+//! The invariants that must hold in every run. Each file checks one guarantee or safety rule.
 //!
-//! The checker has two sources. Clients append unique elements to lists and read them back, so each reply shows a key's
-//! whole history. And after each step the checker reads the node's state, which tells it in which epoch and at which LSN
-//! each element was written, and when it was logged and committed.
+//! The checker has two sources. Clients append unique elements to lists and read them back, so each
+//! reply shows a key's whole history. And after each step the checker reads the node's state, which
+//! tells it in which epoch and at which LSN each element was written, and when it was logged and
+//! committed.
 
 mod acknowledged_survive;
 mod agreement;
@@ -60,7 +61,8 @@ pub(crate) struct Promises {
     pub(crate) departed: BTreeSet<NodeId>,
     /// The shards that have been removed.
     pub(crate) retired: BTreeSet<ShardId>,
-    /// Failovers follow the election rule, so a record that followers acknowledged survives (P3, P4).
+    /// Failovers follow the election rule, so a record that followers acknowledged survives (P3,
+    /// P4).
     pub(crate) keeps_commits: bool,
     /// A machine has lost power, and so perhaps its copy of a committed record.
     pub(crate) has_lost_power: bool,

@@ -1,4 +1,5 @@
-//! A reply shows a write only when its leader has logged it (P2), synced it if it must (P1), and committed it (P3).
+//! A reply shows a write only when its leader has logged it (P2), synced it if it must (P1), and
+//! committed it (P3).
 
 use trefoil_clock::Lsn;
 

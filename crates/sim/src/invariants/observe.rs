@@ -1,4 +1,5 @@
-//! Reads a node's state after each of its steps, and keeps what the checkers need to know about each epoch.
+//! Reads a node's state after each of its steps, and keeps what the checkers need to know about
+//! each epoch.
 
 use std::collections::BTreeMap;
 

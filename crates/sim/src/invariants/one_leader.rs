@@ -1,5 +1,5 @@
-//! P9: in a managed cluster, a node leads only in an epoch that it was granted, a shard has at most one valid lease at
-//! any moment, and a leader without a lease acknowledges nothing.
+//! P9: in a managed cluster, a node leads only in an epoch that it was granted, a shard has at most
+//! one valid lease at any moment, and a leader without a lease acknowledges nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! A leader with a valid lease serves only slots that the control plane has given to its shard.
 //!
-//! The source of a migration stops serving before the commit, and the target starts after it. So no two shards ever
-//! serve one slot.
+//! The source of a migration stops serving before the commit, and the target starts after it. So no
+//! two shards ever serve one slot.
 
 use trefoil_node::node::Node;
 use trefoil_replica::slots::stored_holdings;
@@ -10,8 +10,9 @@ use super::Checker;
 use crate::world::{Host, Micros, World};
 
 impl Checker {
-    /// When the last import into a node's shard began, as far as the node knows. Even an eventual read there must show
-    /// all earlier writes, because a follower reads a slot only once it has the slot's data.
+    /// When the last import into a node's shard began, as far as the node knows. Even an eventual
+    /// read there must show all earlier writes, because a follower reads a slot only once it has
+    /// the slot's data.
     pub(crate) fn last_import_at(&self, world: &World, host: Host) -> Option<Micros> {
         let view = world.node_at(host)?.control_plane.view()?;
         let last_import = view.state.sharding.shards.get(&view.shard)?.last_import;

@@ -1,5 +1,5 @@
-//! P1 and P2: a node recovers every record that it had written, or after a power failure every record that it had
-//! synced. Its Raft votes survive both.
+//! P1 and P2: a node recovers every record that it had written, or after a power failure every
+//! record that it had synced. Its Raft votes survive both.
 
 use trefoil_node::node::Node;
 use trefoil_replica::control::storage;

@@ -1,4 +1,5 @@
-//! No leader is revoked as unreachable while a majority renews its lease, or when `failover` is `manual`.
+//! No leader is revoked as unreachable while a majority renews its lease, or when `failover` is
+//! `manual`.
 
 use trefoil_cluster::control::ControlWrite;
 use trefoil_cluster::raft::Payload;

@@ -1,5 +1,5 @@
-//! P7: a session reads its own writes and never goes back, across nodes and failovers. It gets `-LOSTBRANCH` only if
-//! records were lost.
+//! P7: a session reads its own writes and never goes back, across nodes and failovers. It gets
+//! `-LOSTBRANCH` only if records were lost.
 
 use trefoil_clock::ShardId;
 
@@ -20,7 +20,8 @@ struct Seen {
 }
 
 impl Checker {
-    /// A node has served a session or issued its token. Its position is now one in the log of that node's shard.
+    /// A node has served a session or issued its token. Its position is now one in the log of that
+    /// node's shard.
     pub(crate) fn on_session_served(&self, session: &mut Session, host: Host) {
         for seen in session.0.iter_mut().flatten() {
             seen.served_by.take_if(|shard| Some(*shard) != self.nodes[host].group);
@@ -91,7 +92,8 @@ impl Checker {
 mod tests {
     use super::*;
 
-    /// A session reads `list` on one node, and misses its last element on another. Node n is in shard n.
+    /// A session reads `list` on one node, and misses its last element on another. Node n is in
+    /// shard n.
     fn passes(list: &[WriteId], first: Host, second: Host) -> bool {
         let (mut checker, mut session) = (Checker::with_lost_write(), Session::default());
         checker.promises.is_sharded = true;

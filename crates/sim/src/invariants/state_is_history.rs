@@ -1,5 +1,5 @@
-//! P9 and log matching: all nodes that reach a record of an epoch hold the same data, whether they wrote it, applied
-//! it, replayed it or loaded a snapshot.
+//! P9 and log matching: all nodes that reach a record of an epoch hold the same data, whether they
+//! wrote it, applied it, replayed it or loaded a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,8 @@ pub(crate) fn digest(keyspace: &Keyspace) -> u64 {
 impl Checker {
     pub(super) fn check_state(&mut self, host: Host, node: &Node) {
         let (observed, lsn) = (&mut self.nodes[host], node.keyspace.sequencer().last_lsn());
-        // Until a follower is ready, its data may come from a snapshot that replay has yet to make consistent.
+        // Until a follower is ready, its data may come from a snapshot that replay has yet to make
+        // consistent.
         if !node.replication.is_ready() || observed.compared.replace(lsn) == Some(lsn) {
             return;
         }

@@ -1,8 +1,8 @@
 //! What was acknowledged, and whether it is there in the end.
 //!
-//! Clients count one number up, add elements to one set that nobody removes, and write one string. They also create sets
-//! with short deadlines and renew some of them, on any replica. What a crash may have taken is known to nobody: it may have
-//! come to others in time.
+//! Clients count one number up, add elements to one set that nobody removes, and write one string.
+//! They also create sets with short deadlines and renew some of them, on any replica. What a crash
+//! may have taken is known to nobody: it may have come to others in time.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const MEMBERS: [&str; 2] = ["first", "second"];
 /// A deadline that no run reaches.
 const RENEWED_MS: u64 = 1 << 40;
 
-/// See the module.
+/// The clients' writes, against which the final state of the regions is checked.
 #[derive(Default)]
 pub(super) struct Ledger {
     writes: Vec<Write>,
@@ -207,7 +207,8 @@ pub(super) fn pairs(regions: &[Region]) -> impl Iterator<Item = (&Region, &Regio
     up(regions).flat_map(move |one| up(&regions[behind(one)..]).map(move |other| (one, other)))
 }
 
-/// Two regions of which one has heard what the other one has not, of what lies in both: the last records.
+/// Two regions of which one has heard what the other one has not, of what lies in both: the last
+/// records.
 pub(super) fn behind(regions: &[Region]) -> Option<String> {
     pairs(regions).find_map(|(one, other)| {
         let shared = one.shared(other);

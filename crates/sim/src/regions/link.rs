@@ -20,7 +20,7 @@ const STUCK_AFTER_MS: u64 = 500;
 /// Bytes of a state that are sampled at once, about.
 const STATE_BATCH_LEN: usize = 8 << 10;
 
-/// See the module.
+/// A one-way replication link between two regions, which can be delayed or cut.
 pub(super) struct Link {
     /// Who hears.
     pub(super) to: u32,

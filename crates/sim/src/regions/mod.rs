@@ -1,11 +1,12 @@
-//! Several regions that write the same keys: real nodes on disks that forget, over links that are late and cut, with clocks that
-//! differ.
+//! Several regions that write the same keys: real nodes on disks that forget, over links that are
+//! late and cut, with clocks that differ.
 //!
-//! A region is one node here. That it crashes, loses what was not synced and begins another epoch stands for a change of its leader as well.
-//! In the end all is healed: everybody has to hold the same (P10), with all that was added and acknowledged (P11), and the latest
-//! value where one had to give way (P12), or the one that a handler has chosen (P13). In every second run clients need a majority, and see
-//! what another one has acknowledged (P14). A key whose deadline was extended in time has to be whole (P18).
-//! A deleted document has to stay deleted.
+//! A region is one node here. That it crashes, loses what was not synced and begins another epoch
+//! stands for a change of its leader as well. In the end all is healed: everybody has to hold the
+//! same (P10), with all that was added and acknowledged (P11), and the latest value where one had
+//! to give way (P12), or the one that a handler has chosen (P13). In every second run clients need
+//! a majority, and see what another one has acknowledged (P14). A key whose deadline was extended
+//! in time has to be whole (P18). A deleted document has to stay deleted.
 
 mod checks;
 #[cfg(test)]
@@ -35,7 +36,8 @@ pub use sabotage::Defect;
 
 /// When a run begins, Unix milliseconds.
 const START_MS: u64 = 1_000_000;
-/// Rounds within which all have to agree once everything is well: many states may have to go around by then.
+/// Rounds within which all have to agree once everything is well: many states may have to go around
+/// by then.
 const ROUNDS_MAX: u64 = 6_000;
 /// The same with a planted defect, where several runs use up all rounds.
 const DEFECT_ROUNDS_MAX: u64 = 1_000;
@@ -114,7 +116,8 @@ struct World {
     /// The one that is gone for ever, with its disk.
     gone: Option<u32>,
     fsync: Fsync,
-    /// Nodes and links do what is next soon, so that shards get to where they belong while clients write.
+    /// Nodes and links do what is next soon, so that shards get to where they belong while clients
+    /// write.
     is_quick: bool,
     /// Clients write nearly always to one region.
     has_writer: bool,
@@ -239,12 +242,14 @@ impl World {
         (0..self.regions.len()).filter(|at| self.gone != Some(*at as u32)).collect()
     }
 
-    /// Only groups that go on side by side while a shard moves show this defect: nothing else is to stop the move.
+    /// Only groups that go on side by side while a shard moves show this defect: nothing else is to
+    /// stop the move.
     fn only_moves(&self) -> bool {
         self.defect == Defect::CountsOneSet
     }
 
-    /// One more region is to come, to data that is divided, or one is gone with its disk: never both at once.
+    /// One more region is to come, to data that is divided, or one is gone with its disk: never
+    /// both at once.
     fn change_members(&mut self) -> Result<(), Failure> {
         if self.is_changing() {
             return self.go_on_changing();

@@ -1,7 +1,8 @@
-//! Clients that need several replicas: who reads sees what was acknowledged before he began, or something later (P14).
+//! Clients that need several replicas: who reads sees what was acknowledged before he began, or
+//! something later (P14).
 //!
-//! They all write and read one string. Both first wait until a majority has told what it held; a write is acknowledged once a
-//! majority holds it.
+//! They all write and read one string. Both first wait until a majority has told what it held; a
+//! write is acknowledged once a majority holds it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::rng::Rng;
 const DB: u8 = 0;
 pub(super) const REGISTER: &str = "register";
 
-/// See the module.
+/// The quorum reads and writes of one register, and the history needed to check them.
 #[derive(Default, Debug)]
 pub(super) struct Quorums {
     waiting: Vec<Waiting>,
@@ -33,7 +34,8 @@ pub(super) struct Quorums {
     pub(super) leased: u64,
     /// A read may miss a write, but none is lost.
     is_sloppy: bool,
-    /// Clients write nearly always there, so that the others promise it to show nothing that it lacks.
+    /// Clients write nearly always there, so that the others promise it to show nothing that it
+    /// lacks.
     writer: Option<usize>,
     defect: Defect,
 }
@@ -62,7 +64,8 @@ impl Quorums {
         Quorums { is_sloppy, writer, defect, ..Quorums::default() }
     }
 
-    /// So many replicas take part, this one included, besides those that a shard has too many while it moves.
+    /// So many replicas take part, this one included, besides those that a shard has too many while
+    /// it moves.
     fn needed(&self, region: &Region) -> usize {
         let needed = usize::from(region.majority());
         match self.defect {

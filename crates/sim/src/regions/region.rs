@@ -33,7 +33,7 @@ pub(super) fn set_steady_ms(now_ms: u64) {
     STEADY_MS.set(now_ms);
 }
 
-/// See the module.
+/// A simulated region: one node, whose disk and clock outlive its crashes.
 pub(super) struct Region {
     pub(super) place: Place,
     pub(super) disk: FaultDisk,
@@ -221,7 +221,8 @@ impl Region {
         self.node().keyspace.clock()
     }
 
-    /// Whether nothing more is remembered of who wrote what than has to be, and nothing is left that was to expire by then.
+    /// Whether nothing more is remembered of who wrote what than has to be, and nothing is left
+    /// that was to expire by then.
     pub(super) fn is_settled(&self, now_ms: u64) -> bool {
         // Values that compete are remembered until somebody writes over them.
         let (keyspace, mut contested) = (&self.node().keyspace, 0);

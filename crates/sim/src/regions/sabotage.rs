@@ -1,4 +1,5 @@
-//! Defects that are built in, to see that the checkers find them. They stand where regions talk to each other.
+//! Defects that are built in, to see that the checkers find them. They stand where regions talk to
+//! each other.
 
 use trefoil_clock::{Dot, Hlc, Shards, VersionVector, defect};
 use trefoil_store::crdt::{clock_of_bytes, clock_to_bytes};
@@ -7,7 +8,7 @@ use trefoil_store::record::{Effect, Note, Scope};
 use super::link::Told;
 use super::region::Region;
 
-/// See the module.
+/// A deliberate defect in replication between regions, which the checkers must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Defect {
     /// None.
@@ -41,11 +42,13 @@ pub enum Defect {
     HintsCount,
     /// A region that has lost its disk comes back as itself.
     IdentityReused,
-    /// While a shard moves as many replicas are asked as when it lies still, not more than half of the old and the new ones together.
+    /// While a shard moves as many replicas are asked as when it lies still, not more than half of
+    /// the old and the new ones together.
     CountsOneSet,
     /// Who asks relies on answers to last that nobody has promised to.
     LeasesUnpromised,
-    /// Who was promised that nothing is shown that he lacks is not waited for where others wrote it.
+    /// Who was promised that nothing is shown that he lacks is not waited for where others wrote
+    /// it.
     MergedUnowed,
     /// An expiry is replicated as a plain delete, which no renewal reverses.
     ExpiryIsFinal,

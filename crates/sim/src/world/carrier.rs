@@ -32,7 +32,8 @@ impl Carrier {
         Carrier { driver: Box::new(driver), socket: accepted, thread }
     }
 
-    /// Runs a few steps of each driver, and drops those that have finished. Returns the time of the next step.
+    /// Runs a few steps of each driver, and drops those that have finished. Returns the time of the
+    /// next step.
     pub(super) fn step_all(
         carriers: &mut Vec<Carrier>,
         dial: impl Fn(Dial) -> Option<Socket>,

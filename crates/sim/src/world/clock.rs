@@ -1,7 +1,7 @@
 //! A machine's clocks. They drift, and the wall clock can be stepped.
 //!
-//! Production code takes its clocks as plain functions. These return the time of the machine that was last
-//! [entered](Clock::enter) on this thread.
+//! Production code takes its clocks as plain functions. These return the time of the machine that
+//! was last [entered](Clock::enter) on this thread.
 
 use std::cell::Cell;
 

@@ -1,9 +1,11 @@
 //! The simulated world: machines that run production nodes, the network between them, and time.
 //!
-//! Everything runs on one thread and follows from one seed. The world knows no scenario and no invariant: it reports
-//! what has happened after each [step](World::step), and offers the means to inject faults.
+//! Everything runs on one thread and follows from one seed. The world knows no scenario and no
+//! invariant: it reports what has happened after each [step](World::step), and offers the means to
+//! inject faults.
 //!
-//! A step of a driver is atomic, so threads interleave only between steps. The shuttle tests cover finer interleavings.
+//! A step of a driver is atomic, so threads interleave only between steps. The shuttle tests cover
+//! finer interleavings.
 
 mod address;
 mod agenda;
@@ -51,7 +53,8 @@ pub use trace::{Coverage, Keep};
 
 /// The longest that a woken thread normally waits for a core.
 const WAKE_DELAY_MAX: Micros = 150;
-/// A thread that asks this many times in a row to run again at once would use a whole core while it waits.
+/// A thread that asks this many times in a row to run again at once would use a whole core while it
+/// waits.
 const SPINS_MAX: u32 = 2_000;
 
 /// What a step of the world has done.

@@ -1,7 +1,8 @@
-//! The simulated network: ordered byte streams with flow control, like TCP, and datagrams for control messages.
+//! The simulated network: ordered byte streams with flow control, like TCP, and datagrams for
+//! control messages.
 //!
-//! Each direction between two hosts has its own latency and can be blocked. A blocked stream delivers its bytes late,
-//! and a blocked datagram is usually lost.
+//! Each direction between two hosts has its own latency and can be blocked. A blocked stream
+//! delivers its bytes late, and a blocked datagram is usually lost.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -57,7 +58,7 @@ pub(crate) struct Route {
     pub(crate) datagrams_blocked_until: Micros,
 }
 
-/// The thread that is told about a socket's events, and its name for the socket.
+/// The thread that is notified of a socket's events, and its name for the socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Watcher {
     pub(crate) thread: Thread,
@@ -89,7 +90,7 @@ enum Segment {
 enum Event {
     /// The oldest segment that this end has sent is due.
     Segment(usize),
-    /// This end's watcher is to be told about its state.
+    /// This end's watcher must be notified of its state.
     Ready(usize),
     Datagram(Host, Arrival),
 }
@@ -214,7 +215,8 @@ impl State {
         sending.push_back((at, segment));
     }
 
-    /// Takes the oldest segment of an end, unless its route is blocked, and schedules the next attempt.
+    /// Takes the oldest segment of an end, unless its route is blocked, and schedules the next
+    /// attempt.
     fn take_due(&mut self, id: usize) -> Option<Segment> {
         let (from, to) = (self.ends[id].host, self.ends[id ^ 1].host);
         let blocked_until = match self.is_powered[to] {

@@ -1,6 +1,7 @@
 //! A running node. It is built by the server's start-up code and consists of the server's drivers.
 //!
-//! This module stands in for the server's threads: it calls one driver at a time, and passes on the wake-ups.
+//! This module stands in for the server's threads: it calls one driver at a time, and passes on the
+//! wake-ups.
 
 mod boot;
 mod merging;
@@ -106,7 +107,8 @@ impl Process {
         matches!(self.phase, Phase::Serving | Phase::HandingOver(_))
     }
 
-    /// Runs one step of a thread. Returns the time on the node's monotonic clock at which it must run again.
+    /// Runs one step of a thread. Returns the time on the node's monotonic clock at which it must
+    /// run again.
     pub(super) fn run(&mut self, thread: Thread) -> Result<Option<u64>, Exit> {
         let now_ms = uptime_ms();
         let is_stopping = matches!(self.phase, Phase::StoppingSnapshots | Phase::StoppingLog);

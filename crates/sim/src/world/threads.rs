@@ -120,7 +120,8 @@ impl Schedule {
         self.update();
     }
 
-    /// Records whether a thread did not want to sleep after a step. Returns how often in a row that has happened.
+    /// Records whether a thread did not want to sleep after a step. Returns how often in a row that
+    /// has happened.
     pub(super) fn count_spins(&mut self, thread: Thread, is_due_at_once: bool) -> u32 {
         let spins = &mut self.spins[thread as usize];
         *spins = if is_due_at_once { *spins + 1 } else { 0 };

@@ -1,4 +1,5 @@
-//! The record of a run: a trace for people and for the determinism test, and counters of what the run covered.
+//! The record of a run: a trace for debugging and for the determinism test, and counters of what
+//! the run covered.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -37,7 +38,8 @@ impl Trace {
     }
 }
 
-/// How often each fault and each rare event occurred. A run that met none of them has checked little.
+/// How often each fault and each rare event occurred. A run that met none of them has checked
+/// little.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
 

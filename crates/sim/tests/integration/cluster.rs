@@ -21,7 +21,7 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     panic!("no run had {:?}:\n{coverage}", missing(&coverage));
 }
 
-/// What the consumers of the changes feed must meet in a cluster with several logs.
+/// The events that consumers of the changes feed must encounter in a cluster with several logs.
 const FEED_MOVES: &[&str] =
     &["feed: snapshots finished", "feed: changes of log", "feed: keys compared"];
 
@@ -29,7 +29,7 @@ const FEED_MOVES: &[&str] =
 const REPAIRS: &[&str] =
     &["scrub: files verified", "repairs from memory", "restarts after damage to all nodes"];
 
-/// What the runs of every topology must include.
+/// The events that the runs of every topology must include.
 const COMMON: &[&str] = &[
     "requests to leaders",
     "requests through followers",
@@ -186,7 +186,8 @@ fn control_traffic_is_linear_in_the_number_of_shards() {
     // Both have enough learners for the longest heartbeat interval, of which ten fit into the time.
     let [few, many] = [8, 12].map(|shards| scale::measure(shards, 3));
     assert!(few.messages <= 8 * 250 && many.messages <= 12 * 250, "{few:?} and {many:?}");
-    // For each shard, the Raft leader handles 40 lease messages, 20 for heartbeats and 18 for reports.
+    // For each shard, the Raft leader handles 40 lease messages, 20 for heartbeats and 18 for
+    // reports.
     let per_shard = (many.busiest_messages - few.busiest_messages) / 4;
     assert!((60..=95).contains(&per_shard), "{few:?} and {many:?}");
 }
@@ -205,8 +206,8 @@ fn a_seed_gives_the_same_run_again() {
     }
 }
 
-/// Searches for a seed with which the defect violates one of the invariants. `known` is the one that last did; the
-/// test's output names a new one.
+/// Searches for a seed with which the defect violates one of the invariants. `known` is the one
+/// that last did; the test's output names a new one.
 fn assert_detected(topology: Topology, defect: Defect, known: u64, invariants: &[&str]) {
     // A failing search must end within minutes. A defect that needs more seeds needs a script.
     let end = if matches!(topology, Topology::Manual | Topology::Managed) { 1_000 } else { 150 };

@@ -1,4 +1,4 @@
-//! The promises P1, P2 and P16 over many seeds, and that the checkers can fail.
+//! Checks guarantees P1, P2 and P16 over many seeds, and that the checkers detect planted defects.
 
 use trefoil_sim::durability::{Coverage, Sabotage, run};
 

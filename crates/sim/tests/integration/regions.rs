@@ -1,4 +1,4 @@
-//! Several regions over many seeds, and that the checkers can fail.
+//! Runs the multi-region model over many seeds, and tests that its checkers detect planted defects.
 
 use std::thread;
 
@@ -55,7 +55,7 @@ fn every_defect_is_found() {
         found.inspect(|failure| println!("{defect:?} is found by {failure}"))
     };
     thread::scope(|scope| {
-        // Some take many runs.
+        // Some defects take many seeds to find, so the searches run in parallel.
         let searches = Defect::ALL.map(|defect| (defect, scope.spawn(move || find(defect))));
         for (defect, search) in searches {
             let found = search.join().expect("it does not panic");

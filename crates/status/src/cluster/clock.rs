@@ -20,7 +20,8 @@ impl Clock {
             return;
         }
         let health = match self.state.as_str() {
-            // A follower neither stamps nor expires, and is unchecked for a moment when it attaches.
+            // A follower neither stamps nor expires, and is unchecked for a moment when it
+            // attaches.
             "unchecked" if !leads => Health::Healthy,
             _ if leads && self.refuses_writes() => Health::Down,
             _ => Health::Degraded,

@@ -72,11 +72,12 @@ pub(super) struct GroupSummary {
 #[serde(rename_all = "kebab-case")]
 pub struct Member {
     pub node: String,
-    /// For clients.
+    /// Its client address.
     pub address: String,
-    /// For other nodes.
+    /// Its peer address.
     pub peers: String,
-    /// `data`, `witness`, `read-replica`, or `by-hand` for a node that follows by REPLICAOF and is no member.
+    /// `data`, `witness`, `read-replica`, or `by-hand` for a node that follows by REPLICAOF and is
+    /// no member.
     pub kind: String,
     /// `voter`, `learner` or empty.
     pub vote: String,
@@ -93,7 +94,7 @@ pub struct Member {
     pub may_lead: bool,
     /// For a read replica: the follower that relays the leader's log to it.
     pub source: Option<String>,
-    /// As gossip has it: `alive`, `suspect`, `down` or `left`.
+    /// Its state according to gossip: `alive`, `suspect`, `down` or `left`.
     pub gossip: Option<String>,
     /// The time since the control plane's leader last received a message from it.
     pub silent_ms: Option<u64>,
@@ -135,7 +136,7 @@ pub struct Member {
     pub(super) diverged_lossless: u64,
 }
 
-/// How far a follower is, as its leader sees it.
+/// A follower's replication lag, as reported by its leader.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Lag {
@@ -145,9 +146,9 @@ pub struct Lag {
     pub ms: Option<u64>,
     /// The time since its last message.
     pub silent_ms: Option<u64>,
-    /// More than the configuration allows.
+    /// Whether the lag exceeds the configured limit.
     pub over: bool,
-    /// Of a snapshot that it loads.
+    /// The progress of the snapshot that it is loading, if any.
     pub snapshot_percent: Option<u64>,
 }
 
@@ -175,7 +176,7 @@ pub struct Keyspace {
     pub since_ms: Option<u64>,
     /// The in-sync set: the nodes that may be elected, including the leader.
     pub electable: Vec<String>,
-    /// The rule in force for elections.
+    /// The acknowledgement rule that elections use.
     pub rule: String,
     /// The number of them that must report before an election.
     pub reports_needed: Option<u64>,
@@ -275,7 +276,7 @@ impl Region {
 /// A group's leader and its report.
 pub(super) struct Leader<'a> {
     pub(super) node: String,
-    /// None: it does not answer.
+    /// `None` if the leader did not answer.
     pub(super) answer: Option<&'a Answer>,
 }
 

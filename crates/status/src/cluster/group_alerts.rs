@@ -8,7 +8,8 @@ use super::problem_alerts::about_problems;
 use crate::report::{ControlPlane, Problem};
 use crate::text::span;
 
-/// A member that the control plane has not heard for so long is away, milliseconds.
+/// A member counts as unreachable once the control plane has received nothing from it for this many
+/// milliseconds.
 const SILENT_MS: u64 = 1_000;
 
 const RECOVER: &str = "If they are permanently lost, see trefoil cluster recover --help";
@@ -318,7 +319,7 @@ fn following(group: &Group, member: &Member, found: &mut Found) {
         );
         return;
     }
-    // Only the leader knows.
+    // Only the leader reports lag, so a missing value means nothing if it did not answer.
     let leader_answers = group.members.iter().any(|it| it.leads && it.trouble.is_none());
     match &member.lag {
         None if !leader_answers => {}

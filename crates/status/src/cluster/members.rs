@@ -58,7 +58,8 @@ pub(super) fn members(
         };
         match answers.iter().copied().find(is_its) {
             Some(answer) => put_answer(member, answer),
-            // The peer address of a manual follower is unknown, so the console relies on its leader.
+            // The peer address of a manual follower is unknown, so the console relies on its
+            // leader.
             None if member.lag.is_some() => member.trouble = member.lag.as_ref().and_then(silence),
             None if member.address.is_empty() => {
                 member.trouble = Some("it has no client address".into());
@@ -90,7 +91,7 @@ fn silence(lag: &Lag) -> Option<String> {
     }
 }
 
-/// Other regions that write the same keys, as the leader sees them.
+/// The leader's links to the other regions that write the same keys.
 pub(super) fn regions(leader: Option<&Leader<'_>>) -> Vec<Region> {
     let region = |peer: &Peer| Region {
         name: peer.name.clone(),

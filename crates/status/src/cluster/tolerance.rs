@@ -1,4 +1,5 @@
-//! Which further failures the cluster would survive now. Nodes that are already down count as failed.
+//! Which further failures the cluster would survive now. Nodes that are already down count as
+//! failed.
 
 use std::collections::BTreeSet;
 

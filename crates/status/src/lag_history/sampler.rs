@@ -91,7 +91,8 @@ impl Sampler {
         [own].into_iter().chain(peers).collect()
     }
 
-    /// The result is a lower bound, because a follower knows only of the records that were announced.
+    /// The result is a lower bound, because a follower knows only of the records that were
+    /// announced.
     fn as_follower(&mut self, seen: &Observation) -> Vec<Sample> {
         let (status, now_ms) = (&seen.status, seen.now_ms);
         let link = status.leader.as_ref();

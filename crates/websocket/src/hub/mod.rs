@@ -1,8 +1,9 @@
 //! The WebSocket clients of one worker.
 //!
 //! A *browser* is a connection. An *editor* is one document that a browser has open; it has its own
-//! pipe to the event loop, logged in as its ACL user. A *room* is the editors of one key; its *feed*
-//! is a blocked DOC.READ, so editors receive an edit only after the store has acknowledged it.
+//! pipe to the event loop, logged in as its ACL user. A *room* is the editors of one key; its
+//! *feed* is a blocked DOC.READ, so editors receive an edit only after the store has acknowledged
+//! it.
 //!
 //! Invariants: an editor's browser and room exist; a room has an editor.
 
@@ -55,7 +56,8 @@ pub struct Now {
     pub ms: u64,
 }
 
-/// The parameters `websocket-max-message-size`, `websocket-rate-limit` and `websocket-output-limit`.
+/// The parameters `websocket-max-message-size`, `websocket-rate-limit` and
+/// `websocket-output-limit`.
 #[derive(Clone, Copy, Default)]
 struct Limits {
     message_bytes: usize,
@@ -63,7 +65,8 @@ struct Limits {
     output_bytes: usize,
 }
 
-/// Serves the WebSocket clients of one worker. Call [`Hub::run`] before and after each turn of its event loop.
+/// Serves the WebSocket clients of one worker. Call [`Hub::run`] before and after each turn of its
+/// event loop.
 pub struct Hub {
     node: Arc<Node>,
     worker: usize,

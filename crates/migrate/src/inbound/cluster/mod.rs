@@ -1,8 +1,8 @@
 //! Follows a Redis Cluster, with one link to each primary that owns slots of this node's shard.
 //!
-//! Invariant: a link reads and changes only the keys of its own slots, and no two links share a slot.
-//! The data of those slots therefore equals that primary's, however the streams interleave. When the
-//! source fails over or moves slots, all links end, and a new [`Plan`] takes over.
+//! Invariant: a link reads and changes only the keys of its own slots, and no two links share a
+//! slot. The data of those slots therefore equals that primary's, however the streams interleave.
+//! When the source fails over or moves slots, all links end, and a new [`Plan`] takes over.
 
 mod observer;
 mod part;
@@ -106,7 +106,8 @@ impl Supervisor<'_> {
                 polled_at = Instant::now();
                 match found {
                     Ok(primaries) if primaries == plan.primaries => self.set_error(None),
-                    // Resharding moves one slot after another, and each new plan can cost a full sync.
+                    // Resharding moves one slot after another, and each new plan can cost a full
+                    // sync.
                     Ok(primaries) if proposed.as_ref() == Some(&primaries) => return Ok(()),
                     Ok(primaries) => {
                         self.set_error(Some("its primaries or their slots are changing".into()));

@@ -40,7 +40,8 @@ impl<'c> Observer<'c> {
         self.conclude(&views, slots)
     }
 
-    /// Records the offset of each primary in the plan, and returns the primaries that it should have.
+    /// Records the offset of each primary in the plan, and returns the primaries that it should
+    /// have.
     pub(super) fn poll(&mut self, plan: &Plan) -> io::Result<Vec<Primary>> {
         let (mut views, mut offsets, mut silent) = (Vec::new(), Vec::new(), Vec::new());
         for Primary { address, .. } in &plan.primaries {

@@ -1,7 +1,7 @@
 //! The division of a shard's slots among the source's primaries, and its entries in the catalog.
 //!
-//! Invariant: `position.N` describes exactly the keys in the slots of primary N of `plan`. One record
-//! replaces the plan and all positions.
+//! Invariant: `position.N` describes exactly the keys in the slots of primary N of `plan`. One
+//! record replaces the plan and all positions.
 
 use std::collections::BTreeSet;
 use std::io;

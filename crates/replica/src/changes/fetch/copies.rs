@@ -26,8 +26,8 @@ const BUFFERED_BYTES_MAX: usize = 2 << 20;
 const STREAMED_BYTES_MIN: usize = 4 << 10;
 
 impl Fetch<'_, '_> {
-    /// Returns to ordinary events, once the log has been read past the values of all earlier batches.
-    /// This batch continues until it has passed its own.
+    /// Returns to ordinary events, once the log has been read past the values of all earlier
+    /// batches. This batch continues until it has passed its own.
     pub(super) fn end_sync<D: Disk>(&mut self, records: &mut Records<D>) -> Result<(), FeedError> {
         await_commit(self.replica, self.newest_copy, self.reading.wait)?;
         self.part.causal.iter_mut().for_each(|causal| causal.is_syncing = false);

@@ -35,8 +35,9 @@ type TableKey = (Table, Box<[u8]>);
 pub struct LogReader<D: Disk> {
     records: Records<D>,
     pin: Option<LogPin>,
-    /// The writes that the consumer had before a change of region moved its cursor back. Only a slot's
-    /// appender keeps them between requests, because several consumers can share a connection.
+    /// The writes that the consumer had before a change of region moved its cursor back. Only a
+    /// slot's appender keeps them between requests, because several consumers can share a
+    /// connection.
     delivered: VersionVector,
 }
 
@@ -199,7 +200,8 @@ impl<'f, 'r> Fetch<'f, 'r> {
             || self.scanned_bytes >= SCANNED_BYTES_MAX
     }
 
-    /// Reads the committed records up to `end`, or fewer if `may_pause` and the batch is full or late.
+    /// Reads the committed records up to `end`, or fewer if `may_pause` and the batch is full or
+    /// late.
     fn read<D: Disk>(
         &mut self,
         records: &mut Records<D>,
@@ -277,7 +279,8 @@ impl<'f, 'r> Fetch<'f, 'r> {
         Ok(())
     }
 
-    /// A remote write that changes nothing here may have changed the key in the consumer's old region.
+    /// A remote write that changes nothing here may have changed the key in the consumer's old
+    /// region.
     fn on_remote(&mut self, mut effects: &[u8]) -> Result<(), FeedError> {
         while self.is_syncing() && !effects.is_empty() {
             self.on_effect(&Effect::decode(&mut effects)?, "sync")?;

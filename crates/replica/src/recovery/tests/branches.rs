@@ -165,7 +165,8 @@ fn an_older_snapshot_is_never_a_clean_restart() {
     assert_eq!(peek(&keyspace, b"a"), Some(b"2".to_vec()));
 }
 
-/// A leader that wrote records 3 to 5 while taking a snapshot, and a follower that installed that snapshot.
+/// A leader that wrote records 3 to 5 while taking a snapshot, and a follower that installed that
+/// snapshot.
 fn seeded() -> (Life, FaultDisk, StartOptions) {
     let leader = FaultDisk::new();
     let mut life = Life::begin(&leader).expect("an empty disk");
@@ -287,7 +288,7 @@ fn check(keyspace: &Keyspace, history: &History) {
     }
 }
 
-/// Returns how far the history is durable.
+/// Runs the node through `branch`, and returns the number of records in `history` that are durable.
 fn live(disk: &FaultDisk, history: &mut History, branch: &Branch) -> u64 {
     let mut life = Life::begin(disk).expect("a healthy disk");
     check(&life.replica.keyspace, history);

@@ -1,4 +1,5 @@
-//! Retires old segments and prepares new ones. Both wait for the disk, so they run on the sync thread if there is one.
+//! Retires old segments and prepares new ones. Both wait for the disk, so they run on the sync
+//! thread if there is one.
 
 use std::time::Duration;
 
@@ -40,8 +41,8 @@ impl Segments {
 }
 
 impl<D: Disk> LogDriver<D> {
-    /// Whether to allocate or check again for disk space, or whether followers and backups have released the log that a snapshot
-    /// covers. Neither event wakes the log thread.
+    /// Whether to allocate or check again for disk space, or whether followers and backups have
+    /// released the log that a snapshot covers. Neither event wakes the log thread.
     pub(super) fn is_upkeep_due(&self) -> bool {
         let Segments { covered, retained_after, checked_at, .. } = self.segments;
         let lacks_spare = self.segments.lacks_spare();
@@ -88,8 +89,8 @@ impl<D: Disk> LogDriver<D> {
         Ok(())
     }
 
-    /// Removes the log up to the last damaged segment once a snapshot replaces it, despite all holds.
-    /// Segments go oldest first, so that a crash leaves no hole.
+    /// Removes the log up to the last damaged segment once a snapshot replaces it, despite all
+    /// holds. Segments go oldest first, so that a crash leaves no hole.
     fn discard_damaged(&mut self) -> Result<(), LogFailure> {
         let discard = self.queue.integrity.lock().discard;
         let Some(discard) = discard.filter(|it| it.is_covered) else { return Ok(()) };
@@ -170,7 +171,8 @@ impl<D: Disk> LogDriver<D> {
         Ok(())
     }
 
-    /// Applies the result of a step. A failure is retried later, unless it was a failed directory sync.
+    /// Applies the result of a step. A failure is retried later, unless it was a failed directory
+    /// sync.
     pub(super) fn finish_upkeep(&mut self, done: UpkeepDone<D>) -> Result<(), LogFailure> {
         let before = self.writer.log_bytes();
         let finished = self.writer.finish_upkeep(done);

@@ -63,7 +63,8 @@ fn write_as_worker(driver: &mut LogDriver<FaultDisk>, lsn: u64) -> bool {
     driver.write_inline().expect("no sync fails") && driver.queue.appended() == Lsn(lsn)
 }
 
-/// Writes records until `is_done`, with a turn of the log thread whenever one is needed. Returns the last.
+/// Writes records until `is_done`, with a turn of the log thread whenever one is needed. Returns
+/// the last.
 fn write_until(
     driver: &mut LogDriver<FaultDisk>,
     is_done: impl Fn(&LogDriver<FaultDisk>) -> bool,

@@ -18,8 +18,8 @@ pub enum FollowerAction {
     },
     /// Persist the epoch table before any later record.
     Epochs(EpochTable),
-    /// Join another cluster on an operator's request, and archive the whole local history. A truncation to the start or
-    /// a snapshot install follows.
+    /// Join another cluster on an operator's request, and archive the whole local history. A
+    /// truncation to the start or a snapshot install follows.
     Adopt {
         /// The cluster to join.
         cluster: ClusterId,
@@ -40,7 +40,8 @@ pub enum FollowerAction {
         /// The record to wait for.
         after: Lsn,
     },
-    /// Open the file for an incoming snapshot, keeping the first `from` bytes of an earlier attempt.
+    /// Open the file for an incoming snapshot, keeping the first `from` bytes of an earlier
+    /// attempt.
     BeginInstall {
         /// The snapshot.
         offer: Offer,
@@ -54,13 +55,14 @@ pub enum FollowerAction {
         /// The chunk's length.
         bytes: u64,
     },
-    /// Verify the complete file and replace the log and store with it, then call [`super::Follower::on_installed`] or
-    /// [`super::Follower::on_install_failed`].
+    /// Verify the complete file and replace the log and store with it, then call
+    /// [`super::Follower::on_installed`] or [`super::Follower::on_install_failed`].
     FinishInstall {
         /// The snapshot.
         offer: Offer,
     },
-    /// Send the records after `prev` through `up_to` as Append messages, then call [`super::Follower::on_tail_sent`].
+    /// Send the records after `prev` through `up_to` as Append messages, then call
+    /// [`super::Follower::on_tail_sent`].
     SendTail {
         /// The record before the first one to send.
         prev: Position,
@@ -90,7 +92,7 @@ pub enum FollowerAction {
     Event(FollowerEvent),
 }
 
-/// What the store needs after a truncation.
+/// The work that the store needs after a truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterCut {
     /// Nothing: the truncated records were never applied.
@@ -140,16 +142,17 @@ pub enum FollowerEvent {
     },
     /// The log's tail is not in the leader's history and will be archived.
     Diverged {
-        /// The last record in common.
+        /// The last record that both logs share.
         fork: Position,
-        /// Where the log ended.
+        /// The end of the local log before the truncation.
         end: Position,
     },
-    /// The leader's history lacks safely committed records. Nothing is truncated, and an operator must decide.
+    /// The leader's history lacks safely committed records. Nothing is truncated, and an operator
+    /// must decide.
     WouldLoseCommitted {
         /// The leader.
         leader: NodeId,
-        /// The last record in common.
+        /// The last record that both logs share.
         fork: Lsn,
         /// The last record known to be safely committed.
         safe: Lsn,

@@ -1,4 +1,5 @@
-//! Fencing on the follower: checks every message's sender, cluster, shard and epoch before it is handled.
+//! Fencing on the follower: checks every message's sender, cluster, shard and epoch before it is
+//! handled.
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, NodeId, ShardId};
 use trefoil_wire::peer::{Fence, Message};

@@ -1,7 +1,8 @@
-//! Full sync on the follower: fetches and installs a snapshot when the leader no longer has the required log.
+//! Full sync on the follower: fetches and installs a snapshot when the leader no longer has the
+//! required log.
 //!
-//! The old log and store stay in use until the file is complete, unless the store has applied records that the leader's
-//! history lacks. An interrupted transfer resumes at its offset.
+//! The old log and store stay in use until the file is complete, unless the store has applied
+//! records that the leader's history lacks. An interrupted transfer resumes at its offset.
 
 use trefoil_clock::{EpochTable, Lsn};
 use trefoil_wire::peer::{Chunk, Fence, Message, Offer};
@@ -58,8 +59,8 @@ impl Follower {
         self.finish_if_complete(out);
     }
 
-    /// Checks whether the leader's history may replace the local one. Stops serving reads if applied records are not
-    /// part of it.
+    /// Checks whether the leader's history may replace the local one. Stops serving reads if
+    /// applied records are not part of it.
     fn accept_history(
         &mut self,
         now_ms: u64,
@@ -159,15 +160,16 @@ impl Follower {
         };
         self.partial = None;
         self.restart_from(installed.end, installed.epochs, installed.applied);
-        // A snapshot may contain uncommitted records, because a leader that has lost all its members must be able to
-        // seed new ones. Reads therefore wait until its end is committed.
+        // A snapshot may contain uncommitted records, because a leader that has lost all its
+        // members must be able to seed new ones. Reads therefore wait until its end is committed.
         self.ready_at = offer.end;
         let epochs = EpochTable::from_entries(offer.epochs).unwrap_or_default();
         self.whole = epochs.entry_of(offer.end).map(|entry| (offer.end, entry));
         self.ask(out);
     }
 
-    /// Reports that the file was invalid or could not be installed. The log and store are unchanged.
+    /// Reports that the file was invalid or could not be installed. The log and store are
+    /// unchanged.
     pub fn on_install_failed(&mut self, now_ms: u64, out: &mut Vec<FollowerAction>) {
         self.work = Work::None;
         self.partial = None;

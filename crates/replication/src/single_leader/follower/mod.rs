@@ -1,12 +1,14 @@
-//! The follower state machine: fences the leader's messages, appends its records and truncates a diverged log.
+//! The follower state machine: fences the leader's messages, appends its records and truncates a
+//! diverged log.
 //!
-//! It has one link at a time, to its leader, and appends only records that continue its log in the leader's history.
+//! It has one link at a time, to its leader, and appends only records that continue its log in the
+//! leader's history.
 //!
 //! Invariants:
 //!
 //! * After a Welcome, the log is and stays a prefix of the leader's history.
-//! * `commit <= end` and `flushed <= end`. `commit` decreases only if an operator discards the local history, or if
-//!   records that were never safe are truncated.
+//! * `commit <= end` and `flushed <= end`. `commit` decreases only if an operator discards the
+//!   local history, or if records that were never safe are truncated.
 //! * Records up to `safe` are truncated only on an operator's request.
 
 mod action;
@@ -30,7 +32,8 @@ use probes::Probes;
 #[derive(Debug)]
 pub struct Follower {
     options: FollowerOptions,
-    /// The cluster that the log belongs to. `options.cluster` differs while a leader's data is about to replace it.
+    /// The cluster that the log belongs to. `options.cluster` differs while a leader's data is
+    /// about to replace it.
     log_cluster: ClusterId,
     /// The last record accepted. The log may not have written it yet.
     end: Position,
@@ -48,10 +51,10 @@ pub struct Follower {
     /// The safe position that the current leader sent.
     told_safe: Lsn,
     leader_end: Lsn,
-    /// Reads wait until this is committed and applied.
+    /// Reads wait until this LSN is committed and applied.
     ready_at: Lsn,
-    /// The end LSN and epoch of the loaded snapshot. The data may reflect records up to there even if the log ends
-    /// earlier, so only the snapshot's own history can make it consistent.
+    /// The end LSN and epoch of the loaded snapshot. The data may reflect records up to there even
+    /// if the log ends earlier, so only the snapshot's own history can make it consistent.
     whole: Option<(Lsn, EpochEntry)>,
     /// Whether a leader has been accepted since reads were last suspended.
     welcomed: bool,
@@ -253,7 +256,8 @@ impl Follower {
         }
     }
 
-    /// Asks the leader for its commit position. Returns the probe's id, or `None` if the follower is not streaming.
+    /// Asks the leader for its commit position. Returns the probe's id, or `None` if the follower
+    /// is not streaming.
     pub fn probe(&mut self, now_ms: u64, out: &mut Vec<FollowerAction>) -> Option<u64> {
         if !self.is_streaming() {
             return None;
@@ -292,7 +296,8 @@ impl Follower {
         }
     }
 
-    /// Sends an Ack. Before a Welcome its positions are zero, because the log is not yet known to match the leader's.
+    /// Sends an Ack. Before a Welcome its positions are zero, because the log is not yet known to
+    /// match the leader's.
     fn acknowledge(&mut self, out: &mut Vec<FollowerAction>) {
         let streaming = self.is_streaming();
         let Some(link) = &self.link else { return };
@@ -312,7 +317,8 @@ impl Follower {
         out.push(FollowerAction::Send { message });
     }
 
-    /// Advances the commit and safe positions as far as the log reaches, and emits the resulting actions.
+    /// Advances the commit and safe positions as far as the log reaches, and emits the resulting
+    /// actions.
     fn advance(&mut self, out: &mut Vec<FollowerAction>) {
         let end = self.end.lsn;
         self.safe = self.safe.max(self.told_safe.min(end));

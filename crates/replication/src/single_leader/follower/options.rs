@@ -12,7 +12,8 @@ pub struct FollowerOptions {
     pub cluster: ClusterId,
     /// The shard.
     pub shard: ShardId,
-    /// An operator allowed the leader's history to replace the local one. Cleared once a leader is accepted.
+    /// An operator allowed the leader's history to replace the local one. Cleared once a leader is
+    /// accepted.
     pub adopts: bool,
     /// This node's client port.
     pub client_port: u16,
@@ -31,12 +32,14 @@ pub struct FollowerLog {
     pub flushed: Lsn,
     /// The last record applied to the store.
     pub applied: Lsn,
-    /// The last record known to be committed by members' acknowledgements. It must not be truncated.
+    /// The last record known to be committed by members' acknowledgements. It must not be
+    /// truncated.
     pub safe: Lsn,
-    /// The end LSN of a loaded snapshot. The data is inconsistent until the log reaches it, so zero or any value up to
-    /// `end` means that the data is consistent.
+    /// The end LSN of a loaded snapshot. The data is inconsistent until the log reaches it, so zero
+    /// or any value up to `end` means that the data is consistent.
     pub whole_from: Lsn,
-    /// Reads wait until this record is committed, because recovery may have replayed uncommitted records.
+    /// Reads wait until this record is committed, because recovery may have replayed uncommitted
+    /// records.
     pub needs_commit_to: Lsn,
     /// The snapshot of an interrupted transfer, and the bytes already downloaded.
     pub partial: Option<(SnapshotId, u64)>,
@@ -56,7 +59,7 @@ pub struct Installed {
 /// A follower's current activity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerState {
-    /// It has no link.
+    /// The follower has no link to a leader.
     Detached,
     /// It has asked to follow and awaits the reply.
     Asking,

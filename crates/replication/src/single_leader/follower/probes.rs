@@ -1,4 +1,5 @@
-//! Probes ask the leader for its commit position. Their answers bound the staleness of the follower's reads.
+//! Probes ask the leader for its commit position. Their answers bound the staleness of the
+//! follower's reads.
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,8 @@ pub(super) struct Probes {
     last_id: u64,
     /// Unanswered probes as (id, send time), both ascending.
     pending: VecDeque<(u64, u64)>,
-    /// Answered probes whose commit position is not yet applied, as (send time, commit), both ascending.
+    /// Answered probes whose commit position is not yet applied, as (send time, commit), both
+    /// ascending.
     answered: VecDeque<(u64, Lsn)>,
     fresh_at_ms: Option<u64>,
 }
@@ -23,7 +25,8 @@ impl Probes {
         self.last_id
     }
 
-    /// Handles an answer, which also answers all earlier probes. Returns the ids of all probes answered.
+    /// Handles an answer, which also answers all earlier probes. Returns the ids of all probes
+    /// answered.
     pub(super) fn on_answer(&mut self, id: u64, commit: Lsn) -> Vec<u64> {
         let mut ids = Vec::new();
         while let Some(&(pending, sent_at_ms)) = self.pending.front()

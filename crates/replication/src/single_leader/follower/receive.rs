@@ -85,7 +85,8 @@ impl Follower {
         }
     }
 
-    /// Parses the leader's epoch table. Closes the link unless the last entry is the sender's current epoch.
+    /// Parses the leader's epoch table. Closes the link unless the last entry is the sender's
+    /// current epoch.
     pub(super) fn history_of(
         &mut self,
         now_ms: u64,
@@ -139,7 +140,8 @@ impl Follower {
         self.begin_streaming(fence, theirs, welcome.commit, out);
     }
 
-    /// Whether the data comes from a snapshot whose end is neither in the local log nor in the history `theirs`.
+    /// Whether the data comes from a snapshot whose end is neither in the local log nor in the
+    /// history `theirs`.
     fn is_of_another_branch(&self, theirs: &EpochTable) -> bool {
         let lacks = |(end, entry)| self.end.lsn < end && theirs.entry_of(end) != Some(entry);
         self.whole.is_some_and(lacks)
@@ -187,7 +189,8 @@ impl Follower {
         out.push(FollowerAction::Cut { to, then });
     }
 
-    /// Rejects a leader that lacks safely committed records, unless an operator allowed it. Returns true if rejected.
+    /// Rejects a leader that lacks safely committed records, unless an operator allowed it. Returns
+    /// true if rejected.
     pub(super) fn would_lose_committed(
         &mut self,
         now_ms: u64,

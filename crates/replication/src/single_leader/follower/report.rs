@@ -23,14 +23,16 @@ impl Follower {
         }
     }
 
-    /// Whether reads may be served: the visible data is committed and has caught up since the last restart.
+    /// Whether reads may be served: the visible data is committed and has caught up since the last
+    /// restart.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.ready
     }
 
-    /// Whether the log has every record that any earlier leader may have committed. True once the current leader has
-    /// committed a record of its own epoch and the log reaches its commit position.
+    /// Whether the log has every record that any earlier leader may have committed. True once the
+    /// current leader has committed a record of its own epoch and the log reaches its commit
+    /// position.
     #[must_use]
     pub fn has_all_committed(&self) -> bool {
         let Some(led) = self.epochs.last() else { return false };
@@ -43,7 +45,8 @@ impl Follower {
         self.is_streaming() && has_reached && is_its_own
     }
 
-    /// The send time of the newest probe whose answer is applied. The visible data is at least this fresh.
+    /// The send time of the newest probe whose answer is applied. The visible data is at least this
+    /// fresh.
     #[must_use]
     pub fn fresh_at(&self) -> Option<u64> {
         self.probes.fresh_at_ms()

@@ -1,12 +1,15 @@
-//! Maintains the electable set: drops a member that stops acknowledging, and readmits it once it has caught up.
+//! Maintains the electable set: drops a member that stops acknowledging, and readmits it once it
+//! has caught up.
 //!
-//! Under `acks sync`, an absent member blocks writes. Under any rule it counts as one of the failures that an election
-//! tolerates, so it is also dropped when a newcomer takes its place, or when the others can do without it.
+//! Under `acks sync`, an absent member blocks writes. Under any rule it counts as one of the
+//! failures that an election tolerates, so it is also dropped when a newcomer takes its place, or
+//! when the others can do without it.
 //!
-//! This module only chooses the desired members. `members.rs` decides when a change takes effect (safety rule 10).
+//! This module only chooses the desired members. `members.rs` decides when a change takes effect
+//! (safety rule 10).
 //!
-//! Invariant: a member is dropped only if another in-sync member remains. `sync` therefore never waits for an empty
-//! set, and `on-lost-acks` decides what happens when the last member is gone.
+//! Invariant: a member is dropped only if another in-sync member remains. `sync` therefore never
+//! waits for an empty set, and `on-lost-acks` decides what happens when the last member is gone.
 
 use trefoil_clock::NodeId;
 
@@ -15,7 +18,8 @@ use super::progress::Progress;
 use crate::single_leader::commit::Acked;
 use crate::single_leader::{AckLevel, Acks};
 
-/// The maximum number of times that the readmission delay doubles for a node that is dropped repeatedly.
+/// The maximum number of times that the readmission delay doubles for a node that is dropped
+/// repeatedly.
 const DOUBLINGS_MAX: u32 = 5;
 
 /// Earlier drops are forgotten after the node has been a member for this many absence timeouts.
@@ -72,8 +76,8 @@ impl Presence {
 }
 
 impl Leader {
-    /// Sets how long a member may be absent before it is dropped. `None` means never: without a control plane to agree
-    /// on the electable set, only an operator may remove a member.
+    /// Sets how long a member may be absent before it is dropped. `None` means never: without a
+    /// control plane to agree on the electable set, only an operator may remove a member.
     pub fn set_absent_after(&mut self, after_ms: Option<u64>) {
         self.options.absent_after_ms = after_ms;
     }
@@ -95,7 +99,8 @@ impl Leader {
             AckLevel::Received => received > before.received || received >= end,
             AckLevel::Flushed | AckLevel::Applied => flushed > before.flushed || flushed >= end,
         };
-        // A follower applies only committed records, and the commit may be waiting for another member.
+        // A follower applies only committed records, and the commit may be waiting for another
+        // member.
         let has_shown = applied > before.applied || applied >= commit;
         if has_logged {
             progress.presence.logged_at_ms = now_ms;
@@ -132,7 +137,8 @@ impl Leader {
             let attached = self.followers.values_mut().filter(|it| it.attached().is_some());
             attached.for_each(|progress| progress.presence.on_caught_up(now_ms));
         }
-        // Without `sync`, one more than the rule needs must remain, so that writes survive the next failure.
+        // Without `sync`, one more than the rule needs must remain, so that writes survive the next
+        // failure.
         let (limit_ms, kept) = match patience_ms {
             Some(_) => (after_ms, 1),
             None => (SPARE_AFTER * after_ms, self.acks_needed() + 1),
@@ -140,7 +146,8 @@ impl Leader {
         self.drop_members(now_ms, kept, |progress| progress.presence.is_absent(now_ms, limit_ms));
     }
 
-    /// Admits a follower that has caught up. A newcomer replaces the absent members in the same change.
+    /// Admits a follower that has caught up. A newcomer replaces the absent members in the same
+    /// change.
     pub(super) fn admit(&mut self, now_ms: u64, node: NodeId) {
         if self.upstream.is_some() || self.read_replicas.contains(&node) {
             return;

@@ -73,7 +73,7 @@ pub enum LeaderAction {
     },
     /// Persist the electable set durably, then call [`super::Leader::on_members_persisted`].
     PersistMembers {
-        /// All members, ascending.
+        /// All members, in ascending order.
         members: Vec<NodeId>,
     },
     /// Record for future elections that the leader will commit without acknowledgements, then call
@@ -158,9 +158,9 @@ pub enum LeaderEvent {
     Diverged {
         /// The follower.
         node: NodeId,
-        /// The last record in common.
+        /// The last record that both logs share.
         fork: Position,
-        /// Where its log ended.
+        /// The end of the follower's log.
         end: Position,
     },
     /// A follower names a different leader for an epoch of this history.
@@ -186,7 +186,8 @@ pub enum LeaderEvent {
     Blocked,
     /// Enough members are attached again.
     Unblocked,
-    /// Too few members were attached for too long, so the leader now commits without acknowledgements.
+    /// Too few members were attached for too long, so the leader now commits without
+    /// acknowledgements.
     Degraded,
     /// The configured commit rule applies again.
     Restored,

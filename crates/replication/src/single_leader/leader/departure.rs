@@ -1,8 +1,8 @@
 //! Followers that are removed from the cluster while they run.
 //!
-//! Such a follower first leaves the electable set, as soon as the others can acknowledge writes without it. It keeps
-//! replicating until the control plane has removed it, and is readmitted if the removal is cancelled or writes need it
-//! again.
+//! Such a follower first leaves the electable set, as soon as the others can acknowledge writes
+//! without it. It keeps replicating until the control plane has removed it, and is readmitted if
+//! the removal is cancelled or writes need it again.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ impl Departures {
 }
 
 impl Leader {
-    /// Takes the nodes of the shard, and those of them that are `leaving`. A follower that was among the `nodes` of
-    /// the previous call, and no longer is, is disconnected and forgotten.
+    /// Takes the nodes of the shard, and those of them that are `leaving`. A follower that was
+    /// among the `nodes` of the previous call, and no longer is, is disconnected and forgotten.
     pub fn set_shard_nodes(
         &mut self,
         now_ms: u64,
@@ -37,7 +37,8 @@ impl Leader {
         let before = std::mem::replace(&mut self.departures, Departures { nodes, leaving });
         for node in &before.nodes - &self.departures.nodes {
             if self.rules.is_member(node) || self.rules.wanted().contains(&node) {
-                // The commit rule needs its progress until the change of the electable set is confirmed.
+                // The commit rule needs its progress until the change of the electable set is
+                // confirmed.
                 self.departures.nodes.insert(node);
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Fencing on the leader: checks every message's sender, cluster, shard and epoch before it is handled.
+//! Fencing on the leader: checks every message's sender, cluster, shard and epoch before it is
+//! handled.
 
 use trefoil_clock::{Epoch, NodeId};
 use trefoil_wire::peer::{Fence, Message, RefuseReason};
@@ -33,7 +34,8 @@ pub(super) fn judge(own: &Fence, peer: NodeId, fence: &Fence, message: &Message<
         return Verdict::Drop(CloseReason::WrongShard);
     }
     if adopts {
-        // An operator told the follower to discard its history, even one of another cluster or a newer epoch.
+        // An operator told the follower to discard its history, even one of another cluster or a
+        // newer epoch.
         return Verdict::Accept;
     }
     if fence.cluster != own.cluster {

@@ -17,7 +17,8 @@ pub(super) struct Flow {
     in_flight_bytes: u64,
     /// The commit position carried by the outstanding Stream action, if there is one.
     streaming: Option<Lsn>,
-    /// The last Stream action found nothing to send. Don't retry until the log grows or the next heartbeat.
+    /// The last Stream action found nothing to send. Don't retry until the log grows or the next
+    /// heartbeat.
     dry: bool,
 }
 
@@ -44,8 +45,8 @@ impl Flow {
         self.streaming = Some(commit);
     }
 
-    /// Records that the log was sent up to `last`. Returns the commit position sent with it, or `None` if nothing was
-    /// sent.
+    /// Records that the log was sent up to `last`. Returns the commit position sent with it, or
+    /// `None` if nothing was sent.
     pub(super) fn on_streamed(&mut self, last: Lsn, bytes: u64) -> Option<Lsn> {
         let told = self.streaming.take()?;
         if last <= self.sent {

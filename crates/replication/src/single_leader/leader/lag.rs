@@ -1,8 +1,8 @@
 //! Measures follower lag in bytes and milliseconds.
 //!
-//! Each heartbeat carries the end of the leader's log. A follower's data is as old as the newest heartbeat that it has
-//! answered and whose end it has applied. This stays accurate both when the leader is idle and when the link is
-//! stalled.
+//! Each heartbeat carries the end of the leader's log. A follower's data is as old as the newest
+//! heartbeat that it has answered and whose end it has applied. This stays accurate both when the
+//! leader is idle and when the link is stalled.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,8 @@ pub(super) struct Beats {
     /// Ascending in id, time and end.
     beats: VecDeque<Beat>,
     last_id: u64,
-    /// Samples of (time, end of the log), ascending. Under writes they are finer than the heartbeats.
+    /// Samples of (time, end of the log), ascending. Under writes they are finer than the
+    /// heartbeats.
     ends: VecDeque<(u64, Lsn)>,
 }
 
@@ -63,8 +64,9 @@ impl Beats {
         self.last_id
     }
 
-    /// The age of the data on a follower that has answered heartbeat `answered` and applied up to `applied`, or `None`
-    /// if it never answered one. A heartbeat counts as unanswered after `patience_ms`.
+    /// The age of the data on a follower that has answered heartbeat `answered` and applied up to
+    /// `applied`, or `None` if it never answered one. A heartbeat counts as unanswered after
+    /// `patience_ms`.
     pub(super) fn age_ms(
         &self,
         now_ms: u64,
@@ -120,7 +122,8 @@ impl LogMeter {
         }
     }
 
-    /// The bytes of log after `lsn`, interpolated between samples, or `None` if the log does not reach back that far.
+    /// The bytes of log after `lsn`, interpolated between samples, or `None` if the log does not
+    /// reach back that far.
     pub(super) fn bytes_behind(&self, lsn: Lsn) -> Option<u64> {
         if lsn >= self.end.0 {
             return Some(0);

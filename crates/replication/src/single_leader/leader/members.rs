@@ -1,9 +1,11 @@
-//! Switches safely from one commit rule to the next, much like Raft's joint consensus (safety rule 10).
+//! Switches safely from one commit rule to the next, much like Raft's joint consensus (safety rule
+//! 10).
 //!
-//! The rule changes when an operator sets the policy or forgets a member, a follower catches up, or a member is absent
-//! (`absence.rs`). Both rules then apply. Once the committed log satisfies the new rule, its members are persisted, and
-//! only then does it apply alone. A new member therefore never counts before it is persisted, and a removal is
-//! persisted before fewer acknowledgements are required.
+//! The rule changes when an operator sets the policy or forgets a member, a follower catches up, or
+//! a member is absent (`absence.rs`). Both rules then apply. Once the committed log satisfies the
+//! new rule, its members are persisted, and only then does it apply alone. A new member therefore
+//! never counts before it is persisted, and a removal is persisted before fewer acknowledgements
+//! are required.
 
 use std::collections::BTreeSet;
 
@@ -118,7 +120,8 @@ impl Rules {
         self.spared.insert(node);
     }
 
-    /// Cancels an addition, and the removals that may have relied on it. Returns whether it was pending.
+    /// Cancels an addition, and the removals that may have relied on it. Returns whether it was
+    /// pending.
     fn cancel_addition(&mut self, node: NodeId) -> bool {
         self.next.take_if(|change| change.rule.members.contains(&node));
         let was_wanted = self.wanted.members.remove(&node);
@@ -129,7 +132,8 @@ impl Rules {
         was_wanted
     }
 
-    /// Cancels the pending addition of a node that has disconnected, so that the change does not wait for it.
+    /// Cancels the pending addition of a node that has disconnected, so that the change does not
+    /// wait for it.
     pub(super) fn on_detached(&mut self, node: NodeId) {
         let persisting = self.next.as_ref().is_some_and(|change| change.persisting);
         if !persisting && !self.in_force.members.contains(&node) {
@@ -137,7 +141,8 @@ impl Rules {
         }
     }
 
-    /// Cancels the addition of a node that can no longer become a member, because it will never be persisted.
+    /// Cancels the addition of a node that can no longer become a member, because it will never be
+    /// persisted.
     pub(super) fn refuse_member(&mut self, node: NodeId) -> bool {
         !self.in_force.members.contains(&node) && self.cancel_addition(node)
     }
@@ -151,8 +156,8 @@ impl Rules {
         self.next.is_none() && self.wanted == self.in_force
     }
 
-    /// Advances a change as far as possible. `commit` is the highest LSN that this or an earlier leader may have
-    /// committed.
+    /// Advances a change as far as possible. `commit` is the highest LSN that this or an earlier
+    /// leader may have committed.
     pub(super) fn step(&mut self, commit: Lsn, acked: impl Fn(NodeId) -> Acked) -> Step {
         if self.next.as_ref().is_some_and(|change| change.persisting) {
             return Step::Wait;
@@ -161,7 +166,8 @@ impl Rules {
             self.next = None;
             return Step::Wait;
         }
-        // With an empty electable set, no node that lacks records can be elected, so there is nothing to wait for.
+        // With an empty electable set, no node that lacks records can be elected, so there is
+        // nothing to wait for.
         let satisfied = self.wanted.members.is_empty() || self.wanted.commit_reach(acked) >= commit;
         let persisting = satisfied && self.wanted.members != self.in_force.members;
         if satisfied && !persisting {
@@ -177,7 +183,8 @@ impl Rules {
         }
     }
 
-    /// Completes the change if `members` is the set being persisted, and returns the previous members.
+    /// Completes the change if `members` is the set being persisted, and returns the previous
+    /// members.
     pub(super) fn on_persisted(&mut self, members: &[NodeId]) -> Option<BTreeSet<NodeId>> {
         let change = self
             .next
@@ -210,7 +217,7 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// Node n flushed 10n.
+    /// Node n has flushed up to LSN 10n.
     fn acked(node: NodeId) -> Acked {
         let at = Lsn(10 * node.0 as u64);
         Acked { received: at, flushed: at, applied: at }

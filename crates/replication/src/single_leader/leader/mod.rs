@@ -1,15 +1,17 @@
-//! The leader state machine: tracks each follower's progress, decides what to send it, and advances the commit
-//! position.
+//! The leader state machine: tracks each follower's progress, decides what to send it, and advances
+//! the commit position.
 //!
 //! It sees only positions and byte counts, never record contents. One instance leads one epoch.
 //!
 //! Invariants:
 //!
-//! * `commit` and `released` never decrease, `safe <= commit`, and `released <= commit <= end of the log`.
-//! * An acknowledgement counts only if it passes the fence, belongs to this history and covers only records sent to
-//!   that follower.
-//! * The log after a snapshot is retained for the followers that receive it. If the log fails to keep what
-//!   [`Leader::needed_after`] asked for, a newer snapshot is taken, a bounded number of times.
+//! * `commit` and `released` never decrease, `safe <= commit`, and
+//!   `released <= commit <= end of the log`.
+//! * An acknowledgement counts only if it passes the fence, belongs to this history and covers only
+//!   records sent to that follower.
+//! * The log after a snapshot is retained for the followers that receive it. If the log fails to
+//!   keep what [`Leader::needed_after`] asked for, a newer snapshot is taken, a bounded number of
+//!   times.
 
 mod absence;
 mod action;
@@ -50,7 +52,7 @@ use watermarks::Watermarks;
 /// Why a node can't be forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ForgetError {
-    /// It is not in the electable set.
+    /// The node is not in the electable set.
     NotAMember,
     /// It is attached, so it would rejoin immediately.
     Attached,
@@ -88,8 +90,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Creates the leader of the last epoch in `start.epochs`. Next, call [`Leader::begin_epoch`] if that epoch is new,
-    /// and then [`Leader::on_log`].
+    /// Creates the leader of the last epoch in `start.epochs`. Next, call [`Leader::begin_epoch`]
+    /// if that epoch is new, and then [`Leader::on_log`].
     ///
     /// # Panics
     ///
@@ -147,13 +149,14 @@ impl Leader {
         }
     }
 
-    /// The epoch in which it leads.
+    /// This leader's epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epochs.last().expect("a leader has an epoch").epoch
     }
 
-    /// Reports that a link to a follower has completed its handshake. Closes any older link to the same node.
+    /// Reports that a link to a follower has completed its handshake. Closes any older link to the
+    /// same node.
     pub fn on_link(
         &mut self,
         now_ms: u64,
@@ -214,8 +217,8 @@ impl Leader {
         self.pump_all(out);
     }
 
-    /// Completes a Stream action that sent `bytes` bytes, up to record `last`. Call it before passing in the link's
-    /// next message. If nothing could be read, `last` is unchanged.
+    /// Completes a Stream action that sent `bytes` bytes, up to record `last`. Call it before
+    /// passing in the link's next message. If nothing could be read, `last` is unchanged.
     pub fn on_streamed(
         &mut self,
         _now_ms: u64,
@@ -242,14 +245,16 @@ impl Leader {
         self.begin_snapshot(now_ms, link, out);
     }
 
-    /// Changes the acknowledgement policy. The old one also applies until the committed log satisfies the new one.
+    /// Changes the acknowledgement policy. The old one also applies until the committed log
+    /// satisfies the new one.
     pub fn set_policy(&mut self, now_ms: u64, policy: AckPolicy, out: &mut Vec<LeaderAction>) {
         self.policy = policy;
         self.rules.want_policy(policy.acks, policy.level);
         self.advance(now_ms, out);
     }
 
-    /// Sets the nodes outside this one's zone, and the read replicas. Call it before their links are reported.
+    /// Sets the nodes outside this one's zone, and the read replicas. Call it before their links
+    /// are reported.
     pub fn set_topology(
         &mut self,
         now_ms: u64,
@@ -338,7 +343,8 @@ impl Leader {
         }
         for node in before.into_iter().filter(|node| !members.contains(node)) {
             out.push(LeaderAction::Event(LeaderEvent::MemberForgotten { node }));
-            // A member dropped for absence is expected back, so keep retaining the log for it, up to the limit.
+            // A member dropped for absence is expected back, so keep retaining the log for it, up
+            // to the limit.
             let is_gone = |it: &Progress| it.attached().is_none() && !it.presence.is_dropped;
             if self.followers.get(&node).is_some_and(is_gone) {
                 self.followers.remove(&node);
@@ -380,7 +386,8 @@ impl Leader {
         }
     }
 
-    /// Sends records as the link's window allows or, if there are none, a heartbeat with a new commit position.
+    /// Sends records as the link's window allows or, if there are none, a heartbeat with a new
+    /// commit position.
     fn pump(&mut self, link: LinkId, out: &mut Vec<LeaderAction>) {
         if self.deposed_by.is_some() {
             return;

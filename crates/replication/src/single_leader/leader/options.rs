@@ -26,26 +26,28 @@ pub struct LeaderOptions {
     pub chunk_bytes_max: u64,
     /// Bytes of log retained for followers. A follower that lags further counts as lost.
     pub retained_bytes_max: u64,
-    /// A snapshot transfer is aborted after this long without progress. An interrupted one may resume within the same
-    /// time.
+    /// A snapshot transfer is aborted after this long without progress. An interrupted one may
+    /// resume within the same time.
     pub transfer_timeout_ms: u64,
     /// The time that a follower has to load a fully downloaded snapshot.
     pub install_timeout_ms: u64,
     /// How many consecutive snapshots for a follower may turn out to be outdated.
     pub snapshot_retries_max: u32,
-    /// A follower has caught up if it receives the backlog from the start of a round within this time.
+    /// A follower has caught up if it receives the backlog from the start of a round within this
+    /// time.
     pub catch_up_round_ms: u64,
-    /// A link that closes sooner than this counts as a flap. After three flaps, the node must back off.
+    /// A link that closes sooner than this counts as a flap. After three flaps, the node must back
+    /// off.
     pub flap_ms: u64,
     /// The maximum backoff of a flapping node.
     pub flap_hold_max_ms: u64,
-    /// Under `sync`, a member that does not acknowledge for this long is dropped, provided that another is in sync.
-    /// `None` means never.
+    /// Under `sync`, a member that does not acknowledge for this long is dropped, provided that
+    /// another is in sync. `None` means never.
     pub absent_after_ms: Option<u64>,
     /// A detached node that is not a member is forgotten after this time.
     pub forget_after_ms: u64,
-    /// With asynchronous commits, the maximum number of committed records that no member has (safety rule 8). `None`
-    /// means no limit.
+    /// With asynchronous commits, the maximum number of committed records that no member has
+    /// (safety rule 8). `None` means no limit.
     pub max_loss: Option<u64>,
 }
 

@@ -25,7 +25,8 @@ pub(super) struct Progress {
     pub(super) is_lost: bool,
     /// It is waiting for a snapshot, receiving one, or may reconnect to resume one.
     pub(super) wants_snapshot: bool,
-    /// It needs a snapshot, or has not caught up since loading one. Its log is retained without a size limit.
+    /// It needs a snapshot, or has not caught up since loading one. Its log is retained without a
+    /// size limit.
     pub(super) is_seeding: bool,
     /// It has downloaded a whole snapshot and has not yet caught up from it.
     pub(super) has_whole_snapshot: bool,
@@ -40,7 +41,7 @@ pub(super) struct Progress {
 /// Whether a follower is connected.
 #[derive(Debug)]
 pub(super) enum Place {
-    /// It has no link.
+    /// The follower has no link.
     Away {
         /// When it disconnected.
         since_ms: u64,
@@ -66,7 +67,7 @@ pub(super) struct Attached {
 /// The protocol state of a link.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// It has not asked to follow yet.
+    /// The follower has not asked to follow yet.
     Connecting,
     /// It is waiting for a snapshot to be taken.
     AwaitingSnapshot,

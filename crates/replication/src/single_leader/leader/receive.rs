@@ -52,7 +52,8 @@ impl Leader {
                 self.on_fetch(now_ms, link, *snapshot, *offset, out);
             }
             Message::Resync => self.on_resync(now_ms, link, out),
-            // Late replies to a Pull from this node's recovery, and a reply that the driver handles.
+            // Late replies to a Pull from this node's recovery, and a reply that the driver
+            // handles.
             Message::Pulled { .. } | Message::Append(_) | Message::MarkReply(_) => {}
             Message::Welcome(_)
             | Message::Mark(_)
@@ -168,8 +169,8 @@ impl Leader {
         self.pump(link, out);
     }
 
-    /// Ends a catch-up round. A follower has caught up if it received the round's backlog quickly enough, since under
-    /// load it always lags a little.
+    /// Ends a catch-up round. A follower has caught up if it received the round's backlog quickly
+    /// enough, since under load it always lags a little.
     fn judge_round(
         &mut self,
         now_ms: u64,
@@ -199,7 +200,8 @@ impl Leader {
         out.push(LeaderAction::Event(LeaderEvent::CaughtUp { node }));
     }
 
-    /// Answers a probe, or defers it until this leader has committed everything that its predecessor may have.
+    /// Answers a probe, or defers it until this leader has committed everything that its
+    /// predecessor may have.
     fn on_probe(&mut self, link: LinkId, id: u64, out: &mut Vec<LeaderAction>) {
         let (settled, commit) = (self.marks.is_settled(), self.marks.commit());
         let Some(attached) = self.attached_by(link) else { return };

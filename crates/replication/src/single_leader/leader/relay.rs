@@ -1,8 +1,8 @@
 //! Cascading replication: a follower passes its leader's log on to read replicas.
 //!
-//! A relay is a [`Leader`] without members that carries the real leader's fence and epoch table, so the read replicas
-//! run the ordinary protocol. It commits only what the real leader has, and it never decides that a log has diverged
-//! merely because it is longer than its own.
+//! A relay is a [`Leader`] without members that carries the real leader's fence and epoch table, so
+//! the read replicas run the ordinary protocol. It commits only what the real leader has, and it
+//! never decides that a log has diverged merely because it is longer than its own.
 
 use trefoil_clock::{EpochTable, Lsn};
 use trefoil_wire::peer::RefuseReason;
@@ -12,7 +12,8 @@ use crate::single_leader::commit::UNLIMITED;
 use crate::single_leader::{AckLevel, AckPolicy, Acks, LinkId, LocalRule, OnLost};
 
 impl Leader {
-    /// Creates a relay. `options` names the real leader, and `start` has its epoch table and this node's log.
+    /// Creates a relay. `options` names the real leader, and `start` has its epoch table and this
+    /// node's log.
     #[must_use]
     pub fn relay(options: LeaderOptions, start: LeaderStart, now_ms: u64) -> Leader {
         let policy = AckPolicy {

@@ -55,7 +55,8 @@ impl Leader {
         members.filter(|progress| progress.is_in_sync()).count()
     }
 
-    /// The acknowledgements that the rule in force needs, or `None` if it can't be met, as with `sync` and no members.
+    /// The acknowledgements that the rule in force needs, or `None` if it can't be met, as with
+    /// `sync` and no members.
     #[must_use]
     pub fn needed_acks(&self) -> Option<usize> {
         self.rules.in_force().needed()
@@ -79,16 +80,16 @@ impl Leader {
         self.options.max_loss
     }
 
-    /// Whether the latest policy and desired members are the only rule in force, and everything that may have been
-    /// committed satisfies them. A predecessor's rule may have been weaker, so until then an election under this rule
-    /// could miss acknowledged writes.
+    /// Whether the latest policy and desired members are the only rule in force, and everything
+    /// that may have been committed satisfies them. A predecessor's rule may have been weaker, so
+    /// until then an election under this rule could miss acknowledged writes.
     #[must_use]
     pub fn is_policy_in_force(&self) -> bool {
         let applies = self.rules.is_settled() && self.marks.is_settled();
         applies && self.rules.commit_reach(acked_by(&self.followers)) >= self.marks.commit()
     }
 
-    /// The electable set in force, ascending.
+    /// The current electable set, in ascending order.
     #[must_use]
     pub fn members(&self) -> Vec<NodeId> {
         self.rules.in_force().members.iter().copied().collect()
@@ -103,8 +104,8 @@ impl Leader {
         held.chain(snapshot).min().unwrap_or(self.log.end).min(self.log.end)
     }
 
-    /// The LSN after which the log is retained for a follower, ignoring its snapshot. This is its flushed position, or
-    /// its received position if the flushed one is beyond the retention limit.
+    /// The LSN after which the log is retained for a follower, ignoring its snapshot. This is its
+    /// flushed position, or its received position if the flushed one is beyond the retention limit.
     fn kept_after(&self, progress: &Progress) -> Option<Lsn> {
         if progress.is_lost || progress.wants_snapshot {
             return None;

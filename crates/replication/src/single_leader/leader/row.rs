@@ -4,7 +4,7 @@ use trefoil_clock::{Lsn, NodeId};
 
 use crate::single_leader::LinkId;
 
-/// One follower as the leader knows it.
+/// The leader's view of one follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerRow {
     /// The follower.
@@ -25,7 +25,7 @@ pub struct FollowerRow {
     pub flushed: Lsn,
     /// The last record visible to its readers.
     pub applied: Lsn,
-    /// Records that the leader has and it has not applied.
+    /// The number of the leader's records that the follower has not applied.
     pub lag_records: u64,
     /// The size of those records, estimated from samples.
     pub lag_bytes: Option<u64>,

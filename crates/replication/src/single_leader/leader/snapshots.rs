@@ -1,8 +1,9 @@
-//! Full sync on the leader, for followers whose next records are no longer in the log. They share one snapshot at a
-//! time.
+//! Full sync on the leader, for followers whose next records are no longer in the log. They share
+//! one snapshot at a time.
 //!
-//! A full sync always terminates: a stalled transfer is aborted, and an outdated snapshot is replaced a bounded number
-//! of times. Meanwhile the log is retained from the snapshot's start (`report.rs`).
+//! A full sync always terminates: a stalled transfer is aborted, and an outdated snapshot is
+//! replaced a bounded number of times. Meanwhile the log is retained from the snapshot's start
+//! (`report.rs`).
 
 use trefoil_clock::Lsn;
 use trefoil_wire::peer::{Message, Offer, SnapshotId};
@@ -15,10 +16,10 @@ use crate::single_leader::LinkId;
 /// The maximum number of chunks in flight to one follower.
 const CHUNKS_UNDER_WAY: u64 = 4;
 
-/// The snapshot for followers.
+/// The state of the snapshot that the leader uses for full syncs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Source {
-    /// There is none.
+    /// No snapshot is available or being taken.
     None,
     /// It is being taken, and will start at `start_min` or later.
     Taking { start_min: Lsn },

@@ -36,7 +36,8 @@ impl Leader {
         self.advance(now_ms, out);
     }
 
-    /// Sends a heartbeat to every node that has asked to follow. Heartbeats also measure the lag of detached followers.
+    /// Sends a heartbeat to every node that has asked to follow. Heartbeats also measure the lag of
+    /// detached followers.
     fn beat(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         let id = self.beats.beat(now_ms, self.log.end);
         let links: Vec<LinkId> = self.links.keys().copied().collect();

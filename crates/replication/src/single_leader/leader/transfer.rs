@@ -40,7 +40,8 @@ impl Transfer {
         self.asked && self.fetched == self.ready.bytes
     }
 
-    /// Handles a request for the bytes after `offset`. Returns false if the offset is past the end of the file.
+    /// Handles a request for the bytes after `offset`. Returns false if the offset is past the end
+    /// of the file.
     pub(super) fn on_fetch(&mut self, now_ms: u64, offset: u64) -> bool {
         if offset > self.ready.bytes {
             return false;

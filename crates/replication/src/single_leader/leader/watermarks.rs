@@ -1,4 +1,5 @@
-//! Advances the commit and release positions, and blocks or degrades when too few members are attached.
+//! Advances the commit and release positions, and blocks or degrades when too few members are
+//! attached.
 
 use trefoil_clock::{Lsn, NodeId};
 use trefoil_wire::peer::Message;
@@ -16,9 +17,11 @@ use crate::single_leader::{LocalRule, OnLost};
 pub(super) struct Watermarks {
     commit: Lsn,
     released: Lsn,
-    /// The last committed record that members acknowledged under a rule that requires acknowledgements.
+    /// The last committed record that members acknowledged under a rule that requires
+    /// acknowledgements.
     safe: Lsn,
-    /// The first record of this epoch, until it commits. Earlier records commit only together with it (safety rule 7).
+    /// The first record of this epoch, until it commits. Earlier records commit only together with
+    /// it (safety rule 7).
     barrier: Option<Lsn>,
     /// The highest LSN that a predecessor, or this leader before a restart, may have committed.
     unsettled_to: Lsn,
@@ -27,7 +30,8 @@ pub(super) struct Watermarks {
     waiver: Waiver,
 }
 
-/// Whether the leader commits without acknowledgements because too few members were attached for too long.
+/// Whether the leader commits without acknowledgements because too few members were attached for
+/// too long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Waiver {
     None,
@@ -62,13 +66,14 @@ impl Watermarks {
         self.commit >= self.unsettled_to
     }
 
-    /// The highest LSN that may have been committed, even without this leader's knowledge. A change of members or
-    /// policy must preserve everything up to it.
+    /// The highest LSN that may have been committed, even without this leader's knowledge. A change
+    /// of members or policy must preserve everything up to it.
     fn owed_up_to(&self) -> Lsn {
         self.commit.max(self.unsettled_to)
     }
 
-    /// The time at which too few members will have been attached for `after_ms`, unless a waiver is already requested.
+    /// The time at which too few members will have been attached for `after_ms`, unless a waiver is
+    /// already requested.
     pub(super) fn degrades_at_ms(&self, after_ms: u64) -> Option<u64> {
         self.short_since_ms
             .filter(|_| self.waiver == Waiver::None)
@@ -84,8 +89,8 @@ impl Watermarks {
 }
 
 impl Leader {
-    /// Sets the barrier, the first record of this epoch. The commit position does not advance until it covers the
-    /// barrier. Call this before any other method.
+    /// Sets the barrier, the first record of this epoch. The commit position does not advance until
+    /// it covers the barrier. Call this before any other method.
     ///
     /// # Panics
     ///
@@ -109,28 +114,30 @@ impl Leader {
         self.marks.released
     }
 
-    /// The last committed record that members acknowledged. Excludes what an `async` or degraded leader committed
-    /// alone.
+    /// The last committed record that members acknowledged. Excludes what an `async` or degraded
+    /// leader committed alone.
     #[must_use]
     pub fn safe(&self) -> Lsn {
         self.marks.safe
     }
 
-    /// Whether this leader has committed everything that a predecessor may have. Until then, reads are not linearizable
-    /// and probes are not answered.
+    /// Whether this leader has committed everything that a predecessor may have. Until then, reads
+    /// are not linearizable and probes are not answered.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.marks.is_settled()
     }
 
-    /// Whether to refuse new writes, because too few members are attached under `block` or this leader is deposed.
+    /// Whether to refuse new writes, because too few members are attached under `block` or this
+    /// leader is deposed.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
         let short = self.marks.short_since_ms.is_some();
         self.deposed_by.is_some() || (short && self.policy.on_lost == OnLost::Block)
     }
 
-    /// Whether the leader commits without acknowledgements because too few members were attached for too long.
+    /// Whether the leader commits without acknowledgements because too few members were attached
+    /// for too long.
     #[must_use]
     pub fn is_degraded(&self) -> bool {
         self.marks.waiver == Waiver::Given
@@ -201,9 +208,9 @@ impl Leader {
         marks.released = marks.released.max(marks.commit.min(shown));
     }
 
-    /// The highest LSN that may commit without the best member lagging by more than `max_loss`. The log inherited by
-    /// this epoch does not count, because other nodes were already consulted about it. Without members there is no
-    /// limit, since no node could take over.
+    /// The highest LSN that may commit without the best member lagging by more than `max_loss`. The
+    /// log inherited by this epoch does not count, because other nodes were already consulted about
+    /// it. Without members there is no limit, since no node could take over.
     fn loss_reach(&self, acked: impl Fn(NodeId) -> Acked) -> Lsn {
         let received = self.rules.in_force().members.iter().map(|&node| acked(node).received);
         match (self.options.max_loss, received.max()) {
@@ -214,7 +221,8 @@ impl Leader {
         }
     }
 
-    /// Whether `max_loss` is reached with no member in sync, so that no more writes can be acknowledged until one is.
+    /// Whether `max_loss` is reached with no member in sync, so that no more writes can be
+    /// acknowledged until one is.
     #[must_use]
     pub fn is_at_max_loss(&self) -> bool {
         let is_there = |node| self.followers.get(node).is_some_and(Progress::is_in_sync);

@@ -1,4 +1,5 @@
-//! Checks the positions that a session has observed, or that a token claims, against a node's history.
+//! Checks the positions that a session has observed, or that a token claims, against a node's
+//! history.
 
 use trefoil_clock::{EpochTable, Lsn, Position};
 
@@ -6,8 +7,8 @@ use super::{Judgement, judge};
 
 /// The records that a session has written or read.
 ///
-/// A position covers the earlier ones of its epoch. It covers those of older epochs only if no failover lost them, so
-/// they are kept until an epoch table shows that.
+/// A position covers the earlier ones of its epoch. It covers those of older epochs only if no
+/// failover lost them, so they are kept until an epoch table shows that.
 #[derive(Clone, Default, Debug)]
 pub struct Observed {
     newest: Position,
@@ -50,7 +51,8 @@ impl Observed {
     }
 }
 
-/// Whether the history `epochs` has another record in the place of `position`. An unknown later epoch is not lost.
+/// Whether the history `epochs` has another record in the place of `position`. An unknown later
+/// epoch is not lost.
 #[must_use]
 pub fn is_lost(position: Position, epochs: &EpochTable) -> bool {
     judge(position, epochs, Lsn::ZERO) == Judgement::Lost
@@ -63,9 +65,11 @@ pub struct History<'a> {
     pub epochs: &'a EpochTable,
     /// The last record that the node serves to readers.
     pub visible: Lsn,
-    /// The epoch table is that of the acting leader. Any other may describe a branch that has been abandoned.
+    /// The epoch table is that of the acting leader. Any other may describe a branch that has been
+    /// abandoned.
     pub is_current: bool,
-    /// The last record that the leader had acknowledged at some time after the position was presented.
+    /// The last record that the leader had acknowledged at some time after the position was
+    /// presented.
     pub leader_end: Option<Lsn>,
 }
 

@@ -1,12 +1,13 @@
 //! Session tokens: a session's clock as text that clients carry from node to node.
 //!
-//! The format is `t1.<cluster>.<epoch>.<lsn>.<checksum>`. Epoch and LSN are decimal for readability, and the rest is
-//! hexadecimal. With several regions the prefix is `t2`, and the session's region and its version vector precede the
-//! checksum: `<region>.<origin>-<stamp>_<origin>-<stamp>...`, in hexadecimal. In any shard but the first, the prefix is
-//! `t3` and the shard precedes the checksum.
+//! The format is `t1.<cluster>.<epoch>.<lsn>.<checksum>`. Epoch and LSN are decimal for
+//! readability, and the rest is hexadecimal. With several regions the prefix is `t2`, and the
+//! session's region and its version vector precede the checksum:
+//! `<region>.<origin>-<stamp>_<origin>-<stamp>...`, in hexadecimal. In any shard but the first, the
+//! prefix is `t3` and the shard precedes the checksum.
 //!
-//! The checksum is the 32-bit FNV-1a (Fowler, Noll, Vo) of everything before its dot. It detects typos and truncation,
-//! not forgery, so a decoded token is only a claim.
+//! The checksum is the 32-bit FNV-1a (Fowler, Noll, Vo) of everything before its dot. It detects
+//! typos and truncation, not forgery, so a decoded token is only a claim.
 
 use std::fmt;
 
@@ -26,12 +27,12 @@ const OF_SHARD: &str = "t3";
 pub struct Token {
     /// The cluster that the position belongs to.
     pub cluster: ClusterId,
-    /// What the session has seen.
+    /// The log position that the session has observed.
     pub position: Position,
     /// The shard whose log the position is in.
     pub shard: ShardId,
-    /// The session's region, if there are several. The cluster id can't identify it, because an added region inherits
-    /// that from another.
+    /// The session's region, if there are several. The cluster id can't identify it, because an
+    /// added region inherits that from another.
     pub region: RegionId,
     /// That region's version vector at the time. Empty in single-leader mode.
     pub clock: VersionVector,

@@ -1,4 +1,4 @@
-//! Actions in the words of the scripts.
+//! Formats actions as they appear in the golden scripts.
 
 use trefoil_clock::{EpochEntry, NodeId, Position};
 use trefoil_replication::single_leader::{

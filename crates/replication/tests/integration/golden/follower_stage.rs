@@ -1,4 +1,5 @@
-//! A follower, node F of cluster 1, on a stage. The leader is A, unless a line says otherwise.
+//! Runs scripts against a follower, node F of cluster 1. The leader is A unless a line names
+//! another.
 
 use trefoil_clock::{ClusterId, Epoch, EpochTable, Hlc, Lsn, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::{
@@ -13,12 +14,12 @@ use super::line::{Line, epochs, node, position, runs, snapshot};
 
 const ZEROS: [u8; 1_000] = [0; 1_000];
 
-/// See the module.
+/// The follower under test, with its clock and the defaults for its leader's messages.
 pub(crate) struct FollowerStage {
     follower: Follower,
     now_ms: u64,
     leader: NodeId,
-    /// What the leader's messages say unless a line says otherwise.
+    /// The epoch table in the leader's messages, unless a line overrides it.
     history: EpochTable,
 }
 
@@ -51,7 +52,7 @@ impl FollowerStage {
         FollowerStage { follower, now_ms: 0, leader: node("A"), history: epochs("1A1") }
     }
 
-    /// Plays a line; returns what the follower does.
+    /// Runs one line and returns the follower's actions as text.
     pub(crate) fn play(&mut self, line: &Line) -> Vec<String> {
         let mut out = Vec::new();
         let said = self.play_question(line);

@@ -1,4 +1,4 @@
-//! A leader, node A of cluster 1, on a stage. Each record has 100 bytes.
+//! Runs scripts against a leader, node A of cluster 1. Each record has 100 bytes.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +21,14 @@ const POLICY: AckPolicy = AckPolicy {
     degrade_after_ms: 1_000,
 };
 
-/// See the module.
+/// The leader under test, with its simulated log, clock and links.
 pub(crate) struct LeaderStage {
     leader: Leader,
     epochs: EpochTable,
     log: LogState,
     policy: AckPolicy,
     now_ms: u64,
-    /// Who is at the other end.
+    /// The node at the other end of each link.
     links: BTreeMap<LinkId, NodeId>,
 }
 
@@ -49,7 +49,7 @@ impl LeaderStage {
         LeaderStage { leader, epochs, log, policy, now_ms: 0, links: BTreeMap::new() }
     }
 
-    /// Plays a line; returns what the leader does.
+    /// Runs one line and returns the leader's actions as text.
     pub(crate) fn play(&mut self, line: &Line) -> Vec<String> {
         let mut out = Vec::new();
         let mut said = self.play_question(line);
@@ -84,7 +84,8 @@ impl LeaderStage {
         }
     }
 
-    /// Messages of followers. Their first argument is the link.
+    /// Delivers a follower's message, whose first argument is the link. Returns false if the line
+    /// is not a message.
     fn play_message(&mut self, line: &Line, out: &mut Vec<LeaderAction>) -> bool {
         let received = line.position("received", Position::default());
         let message = match line.word.as_str() {

@@ -1,4 +1,4 @@
-//! A line of a script: a word, its arguments in order, and `key=value` pairs in any order.
+//! Parses the lines of a golden script.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Posit
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost, RunHead};
 use trefoil_wire::peer::{Fence, SnapshotId};
 
-/// See the module.
+/// One line: a command word, positional arguments, and `key=value` pairs in any order.
 pub(crate) struct Line {
     pub(crate) word: String,
     args: Vec<String>,
@@ -64,7 +64,7 @@ impl Line {
         self.get(key).map_or(Vec::new(), nodes)
     }
 
-    /// A fence, with what the line says changed.
+    /// Returns `usual` with the fields that this line overrides.
     pub(crate) fn fence(&self, usual: Fence) -> Fence {
         Fence {
             cluster: ClusterId(self.number("cluster", usual.cluster.0)),
@@ -101,28 +101,28 @@ fn number<T: FromStr>(text: &str) -> T {
     text.parse().unwrap_or_else(|_| panic!("{text:?} is no number"))
 }
 
-/// `F`: a node is a letter.
+/// Parses a node, which is one letter: `F`.
 pub(crate) fn node(text: &str) -> NodeId {
     NodeId(text.bytes().next().map(u128::from).expect("a node is a letter"))
 }
 
-/// `F,G`; `-` for none.
+/// Parses a list of nodes: `F,G`, or `-` for none.
 pub(crate) fn nodes(text: &str) -> Vec<NodeId> {
     text.split(',').filter(|text| *text != "-").map(node).collect()
 }
 
-/// `s7`
+/// Parses a snapshot id: `s7`.
 pub(crate) fn snapshot(text: &str) -> SnapshotId {
     SnapshotId(number(text.strip_prefix('s').expect("a snapshot is s and a number")))
 }
 
-/// `2:14`: epoch and LSN.
+/// Parses an epoch and an LSN: `2:14`.
 pub(crate) fn position(text: &str) -> Position {
     let (epoch, lsn) = text.split_once(':').expect("a position is an epoch and an LSN");
     Position { epoch: Epoch(number(epoch)), lsn: Lsn(number(lsn)) }
 }
 
-/// `1A1,2B10`: epoch, leader, first record; `-` for none.
+/// Parses entries of epoch, leader and first LSN: `1A1,2B10`, or `-` for none.
 pub(crate) fn epochs(text: &str) -> EpochTable {
     let entry = |text: &str| {
         let at = text.find(char::is_alphabetic).expect("an entry names its leader");
@@ -136,7 +136,7 @@ pub(crate) fn epochs(text: &str) -> EpochTable {
     EpochTable::from_entries(entries).expect("epochs ascend")
 }
 
-/// `1:11+3,2:14+1`: epoch, first record, how many.
+/// Parses runs of epoch, first LSN and record count: `1:11+3,2:14+1`.
 pub(crate) fn runs(text: &str) -> Vec<RunHead> {
     let run = |text: &str| {
         let (at, count) = text.split_once('+').expect("a run is a position and a count");

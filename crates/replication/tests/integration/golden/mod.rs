@@ -1,7 +1,9 @@
-//! Golden transcripts of the cores: a script says what happens, below each line stands what is done.
+//! Golden transcripts of the replication state machines. Each unindented line of a script is an
+//! event, and the indented lines below it are the expected actions.
 //!
-//! One script per behaviour, its file is named like its test. `UPDATE_GOLDEN=1` writes the answers anew;
-//! read the difference before you commit it. The words are explained in `scripts/README.md`.
+//! There is one script per behaviour, in a file named after its test. `UPDATE_GOLDEN=1` rewrites
+//! the expected actions; review the diff before you commit it. `scripts/README.md` describes the
+//! syntax.
 
 mod describe;
 mod follower_stage;
@@ -18,7 +20,7 @@ use leaderless_stage::LeaderlessStage;
 use line::Line;
 use multi_leader_stage::MultiLeaderStage;
 
-/// The core that a script plays with.
+/// The state machine that a script drives.
 enum Stage {
     Leader(Box<LeaderStage>),
     Follower(Box<FollowerStage>),
@@ -27,7 +29,7 @@ enum Stage {
 }
 
 impl Stage {
-    /// The first line says which core it is about.
+    /// Creates the state machine that a script's first line names.
     fn open(line: &Line) -> Stage {
         match line.word.as_str() {
             "leader" => Stage::Leader(Box::new(LeaderStage::new(line))),
@@ -48,7 +50,7 @@ impl Stage {
     }
 }
 
-/// Plays a script: its own lines, each with the answer below.
+/// Runs a script and returns its transcript: each input line, followed by the resulting actions.
 fn play(script: &str) -> String {
     let mut played = String::new();
     let mut stage = None;

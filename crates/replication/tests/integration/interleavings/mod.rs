@@ -1,8 +1,9 @@
-//! A leader and three followers, in any order of events: messages late, links that break, nodes that
-//! lose what they had not synced, a log that is cut at its front.
+//! Runs a leader and three followers through random orders of events: delayed messages, broken
+//! links, crashes that lose unsynced records, and removal of the log's oldest records.
 //!
-//! Whatever happens, nothing is committed without the members that the rule asks for, who streams has a
-//! prefix of the leader's log, and once everything is delivered everybody has everything.
+//! In every order, a commit has the acknowledgements that the policy requires, a streaming
+//! follower's log is a prefix of the leader's, and all nodes converge once every message is
+//! delivered.
 
 mod node;
 mod world;

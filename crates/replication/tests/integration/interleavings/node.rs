@@ -1,4 +1,4 @@
-//! A follower with a log of epochs instead of records, and its end of the link.
+//! A simulated follower and its end of the link. Its log stores only the epoch of each record.
 
 use std::collections::VecDeque;
 
@@ -16,11 +16,11 @@ pub(crate) enum Parcel {
     Chunk { snapshot: trefoil_wire::peer::SnapshotId, offset: u64, bytes: usize },
 }
 
-/// See the module.
+/// A follower state machine with its simulated log, applier and message queues.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) follower: Follower,
-    /// The epoch of each record that was taken in.
+    /// The epoch of each record in the follower's log.
     pub(crate) log: Vec<Epoch>,
     epochs: EpochTable,
     pub(crate) flushed: Lsn,
@@ -75,7 +75,7 @@ impl Node {
         self.carry_out(out);
     }
 
-    /// Loses what was not synced, and everything in memory.
+    /// Simulates a crash, which loses the unsynced records and all state in memory.
     pub(crate) fn crash(&mut self) {
         self.link = None;
         self.log.truncate(usize::try_from(self.flushed.0).expect("a short log"));
@@ -141,7 +141,8 @@ impl Node {
         }
     }
 
-    /// The disk has done what it was told. `log` is the leader's, for a snapshot.
+    /// Completes a pending truncation or snapshot installation. `log` is the leader's log, from
+    /// which the snapshot's contents are taken.
     pub(crate) fn finish(&mut self, now_ms: u64, log: &[Epoch]) {
         let mut out = Vec::new();
         if let Some(to) = self.cut_to.take() {

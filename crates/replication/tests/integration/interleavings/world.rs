@@ -11,7 +11,7 @@ use super::node::{Node, Parcel};
 
 const LEADER: NodeId = NodeId(1);
 
-/// See the module.
+/// A leader with its simulated log and clock, and the followers that it replicates to.
 pub(crate) struct World {
     leader: Leader,
     epochs: EpochTable,
@@ -24,7 +24,7 @@ pub(crate) struct World {
     snapshot_wanted: bool,
     last_snapshot: u128,
     persist: Option<Vec<NodeId>>,
-    /// What was committed after the last step.
+    /// The commit position after the previous step.
     commit: Lsn,
 }
 
@@ -41,8 +41,8 @@ fn policy(acks: Acks) -> AckPolicy {
 }
 
 impl World {
-    /// The leader begins epoch 2 with record 9. One follower is new, one has a tail that was lost, one
-    /// has nothing of epoch 2 yet.
+    /// The leader begins epoch 2 with record 9. One follower is empty, one has a diverged tail from
+    /// epoch 1, and one has no record of epoch 2 yet.
     pub(crate) fn new() -> World {
         let epochs = table(&[(1, 1), (2, 9)]);
         let log: Vec<Epoch> = (1..=9).map(|lsn| epochs.position(Lsn(lsn)).epoch).collect();
@@ -212,7 +212,8 @@ impl World {
         }
     }
 
-    /// The leader's disk: snapshots, members, and the front of the log.
+    /// Completes the leader's disk work: takes a requested snapshot, persists the members, syncs
+    /// the log and drops the records that are no longer needed.
     fn keep_house(&mut self) {
         if std::mem::take(&mut self.snapshot_wanted) {
             self.last_snapshot += 1;
@@ -266,7 +267,7 @@ impl World {
         }
     }
 
-    /// As many members as the rule asks for have synced what was committed just now.
+    /// Asserts that as many members as the policy requires have synced the log up to `commit`.
     fn check_commit(&self, commit: Lsn) {
         let needed = self.leader.needed_acks().expect("the rule can be met, or nothing commits");
         let length = usize::try_from(commit.0).expect("a short log");
@@ -278,7 +279,7 @@ impl World {
         assert!(holders.count() >= needed, "{commit} is committed by too few");
     }
 
-    /// Delivers and finishes everything, until nothing is left to do.
+    /// Delivers all messages and completes all work, then asserts that the nodes have converged.
     pub(crate) fn come_to_rest(&mut self) {
         for _ in 0..400 {
             self.pass_time(50);

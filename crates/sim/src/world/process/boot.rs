@@ -1,4 +1,5 @@
-//! The part of a start before the node exists: opening the directory, and admission to a member table.
+//! The part of a start before the node exists: opening the directory, and admission to a member
+//! table.
 
 use std::error::Error;
 use std::sync::atomic::Ordering::Relaxed;
@@ -74,7 +75,8 @@ impl Booting {
         Ok(Booting { opened, admission, admitted: None, datagrams, input: Default::default() })
     }
 
-    /// Advances the admission. Returns the time of the next step, or `None` once the node can be created.
+    /// Advances the admission. Returns the time of the next step, or `None` once the node can be
+    /// created.
     pub(in crate::world) fn step(&mut self) -> Result<Option<u64>, Box<dyn Error>> {
         let Some(admission) = &mut self.admission else { return Ok(None) };
         let (Opened { settings, manifest, .. }, input) =
