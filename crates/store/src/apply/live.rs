@@ -1,12 +1,13 @@
-//! Applies records beside readers: what a follower does all day.
+//! Applies records on a follower while it serves reads.
 //!
-//! Readers see all of a record or nothing of it: its stripes are locked together, in ascending order,
-//! and it is numbered ([`Sequencer::resume`]) under these locks before anything changes. So whoever
-//! samples the last number and then looks into stripes sees every record up to it whole. A record
-//! that would hold too much, or everything, is left for a caller that is alone.
+//! Readers see a record atomically. Its stripes are locked together, in ascending order, and its
+//! LSN is published ([`Sequencer::resume`]) under these locks before anything changes. A reader
+//! that samples the last LSN and then reads stripes therefore sees every record up to that LSN in
+//! full. A record that needs too many stripes, or all of them, is left for a caller that holds the
+//! exclusive gate.
 //!
-//! What is slow is memory: the buckets and entries of the next records are asked for while the
-//! earlier ones are applied.
+//! Cache misses dominate the cost, so the buckets and entries of upcoming records are prefetched
+//! while earlier records are applied.
 //!
 //! [`Sequencer::resume`]: crate::Sequencer::resume
 
@@ -20,39 +21,41 @@ use crate::txn::{StripeId, Touch, Txn, Writer};
 
 use super::{Record, Replay, apply};
 
-/// A record of more stripes than this is applied alone.
+/// A record that changes more stripes than this needs the exclusive gate.
 const STRIPES_MAX: usize = 64;
 
-/// A record of more bytes is applied apart first, so that readers never wait for more than a moment.
+/// A record of more bytes is first applied to detached keys, so that readers wait only briefly.
 const HELD_LEN_MAX: usize = 16 << 10;
 
-/// Records that are looked at before the first of them is applied.
+/// The number of records that are prefetched as one batch.
 const AHEAD: usize = 32;
 
-/// How far [`apply_live`] came.
+/// The result of [`apply_live`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// Records that were applied, from the first on.
+    /// The number of leading records that were applied.
     pub done: usize,
-    /// Why the next one was not. None: they all were.
+    /// Why the next record was not applied, or `None` if all were.
     pub stop: Option<Stop>,
 }
 
-/// Why a record was not applied. Nothing of it was.
+/// Why a record was not applied. None of its effects were.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stop {
-    /// It empties or exchanges tables, or holds too many stripes: to be given to [`apply_alone`]
-    /// behind the exclusive gate.
+    /// The record flushes or swaps tables, or needs too many stripes. Pass it to [`apply_alone`]
+    /// while holding the exclusive gate.
     ///
     /// [`apply_alone`]: super::apply_alone
     NeedsAlone,
-    /// It is damaged, or a newer release wrote it.
+    /// The record is corrupt or was written by a newer release.
     Malformed(DecodeError),
 }
 
-/// Applies records in order, each at once for whoever holds a stripe of it. The caller is inside the
-/// shared side of the exclusive gate, and the only one who applies; `records` have ascending numbers
-/// above all that were applied or are in the snapshot that was loaded, or are those again.
+/// Applies records in order, each atomically for any reader of its stripes.
+///
+/// The caller is inside the shared side of the exclusive gate, and is the only thread that applies
+/// records. The LSNs of `records` must ascend. Each must either be above all LSNs that were applied
+/// or are in the loaded snapshot, or repeat one of those records.
 pub fn apply_live(keyspace: &Keyspace, writer: &mut Writer, records: &[Record<'_>]) -> Progress {
     let mut stripes = Vec::new();
     let mut done = 0;
@@ -76,15 +79,15 @@ pub fn apply_live(keyspace: &Keyspace, writer: &mut Writer, records: &[Record<'_
     Progress { done, stop: None }
 }
 
-/// What is known of a record before its turn comes.
+/// The result of decoding a record in advance.
 enum Ahead<'r> {
-    /// It changes one key.
+    /// The record has one effect on one key.
     Single(Effect<'r>, KeyHash),
-    /// It is not looked at before.
+    /// The record was not decoded in advance.
     Unknown,
 }
 
-/// Decodes records of one effect and asks for the memory they will need.
+/// Decodes the records that have a single effect, and prefetches the memory that they will need.
 #[inline]
 fn look_ahead<'r>(keyspace: &Keyspace, records: &[Record<'r>], ahead: &mut [Ahead<'r>; AHEAD]) {
     let mut keys = [None; AHEAD];
@@ -121,7 +124,7 @@ fn apply_single(
     txn.replay(&key, effect, Touch::First);
 }
 
-/// A record of several effects, or of none, or one that can't be applied here.
+/// Applies a record that was not decoded in advance, or returns why it cannot be applied here.
 fn apply_any(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -185,7 +188,8 @@ fn apply_any(
     Ok(())
 }
 
-/// Applies a large record to its keys apart, then shows what came of it. Nobody else changes them meanwhile.
+/// Applies a large record to detached copies of its keys, then installs the result. No other thread
+/// changes the keys meanwhile.
 fn apply_apart<'k>(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -202,7 +206,7 @@ fn apply_apart<'k>(
     Ok(())
 }
 
-/// Adds the stripes of the keys that a record of another region speaks of.
+/// Adds the stripes of the keys that a remote record changes.
 fn add_stripes(
     keyspace: &Keyspace,
     mut effects: &[u8],
@@ -216,7 +220,7 @@ fn add_stripes(
     Ok(())
 }
 
-/// Asks for the memory that effects of one record will need.
+/// Prefetches the memory that the effects of one record will need.
 fn prefetch(keyspace: &Keyspace, effects: &[(Effect<'_>, Option<KeyHash>)], pinned: &Guard) {
     let mut keys = [None; AHEAD];
     for ((effect, hash), key) in effects.iter().zip(&mut keys) {

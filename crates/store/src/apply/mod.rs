@@ -1,13 +1,14 @@
-//! Applies records that were numbered elsewhere: at recovery, and on a follower.
+//! Applies records that already have an LSN, during recovery and on a follower.
 //!
-//! An effect is skipped when the entry already has its version: a snapshot's pieces are each as old
-//! as the moment they were taken at, and replay begins where the snapshot began. A key that is not
-//! there is no mistake before the snapshot's end is reached: a later record deletes it, or made it.
+//! Snapshots are fuzzy: each piece reflects the moment at which it was taken, and replay starts at
+//! the snapshot's first LSN. An effect is therefore skipped if the entry already has its version.
+//! Until replay passes the end of the snapshot, a missing key is not an error, because a later
+//! record deletes or creates it.
 //!
-//! [`apply`] and [`apply_alone`] are for whoever is alone; [`apply_live`] works beside readers and
-//! knows its limits.
+//! [`apply`] and [`apply_alone`] need exclusive access to the keyspace. [`apply_live`] runs
+//! concurrently with readers, and stops at a record that needs exclusive access.
 //!
-//! Invariant: a record that can't be decoded to its end changes nothing.
+//! Invariant: a record that cannot be decoded completely changes nothing.
 
 mod live;
 #[cfg(test)]
@@ -25,23 +26,23 @@ use crate::txn::{Touch, Txn, Writer};
 
 pub use live::{Progress, Stop, apply_live};
 
-/// A record: when it was made, and what it changes.
+/// A log record to apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'r> {
-    /// Its number and time.
+    /// Its LSN and timestamp.
     pub stamp: Stamp,
     /// Its effects, encoded.
     pub effects: &'r [u8],
 }
 
-/// Applies the effects of a record that the sequencer is told of later. Nothing is served yet.
+/// Applies a record's effects while no clients are served. The caller advances the sequencer later.
 pub fn apply(
     keyspace: &Keyspace,
     writer: &mut Writer,
     stamp: Stamp,
     mut effects: &[u8],
 ) -> Result<(), DecodeError> {
-    // When a replayed key was last used, as far as anybody knows.
+    // The record's timestamp is the best available estimate of when its keys were last used.
     writer.now_ms = stamp.hlc.millis();
     if effects.is_empty() {
         return Ok(());
@@ -67,7 +68,7 @@ pub fn apply(
     Ok(())
 }
 
-/// Applies a record that [`apply_live`] left: the caller holds the exclusive gate.
+/// Applies a record at which [`apply_live`] stopped. The caller holds the exclusive gate.
 pub fn apply_alone(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -78,10 +79,11 @@ pub fn apply_alone(
     Ok(())
 }
 
-/// Loads a piece of a snapshot: versions, each with a put. Returns how many entries it has.
+/// Loads a snapshot piece, which is a sequence of versions, each followed by a put. Returns the
+/// number of entries.
 ///
-/// Pieces may be loaded by several threads at once, each with counters of its own. An entry that is there already is
-/// left alone if it is as new.
+/// Several threads may load pieces at once, each with its own counters. An existing entry is kept
+/// if its version is the same or newer.
 pub fn load_piece(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -106,12 +108,13 @@ pub fn load_piece(
     Ok(entries)
 }
 
-/// A record on its way into the store.
+/// The state of replaying one record.
 struct Replay<'a, 'r> {
     txn: Txn<'a>,
-    /// Keys that this very record has changed, if it has more than one effect.
+    /// The keys that this record has changed so far. Tracked only if it has several effects.
     changed: Option<BTreeSet<(Table, &'r [u8])>>,
-    /// The names of the databases are older than this record, which may swap several.
+    /// Whether to apply this record's swaps, because the mapping of databases to tables predates
+    /// it. This is decided once, because a record may contain several swaps.
     swaps: bool,
 }
 
@@ -150,7 +153,7 @@ impl<'a, 'r> Replay<'a, 'r> {
         }
     }
 
-    /// Empties a table, also of what this very record has put there before.
+    /// Empties a table, including the keys that earlier effects of this record wrote.
     fn flush(&mut self, table: Table) {
         self.txn.replay_flush(table);
         self.txn.select_table(table);

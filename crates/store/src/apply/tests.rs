@@ -1,4 +1,4 @@
-//! Applying beside readers, and reading on a follower.
+//! Tests of applying records concurrently with readers, and of reads on a follower.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
@@ -106,7 +106,7 @@ fn what_an_entry_has_already_is_not_applied_again() {
     assert_eq!(txn.peek(&key).map(|meta| meta.version), Some(2), "WATCH sees a change");
 }
 
-/// Whoever samples the last number and then looks sees every record up to it, and each whole.
+/// A reader that samples the last LSN and then reads sees every record up to that LSN in full.
 #[test]
 fn readers_see_all_of_a_record_or_nothing() {
     const RECORDS: u64 = 20_000;
@@ -141,13 +141,13 @@ fn readers_see_all_of_a_record_or_nothing() {
     });
 }
 
-/// A follower at this time of its leader, with a key that has expired by then and one that has not.
+/// A follower with one key that has expired by its leader's time, and one that has not.
 fn follower() -> (Keyspace, Writer) {
     let (keyspace, mut writer) = (keyspace(), writer());
     put(&keyspace, &mut writer, b"gone", b"v", Deadline::At(2_000_000));
     put(&keyspace, &mut writer, b"here", b"v", Deadline::At(2_000_001));
     writer.log.take(LogBatch::default());
-    // Its own clock is ahead, which does not count.
+    // The follower's own clock is ahead, which must not affect expiry.
     writer.now_ms = 9_000_000;
     writer.following_ms = Some(2_000_000);
     (keyspace, writer)

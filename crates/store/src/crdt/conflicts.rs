@@ -21,7 +21,8 @@ pub struct Conflict {
     pub table: Table,
     /// The key.
     pub key: Box<[u8]>,
-    /// The field, member, entry id or JSON path of the hidden value; empty for a string and a list element.
+    /// The field, member, entry id or JSON path of the hidden value; empty for a string and a list
+    /// element.
     pub name: Box<[u8]>,
     /// The write that hides it.
     pub kept: Write,

@@ -208,7 +208,7 @@ pub(crate) struct RecordDelta {
     pub(crate) handler: Option<Vec<u8>>,
 }
 
-/// More about an effect, see [`Note::Detail`].
+/// The CRDT details of an effect; see [`Note::Detail`].
 pub(crate) type Detail = (Place, Scope, Vec<CounterRun>);
 
 /// The part of a remote record that concerns one key.

@@ -1,8 +1,8 @@
-//! Which expired keys a replica may delete in a read or in the background scan.
+//! Limits which expired keys a replica may delete in a read or in the background scan.
 //!
-//! A deadline that has passed here may have been extended elsewhere. The replication layer finds out
-//! up to which time that can't be so, and publishes it here for the workers. Until then, an expired
-//! key is only hidden.
+//! A deadline that has passed here may have been extended on another replica. The replication layer
+//! determines the time up to which no such renewal can be missing, and publishes it here for the
+//! workers. A key with a later deadline is only hidden.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -10,7 +10,7 @@ use trefoil_clock::{Lsn, SHARDS, ShardId};
 
 use crate::sync::{Mutex, lock};
 
-/// Bounds the expired keys that a replica keeps while its links lag for good.
+/// Bounds the expired keys that a replica keeps while its links lag permanently.
 const LATE_PERIOD_MS: u64 = 10_000;
 
 /// The limit on expiry in one shard.
@@ -73,7 +73,8 @@ impl ExpiryLimits {
         cut_off_at.store(limit.cut_off_at.map_or(u64::MAX, |lsn| lsn.0), Relaxed);
     }
 
-    /// The latest deadline at which a key of `shard`, last changed by record `version`, may be deleted.
+    /// The latest deadline at which a key of `shard`, last changed by record `version`, may be
+    /// deleted.
     pub(crate) fn confirmed_ms(&self, shard: ShardId, version: u64) -> u64 {
         let [confirmed_ms, cut_off_at] = &self.shards[shard.0 as usize];
         let is_new = version > cut_off_at.load(Relaxed) && !lock(&self.late).contains(version);
@@ -99,7 +100,8 @@ impl ExpiryLimits {
         self.is_wanted.swap(false, Relaxed)
     }
 
-    /// Makes expiries log that a concurrent renewal may reverse them. Release 0.2.0 can't read that.
+    /// Makes expiries log that a concurrent renewal may reverse them. Release 0.2.0 cannot read
+    /// such records.
     pub fn set_reversible(&self, is_reversible: bool) {
         self.is_reversible.store(is_reversible, Relaxed);
     }

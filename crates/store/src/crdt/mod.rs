@@ -79,7 +79,8 @@ impl Place {
         Place::In(Kind::String, Box::default())
     }
 
-    /// Whether concurrent writes resolve to the bytewise largest value instead of becoming siblings.
+    /// Whether concurrent writes resolve to the bytewise largest value instead of becoming
+    /// siblings.
     fn merges_by_maximum(&self) -> bool {
         match self {
             Place::In(Kind::Other(other), name) => other.merge_rule(name) == MergeRule::Maximum,
@@ -226,7 +227,8 @@ impl DotMap {
         }
     }
 
-    /// Decides the key's type once its cells are joined. It reads the places of a partial delta only.
+    /// Decides the key's type once its cells are joined. It reads the places of a partial delta
+    /// only.
     fn finish_join(
         &mut self,
         delta: &Delta,
@@ -434,7 +436,8 @@ impl DotMap {
         self.newest_cell().map(|(class, ..)| class)
     }
 
-    /// The cell with the latest write. An orphan is never visible, so it cannot win a type conflict.
+    /// The cell with the latest write. An orphan is never visible, so it cannot win a type
+    /// conflict.
     fn newest_cell(&self) -> Option<(Class, &Place, &Cell)> {
         let orphans = self.hidden_orphans();
         let cells = self.cells.iter().filter(|(place, _)| !orphans.contains(place));

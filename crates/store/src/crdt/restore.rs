@@ -3,7 +3,8 @@
 //! An expiry removes the writes that its origin had observed, like any delete, and every replica
 //! frees them. A replica that holds a later deadline first replaces those writes with *restored
 //! copies*. They are new writes, so they survive the expiry and reach the replicas that had already
-//! dropped the value. Only the ordinary join is involved, so replicas converge whatever they decide.
+//! dropped the value. Only the ordinary join is involved, so replicas converge whatever they
+//! decide.
 //!
 //! A copy holds exactly what the expiry removes: a counter keeps its other increments as runs.
 //! Several replicas can therefore restore one key at once without losing or repeating an increment.
@@ -103,8 +104,8 @@ impl DotMap {
     }
 
     /// Plans the copies of everything that a merge would remove from a key that
-    /// [outlasts](DotMap::outlasts) it. `after` is the result of that merge, `value` lists the places
-    /// of the stored value, and `fold` encodes a value plus increments as one value.
+    /// [outlasts](DotMap::outlasts) it. `after` is the result of that merge, `value` lists the
+    /// places of the stored value, and `fold` encodes a value plus increments as one value.
     pub(crate) fn plan_restore(
         &self,
         after: &DotMap,
@@ -187,8 +188,9 @@ impl DotMap {
     }
 }
 
-/// Splits a cell into what a merge leaves of it, without earlier copies, and the part of its visible
-/// value that needs a copy. `None` if the merge removes nothing visible, or overwrites the value.
+/// Splits a cell into what a merge leaves of it, without earlier copies, and the part of its
+/// visible value that needs a copy. `None` if the merge removes nothing visible, or overwrites the
+/// value.
 fn split<'c>(
     place: &Place,
     before: &'c Cell,

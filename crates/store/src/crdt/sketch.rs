@@ -1,7 +1,8 @@
 //! HyperLogLog sketches as a CRDT: an observed-remove map from register to rank.
 //!
-//! A string in canonical sketch form merges like a hash whose fields are its non-zero registers. Concurrent writes to a
-//! register resolve to the highest rank, so they are never a conflict. Any other string is opaque.
+//! A string in canonical sketch form merges like a hash whose fields are its non-zero registers.
+//! Concurrent writes to a register resolve to the highest rank, so they are never a conflict. Any
+//! other string is opaque.
 
 use super::Place;
 use super::effects::PlaceValue;
@@ -12,7 +13,8 @@ use crate::item::{self, Item};
 /// A pseudo-register that every write sets, so that a sketch without elements exists too.
 pub(crate) const PRESENCE: u16 = REGISTERS as u16;
 
-/// The type of a value for merging. If concurrent writes differ in class, the latest one decides which is visible.
+/// The type of a value for merging. If concurrent writes differ in class, the latest one decides
+/// which is visible.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Class {
     /// A collection or an opaque string.

@@ -1,7 +1,7 @@
 //! Memory accounting for CRDT metadata.
 //!
-//! All access to a stripe's metadata goes through [`StripeMetaGuard`], which adds the change in size to
-//! the keyspace's totals when it is dropped. No caller has to remember to count.
+//! All access to a stripe's metadata goes through [`StripeMetaGuard`], which adds the change in
+//! size to the keyspace's totals when it is dropped. No caller has to remember to count.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,7 +15,8 @@ use crate::sync::{Mutex, MutexGuard, lock};
 /// An edit of more elements is never deferred. Other replicas spend a cell on each element, and
 /// this one has to count a similar amount or it would accept more than they can hold.
 const DEFERRED_ELEMENTS_MAX: usize = 2;
-/// Longer edits are not deferred, because decoding them later would parse their values under a stripe lock.
+/// Longer edits are not deferred, because decoding them later would parse their values under a
+/// stripe lock.
 const DEFERRED_EDIT_BYTES_MAX: usize = 16 << 10;
 
 /// Totals over all stripes, in bytes.

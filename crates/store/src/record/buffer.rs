@@ -1,68 +1,68 @@
-//! Where a worker's transactions write their records until the turn of its loop ends.
+//! Buffers the records of a worker's transactions until the end of its event loop iteration.
 //!
-//! A record is `varint length, varint HLC delta, effects`. Records whose LSNs follow each other
-//! make a *run*; a run begins anew when another worker numbered a record in between, or when it has
-//! grown large. The first HLC delta of a run is against the run's base, which is the first record's
-//! stamp, so it is 0.
+//! A record is `varint length, varint HLC delta, effects`. Records with consecutive LSNs form
+//! a *run*. A new run starts when another worker has taken an LSN in between, or when the current
+//! run is large. The first HLC delta of a run is relative to the run's base, which is the first
+//! record's stamp, so it is 0.
 //!
-//! Invariant: outside of an open record, `bytes` is a whole number of records, and every record
-//! that got an LSN is in it.
+//! Invariant: while no record is open, `bytes` holds only complete records, including every record
+//! that was assigned an LSN.
 
 use trefoil_clock::{Hlc, Lsn};
 
 use crate::varint;
 
-/// Bytes kept for the length of a record: a varint of two bytes, padded if need be.
+/// Bytes reserved for a record's length: a two-byte varint, padded if necessary.
 const LENGTH_SHORT: usize = 2;
 const LENGTH_SHORT_MAX: usize = (1 << 14) - 1;
-/// The same for a large record.
+/// Bytes reserved for the length of a large record.
 const LENGTH_LONG: usize = 5;
 
-/// A run that has so many bytes gets no further record: a run is written as one frame, whose length
-/// is limited.
+/// A run of this many bytes accepts no more records, because a run is written as one frame, whose
+/// length is limited.
 const RUN_BYTES_MAX: usize = 16 << 20;
 
-/// The number and the time of a record, taken in one step under the locks of its stripes.
+/// A record's LSN and timestamp, assigned together while its stripes are locked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// Its place in the order of the shard.
+    /// The record's position in the shard's log.
     pub lsn: Lsn,
-    /// When.
+    /// The record's hybrid logical clock timestamp.
     pub hlc: Hlc,
 }
 
-/// Records with consecutive LSNs, few enough for a frame.
+/// Records with consecutive LSNs that fit in one frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
     /// The stamp of the first record.
     pub base: Stamp,
-    /// Records, at least 1.
+    /// The number of records, which is at least 1.
     pub count: u32,
-    /// Where in the bytes of its batch it starts.
+    /// The run's offset in the bytes of its batch.
     pub start: usize,
-    /// How many bytes it has.
+    /// The run's length in bytes.
     pub len: usize,
 }
 
 impl Run {
-    /// The number of its last record.
+    /// The LSN of the run's last record.
     #[must_use]
     pub fn last_lsn(&self) -> Lsn {
         Lsn(self.base.lsn.0 + u64::from(self.count) - 1)
     }
 }
 
-/// What a worker hands to the log at the end of a turn.
+/// The records that a worker passes to the log at the end of an event loop iteration.
 #[derive(Default, Debug)]
 pub struct LogBatch {
     /// Runs in order of LSN.
     pub runs: Vec<Run>,
-    /// Their records.
+    /// The encoded records of all runs.
     pub bytes: Vec<u8>,
 }
 
 impl LogBatch {
-    /// The effects of each record that begins at `from` or behind it, encoded.
+    /// The encoded effects of each record that starts at or after byte offset `from`.
     pub fn effects_from(&self, from: usize) -> impl Iterator<Item = &[u8]> {
         let runs = self.runs.iter().filter(move |run| run.start + run.len > from);
         let records = runs.flat_map(|run| {
@@ -80,14 +80,14 @@ impl LogBatch {
         records.filter(move |(start, _)| *start >= from).map(|(_, effects)| effects)
     }
 
-    /// How many records it holds.
+    /// The number of records in the batch.
     #[must_use]
     pub fn records(&self) -> usize {
         self.runs.iter().map(|run| run.count as usize).sum()
     }
 }
 
-/// The buffer of one worker.
+/// One worker's unpublished records.
 #[derive(Default, Debug)]
 pub struct LogBuffer {
     batch: LogBatch,
@@ -102,7 +102,7 @@ struct OpenRecord {
 }
 
 impl LogBuffer {
-    /// Begins the record with this stamp; `size_hint` is about how many bytes its effects take.
+    /// Opens a record with this stamp. `size_hint` estimates the size of its effects in bytes.
     #[inline]
     pub(crate) fn begin(&mut self, stamp: Stamp, size_hint: usize) {
         debug_assert!(self.open.is_none(), "a record is open");
@@ -135,7 +135,7 @@ impl LogBuffer {
         self.batch.bytes.reserve(size_hint + size_hint / 4 + 32);
     }
 
-    /// Takes over the only record of another buffer, with a stamp of its own, and leaves it open.
+    /// Takes over the only record of another buffer, gives it `stamp` and leaves it open.
     pub(crate) fn adopt(&mut self, stamp: Stamp, other: LogBuffer) {
         debug_assert!(self.open.is_none(), "a record is open");
         debug_assert_eq!(other.batch.records(), 1, "one transaction writes one record");
@@ -146,27 +146,27 @@ impl LogBuffer {
         } else {
             self.batch.bytes.extend_from_slice(&record);
         }
-        // The first of its run, as it was there: so its delta is the same, 0.
+        // The record starts a run here as it did in `other`, so its HLC delta stays 0.
         self.batch.runs.push(Run { base: stamp, count: 1, start, len: 0 });
         self.last = Some(stamp);
         self.open = Some(OpenRecord { start, length_bytes });
     }
 
-    /// The bytes of the open record grow at the end of these.
+    /// The buffer to which the open record's effects are appended.
     #[inline]
     pub(crate) fn effects(&mut self) -> &mut Vec<u8> {
         debug_assert!(self.open.is_some(), "effects belong to a record");
         &mut self.batch.bytes
     }
 
-    /// The effects of the open record that came after it had `len` bytes; 0: all of them.
+    /// The effects appended since the open record had `len` bytes, or all of them if `len` is 0.
     pub(crate) fn effects_since(&self, len: usize) -> &[u8] {
         let Some(OpenRecord { start, length_bytes }) = self.open else { return &[] };
         if len > 0 {
             return &self.batch.bytes[start + len..];
         }
         let mut rest = &self.batch.bytes[start + length_bytes..];
-        // The delta stands before the effects; it was written here.
+        // Skip the HLC delta. This buffer encoded it, so decoding cannot fail.
         let _delta = varint::take(&mut rest);
         rest
     }
@@ -200,7 +200,7 @@ impl LogBuffer {
         run.len = end - run.start;
     }
 
-    /// What waits to be published.
+    /// The records that wait to be published.
     #[must_use]
     pub fn batch(&self) -> &LogBatch {
         &self.batch
@@ -218,7 +218,8 @@ impl LogBuffer {
         self.batch.bytes.len()
     }
 
-    /// Takes what is there, leaving `spare` (emptied, its memory reused) in its place.
+    /// Returns the buffered records, and continues in `spare`, which is cleared to reuse its
+    /// memory.
     pub fn take(&mut self, mut spare: LogBatch) -> LogBatch {
         assert!(self.open.is_none(), "records are whole when they are published");
         spare.runs.clear();

@@ -1,8 +1,8 @@
-//! Effects and their bytes, the only code that knows them. Documented in docs/formats/record.md.
+//! Effects and their encoding, which only this module knows. See docs/formats/record.md.
 //!
-//! An effect is a deterministic change of one key (or of a whole table) with everything in it:
-//! deadlines are absolute, results are included, no effect reads another key. A new release may add
-//! opcodes, it never changes what one means.
+//! An effect is a deterministic, self-contained change to one key or a whole table: deadlines are
+//! absolute, results are included, and no effect reads another key. A release may add opcodes, but
+//! never changes the meaning of one.
 
 use trefoil_clock::Origin;
 
@@ -16,7 +16,8 @@ use crate::varint;
 pub(crate) use crate::varint::{put_bytes, take_bytes};
 use crate::{Item, Kind, Marks};
 
-/// One of the sixteen tables of a keyspace. `SWAPDB` swaps names, tables stay.
+/// One of the sixteen tables of a keyspace. `SWAPDB` changes which table a database number refers
+/// to; the tables themselves do not move.
 pub type Table = u8;
 
 /// Why a key was deleted.
@@ -24,9 +25,9 @@ pub type Table = u8;
 pub enum Cause {
     /// A command deleted it.
     Command,
-    /// Its deadline passed.
+    /// The key expired.
     Expired,
-    /// Memory was needed.
+    /// The key was evicted to free memory.
     Evicted,
 }
 
@@ -40,20 +41,22 @@ impl Cause {
     }
 }
 
-/// How much of a key an effect speaks of, where it does not say so itself.
+/// Which part of a key the next effect writes, or why it deletes the key, if the effect alone does
+/// not say.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// All of it.
+    /// The effect replaces the whole key.
     Key,
-    /// One place is written.
+    /// The effect writes only this place.
     Place,
-    /// Something is added to a place.
+    /// The effect increments this place.
     Sum,
-    /// Besides, another place holds nothing.
+    /// The effect also clears this place.
     Nothing,
     /// The next effect deletes the key only because its deadline, or its last field's, has passed.
     Expiry,
-    /// The next effect deletes the key because its last element was removed, and the key had recently expired there.
+    /// The next effect deletes the key because its last element was removed, and the key had
+    /// recently expired on the writer.
     Emptied,
 }
 
@@ -65,9 +68,9 @@ impl Scope {
 /// A deterministic change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect<'a> {
-    /// The key holds this string from now on, and nothing else.
+    /// Replaces the key's value with a string.
     PutString {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
@@ -75,87 +78,87 @@ pub enum Effect<'a> {
         value: &'a [u8],
         /// Unix milliseconds.
         deadline: Option<u64>,
-        /// Whether OBJECT ENCODING says `raw` whatever the length.
+        /// Whether OBJECT ENCODING reports `raw` regardless of the length.
         raw: bool,
-        /// There was nothing before.
+        /// The key did not exist before.
         creates: bool,
         /// Its memcached attributes.
         item: Option<Item>,
     },
-    /// The key holds a collection of these elements from now on, and nothing else.
+    /// Replaces the key's value with a collection.
     PutCollection {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// The elements, and what they are.
+        /// The collection's type and elements.
         content: Content<'a>,
         /// Unix milliseconds.
         deadline: Option<u64>,
-        /// How the value came to be.
+        /// Flags from the value's history that determine its OBJECT ENCODING.
         marks: Marks,
     },
-    /// The collection has these elements as well: a large one comes in parts in a snapshot or a slot migration.
+    /// Adds elements to a collection. Snapshots and slot migrations split a large one into parts.
     Extend {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
         /// More elements.
         content: Content<'a>,
     },
-    /// A collection was changed, and is not empty.
+    /// Edits a collection, which is not empty afterwards.
     Edit {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// What was changed.
+        /// The edits, in order.
         edits: Edits<'a>,
-        /// There was nothing before: these are its first elements.
+        /// The key did not exist before, so the edits create the collection.
         creates: bool,
     },
-    /// The key is gone.
+    /// Deletes the key.
     Delete {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// Why.
+        /// Why the key is deleted.
         cause: Cause,
     },
-    /// The key lives until this deadline, or for ever.
+    /// Sets or removes the key's deadline.
     SetDeadline {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
         /// Unix milliseconds.
         deadline: Option<u64>,
     },
-    /// The string grew at its end.
+    /// Appends to a string.
     Append {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// What was appended.
+        /// The appended bytes.
         suffix: &'a [u8],
     },
-    /// The string holds `bytes` from `offset` on; it was padded with zero bytes if it was shorter.
+    /// Overwrites a string with `bytes` from `offset` on, padding a shorter one with zero bytes.
     SetRange {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// Bytes from the start.
+        /// The offset in bytes from the start of the string.
         offset: u64,
-        /// What was written.
+        /// The bytes to write.
         bytes: &'a [u8],
     },
-    /// Registers of the HyperLogLog in a string were raised.
+    /// Raises registers of the HyperLogLog in a string.
     RaiseRegisters {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
@@ -164,19 +167,19 @@ pub enum Effect<'a> {
         /// The encoding afterwards, so that replay does not depend on the configuration.
         encoding: Encoding,
     },
-    /// The table is empty.
+    /// Deletes all keys of a table.
     Flush {
-        /// Which.
+        /// The table to empty.
         table: Table,
     },
-    /// Two databases changed their tables: their numbers.
+    /// Swaps the tables of two databases.
     Swap {
-        /// A database.
+        /// The number of the first database.
         a: u8,
-        /// Another.
+        /// The number of the second database.
         b: u8,
     },
-    /// Something for other regions that write the same keys, or about them. It changes nothing.
+    /// Metadata, mostly for replication between regions. It does not change any value.
     Note(Note<'a>),
 }
 
@@ -204,14 +207,14 @@ const FLAG_DEADLINE: u8 = 1;
 const FLAG_RAW: u8 = 2;
 const FLAG_NEW: u8 = 4;
 
-/// No string is longer; a part that begins further on is damage.
+/// No string is this long, so a greater offset indicates corruption.
 const OFFSET_MAX: u64 = 1 << 40;
 
 /// How many tables, and databases, a keyspace has.
 pub const TABLES: u8 = 16;
 
 impl<'a> Effect<'a> {
-    /// The key that it changes, and its table. None: it is about whole tables.
+    /// The table and key that the effect concerns, or `None` if it does not concern a single key.
     #[inline]
     #[must_use]
     pub fn key(&self) -> Option<(Table, &'a [u8])> {
@@ -230,12 +233,12 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// Whether it says that its key did not exist before.
+    /// Whether the effect states that its key did not exist before.
     pub(crate) fn creates(&self) -> bool {
         matches!(self, Effect::PutString { creates: true, .. } | Effect::Edit { creates: true, .. })
     }
 
-    /// Appends the bytes of this effect.
+    /// Appends the encoding of this effect.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
@@ -302,7 +305,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// Takes one effect off the front of `input`.
+    /// Decodes one effect from the front of `input`, and advances `input` past it.
     #[inline(always)]
     pub fn decode(input: &mut &'a [u8]) -> Result<Effect<'a>, DecodeError> {
         let opcode = take_byte(input)?;
@@ -326,7 +329,7 @@ impl<'a> Effect<'a> {
         })
     }
 
-    /// The rest of an effect that is not worth being decoded in place.
+    /// Decodes the fields of the less common effects, which are not worth inlining.
     fn decode_rare(
         opcode: u8,
         table: Table,
@@ -448,7 +451,7 @@ pub fn encode_version(version: u64, out: &mut Vec<u8>) {
     varint::put(out, version);
 }
 
-/// Takes a version off the front of `input`.
+/// Decodes a version from the front of `input`, and advances `input` past it.
 pub fn decode_version(input: &mut &[u8]) -> Result<u64, DecodeError> {
     varint::take(input)
 }

@@ -15,7 +15,8 @@ pub struct Completion<'a> {
     pub number: u64,
     /// The forwarding node had received the replies to all commands before this number.
     pub settled: u64,
-    /// Its reply, after those of earlier commands that logged nothing. Read them with [`take_reply`].
+    /// Its reply, after those of earlier commands that logged nothing. Read them with
+    /// [`take_reply`].
     pub replies: &'a [u8],
 }
 

@@ -1,6 +1,7 @@
-//! Changes within one collection, as one effect holds them.
+//! The edits to one collection that an effect contains.
 //!
-//! A byte says what an edit is, then its fields follow. They are told in the order in which they were made.
+//! Each edit is encoded as a code byte followed by its fields. Edits are stored in the order in
+//! which they were made.
 
 use super::codec::DecodeError;
 use crate::Kind;
@@ -14,23 +15,24 @@ use crate::varint;
 /// Registered types reuse four of these; see [`Edit::of_elements`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Edit<'a> {
-    /// A value comes to the end of a list.
+    /// Appends a value to a list.
     Append(&'a [u8]),
-    /// A value comes into a list, before the one that has this index.
+    /// Inserts a value into a list, before the element at this index.
     Insert(u64, &'a [u8]),
-    /// The value at an index is another one.
+    /// Replaces the list element at this index.
     Replace(u64, &'a [u8]),
-    /// From an index on so many values go.
+    /// Removes a range of list elements, given its start index and length.
     RemoveRange(u64, u64),
-    /// A set has this member.
+    /// Adds a member to a set.
     Add(&'a [u8]),
-    /// A field of a hash has this value.
+    /// Sets a hash field to a value.
     Set(&'a [u8], &'a [u8]),
-    /// The same, until a moment in Unix milliseconds.
+    /// Sets a hash field to a value with a deadline, in Unix milliseconds.
     SetUntil(&'a [u8], &'a [u8], u64),
-    /// A member of a sorted set has this score.
+    /// Sets the score of a sorted set member.
     Score(&'a [u8], Score),
-    /// A member or a field goes, or, of a list that several regions write, the value at a position.
+    /// Removes a member or a field. In multi-leader and leaderless modes, it also removes the list
+    /// element at a position.
     Remove(&'a [u8]),
 }
 
@@ -45,7 +47,7 @@ const SCORE: u8 = 8;
 const REMOVE: u8 = 9;
 
 impl<'a> Edit<'a> {
-    /// Appends the bytes of this edit.
+    /// Appends the encoding of this edit.
     #[inline]
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match *self {
@@ -147,7 +149,7 @@ impl<'a> Edit<'a> {
         })
     }
 
-    /// Whether a collection of this kind can be changed so.
+    /// Whether this edit is valid for a collection of this type.
     fn suits(&self, kind: Kind) -> bool {
         if let Kind::Other(other) = kind {
             return self.of_elements().is_some_and(|edit| other.accepts(edit));
@@ -184,7 +186,7 @@ fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
     Ok(bytes)
 }
 
-/// The edits of one effect, known to be whole and to suit its kind.
+/// The encoded edits of one effect, known to be well formed and valid for its collection type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Edits<'a> {
     kind: Kind,
@@ -192,7 +194,7 @@ pub struct Edits<'a> {
 }
 
 impl<'a> Edits<'a> {
-    /// Of bytes from outside.
+    /// Validates edits from an untrusted source.
     pub(super) fn new(kind: Kind, bytes: &'a [u8]) -> Result<Edits<'a>, DecodeError> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -203,13 +205,14 @@ impl<'a> Edits<'a> {
         Ok(Edits { kind, bytes })
     }
 
-    /// Of what [`Edit::encode`] wrote for a collection of this kind.
+    /// Wraps the output of [`Edit::encode`] for a collection of this type. Only debug builds
+    /// validate it.
     pub(crate) fn of_own(kind: Kind, bytes: &'a [u8]) -> Edits<'a> {
         debug_assert!(Edits::new(kind, bytes).is_ok());
         Edits { kind, bytes }
     }
 
-    /// What is changed.
+    /// The type of the edited collection.
     #[must_use]
     pub fn kind(self) -> Kind {
         self.kind
@@ -219,10 +222,10 @@ impl<'a> Edits<'a> {
         self.bytes
     }
 
-    /// Each of them, in order.
+    /// Decodes the edits in order.
     pub fn iter(self) -> impl Iterator<Item = Edit<'a>> {
         let mut rest = self.bytes;
-        // They are whole, so the first error is the end.
+        // The edits are well formed, so decoding fails only at the end.
         std::iter::from_fn(move || Edit::decode(&mut rest).ok())
     }
 }

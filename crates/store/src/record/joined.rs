@@ -1,7 +1,7 @@
 //! Joins consecutive runs into one.
 //!
-//! Workers that write at the same time take turns at the sequencer, so most of their runs have one or two records.
-//! Each run costs a frame in the log, and a header on the way to each follower.
+//! Workers that write at the same time take turns at the sequencer, so most of their runs have one
+//! or two records. Each run costs a frame in the log, and a header on the way to each follower.
 
 use trefoil_clock::Hlc;
 
@@ -36,8 +36,8 @@ impl JoinedRun {
         self.bytes.clear();
     }
 
-    /// Appends the run that follows in LSN order, whose records are `payload`. Returns `None` and changes nothing if it
-    /// cannot continue this one, because its timestamps are older.
+    /// Appends the run that follows in LSN order, whose records are `payload`. Returns `None` and
+    /// changes nothing if it cannot continue this one, because its timestamps are older.
     pub fn push(&mut self, run: Run, payload: &[u8]) -> Option<()> {
         let mut rest = payload;
         let (delta, effects) = take_record(&mut rest)?;

@@ -1,7 +1,8 @@
-//! Records: what the log holds. Effects, and how they lie in bytes.
+//! Log records, their effects and their encoding.
 //!
-//! [`codec`] and, for collections, [`Edit`] are the only code that knows the bytes of an effect; [`LogBuffer`] is where a worker's
-//! transactions write them. Frames, segments and files are the log crate's.
+//! Only [`codec`] and, for collections, [`Edit`] know how an effect is encoded. A worker's
+//! transactions write their records to a [`LogBuffer`]. Frames, segments and files belong to the
+//! log crate.
 
 mod buffer;
 mod catalog;

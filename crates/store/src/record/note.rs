@@ -1,4 +1,5 @@
-//! What the log holds for other regions that write the same keys, and about them. It changes nothing here.
+//! Notes: metadata in the log, mostly for replication between regions that write the same keys. A
+//! note does not change any value by itself.
 
 use trefoil_clock::{Dot, Hlc, Origin, Shards};
 
@@ -11,7 +12,8 @@ use crate::key::STRIPES;
 use crate::ownership::ShardOwnership;
 use crate::varint;
 
-/// See the module. Clocks, sums and what is remembered are encoded as [`crate::crdt`] does it.
+/// An effect that carries metadata instead of changing a value. Version vectors, counter runs and
+/// dot maps use the encodings of [`crate::crdt`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Note<'a> {
     /// Writes to the [catalog](crate::catalog). It occurs in every mode.
@@ -21,26 +23,27 @@ pub enum Note<'a> {
     },
     /// A forwarded command has run. It occurs in single-leader and multi-leader modes.
     Completed(Completion<'a>),
-    /// More about the next effect of this key.
+    /// CRDT details of this key's next effect.
     Detail {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// A part of it, see [`crate::crdt::Place`].
+        /// A part of the key; see [`crate::crdt::Place`].
         place: &'a [u8],
-        /// What of the key the next effect speaks of.
+        /// Which part of the key the next effect writes.
         scope: Scope,
-        /// What was added to the place, see [`crate::crdt::CounterRun`].
+        /// The increments of the place; see [`crate::crdt::CounterRun`].
         sums: &'a [u8],
     },
-    /// Who wrote the next effect of this key had seen this of it, besides what his region held.
+    /// The writer of this key's next effect had observed more writes to the key than its region's
+    /// version vector covers.
     Seen {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// A clock.
+        /// The version vector of the writes that it had observed.
         clock: &'a [u8],
     },
     /// The primary's term in which the next effect of this key writes; see [`crate::crdt::Write`].
@@ -52,121 +55,130 @@ pub enum Note<'a> {
         /// The dot of the primary's claim.
         term: Dot,
     },
-    /// The effects that follow are what came of a record of another region.
+    /// A record from another region. The effects that follow are the result of merging it.
     Merged {
-        /// The name of that record.
+        /// The dot that identifies the remote record.
         dot: Dot,
-        /// What its origin held with it.
+        /// Its origin's version vector, including the record.
         clock: &'a [u8],
         /// Its effects, as its origin logged them.
         effects: &'a [u8],
     },
-    /// The effects that follow are what came of all that another region has of a stripe.
+    /// Another region's full state of a stripe. The effects that follow are the result of merging
+    /// it.
     State {
-        /// Where.
+        /// The stripe's table.
         table: Table,
-        /// Which stripe of it.
+        /// The stripe's number.
         stripe: u16,
-        /// What that region held.
+        /// The sender's version vector.
         clock: &'a [u8],
-        /// What all are known to know to be held by all, there.
+        /// The sender's stable frontier.
         stable: &'a [u8],
-        /// Names of keys that are what everybody knows them to be, each as bytes.
+        /// The length-prefixed names of the causally stable keys, which are the same everywhere.
         unchanged: &'a [u8],
-        /// Values of the other keys, and what is remembered of them. What is not named at all is not there.
+        /// The values and CRDT metadata of the other keys. A key that is not named at all does not
+        /// exist on the sender.
         effects: &'a [u8],
-        /// Whoever hears it never held any of that, so all values are told.
+        /// The receiver has never held the stripe, so all values are included.
         is_new: bool,
     },
-    /// From here on this region holds all that a clock covers: it has come as state.
+    /// A state transfer is complete: this region now has all records that `clock` covers.
     Holds {
-        /// The clock.
+        /// The version vector that the transfer covers.
         clock: &'a [u8],
     },
-    /// How this region stands among others.
+    /// This region's replication progress.
     Progress {
-        /// Who numbers its records from here on.
+        /// The origin in the dots of its following records.
         origin: Origin,
-        /// What it holds.
+        /// The records that it has.
         clock: &'a [u8],
-        /// What it vouches for: others may forget by it.
+        /// The records that it has durably acknowledged. Other regions drop metadata based on this.
         acked: &'a [u8],
-        /// What all regions are known to hold.
+        /// The records that all regions are known to have.
         held: &'a [u8],
-        /// What all are known to know that of.
+        /// Stable frontier: every region knows that all regions have these records.
         stable: &'a [u8],
-        /// What lies there; nothing, where each region has everything.
+        /// The shards that it stores. Empty if every region stores all data.
         holdings: ShardOwnership,
     },
-    /// From here on this lies with this region. A record of its own, so that it is known who has heard of that.
+    /// This replica's shard ownership changes. The note is a record of its own, so version vectors
+    /// show which replicas have learned of the change.
     Lies {
-        /// What.
+        /// The new ownership.
         holdings: ShardOwnership,
     },
-    /// A record of another region that is only kept, for others that are away: it is about what does not lie here.
+    /// A remote record of a shard that this replica does not store. It is kept only for hinted
+    /// handoff to unavailable replicas.
     Kept {
-        /// The name of that record.
+        /// The dot that identifies the remote record.
         dot: Dot,
-        /// What its origin held with it.
+        /// Its origin's version vector, including the record.
         clock: &'a [u8],
         /// Its effects, as its origin logged them.
         effects: &'a [u8],
     },
-    /// Another reign begins in this region. This record is one of its own: who holds it has heard of the reign.
+    /// A new leadership period begins in this region. The note is a record of its own, so a replica
+    /// that has the record knows of the new period.
     Begins {
-        /// The last record before it that is common to all shards (any, where data is not divided) if the epoch goes on behind a clean
-        /// stop, else 0: who holds a later one knows that the disk was set back.
+        /// If the epoch continues after a clean stop, the timestamp of the previous record in the
+        /// common shard (of any record, without partial replication); otherwise 0. A replica that
+        /// has a later record knows that the writer's disk was rolled back.
         after: Hlc,
     },
-    /// This record is one of each of these shards, whatever it has of them.
+    /// This record belongs to each of these shards, whichever of their keys it changes.
     Spans {
-        /// Not one alone. None: it is no statement of this region, and concerns no other one.
+        /// Usually more than one shard. If empty, the record is a local change that is not a write
+        /// of this region and is not sent to other regions.
         shards: Shards,
     },
-    /// Who decides from here on what is shown of values that were written at once, see [`crate::crdt::Handler`].
+    /// Sets the conflict handler, which picks the visible value among concurrent writes; see
+    /// [`crate::crdt::Handler`].
     Handler {
-        /// The record that has set it.
+        /// The record that set the handler.
         dot: Dot,
-        /// What it is called.
+        /// The handler's name.
         name: &'a [u8],
-        /// Its source; empty: the latest value is shown.
+        /// The handler's source code. Empty for last-writer-wins.
         source: &'a [u8],
     },
     /// An entry of the conflict log, in a snapshot or in a record whose merge hides an edit.
     Conflict {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
         /// The field or the member.
         name: &'a [u8],
-        /// The later write.
+        /// The write that won.
         kept: &'a [u8],
-        /// The other one.
+        /// The write that lost.
         lost: &'a [u8],
     },
-    /// What a region holds of a stripe, to be compared. Never in a log.
+    /// A digest of a stripe, for comparison between regions. It is sent but never logged.
     Digest {
-        /// Where.
+        /// The stripe's table.
         table: Table,
-        /// Which stripe of it.
+        /// The stripe's number.
         stripe: u16,
-        /// What the region held.
+        /// The sender's version vector.
         clock: &'a [u8],
-        /// Names of keys, each as bytes, with 8 bytes that stand for what it holds.
+        /// The length-prefixed key names, each followed by an 8-byte hash of its value.
         keys: &'a [u8],
     },
-    /// What is remembered of who wrote a key lately, see [`crate::crdt::DotMap`]. Only in snapshots and states.
+    /// A key's CRDT metadata; see [`crate::crdt::DotMap`]. It occurs only in snapshots and state
+    /// transfers.
     Remembered {
-        /// Where.
+        /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// That.
+        /// The encoded dot map.
         dots: &'a [u8],
     },
-    /// Adds or withdraws the copies that save a renewed key from a concurrent expiry. The effects that follow are the
-    /// result of merging it locally.
+    /// Adds or withdraws the copies that save a renewed key from a concurrent expiry. The effects
+    /// that follow are the result of merging it locally.
     Restored {
         /// The key's table.
         table: Table,
@@ -196,7 +208,7 @@ const CATALOG: u8 = 32;
 const TERM: u8 = 34;
 
 impl<'a> Note<'a> {
-    /// The key that it is about, and its table. None: it is about more.
+    /// The table and key that the note concerns, or `None` if it does not concern a single key.
     #[must_use]
     pub fn key(&self) -> Option<(Table, &'a [u8])> {
         match *self {
@@ -221,7 +233,7 @@ impl<'a> Note<'a> {
         }
     }
 
-    /// Appends the bytes of the effect that it is.
+    /// Appends the encoding of this note as an effect.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
             Note::Detail { table, key, place, scope, sums } => {
@@ -290,14 +302,14 @@ impl<'a> Note<'a> {
         }
     }
 
-    /// The rest of a [`Note::Merged`], which most are.
+    /// Decodes the fields of a [`Note::Merged`], the most common note.
     #[inline(always)]
     pub(super) fn decode_merged(input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
         let dot = take_dot(input)?;
         Ok(Note::Merged { dot, clock: take_bytes(input)?, effects: take_bytes(input)? })
     }
 
-    /// The rest of any other one.
+    /// Decodes the fields of any other note.
     pub(super) fn decode(
         opcode: u8,
         table: Table,

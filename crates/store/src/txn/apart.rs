@@ -1,14 +1,16 @@
-//! Long work beside everybody: keys in a keyspace of their own.
+//! Detached keys: long-running work on a private copy, without blocking other clients.
 //!
-//! Keys are held for a moment only. What takes longer is done on keys that a transaction has [set apart]: the same
-//! values, large ones shared copy-on-write, where nobody else knows them. Transactions work there as anywhere, on
-//! any thread. What came of it, values and record, is [adopted] by a transaction on the same keys, in a moment
-//! again, unless one of them has changed meanwhile: then the work was for nothing.
+//! Stripe locks may be held only briefly. For longer work, a transaction [detaches] its keys: it
+//! copies them into a private keyspace, sharing large values copy-on-write. Ordinary transactions
+//! can run on that keyspace, on any thread. Another short transaction on the original keys then
+//! [adopts] the resulting values and log record. If one of the keys has changed in the meantime,
+//! the work is discarded.
 //!
-//! In the merging modes, adoption also records the effects in the CRDT metadata; see `merged::staged`.
+//! In the merging modes, adoption also records the effects in the CRDT metadata; see
+//! `merged::staged`.
 //!
-//! [set apart]: Txn::set_apart
-//! [adopted]: Txn::adopt
+//! [detaches]: Txn::set_apart
+//! [adopts]: Txn::adopt
 
 use trefoil_clock::{Dot, Hlc, Lsn};
 
@@ -21,11 +23,11 @@ use super::merged::Staged;
 use super::mutate::mutation;
 use super::{StripeId, Txn, Writer};
 
-/// See the module.
+/// Private copies of some keys, with the versions that the originals had when they were detached.
 pub struct Apart {
     keyspace: Keyspace,
     keys: Vec<SetApart>,
-    /// Of the names of databases when they were set apart.
+    /// The version of the mapping from databases to tables when the keys were detached.
     names_version: u64,
     /// See [`Staged::author`].
     author: Option<Dot>,
@@ -34,12 +36,12 @@ pub struct Apart {
 struct SetApart {
     table: Table,
     key: Box<[u8]>,
-    /// None: there was nothing.
+    /// The key's version when it was detached, or `None` if it did not exist.
     version: Option<u64>,
 }
 
 impl Apart {
-    /// A writer for transactions on them, set as `writer` is.
+    /// Creates a writer for transactions on the detached keys, with the settings of `writer`.
     pub fn writer(&self, writer: &mut Writer) -> Writer {
         // Only the real keyspace knows whether another replica may have renewed an expired key.
         let hides_expired = writer.hides_expired || self.keyspace.is_merged();
@@ -47,7 +49,7 @@ impl Apart {
         Writer { worker: 0, hides_expired, staged, ..writer.stand_in() }
     }
 
-    /// A transaction on all of them.
+    /// Opens a transaction on all detached keys.
     pub fn txn<'a>(&'a self, writer: &'a mut Writer, db: u8) -> Txn<'a> {
         let stripe_of = |known: &SetApart| {
             StripeId::new(known.table, self.keyspace.key(&known.key).stripe() as u16)
@@ -56,7 +58,7 @@ impl Apart {
         Txn::several(&self.keyspace, writer, db, &mut stripes)
     }
 
-    /// A transaction on one of the keys.
+    /// Opens a transaction on one of the detached keys.
     pub fn txn_on_key<'a>(&'a self, writer: &'a mut Writer, db: u8, key: &[u8]) -> Txn<'a> {
         Txn::single(&self.keyspace, writer, db, &self.keyspace.key(key))
     }
@@ -65,7 +67,7 @@ impl Apart {
         &self.keyspace
     }
 
-    /// What a key holds now. It stays as long as nobody works on it.
+    /// The current entry of a detached key. It stays valid until a transaction changes the key.
     fn entry(&self, known: &SetApart) -> Option<Entry> {
         let key = self.keyspace.key(&known.key);
         let held = self.keyspace.hold(known.table, key.stripe() as u16);
@@ -76,7 +78,8 @@ impl Apart {
 }
 
 impl Txn<'_> {
-    /// Sets keys apart as they are now; they stay where they are. The transaction holds their stripes.
+    /// Copies keys into a private keyspace, and leaves the originals in place. The transaction must
+    /// hold their stripes.
     pub fn set_apart<'k>(&mut self, keys: impl IntoIterator<Item = (Table, &'k [u8])>) -> Apart {
         let (names_version, author) = (self.keyspace.names_version(), self.reserve_author());
         let keyspace = self.keyspace.alike();
@@ -89,7 +92,7 @@ impl Txn<'_> {
             copy.select_table(table);
             let key = self.key(bytes);
             if copy.look_up(&key).is_some() {
-                // It is named twice.
+                // The key is listed twice.
                 continue;
             }
             let stripe = key.stripe() as u16;
@@ -105,16 +108,16 @@ impl Txn<'_> {
         apart
     }
 
-    /// Makes keys hold what they have come to hold apart, and logs the record that `writer` has of it: the only one.
-    /// False: one of them is not what it was when it was set apart, or its effects could not be staged, and nothing
-    /// was done.
+    /// Stores the values of the detached keys, and logs the record in `writer`, which may hold at
+    /// most one. Returns false, and changes nothing, if a key has changed since it was detached or
+    /// the effects could not be staged.
     pub fn adopt(&mut self, apart: &Apart, writer: &mut Writer) -> bool {
         if writer.log.is_empty() {
             return true;
         }
         self.assert_may_change();
         if apart.names_version != self.keyspace.names_version() {
-            // The stripes of other tables are held.
+            // After a SWAPDB, the locked stripes may belong to other tables.
             return false;
         }
         let is_as_it_was = |known: &SetApart| {
@@ -152,7 +155,7 @@ impl Txn<'_> {
         stamp
     }
 
-    /// Makes each key that has changed apart hold what it holds there.
+    /// Stores the value of each detached key that was changed.
     pub(crate) fn take_over(&mut self, apart: &Apart, stamp: Stamp) {
         let keyspace = self.keyspace;
         self.install(apart, stamp, |key| keyspace.observer().on_key_changed(key, Cause::Command));
@@ -195,7 +198,7 @@ mod tests {
 
     const MEMBERS: u32 = 20_000;
 
-    /// What a long command does: it makes a set, renames another one, and drops a key.
+    /// Simulates a long command: builds a set, renames one key and deletes another.
     fn work(txn: &mut Txn<'_>) {
         let [new, from, to, gone] = [b"new", b"frm", b"to_", b"gon"].map(|key| txn.key(key));
         let mut set = txn.edit_set(&new).expect("nothing is there");

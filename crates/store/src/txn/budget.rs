@@ -15,11 +15,13 @@ struct Cost {
     per_element: u64,
 }
 
-/// The value is shared with its old key. The record is copied for each follower, which rebuilds the value.
+/// The value is shared with its old key. The record is copied for each follower, which rebuilds the
+/// value.
 const SHARED: Cost = Cost { per_byte: 4, per_element: 20 };
 /// The command also has its result, the new collection and the edits that build it.
 const BUILT: Cost = Cost { per_byte: 7, per_element: 100 };
-/// A receiver has the message, the delta, the CRDT metadata, the value, and a record of twice its size.
+/// A receiver has the message, the delta, the CRDT metadata, the value, and a record of twice its
+/// size.
 const MERGED: Cost = Cost { per_byte: 9, per_element: 350 };
 
 /// The memory that a command expects to need, and the memory that it may use.
@@ -69,7 +71,8 @@ impl Txn<'_> {
         self.headroom.map_or(u64::MAX, |left| left.min(self.keyspace.headroom()))
     }
 
-    /// Starts the estimate for a command that builds a value. It must call [`Txn::reserve`] before it writes.
+    /// Starts the estimate for a command that builds a value. It must call [`Txn::reserve`] before
+    /// it writes.
     #[must_use]
     pub fn budget(&self) -> Budget {
         let available = self.available_memory();
@@ -89,7 +92,8 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// [`Txn::reserve`] for a stored value with `count` elements and `len` bytes that gets another key.
+    /// [`Txn::reserve`] for a stored value with `count` elements and `len` bytes that gets another
+    /// key.
     pub(super) fn reserve_shared(
         &mut self,
         count: u64,
@@ -103,7 +107,8 @@ impl Txn<'_> {
         self.reserve(budget)
     }
 
-    /// Exempts the remaining commands: earlier ones have had an effect, or another server has acknowledged them.
+    /// Exempts the remaining commands: earlier ones have had an effect, or another server has
+    /// acknowledged them.
     pub fn ignore_headroom(&mut self) {
         self.headroom = None;
     }

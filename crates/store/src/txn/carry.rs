@@ -1,4 +1,4 @@
-//! Whole values on their way from one key to another: RENAME, COPY, MOVE.
+//! Copies whole values from one key to another, for RENAME, COPY and MOVE.
 
 use crate::collection::Content;
 use crate::entry::{Entry, Payload, SharedBytes, Value};
@@ -10,8 +10,8 @@ use crate::record::codec::Table;
 
 use super::{Deadline, Kept, NewString, OverBudget, RecordTooLong, Txn};
 
-/// A value with its deadline, of any type, apart from its key. Large values are shared with the
-/// store, small ones are copied.
+/// A value of any type with its deadline, independent of its key. Large values are shared with the
+/// store; small ones are copied.
 #[derive(Clone, Debug)]
 pub struct Carried {
     value: CarriedValue,
@@ -62,7 +62,8 @@ impl Carried {
         len
     }
 
-    /// Elements of a collection, or of a string as many as take the same time to be copied, about.
+    /// An estimate of the work to copy the value. For a collection it is the number of elements,
+    /// and for a string the number of elements that would take about as long to copy.
     #[must_use]
     pub fn extent(&self) -> u64 {
         match &self.value {
@@ -91,7 +92,7 @@ impl Carried {
         Some(Carried { value, deadline: entry.deadline(), item: entry.item() })
     }
 
-    /// Appends the effect that makes a key hold it.
+    /// Appends the effect that stores this value under `key`.
     pub fn encode(&self, table: Table, key: &[u8], out: &mut Vec<u8>) {
         let (deadline, creates) = (self.deadline, false);
         let (value, raw) = match &self.value {
@@ -110,13 +111,14 @@ impl Carried {
 }
 
 impl Txn<'_> {
-    /// What a key holds, to be put down elsewhere, once. The key keeps it.
+    /// Returns a key's value for a single call to [`Txn::put_down`]. The key is not changed.
     ///
     /// # Errors
-    /// It is too much for this transaction's record.
+    /// The value does not fit in this transaction's record.
     pub fn pick_up(&mut self, key: &Key<'_>) -> Result<Option<Carried>, RecordTooLong> {
         let carried = self.carry(key);
-        // A value takes more memory than it has bytes, so those are counted only where it could matter.
+        // A value's memory exceeds its encoded length, so compute the length only if the memory
+        // does not fit.
         if let Some(carried) = &carried
             && self.check_room([carried.memory()]).is_err()
         {
@@ -137,7 +139,7 @@ impl Txn<'_> {
         Carried::of_entry(self.find(key)?.1)
     }
 
-    /// Makes a key hold what was picked up elsewhere, and nothing else.
+    /// Replaces the value and deadline of `key` with those from [`Txn::pick_up`].
     pub fn put_down(&mut self, key: &Key<'_>, carried: &Carried) {
         let deadline = carried.deadline.map_or(Deadline::None, Deadline::At);
         let new = match &carried.value {

@@ -13,13 +13,14 @@ use crate::types::Elements;
 use super::edit::passed;
 use super::{Txn, WrongType};
 
-/// A collection that was picked up to be read beside others: what is large is shared with the store, not copied.
-/// Let go of it before its key is changed, or the change has to copy.
+/// A handle for reading a collection without holding its stripe lock. A large collection is shared
+/// with the store, not copied. Drop the handle before the key is changed, or the change has to copy
+/// the shared data.
 #[derive(Clone, Debug)]
 pub struct Kept(SharedCollection);
 
 impl Kept {
-    /// None: the entry holds a string.
+    /// Returns `None` if the entry holds a string.
     pub(super) fn of_entry(entry: Entry) -> Option<Kept> {
         match entry.payload() {
             _ if entry.is_string() => None,
@@ -39,31 +40,31 @@ impl Kept {
         &self.0
     }
 
-    /// The same elements as a list. None: it is none.
+    /// A view of the value, if it is a list.
     #[must_use]
     pub fn list(&self, txn: &Txn<'_>) -> Option<ListView<'_>> {
         Some(self.0.as_list()?.placed(txn.keyspace.is_merged()))
     }
 
-    /// As a set or a hash.
+    /// A view of the value, if it is a set or a hash.
     #[must_use]
     pub fn table<'t>(&'t self, txn: &'t Txn<'_>) -> Option<TableView<'t>> {
         self.0.as_table(txn.keyspace.hasher(), 0)
     }
 
-    /// As a sorted set.
+    /// A view of the value, if it is a sorted set.
     #[must_use]
     pub fn sorted<'t>(&'t self, txn: &'t Txn<'_>) -> Option<SortedView<'t>> {
         self.0.as_sorted(txn.keyspace.hasher())
     }
 
-    /// As a value of a registered type.
+    /// A view of the value, if it has a registered type.
     #[must_use]
     pub fn other(&self) -> Option<&dyn Elements> {
         self.0.as_other()
     }
 
-    /// Visits each element from an index on, as the log encodes it.
+    /// Visits the elements from index `from` on, in their log encoding.
     pub fn walk(&self, from: u64, mut visit: impl FnMut(Content<'_>) -> ControlFlow<()>) {
         let kind = self.kind();
         self.0.walk(from, |element| visit(Content::of_own(kind, element)));
@@ -75,19 +76,19 @@ impl Kept {
         self.0.memory()
     }
 
-    /// What it is.
+    /// The collection's type.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.0.kind()
     }
 
-    /// Elements in it, at least 1.
+    /// The number of elements, which is at least 1.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.0.len()
     }
 
-    /// Never.
+    /// Always false, because empty collections are not stored.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -95,45 +96,47 @@ impl Kept {
 }
 
 impl<'a> Txn<'a> {
-    /// The list that a key holds: a use of it, and a hit or a miss.
+    /// Reads the list at `key`. Counts as a use of the key, and as a hit or a miss.
     #[inline]
     pub fn list(&mut self, key: &Key<'_>) -> Result<Option<ListView<'_>>, WrongType> {
         let Some(entry) = self.used_as(key, Kind::List)? else { return Ok(None) };
         Ok(list_of(entry).map(|list| list.placed(self.keyspace.is_merged())))
     }
 
-    /// The hash that a key holds, likewise.
+    /// Like [`Txn::list`], for a hash.
     #[inline]
     pub fn hash(&mut self, key: &Key<'_>) -> Result<Option<TableView<'_>>, WrongType> {
         let Some(entry) = self.used_as(key, Kind::Hash)? else { return Ok(None) };
         Ok(table_of(entry, self.keyspace.hasher(), self.writer.stored_expiry_ms()))
     }
 
-    /// The set that a key holds, likewise.
+    /// Like [`Txn::list`], for a set.
     #[inline]
     pub fn set(&mut self, key: &Key<'_>) -> Result<Option<TableView<'_>>, WrongType> {
         let Some(entry) = self.used_as(key, Kind::Set)? else { return Ok(None) };
         Ok(table_of(entry, self.keyspace.hasher(), self.writer.stored_expiry_ms()))
     }
 
-    /// The sorted set that a key holds, likewise.
+    /// Like [`Txn::list`], for a sorted set.
     #[inline]
     pub fn sorted_set(&mut self, key: &Key<'_>) -> Result<Option<SortedView<'_>>, WrongType> {
         let Some(entry) = self.used_as(key, Kind::SortedSet)? else { return Ok(None) };
         Ok(sorted_of(entry, self.keyspace.hasher()))
     }
 
-    /// The collection of a key, whatever kind, to be read beside others. None: there is nothing.
+    /// Returns a handle to a collection of any type, which can be read without the stripe lock, or
+    /// `None` if the key does not exist.
     ///
     /// # Errors
-    /// It holds a string.
+    /// The key holds a string.
     pub fn keep(&mut self, key: &Key<'_>) -> Result<Option<Kept>, WrongType> {
         let Some(entry) = self.find_counting(key) else { return Ok(None) };
         self.touch(entry);
         Kept::of_entry(entry).map(Some).ok_or(WrongType)
     }
 
-    /// The same without counting a hit or a use, for tools. None: it holds no collection.
+    /// Like [`Txn::keep`], but counts no hit or use; for tools. Returns `None` if the key holds no
+    /// collection.
     pub fn peek_collection(&mut self, key: &Key<'_>) -> Option<Kept> {
         let (_, entry) = self.find_or_hide::<true>(key)?;
         Kept::of_entry(entry)

@@ -1,11 +1,11 @@
-//! Changes of collections: an editor holds one value, and all that is done with it becomes one effect.
+//! Changes collections. An editor opens one value and logs all changes to it as one effect.
 //!
-//! Each call changes the value and notes the edit in one step. When the editor is dropped the effect is logged: the
-//! edits, or a delete if nothing is left; an empty collection does not exist. What changed nothing is no effect.
-//! Replay uses the same editor with the log's edits.
+//! Each call changes the value and encodes the edit in one step. Dropping the editor logs the
+//! effect: the edits, or a delete if no element is left, because empty collections are not stored.
+//! Nothing is logged if nothing changed. Replay applies logged edits with the same editor.
 //!
-//! Invariant: the stripe is held and nobody else has the transaction meanwhile, so nobody sees a value
-//! whose effect has no number yet.
+//! Invariant: the editor borrows the transaction, which holds the stripe lock, so no reader sees a
+//! change before its effect has an LSN.
 
 use std::sync::Arc;
 
@@ -23,26 +23,26 @@ use super::merged::{Addition, Reach, Removal};
 use super::mutate::{NewValue, mutation};
 use super::{Mode, RecordTooLong, Txn, WrongType};
 
-/// A collection that is being changed, see the module.
+/// A collection that is being changed. The edits are logged as one effect when it is dropped.
 pub(super) struct Editor<'t, 'a> {
     pub(super) txn: &'t mut Txn<'a>,
     pub(super) key: Key<'t>,
     pub(super) kind: Kind,
     found: Option<(Found, Entry)>,
-    /// The value, unless it lies in its entry as a large one: that is changed where it is.
+    /// A working copy of a small or new value. `None` for a large one, which is changed in place.
     own: Option<LargeCollection>,
-    /// Bytes that the entry took before.
+    /// The entry's memory in bytes before the edits.
     memory: usize,
     /// The edits so far, encoded.
     edits: Vec<u8>,
     pub(super) is_changed: bool,
-    /// Fields went because their time had come.
+    /// Expired fields were removed.
     has_expired: bool,
-    /// Bytes of the longest element that came in.
+    /// The length in bytes of the longest element that was added.
     longest: usize,
-    /// Something that is no integer came into a set.
+    /// A member that is not an integer was added to a set.
     is_mixed: bool,
-    /// What was added to what places hold, where several regions may do so.
+    /// In multi-leader and leaderless modes: the increments among the edits.
     pub(super) added: Vec<Addition>,
 }
 
@@ -92,7 +92,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         }
     }
 
-    /// When fields are looked at that may have expired; 0: none has.
+    /// The time against which to check field deadlines, or 0 if no field counts as expired.
     fn now_ms(&self) -> u64 {
         match self.txn.mode {
             Mode::Serving => passed(self.value().soonest(), self.txn.writer.stored_expiry_ms()),
@@ -100,7 +100,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         }
     }
 
-    /// Whether other regions may change it as well.
+    /// Whether other replicas may write the value concurrently.
     pub(super) fn is_merged(&self) -> bool {
         self.txn.keyspace.is_merged()
     }
@@ -120,7 +120,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         }
     }
 
-    /// Changes the value, and notes how if `change` says that it did.
+    /// Runs `change` on the value, and encodes `edit` if `change` reports a modification.
     #[inline]
     fn edit<T>(
         &mut self,
@@ -130,7 +130,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         self.change(change, |edits| edit.encode(edits))
     }
 
-    /// The same where `note` says how.
+    /// Like [`Editor::edit`], but `note` encodes the edit.
     #[inline]
     pub(super) fn change<T>(
         &mut self,
@@ -140,8 +140,8 @@ impl<'t, 'a> Editor<'t, 'a> {
         let hasher = self.txn.keyspace.hasher();
         let value = match (&mut self.own, self.found) {
             (Some(own), _) => own,
-            // SAFETY: without `own` the entry holds a large collection; the stripe is held, and views of it
-            // borrow the editor, so none is alive.
+            // SAFETY: without `own` the entry holds a large collection; the stripe is held, and
+            // views of it borrow the editor, so none is alive.
             (None, Some((_, entry))) => unsafe { Arc::make_mut(entry.large_mut()) },
             (None, None) => unreachable!("a value without an entry is our own"),
         };
@@ -155,7 +155,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         result
     }
 
-    /// Makes one edit that a log tells of.
+    /// Applies one logged edit.
     fn replay(&mut self, edit: Edit<'_>) {
         match edit {
             _ if self.kind == Kind::List && self.is_merged() => self.replay_placed(edit),
@@ -179,10 +179,12 @@ impl<'t, 'a> Editor<'t, 'a> {
         self.value().as_sorted(hasher).expect("the editor of a sorted set holds one")
     }
 
-    /// Puts an element into a list; where several regions write it has a position, see [`Editor::insert_value`].
+    /// Inserts an element into a list. In multi-leader and leaderless modes, `value` includes its
+    /// position; see [`Editor::insert_value`].
     pub(super) fn insert(&mut self, index: u64, value: &[u8]) {
         let edit = match index {
-            // What comes before the first value of none is the same, and told of as what it was meant to be.
+            // In an empty list, inserting at index 0 equals appending. It is logged as an insert,
+            // to preserve the command's intent.
             index if index >= self.value().len().max(1) => Edit::Append(value),
             index => Edit::Insert(index, value),
         };
@@ -218,7 +220,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             (_, Some(deadline)) => Edit::SetUntil(name, value, deadline),
         };
         if deadline.is_some() {
-            // Redis keeps such hashes in its table, however small they are.
+            // Redis uses its hash table encoding for a hash with field deadlines, however small.
             self.longest = usize::MAX;
         }
         let has_ended = self.now_ms() > 0 && self.table().get(name).is_none();
@@ -226,7 +228,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         if is_set {
             self.is_mixed = self.is_mixed || !is_integer(name);
         }
-        // Another region may be about to take it out: who adds it again keeps it.
+        // Re-adding a member is logged too, so that it survives a concurrent remote removal.
         let is_merged = self.is_merged();
         self.edit(edit, |table, hasher| {
             let is_new = table.put_field(hasher, field);
@@ -256,7 +258,8 @@ impl<'t, 'a> Editor<'t, 'a> {
         &self,
         names: impl ExactSizeIterator<Item = &'n [u8]>,
     ) -> Result<(), RecordTooLong> {
-        // No field is longer than all of them: each is looked up only where it could matter.
+        // No field is larger than the whole hash, so look fields up only if that bound does not
+        // fit.
         let longest = std::iter::repeat_n(self.value().memory(), names.len());
         if self.txn.check_room(longest).is_ok() {
             return Ok(());
@@ -265,7 +268,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         self.txn.check_room(fields.map(|field| field.name.len() + field.value.len()))
     }
 
-    /// Takes out fields of a hash that have expired, up to [`EXPIRED_PER_STEP`]. How many.
+    /// Removes up to [`EXPIRED_PER_STEP`] expired fields of a hash, and returns their number.
     pub(super) fn expire_fields(&mut self) -> usize {
         let expired = self.value().expired(self.txn.writer.stored_expiry_ms(), EXPIRED_PER_STEP);
         for name in &expired {
@@ -296,7 +299,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         marks.with(Marks::when(has_grown, Marks::RAW))
     }
 
-    /// Logs what was done, and puts the value into its entry.
+    /// Logs the edits and stores the value in its entry.
     fn finish(&mut self) {
         let key = self.key;
         if !self.is_changed {
@@ -305,7 +308,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         if self.value().is_empty() {
             if let Some((found, _)) = self.found {
                 if self.has_expired {
-                    // Whoever reads the log learns why the key goes.
+                    // Log the field removals too, so that log readers see why the key is deleted.
                     self.log_edits();
                 }
                 self.recount();
@@ -352,7 +355,8 @@ impl<'t, 'a> Editor<'t, 'a> {
         stamp
     }
 
-    /// Puts the large value that an entry has into one with room for when its next field expires, or without.
+    /// Moves a large value to a new entry, to add or remove the space for its earliest field
+    /// deadline.
     fn put_back(&mut self, found: Found, entry: Entry, marks: Marks, stamp: Stamp) {
         let Payload::Large(large) = entry.payload() else {
             unreachable!("a value that is not our own is large")
@@ -368,7 +372,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         self.txn.store(&self.key, Some((found, entry)), value, entry.deadline(), stamp);
     }
 
-    /// Counts what an entry takes that was changed where it is.
+    /// Updates the memory counters for an entry that was changed in place.
     fn recount(&mut self) {
         if let (None, Some((_, entry))) = (&self.own, self.found) {
             let now = entry.memory();
@@ -379,7 +383,7 @@ impl<'t, 'a> Editor<'t, 'a> {
 }
 
 impl Drop for Editor<'_, '_> {
-    /// Also when a handler panicked between two edits: what was done is logged.
+    /// Logs the edits so far, even if a command handler panicked between two of them.
     fn drop(&mut self) {
         mutation(|| self.finish());
         self.edits.clear();
@@ -388,18 +392,18 @@ impl Drop for Editor<'_, '_> {
     }
 }
 
-/// Bytes of room for edits that a worker keeps for the next editor.
+/// The capacity in bytes of the edit buffer that a worker retains for the next editor.
 const EDITS_KEPT_MAX: usize = 64 << 10;
 
-/// Expired fields that are taken out while the hash is held.
+/// The most expired fields that are removed from a hash while its stripe is locked once.
 pub(crate) const EXPIRED_PER_STEP: usize = 50;
 
-/// The time if something may have expired by then, else 0.
+/// Returns `now_ms` if the earliest deadline has passed by then, and otherwise 0.
 pub(super) fn passed(soonest: Option<u64>, now_ms: u64) -> u64 {
     if soonest.is_some_and(|soonest| soonest <= now_ms) { now_ms } else { 0 }
 }
 
-/// Whether Redis would keep a member as an integer.
+/// Whether Redis would store a set member as an integer.
 fn is_integer(bytes: &[u8]) -> bool {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = match digits {
@@ -407,15 +411,15 @@ fn is_integer(bytes: &[u8]) -> bool {
         [b'0'] => digits.len() == bytes.len(),
         _ => digits.iter().all(u8::is_ascii_digit),
     };
-    // Only text that is all digits can fail to fit.
+    // The text is all digits here, so parsing can fail only by overflow.
     is_canonical
         && (digits.len() < 19
             || std::str::from_utf8(bytes).is_ok_and(|text| text.parse::<i64>().is_ok()))
 }
 
 impl<'a> Txn<'a> {
-    /// Changes a collection as another log tells, which may have been written here before. Whether the key
-    /// holds one of this kind, or nothing.
+    /// Applies edits from another log to a collection, which may also have local changes. Returns
+    /// false, and changes nothing, if the key holds another type.
     pub fn edit_as(&mut self, key: &Key<'_>, edits: Edits<'_>) -> bool {
         match Editor::open(self, *key, edits.kind()) {
             Ok(mut editor) => edits.iter().for_each(|edit| editor.replay(edit)),
@@ -424,7 +428,7 @@ impl<'a> Txn<'a> {
         true
     }
 
-    /// Plays the edits of a record, on what `found` names or on nothing.
+    /// Replays a record's edits on the entry `found`, or on an empty collection if there is none.
     pub(super) fn replay_edits(
         &mut self,
         key: &Key<'_>,

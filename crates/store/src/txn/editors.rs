@@ -1,4 +1,5 @@
-//! The editors that handlers see: of a list, a hash, a set, a sorted set. Each can do what its kind can.
+//! Typed editors for command handlers. Each exposes only the operations of its type: list, hash,
+//! set or sorted set.
 
 use crate::collection::{Field, ListView, Placed, Score, SortedView, TableView};
 use crate::crdt::Amount;
@@ -12,40 +13,40 @@ use super::{RecordTooLong, Txn, WrongType};
 pub struct ListEditor<'t, 'a>(Editor<'t, 'a>);
 
 impl ListEditor<'_, '_> {
-    /// As it is now; it may be empty.
+    /// The list with the changes so far. It may be empty.
     #[must_use]
     pub fn view(&self) -> ListView<'_> {
         self.0.list()
     }
 
-    /// Values in it.
+    /// The number of elements.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.0.value().len()
     }
 
-    /// Whether it has none.
+    /// Whether the list has no elements.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Puts a value before the one at `index`, or at the end.
+    /// Inserts a value before the element at `index`, or at the end.
     pub fn insert(&mut self, index: u64, value: &[u8]) {
         self.0.insert_value(index, value);
     }
 
-    /// Puts a value at the end.
+    /// Appends a value.
     pub fn push(&mut self, value: &[u8]) {
         self.0.insert_value(u64::MAX, value);
     }
 
-    /// Puts another value in the place of the one at `index`, which is there.
+    /// Replaces the element at `index`, which must exist.
     pub fn replace(&mut self, index: u64, value: &[u8]) {
         self.0.replace_value(index, value);
     }
 
-    /// Takes out up to `count` values from `start` on.
+    /// Removes up to `count` elements, starting at index `start`.
     pub fn remove(&mut self, start: u64, count: u64) {
         self.0.remove_range(start, count);
     }
@@ -55,17 +56,18 @@ impl ListEditor<'_, '_> {
 pub struct HashEditor<'t, 'a>(Editor<'t, 'a>);
 
 impl HashEditor<'_, '_> {
-    /// As it is now; it may be empty.
+    /// The hash with the changes so far. It may be empty.
     #[must_use]
     pub fn view(&self) -> TableView<'_> {
         self.0.table()
     }
 
-    /// Whether the record has room for the values that these fields have, each as often as it is named: a deadline is
-    /// logged together with the value. To be asked before the first change.
+    /// Checks that the record has room for the current values of these fields, counting repeated
+    /// names each time. This matters because a field's deadline is logged together with its value.
+    /// Call it before the first change.
     ///
     /// # Errors
-    /// It has none.
+    /// The record would be too long.
     pub fn check_room<'n>(
         &self,
         names: impl ExactSizeIterator<Item = &'n [u8]>,
@@ -73,22 +75,22 @@ impl HashEditor<'_, '_> {
         self.0.check_room(names)
     }
 
-    /// Gives a field a value. Whether the field is new.
+    /// Sets a field without a deadline. Returns whether the field is new.
     pub fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
         self.put(Field { name, value, deadline: None })
     }
 
-    /// The same with a deadline.
+    /// Sets a field with an optional deadline. Returns whether the field is new.
     pub fn put(&mut self, field: Field<'_>) -> bool {
         self.0.put_field(field)
     }
 
-    /// Makes a field the sum of what it holds and another number, see [`Txn::increase`]; `field` holds the sum.
+    /// Increments a field; see [`Txn::increase`]. `field` holds the resulting sum.
     pub fn increase(&mut self, field: Field<'_>, by: Option<Amount>) -> Option<String> {
         self.0.increase_field(field, by)
     }
 
-    /// Takes a field out. Whether it was there.
+    /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         self.0.remove(name)
     }
@@ -98,18 +100,18 @@ impl HashEditor<'_, '_> {
 pub struct SetEditor<'t, 'a>(Editor<'t, 'a>);
 
 impl SetEditor<'_, '_> {
-    /// As it is now; it may be empty.
+    /// The set with the changes so far. It may be empty.
     #[must_use]
     pub fn view(&self) -> TableView<'_> {
         self.0.table()
     }
 
-    /// Adds a member. Whether it is new.
+    /// Adds a member. Returns whether it is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
         self.0.put_field(Field { name: member, value: b"", deadline: None })
     }
 
-    /// Takes a member out. Whether it was there.
+    /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member)
     }
@@ -119,45 +121,45 @@ impl SetEditor<'_, '_> {
 pub struct SortedSetEditor<'t, 'a>(Editor<'t, 'a>);
 
 impl SortedSetEditor<'_, '_> {
-    /// As it is now; it may be empty.
+    /// The sorted set with the changes so far. It may be empty.
     #[must_use]
     pub fn view(&self) -> SortedView<'_> {
         self.0.sorted()
     }
 
-    /// Gives a member a score.
+    /// Sets a member's score, adding the member if necessary.
     pub fn put(&mut self, member: &[u8], score: Score) -> Placed {
         self.0.put_score(member, score)
     }
 
-    /// Makes the score of a member the sum of itself and another number, see [`Txn::increase`]. What it is then.
+    /// Increments a member's score; see [`Txn::increase`]. Also returns the new score.
     pub fn increase(&mut self, member: &[u8], sum: Score, by: f64) -> (Placed, Score) {
         self.0.increase_score(member, sum, by)
     }
 
-    /// Takes a member out. Whether it was there.
+    /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member)
     }
 }
 
 impl<'a> Txn<'a> {
-    /// Opens the list of a key to change it; one that is not there begins empty.
+    /// Opens the list at `key` for editing. A missing key starts as an empty list.
     pub fn edit_list<'t>(&'t mut self, key: &Key<'t>) -> Result<ListEditor<'t, 'a>, WrongType> {
         Editor::open(self, *key, Kind::List).map(ListEditor)
     }
 
-    /// The same of a hash.
+    /// Like [`Txn::edit_list`], for a hash.
     pub fn edit_hash<'t>(&'t mut self, key: &Key<'t>) -> Result<HashEditor<'t, 'a>, WrongType> {
         Editor::open(self, *key, Kind::Hash).map(HashEditor)
     }
 
-    /// The same of a set.
+    /// Like [`Txn::edit_list`], for a set.
     pub fn edit_set<'t>(&'t mut self, key: &Key<'t>) -> Result<SetEditor<'t, 'a>, WrongType> {
         Editor::open(self, *key, Kind::Set).map(SetEditor)
     }
 
-    /// The same of a sorted set.
+    /// Like [`Txn::edit_list`], for a sorted set.
     pub fn edit_sorted_set<'t>(
         &'t mut self,
         key: &Key<'t>,
@@ -165,8 +167,8 @@ impl<'a> Txn<'a> {
         Editor::open(self, *key, Kind::SortedSet).map(SortedSetEditor)
     }
 
-    /// Takes out fields of a hash that have expired, up to [`EXPIRED_PER_STEP`]. How many; whether the key holds a
-    /// hash is not asked.
+    /// Removes up to [`EXPIRED_PER_STEP`] expired fields of a hash, and returns their number.
+    /// Returns 0 if the key holds no hash.
     ///
     /// [`EXPIRED_PER_STEP`]: super::EXPIRED_PER_STEP
     pub(crate) fn expire_fields(&mut self, key: &Key<'_>) -> usize {

@@ -48,7 +48,7 @@ impl<'a> Txn<'a> {
         self.writer.stopwatch
     }
 
-    /// Called when a key loses its entry, so that blocked readers can be told.
+    /// Wakes the blocked readers of a key whose entry is removed or replaced.
     #[inline]
     pub(super) fn wake_readers(&mut self, key: &Key<'_>, old: Entry) {
         if !old.is_string()

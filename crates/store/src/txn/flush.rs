@@ -114,21 +114,21 @@ impl Txn<'_> {
         });
     }
 
-    /// Exchanges the tables of two databases as the record that is being replayed says.
+    /// Replays a swap of two databases' tables.
     pub(crate) fn replay_swap(&mut self, a: u8, b: u8) {
         if let Some(stamp) = self.stamp {
             self.keyspace.swap_names(a, b, stamp.lsn.0);
         }
     }
 
-    /// Empties a table as the record that is being replayed says.
+    /// Replays a flush of a table.
     pub(crate) fn replay_flush(&mut self, table: u8) {
         if let Some(stamp) = self.stamp {
             self.flush_table(table, stamp);
         }
     }
 
-    /// Deletes what a flush at this stamp deletes: entries that were not changed after it.
+    /// Deletes the entries that a flush with this stamp covers: those not changed after it.
     fn flush_table(&mut self, table: u8, stamp: Stamp) {
         self.keyspace.on_flush();
         if !self.keyspace.has_table(table) {
@@ -150,8 +150,8 @@ impl Txn<'_> {
     }
 }
 
-/// Deletes the entries of a stripe whose version is below a flush's. Only replay needs it: a
-/// snapshot piece may be younger than the flush.
+/// Deletes the entries of a stripe that are older than a flush. Only replay needs this, because a
+/// snapshot piece may be newer than the flush.
 fn drop_older(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally, stamp: Stamp) {
     let mut older = Vec::new();
     held.state().index.for_each(|pointer| {
@@ -163,7 +163,7 @@ fn drop_older(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally, stamp: St
     for entry in older {
         unlink(held, keyspace, tally, &keyspace.key(entry.key()))
             .expect("the entry was just met in this index");
-        // SAFETY: out of both indexes, so this is the last handle; the stripe is locked.
+        // SAFETY: the entry is in neither index, so this is its last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
     }
 }

@@ -1,7 +1,7 @@
 //! Adds and removes the keys of slots that move between shards.
 //!
-//! An imported effect is logged under a local LSN and then replayed, so followers and recovery treat
-//! it like any other record. A large collection arrives, and is logged, in parts.
+//! An imported effect is logged under a local LSN and then replayed, so followers and recovery
+//! treat it like any other record. A large collection arrives, and is logged, in parts.
 //!
 //! These records start with [`MOVED`], so that the changes feed can tell them from writes.
 

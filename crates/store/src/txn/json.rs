@@ -36,7 +36,8 @@ impl Txn<'_> {
 
     /// Makes planned edits in order. One whose path no longer exists does nothing.
     pub fn edit_json(&mut self, key: &Key<'_>, edits: &[JsonEdit<'_>], plan: Plan) {
-        // An increment needs an effect of its own, or merges would take other edits of its counter for it.
+        // An increment needs an effect of its own, or a merge would mistake other edits of its
+        // counter for the increment.
         let is_merged = self.keyspace.is_merged();
         let counts = |it: &JsonEdit<'_>| is_merged && matches!(it.change, Change::Increment { .. });
         for edits in edits.chunk_by(|a, b| !counts(a) && !counts(b)) {
@@ -50,7 +51,7 @@ impl Txn<'_> {
 }
 
 impl Editor<'_, '_> {
-    /// In the merging modes.
+    /// Applies edits in multi-leader and leaderless modes, then removes hidden elements.
     fn edit_and_sweep(&mut self, edits: &[JsonEdit<'_>]) {
         edits.iter().for_each(|edit| self.edit_json(edit, false));
         let detached = self.txn.writer.staged.as_ref().map(|staged| staged.author.origin);
@@ -60,7 +61,8 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// In single-leader mode.
+    /// Applies edits in single-leader mode, then folds them into the root value if the plan says
+    /// so.
     fn edit_and_fold(&mut self, edits: &[JsonEdit<'_>], plan: Plan) {
         let rewritten = addressable_ancestor(edits);
         edits.iter().for_each(|edit| self.edit_json(edit, rewritten.is_none()));

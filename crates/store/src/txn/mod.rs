@@ -1,16 +1,20 @@
-//! A transaction: locked stripes, read views and mutators.
+//! Transactions: locked stripes, read views and mutators.
 //!
-//! The only way to change data. A mutator changes the value *and* encodes its effect, so logging
-//! cannot be forgotten; replay calls the same mutators. The record's LSN and HLC are taken at the
-//! first mutation, under the stripe locks, and the record ends with the transaction. Only
-//! [tentative](Txn::tentatively) writes get their LSN later, and can be rolled back.
+//! A transaction is the only way to change data. Each mutator changes the value *and* encodes its
+//! effect, so logging cannot be forgotten; replay calls the same mutators. The record's LSN and HLC
+//! are assigned at the first mutation, under the stripe locks, and the record ends with the
+//! transaction. Only [tentative](Txn::tentatively) writes get their LSN later, and can be rolled
+//! back.
 //!
-//! It is not a dispatcher: which stripes to lock, and whether the exclusive gate is needed, is
-//! decided before. It never waits for anything but a stripe's lock.
+//! The caller decides in advance which stripes to lock and whether the exclusive gate is needed. A
+//! transaction never waits for anything but a stripe lock.
 //!
-//! Invariants: a key that is read or changed lies in a held stripe (an exclusive transaction takes
-//! them as it goes); nothing fails after the first mutation; a panic inside a mutator aborts the
-//! process, because the value and the log may differ by then.
+//! Invariants:
+//!
+//! * A key is read or changed only while its stripe is locked. An exclusive transaction locks
+//!   stripes on demand.
+//! * Nothing fails after the first mutation.
+//! * A panic inside a mutator aborts the process, because the value and the log may differ by then.
 
 mod apart;
 mod budget;
@@ -74,53 +78,56 @@ pub use room::RecordTooLong;
 pub use sketch::SketchError;
 pub use stream::StreamEditor;
 
-/// What a worker brings along to every transaction.
+/// Per-worker settings and buffers that all transactions of the worker use.
 pub struct Writer {
-    /// Which of the keyspace's tallies is its own.
+    /// The index of this worker's counters in the keyspace.
     pub worker: usize,
     /// Unix milliseconds; set once per batch of commands.
     pub now_ms: u64,
-    /// Reads do not count as uses (CLIENT NO-TOUCH); set per command.
+    /// Reads do not update a key's LRU or LFU data (CLIENT NO-TOUCH); set per command.
     pub no_touch: bool,
-    /// Of what is walked over only these shards count, where data is divided; set per command.
+    /// With partial replication, restricts key iteration to these shards; set per command.
     pub within: Option<Shards>,
-    /// In a sharded cluster: a bit for each stripe that belongs to another shard. Walks, expiry and
-    /// eviction pass over those. Set per batch.
+    /// In a sharded cluster: a bit for each stripe that belongs to another shard. Key iteration,
+    /// expiry and eviction skip those stripes. Set per batch.
     pub hidden: Option<[u64; STRIPES / 64]>,
     /// The stripes whose keys are being handed to another shard, which would miss their expiry or
     /// eviction. Set per batch.
     pub frozen: std::ops::Range<u16>,
-    /// SCAN stops at a hidden stripe, with a cursor that the stripe's owner continues; set per command.
+    /// SCAN stops at a hidden stripe, with a cursor that the stripe's owner continues; set per
+    /// command.
     pub scans_all_shards: bool,
-    /// Expired keys that are met are not deleted, only not shown (CLIENT PAUSE); set per batch.
+    /// Expired keys are hidden on access instead of being deleted (CLIENT PAUSE); set per batch.
     pub hides_expired: bool,
-    /// Nothing counts as expired. Set to replay a Redis server's commands, which include its deletions.
+    /// Nothing counts as expired. Set to replay a Redis server's commands, which include its
+    /// deletions.
     pub ignores_expiry: bool,
-    /// Stored deadlines after this time have not passed, because a renewal on another replica may be unknown here. Unix
-    /// milliseconds; set per command.
+    /// Stored deadlines after this time have not passed, because a renewal on another replica may
+    /// be unknown here. Unix milliseconds; set per command.
     pub confirmed_ms: u64,
-    /// This node's term in each shard, if the command runs here as on its primary; set per command.
+    /// This node's term in each shard, if it runs the command as the primary; set per command.
     pub terms: Option<Terms>,
-    /// Some: the node follows another, and this is the leader's time as far as it is known, Unix
-    /// milliseconds. Keys expire by it, are hidden and never deleted, and a mutator panics. Set per
-    /// batch.
+    /// On a follower, the leader's last known time in Unix milliseconds; `None` on a leader. A
+    /// follower judges expiry by this time and hides expired keys without deleting them, and its
+    /// mutators panic. Set per batch.
     pub following_ms: Option<u64>,
     /// The cluster's feature level; set per batch.
     pub feature_level: FeatureLevel,
-    /// Bytes that a record may have, see [`Txn::check_room`].
+    /// The maximum size of a record in bytes; see [`Txn::check_room`].
     pub record_len_max: u64,
-    /// Monotonic milliseconds, for commands that limit their own run time. The default stands still.
+    /// Monotonic milliseconds, for commands that limit their own run time. The default stands
+    /// still.
     pub stopwatch: fn() -> u64,
-    /// Where its records wait to be published.
+    /// Buffers this worker's records until they are published.
     pub log: LogBuffer,
-    /// Where something has come that somebody may wait for, since this was last taken.
+    /// Changes that may wake blocked clients, collected since this list was last drained.
     pub arrivals: Vec<Arrival>,
     /// Part of the CAS value of every memcached item that it writes.
     pub cas_issuer: CasIssuer,
     scheduled_flush: item::CachedFlush,
-    /// Where the edits of a collection are put together.
+    /// Scratch buffer for encoding the edits of a collection.
     edits: Vec<u8>,
-    /// The same for the clock of a record that is merged.
+    /// Scratch buffer for encoding the version vector of a merged record.
     clock: Vec<u8>,
     /// Set if it writes to detached keys in a merging mode.
     staged: Option<Box<merged::Staged>>,
@@ -131,7 +138,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A writer with its own counters and a seed for sampling.
+    /// Creates a writer that uses the counters of `worker`. `seed` seeds its random sampling.
     #[must_use]
     pub fn new(worker: usize, seed: u32) -> Writer {
         Writer {
@@ -163,7 +170,8 @@ impl Writer {
         }
     }
 
-    /// One that runs something in its place for a while: as this one is set, with an empty log.
+    /// Creates a temporary writer that runs work on behalf of this one. It has the same time,
+    /// expiry and visibility settings, and an empty log buffer.
     #[must_use]
     pub fn stand_in(&mut self) -> Writer {
         let Writer { worker, now_ms, no_touch, hides_expired, following_ms, .. } = *self;
@@ -189,7 +197,8 @@ impl Writer {
             .is_some_and(|bits| bits[usize::from(stripe / 64)] >> (stripe % 64) & 1 != 0)
     }
 
-    /// The time that data knows: whether a key has expired and when it was used goes by this.
+    /// The time used for expiry and access tracking, in Unix milliseconds. On a follower, this is
+    /// the leader's time.
     #[inline]
     #[must_use]
     pub fn data_ms(&self) -> u64 {
@@ -213,13 +222,13 @@ impl Writer {
         self.random.next_u64()
     }
 
-    /// Whether it may expire or evict the keys of a stripe.
+    /// Whether this writer may expire or evict the keys of a stripe.
     pub(crate) fn may_reclaim(&self, keyspace: &Keyspace, stripe: u16) -> bool {
         keyspace.decides(stripe) && !self.hides(stripe) && !self.frozen.contains(&stripe)
     }
 }
 
-/// A stripe to be locked: a table and a number.
+/// Identifies a stripe to lock, by table and stripe number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StripeId {
     table: u8,
@@ -227,63 +236,65 @@ pub struct StripeId {
 }
 
 impl StripeId {
-    /// The stripe of a key of a database.
+    /// The stripe that holds `key` in database `db`.
     #[inline]
     #[must_use]
     pub fn of(keyspace: &Keyspace, db: u8, key: &Key<'_>) -> StripeId {
         StripeId { table: keyspace.table_of(db), stripe: key.stripe() as u16 }
     }
 
-    /// A stripe by its numbers; `stripe` is below [`crate::key::STRIPES`].
+    /// Identifies a stripe directly. `stripe` must be below [`crate::key::STRIPES`].
     #[must_use]
     pub fn new(table: u8, stripe: u16) -> StripeId {
         StripeId { table, stripe }
     }
 }
 
-/// What a finished transaction means for its reply.
+/// The log positions that decide when a finished transaction's reply may be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Outcome {
-    /// The record it wrote, if it wrote.
+    /// The LSN of the transaction's record, if it wrote one.
     pub written: Option<Lsn>,
-    /// The reply may leave once this is committed: what was written, or the newest that was seen.
+    /// The reply may be sent once this LSN is committed. It is the transaction's own record, or
+    /// else the newest version that it read.
     pub depends_on: Lsn,
 }
 
 enum Mode {
-    /// Mutators log; expired keys are deleted when they are met.
+    /// Runs client commands. Mutators log their effects, and expired keys are deleted on access.
     Serving,
-    /// The record is in the log already: mutators change values only, nothing expires.
+    /// Replays a record that is already in the log. Mutators only change values; nothing expires.
     Replaying,
-    /// What comes of a record of another region is logged; nothing expires.
+    /// Merges a remote record. The resulting effects are logged; nothing expires.
     Merging,
 }
 
-/// See the module.
+/// An atomic sequence of reads and writes on locked stripes. Its writes form one log record.
 pub struct Txn<'a> {
     keyspace: &'a Keyspace,
     writer: &'a mut Writer,
     tally: &'a Tally,
     table: u8,
     first: Option<Held<'a>>,
-    /// Ascending.
+    /// The other locked stripes, in ascending order of table and stripe number.
     rest: Vec<Held<'a>>,
     exclusive: bool,
     mode: Mode,
     stamp: Option<Stamp>,
     /// Set while its writes are tentative.
     undo: Option<Box<tentative::UndoLog>>,
-    /// Shards that its record is one of, where several regions write.
+    /// In multi-leader and leaderless modes: the shards that its record belongs to.
     spans: Shards,
-    /// It is about what is common to all shards.
+    /// Its record changes data that is common to all shards.
     is_common: bool,
-    /// Values that its record has put into lists, where several regions write.
+    /// In multi-leader and leaderless modes: the number of list elements that its record has
+    /// inserted.
     inserted: u32,
     /// The bytes that [`Txn::reserve`] has left, or `None` if nothing may be refused.
     headroom: Option<u64>,
-    /// Version of the newest thing that was seen.
+    /// The newest version that the transaction has read.
     seen: u64,
-    /// Rows that this thread had touched before.
+    /// This thread's count of touched rows when the transaction began.
     rows_before: u64,
 }
 
@@ -309,7 +320,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// A transaction on the keys of one stripe.
+    /// Opens a transaction that locks only the stripe of `key`.
     #[inline]
     pub fn single(
         keyspace: &'a Keyspace,
@@ -322,7 +333,7 @@ impl<'a> Txn<'a> {
         txn
     }
 
-    /// The same for a key of a table, whatever database it is.
+    /// Like [`Txn::single`], but takes a table instead of a database number.
     pub(crate) fn single_in_table(
         keyspace: &'a Keyspace,
         writer: &'a mut Writer,
@@ -335,7 +346,7 @@ impl<'a> Txn<'a> {
         txn
     }
 
-    /// A transaction on several stripes; `stripes` is sorted and deduplicated here.
+    /// Opens a transaction that locks several stripes. Sorts and deduplicates `stripes` first.
     pub fn several(
         keyspace: &'a Keyspace,
         writer: &'a mut Writer,
@@ -349,15 +360,15 @@ impl<'a> Txn<'a> {
         txn
     }
 
-    /// A transaction that may touch anything: the caller holds the exclusive gate. Stripes are
-    /// locked as they are met.
+    /// Opens a transaction that may access any key, and locks stripes on demand. The caller must
+    /// hold the exclusive gate.
     pub fn exclusive(keyspace: &'a Keyspace, writer: &'a mut Writer, db: u8) -> Txn<'a> {
         let mut txn = Txn::new(keyspace, writer, db);
         txn.exclusive = true;
         txn
     }
 
-    /// The keys that follow are those of another database.
+    /// Selects the database for the following operations.
     pub fn select(&mut self, db: u8) {
         self.table = self.keyspace.table_of(db);
     }
@@ -366,14 +377,15 @@ impl<'a> Txn<'a> {
         self.table = table;
     }
 
-    /// Unix milliseconds: the time of the batch that this transaction belongs to; on a follower the
-    /// leader's.
+    /// The time of this transaction's batch, in Unix milliseconds. On a follower, this is the
+    /// leader's time.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.writer.data_ms()
     }
 
-    /// A new deadline up to this time has already passed. It is [`Txn::now_ms`], unless the writer ignores expiry.
+    /// A new deadline up to this time has already passed. It is [`Txn::now_ms`], unless the writer
+    /// ignores expiry.
     #[inline]
     #[must_use]
     pub fn expiry_ms(&self) -> u64 {
@@ -386,7 +398,7 @@ impl<'a> Txn<'a> {
         self.writer.feature_level
     }
 
-    /// A number for sampling, not for secrets.
+    /// A random number for sampling, not for secrets.
     pub fn random(&mut self) -> u32 {
         self.writer.random()
     }
@@ -397,29 +409,32 @@ impl<'a> Txn<'a> {
         self.keyspace
     }
 
-    /// Computes what the index needs to know of a key.
+    /// Hashes a key name for use with the index.
     #[inline]
     #[must_use]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         self.keyspace.key(bytes)
     }
 
-    /// Notes that the reply depends on something with this version.
+    /// Records that the reply depends on data with this version.
     #[inline]
     fn saw(&mut self, version: u64) {
         self.seen = self.seen.max(version);
     }
 
-    /// Where this transaction, or one before it, has brought what somebody may wait for.
+    /// The changes that may wake blocked clients, from this and earlier transactions of the writer.
     #[inline]
     #[must_use]
     pub fn arrivals(&mut self) -> &mut Vec<Arrival> {
         &mut self.writer.arrivals
     }
 
-    /// Takes the stripe of a further key unless somebody else holds it: to wait for it out of the order of locks could be
-    /// to wait for ever. A key that was changed since this transaction's record was numbered is out of reach as well: whoever
-    /// replays the records would change it in the other order. Whether the transaction may change the key now.
+    /// Tries to lock the stripe of an additional key. Returns whether the transaction may now
+    /// change the key.
+    ///
+    /// It fails if another transaction holds the stripe, because waiting out of lock order could
+    /// deadlock. It also fails if the key was changed after this transaction's record got its LSN,
+    /// because replay would apply the two changes in the opposite order.
     pub fn try_reach(&mut self, db: u8, key: &Key<'_>) -> bool {
         let id = StripeId::of(self.keyspace, db, key);
         if self.exclusive {
@@ -467,8 +482,8 @@ impl<'a> Txn<'a> {
         true
     }
 
-    /// Lets go of the stripes that an exclusive transaction has met so far, so that a walk over
-    /// many does not hold them all.
+    /// Unlocks the stripes that an exclusive transaction has locked so far, so that iterating over
+    /// many stripes does not hold them all.
     fn release_met(&mut self) {
         if self.exclusive {
             self.first = None;
@@ -476,13 +491,13 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// The same for whoever runs something in between that locks stripes by itself. A transaction
-    /// that was opened for certain stripes keeps them.
+    /// Unlocks the stripes of an exclusive transaction, so that the caller can run code that locks
+    /// stripes itself. A transaction that was opened on specific stripes keeps them.
     pub fn let_go(&mut self) {
         self.release_met();
     }
 
-    /// The held stripe of a key, as an index into `first` and `rest`.
+    /// Returns a locked stripe of the selected table. An exclusive transaction locks it if needed.
     #[inline(always)]
     fn held(&mut self, stripe: u16) -> &mut Held<'a> {
         let table = self.table;
@@ -510,7 +525,7 @@ impl<'a> Txn<'a> {
         &mut self.rest[at]
     }
 
-    /// Ends the transaction: its record, if it wrote, is complete and waits to be published.
+    /// Ends the transaction. Its record, if any, is complete and waits to be published.
     #[inline]
     pub fn commit(mut self) -> Outcome {
         self.finish_record();
@@ -518,7 +533,8 @@ impl<'a> Txn<'a> {
         Outcome { written, depends_on: written.unwrap_or(Lsn(self.seen)) }
     }
 
-    /// Notes in this transaction's record that a forwarded command has run. It starts a record if there is none.
+    /// Notes in this transaction's record that a forwarded command has run. It starts a record if
+    /// there is none.
     pub fn complete(&mut self, completion: Completion<'_>) {
         self.begin(completion.replies.len());
         Note::Completed(completion).encode(self.writer.log.effects());
@@ -529,7 +545,7 @@ impl<'a> Txn<'a> {
         self.stamp.map(|stamp| (stamp.lsn, stamp.hlc))
     }
 
-    /// What it has logged since its record had `len` bytes ([`Txn::record_len`]), encoded.
+    /// The encoded effects that were logged since [`Txn::record_len`] returned `len`.
     #[must_use]
     pub fn effects_since(&self, len: usize) -> &[u8] {
         self.writer.log.effects_since(len)
@@ -541,7 +557,7 @@ impl<'a> Txn<'a> {
         self.writer.log.open_len()
     }
 
-    /// Whether what it changes is still to be logged.
+    /// Whether mutators log their effects, which they do except during replay.
     #[inline(always)]
     fn logs(&self) -> bool {
         !matches!(self.mode, Mode::Replaying)
@@ -556,7 +572,7 @@ impl<'a> Txn<'a> {
 }
 
 impl Drop for Txn<'_> {
-    /// A handler that panicked between mutations leaves a whole record of what it had done.
+    /// If a command handler panics between mutations, its changes so far form a complete record.
     fn drop(&mut self) {
         self.finish_record();
         self.keyspace.on_rows(toil::rows() - self.rows_before);

@@ -18,19 +18,19 @@ use crate::tally::Footprint;
 use super::merged::{Addition, Reach, Removal};
 use super::{Kept, Mode, Txn};
 
-/// What becomes of a key's deadline.
+/// How a write changes a key's deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deadline {
-    /// The key lives for ever.
+    /// The key does not expire.
     None,
-    /// It stays as it was.
+    /// The key keeps its current deadline, if any.
     Keep,
-    /// Unix milliseconds.
+    /// The key expires at this time, in Unix milliseconds.
     At(u64),
 }
 
 impl Deadline {
-    /// What the key's deadline will be, if this is what holds it now.
+    /// The key's deadline after the write, given its current entry.
     #[inline(always)]
     pub(super) fn resolve(self, found: Option<(Found, Entry)>) -> Option<u64> {
         match (self, found) {
@@ -44,9 +44,9 @@ impl Deadline {
 /// A value to be stored.
 #[derive(Clone, Copy)]
 pub struct NewString<'v> {
-    /// The bytes. They are not part of the store's memory, or else shared.
+    /// The bytes. They must either be shared or lie outside the store's memory.
     pub value: Value<'v>,
-    /// Whether OBJECT ENCODING shall say `raw` whatever the length.
+    /// Whether OBJECT ENCODING reports `raw` regardless of the length.
     pub raw: bool,
 }
 
@@ -56,7 +56,7 @@ impl<'v> From<&'v [u8]> for NewString<'v> {
     }
 }
 
-/// A value of any kind on its way into an entry.
+/// A value of any type that is about to be stored in an entry.
 #[derive(Clone, Copy)]
 pub(super) struct NewValue<'v> {
     pub(super) kind: Kind,
@@ -75,7 +75,8 @@ impl<'v> From<NewString<'v>> for NewValue<'v> {
     }
 }
 
-/// Aborts the process if a mutator panics: value and log may differ, and recovery knows the truth.
+/// Aborts the process if a mutator panics. The value and the log may then differ, and recovery
+/// restores a consistent state from the log.
 struct Indivisible;
 
 impl Drop for Indivisible {
@@ -94,13 +95,14 @@ pub(super) fn mutation<T>(change: impl FnOnce() -> T) -> T {
 }
 
 impl<'a> Txn<'a> {
-    /// A handler must not come so far on a follower: that is refused before.
+    /// Panics on a follower, which must reject writes before a command handler runs.
     #[inline(always)]
     pub(super) fn assert_may_change(&self) {
         assert!(self.writer.following_ms.is_none(), "a follower changes nothing by itself");
     }
 
-    /// The stamp of this transaction's record; the first mutation takes it.
+    /// Returns the stamp of this transaction's record. The first call assigns it and opens the
+    /// record.
     #[inline]
     pub(super) fn begin(&mut self, size_hint: usize) -> Stamp {
         if let Some(stamp) = self.stamp {
@@ -121,14 +123,14 @@ impl<'a> Txn<'a> {
         self.spans = self.may_span(crdt);
         let stamp = crdt.number(self.spans, next);
         self.open_record(stamp, size_hint);
-        // Who is alone has effects that name no key.
+        // An exclusive transaction can log effects without a key, so it lists its shards too.
         if self.spans.len() > 1 || (self.exclusive && crdt.is_divided() && !self.is_common) {
             Note::Spans { shards: self.spans }.encode(self.writer.log.effects());
         }
         stamp
     }
 
-    /// The transaction's record has this number.
+    /// Opens the transaction's record with this stamp.
     pub(super) fn open_record(&mut self, stamp: Stamp, size_hint: usize) {
         self.writer.log.begin(stamp, size_hint);
         self.tally.records.add(1);
@@ -158,7 +160,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Makes the key hold this string. Whether it held something before.
+    /// Stores a string, replacing any value. Returns whether the key existed.
     #[inline]
     pub fn put(&mut self, key: &Key<'_>, new: NewString<'_>, deadline: Deadline) -> bool {
         self.put_with_item(key, new, None, deadline)
@@ -176,7 +178,8 @@ impl<'a> Txn<'a> {
         self.put_adding(key, new, |_| item, deadline, &[])
     }
 
-    /// The same where the value is what came of adding this. `item` gets the previous entry.
+    /// Like [`Txn::put`], for a value that results from the increments in `added`. `item` computes
+    /// the memcached attributes from the previous entry.
     #[inline]
     pub(super) fn put_adding(
         &mut self,
@@ -206,7 +209,7 @@ impl<'a> Txn<'a> {
         })
     }
 
-    /// Makes the key hold a collection of these elements; there is at least one.
+    /// Replaces a key's value with a collection of these elements. There must be at least one.
     pub fn put_elements(
         &mut self,
         key: &Key<'_>,
@@ -218,7 +221,7 @@ impl<'a> Txn<'a> {
         self.put_collection(key, &kept, marks, deadline);
     }
 
-    /// Makes the key hold a collection that was picked up elsewhere.
+    /// Replaces a key's value with an existing collection.
     pub(super) fn put_collection(
         &mut self,
         key: &Key<'_>,
@@ -247,7 +250,7 @@ impl<'a> Txn<'a> {
         });
     }
 
-    /// Appends to the string of a key that has one. `find` has shown it.
+    /// Appends to a string. The caller must have checked that the key holds one.
     pub fn append(&mut self, key: &Key<'_>, suffix: &[u8]) {
         self.assert_may_change();
         if self.keyspace.crdt().is_some() {
@@ -262,7 +265,7 @@ impl<'a> Txn<'a> {
         });
     }
 
-    /// Writes `bytes` from `offset` on into the string of a key that has one, padding with zeros.
+    /// Overwrites an existing string with `bytes` from `offset` on, padding with zeros.
     pub fn set_range(&mut self, key: &Key<'_>, offset: usize, bytes: &[u8]) {
         self.assert_may_change();
         if self.keyspace.crdt().is_some() {
@@ -278,7 +281,7 @@ impl<'a> Txn<'a> {
         });
     }
 
-    /// Changes a string that other regions may hold another value of: they are told all of it.
+    /// Changes a string and logs the whole result, because other regions may hold another value.
     fn rewrite(&mut self, key: &Key<'_>, change: impl FnOnce(&mut Vec<u8>)) {
         let Some((_, entry)) = self.find(key) else { return };
         let mut value = entry.value().bytes().to_vec();
@@ -287,7 +290,7 @@ impl<'a> Txn<'a> {
         self.put_adding(key, new, edited_item, Deadline::Keep, &[]);
     }
 
-    /// Deletes a key. Whether it was there.
+    /// Deletes a key. Returns whether it existed.
     #[inline]
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
         self.assert_may_change();
@@ -309,7 +312,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Deletes a key whose deadline is given and has passed. Whether it was there.
+    /// Deletes a key because it was given a deadline in the past. Returns whether it existed.
     pub fn expire(&mut self, key: &Key<'_>) -> bool {
         self.assert_may_change();
         let found = self.find(key);
@@ -319,7 +322,7 @@ impl<'a> Txn<'a> {
         found.is_some()
     }
 
-    /// Deletes a key because memory is needed. Whether it was there.
+    /// Deletes a key to free memory. Returns whether it existed.
     pub fn evict(&mut self, key: &Key<'_>) -> bool {
         self.assert_may_change();
         let found = self.find(key);
@@ -329,7 +332,7 @@ impl<'a> Txn<'a> {
         found.is_some()
     }
 
-    /// Gives a key a deadline, or none. Whether the key is there.
+    /// Sets or removes a key's deadline. Returns whether the key exists.
     pub fn set_deadline(&mut self, key: &Key<'_>, deadline: Option<u64>) -> bool {
         self.assert_may_change();
         let Some(found) = self.find(key) else { return false };
@@ -377,11 +380,11 @@ impl<'a> Txn<'a> {
         state.index.remove(key.place(), found, place_of(keyspace.hasher()));
         self.count(key, footprint(entry).negated());
         self.wake_readers(key, entry);
-        // SAFETY: out of both indexes, so this is the last handle; the stripe is locked.
+        // SAFETY: the entry is in neither index, so this is its last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
     }
 
-    /// Puts a value in place of what `found` names, or adds the key.
+    /// Stores a value in place of the entry `found`, or adds the key if there is none.
     #[inline]
     pub(super) fn store(
         &mut self,
@@ -440,7 +443,7 @@ impl<'a> Txn<'a> {
         self.count(key, footprint(entry));
     }
 
-    /// Counts a change of a key's entry.
+    /// Adds a change in an entry's footprint to the stripe's and the worker's counters.
     #[inline(always)]
     pub(super) fn count(&mut self, key: &Key<'_>, change: Footprint) {
         let tally = self.tally;
@@ -481,13 +484,14 @@ impl<'a> Txn<'a> {
         }
         state.index.replace(found, replacement.pointer());
         self.wake_readers(key, entry);
-        // SAFETY: replaced in both indexes, so this is the last handle; the stripe is locked.
+        // SAFETY: both indexes have dropped the entry, so this is its last handle; the stripe is
+        // locked.
         unsafe { free(keyspace, entry) };
         let timed = i64::from(content.is_timed()) - i64::from(was_timed);
         self.count(key, Footprint { timed, ..Footprint::of_bytes(change + timed * INDEX_BYTES) });
     }
 
-    /// Gives what `found` names another deadline.
+    /// Sets or removes the deadline of an existing entry.
     pub(super) fn change_deadline(
         &mut self,
         key: &Key<'_>,
@@ -514,7 +518,7 @@ impl<'a> Txn<'a> {
         self.store(key, Some((found, entry)), value, deadline, stamp);
     }
 
-    /// Changes the bytes of a string in place where it is large and nobody shares it.
+    /// Changes the bytes of a string, in place if it is large and has no other owner.
     pub(super) fn edit(
         &mut self,
         key: &Key<'_>,
@@ -549,7 +553,7 @@ pub(super) fn edited_item(old: Option<Entry>) -> Option<Item> {
     old?.item().map(Item::edited)
 }
 
-/// Writes into a string that is made longer, with zeros, if need be.
+/// Overwrites part of a string, first extending it with zeros if necessary.
 pub(super) fn write_range(value: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if value.len() < end {

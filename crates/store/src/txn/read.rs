@@ -1,4 +1,4 @@
-//! Read views: what a handler may know of a key. Expired keys are not there.
+//! Read access to keys for command handlers. Expired keys are treated as missing.
 
 use crate::access::PastUse;
 use crate::entry::{Entry, SharedBytes, Value};
@@ -10,7 +10,7 @@ use crate::record::Cause;
 use super::merged::Removal;
 use super::{Mode, Txn};
 
-/// The key holds another type of value than the command works on.
+/// The key holds a type that the command does not operate on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WrongType;
 
@@ -20,7 +20,7 @@ pub struct StringView<'t> {
     value: Value<'t>,
     /// When the key expires, Unix milliseconds.
     pub deadline: Option<u64>,
-    /// Whether OBJECT ENCODING says `raw` whatever the length.
+    /// Whether OBJECT ENCODING reports `raw` regardless of the length.
     pub raw: bool,
 }
 
@@ -32,7 +32,7 @@ impl<'t> StringView<'t> {
         self.value.bytes()
     }
 
-    /// The value as the store shares it, if it is large.
+    /// The value's shared buffer, if the string is large.
     #[inline]
     #[must_use]
     pub fn shared(&self) -> Option<&'t SharedBytes> {
@@ -43,7 +43,7 @@ impl<'t> StringView<'t> {
     }
 }
 
-/// What is known of a key besides its value.
+/// A key's metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Meta {
     /// The type of its value.
@@ -56,7 +56,7 @@ pub struct Meta {
     pub access: u32,
     /// Bytes of memory.
     pub memory: usize,
-    /// How the value came to be, for OBJECT ENCODING.
+    /// Flags from the value's history that determine its OBJECT ENCODING.
     pub marks: Marks,
 }
 
@@ -75,15 +75,15 @@ impl<'a> Txn<'a> {
         Some((found, entry))
     }
 
-    /// Finds the live entry of a key, deleting it first if its deadline has passed. A follower only
+    /// Finds the entry of a key. An expired key is deleted and reported as missing; a follower only
     /// hides it.
     #[inline(always)]
     pub(super) fn find(&mut self, key: &Key<'_>) -> Option<(Found, Entry)> {
         self.find_or_hide::<false>(key)
     }
 
-    /// The same; with `HIDES` an expired key may be left where it is: only for those that change
-    /// nothing on the ground that it is not there.
+    /// Like [`Txn::find`], but with `HIDES` an expired key may be hidden instead of deleted.
+    /// Callers that set `HIDES` must not base a write on the key's absence.
     #[inline(always)]
     pub(super) fn find_or_hide<const HIDES: bool>(
         &mut self,
@@ -122,7 +122,7 @@ impl<'a> Txn<'a> {
         self.saw(version);
     }
 
-    /// Whether an entry's deadline lies in the past. While replaying only the log decides.
+    /// Whether an entry's deadline has passed. Nothing expires during a replay or a merge.
     #[inline(always)]
     pub(super) fn has_expired(&self, entry: Entry) -> bool {
         entry.deadline().is_some_and(|deadline| match self.mode {
@@ -147,8 +147,7 @@ impl<'a> Txn<'a> {
         found
     }
 
-    /// The string that a key holds, for a command that reads it: counts as a hit or a miss and as a
-    /// use of the key.
+    /// Reads the string at `key`. Counts as a use of the key, and as a hit or a miss.
     #[inline]
     pub fn string(&mut self, key: &Key<'_>) -> Result<Option<StringView<'_>>, WrongType> {
         let Some(entry) = self.find_counting(key) else { return Ok(None) };
@@ -156,7 +155,7 @@ impl<'a> Txn<'a> {
         view(entry).map(Some)
     }
 
-    /// The string that a key holds, for a command that goes on to change it: neither hit nor miss.
+    /// Reads the string at `key` for a command that will change it. Counts no hit or miss.
     #[inline]
     pub fn string_to_change(&mut self, key: &Key<'_>) -> Result<Option<StringView<'_>>, WrongType> {
         match self.find(key) {
@@ -165,12 +164,12 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// What is known of a key, for a command that asks about it: a hit or a miss, but not a use.
+    /// Reads a key's metadata. Counts as a hit or a miss, but not as a use.
     pub fn meta(&mut self, key: &Key<'_>) -> Option<Meta> {
         self.find_counting(key).map(meta_of)
     }
 
-    /// The same without counting, for WATCH and for tools.
+    /// Like [`Txn::meta`], but counts nothing; for WATCH and for tools.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<Meta> {
         self.find_or_hide::<true>(key).map(|(_, entry)| meta_of(entry))
     }
@@ -183,7 +182,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Counts a use of a key (TOUCH). Whether the key is there.
+    /// Counts a use of a key (TOUCH). Returns whether the key exists.
     pub fn touch_key(&mut self, key: &Key<'_>) -> bool {
         let found = self.find_counting(key);
         if let Some(entry) = found {
@@ -192,7 +191,8 @@ impl<'a> Txn<'a> {
         found.is_some()
     }
 
-    /// Makes a key remember a use that another server tells of, if it remembers such uses.
+    /// Sets a key's idle time or access frequency to one reported by another server, if the
+    /// eviction policy tracks that measure.
     pub fn pretend_use(&mut self, key: &Key<'_>, used: PastUse) {
         let access = self.keyspace.access_mode().past(used, self.writer.data_ms());
         if let (Some(access), Some((_, entry))) = (access, self.find(key)) {

@@ -1,8 +1,7 @@
-//! Records and pieces of snapshots on their way into the store: changes with the versions that they
-//! had when they were made.
+//! Replays logged effects and loads snapshot entries, preserving their original versions.
 //!
-//! Nothing is logged here and nothing expires: the log decides. An entry that is as new as a change,
-//! or newer, is left alone, see [`crate::apply`].
+//! Nothing is logged here, and keys expire only when the log says so. A change is skipped if the
+//! entry's version is the same or newer; see [`crate::apply`].
 
 use trefoil_clock::{Hlc, Lsn};
 
@@ -18,17 +17,17 @@ use crate::tally::Footprint;
 use super::mutate::{NewValue, mutation, write_range};
 use super::{Mode, NewString, StripeId, Txn, Writer};
 
-/// Whether a record has changed a key before, by an effect further up.
+/// Whether an earlier effect of the same record has changed a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Touch {
-    /// Not yet: an entry with the record's version has the whole of it.
+    /// It has not. An entry with the record's version already reflects the whole record.
     First,
-    /// It has: the entry's version is the record's own.
+    /// It has. The entry got its version from that effect, so later effects must still be applied.
     Again,
 }
 
 impl<'a> Txn<'a> {
-    /// A transaction that replays the record with this stamp, and locks stripes as it meets them.
+    /// Opens a transaction that replays the record with this stamp, locking stripes on demand.
     pub(crate) fn replaying(
         keyspace: &'a Keyspace,
         writer: &'a mut Writer,
@@ -41,7 +40,7 @@ impl<'a> Txn<'a> {
         txn
     }
 
-    /// The same for a record of one stripe.
+    /// Like [`Txn::replaying`], for a record that changes one stripe.
     #[inline]
     pub(crate) fn replaying_single(
         keyspace: &'a Keyspace,
@@ -56,7 +55,8 @@ impl<'a> Txn<'a> {
         txn
     }
 
-    /// The same for a record of several; they are in ascending order, each once.
+    /// Like [`Txn::replaying`], for a record that changes `stripes`, which must be sorted and
+    /// distinct.
     pub(crate) fn replaying_several(
         keyspace: &'a Keyspace,
         writer: &'a mut Writer,
@@ -70,8 +70,8 @@ impl<'a> Txn<'a> {
         txn
     }
 
-    /// Makes the change of a key of the selected table that an effect is, unless the key has it
-    /// already. Whether it was made.
+    /// Applies an effect to a key of the selected table. Returns false, and changes nothing, if the
+    /// key already reflects it.
     #[inline]
     pub(crate) fn replay(&mut self, key: &Key<'_>, effect: &Effect<'_>, touch: Touch) -> bool {
         let stamp = self.stamp.expect("what is replayed has its stamp");
@@ -113,7 +113,7 @@ impl<'a> Txn<'a> {
                 self.extend(key, found, content);
                 self.find(key).inspect(|(_, entry)| entry.set_version(stamp.lsn.0));
             }
-            // No mistake: a record further on deletes the key, or made it.
+            // A missing key is not an error: a later record deletes or creates it.
             (_, None) => {}
             (Effect::Note(_), _) => {}
             (Effect::Flush { .. } | Effect::Swap { .. }, _) => {
@@ -146,11 +146,11 @@ impl<'a> Txn<'a> {
         self.store(key, found, value, deadline, stamp);
     }
 
-    /// Makes the key hold what a snapshot's piece holds, unless it has that or something newer. `put` is
-    /// an effect that holds a value, or a further part of one.
+    /// Loads an entry from a snapshot piece, unless the key has the same or a newer version. `put`
+    /// is an effect with a whole value, or with a further part of a collection.
     ///
     /// # Errors
-    /// It is another effect.
+    /// `put` is any other effect.
     pub(crate) fn restore(&mut self, put: &Effect<'_>, version: u64) -> Result<(), DecodeError> {
         assert!(matches!(self.mode, Mode::Replaying), "only a snapshot is restored");
         let Some((table, bytes)) = put.key() else { return Err(DecodeError::NotAPut) };
@@ -181,12 +181,12 @@ impl<'a> Txn<'a> {
         Ok(())
     }
 
-    /// Adds a further part of a collection to what came of it before.
+    /// Adds a further part of a collection to the parts that are already loaded.
     fn extend(&mut self, key: &Key<'_>, (found, entry): (Found, Entry), content: Content<'_>) {
         let hasher = self.keyspace.hasher();
         match entry.payload() {
             Payload::Large(large) if is_sooner(content.soonest(), entry.soonest()) => {
-                // The entry has no room for the deadline of a field, or a later one.
+                // The entry has no space for a field deadline, or stores a later one.
                 let (kind, marks) = (entry.kind(), entry.marks());
                 let payload = Payload::Large(&SharedCollection::clone(large));
                 let value =
@@ -224,7 +224,7 @@ impl<'a> Txn<'a> {
     }
 }
 
-/// Whether a field expires before any that is known.
+/// Whether `new` is a field deadline that precedes the earliest known one, if any.
 pub(super) fn is_sooner(new: Option<u64>, known: Option<u64>) -> bool {
     new.is_some_and(|new| known.is_none_or(|known| new < known))
 }

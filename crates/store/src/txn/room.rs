@@ -1,23 +1,27 @@
-//! Whether a change still fits its transaction's record. A mutator can't fail, and a record that the log does not take
-//! ends the process: who writes a value that may have any size asks before.
+//! Checks that a change fits in its transaction's record.
+//!
+//! A mutator cannot fail, and a record that is too long for the log ends the process. A command
+//! that writes a value of unbounded size must therefore check first.
 
 use super::Txn;
 
-/// Frames of the log end at 4 GiB; the rest is for small records that come in the same frame.
+/// A log frame holds at most 4 GiB. The margin is for small records in the same frame.
 pub(super) const RECORD_LEN_MAX: u64 = (1 << 32) - (64 << 20);
 
-/// Bytes that an edit takes beside its name and its value, at most: what it is, two lengths, a score or a deadline.
+/// An upper bound for the bytes of an edit besides its name and value: the edit code, two lengths,
+/// and a score or a deadline.
 const EDIT_LEN_MAX: u64 = 32;
 
-/// The transaction's record would be longer than the log takes. Nothing was changed.
+/// The transaction's record would exceed the log's size limit. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordTooLong;
 
 impl Txn<'_> {
-    /// Whether changes fit the record that bring or remove elements of these lengths, names and values together.
+    /// Checks that the record has room for edits that add or remove elements of these lengths. Each
+    /// length includes the element's name and value.
     ///
     /// # Errors
-    /// They don't.
+    /// The record would be too long.
     pub fn check_room(&self, lens: impl IntoIterator<Item = usize>) -> Result<(), RecordTooLong> {
         let elements = lens.into_iter().map(|len| len as u64 + EDIT_LEN_MAX);
         let len = elements.fold(self.record_len() as u64, u64::saturating_add);

@@ -36,10 +36,11 @@ impl Txn<'_> {
         Ok(self.writer.estimates.count(self.keyspace.hasher(), entry.value().bytes())?)
     }
 
-    /// Applies updates to a key's sketch, creating it if necessary. Returns whether the key is new or a register rose.
+    /// Applies updates to a key's sketch, creating it if necessary. Returns whether the key is new
+    /// or a register rose.
     ///
-    /// [`Encoding::Dense`] converts a sparse sketch before its size requires it. A keyspace with several writers ignores
-    /// that preference and uses the canonical form.
+    /// [`Encoding::Dense`] converts a sparse sketch before its size requires it. A keyspace with
+    /// several writers ignores that preference and uses the canonical form.
     #[inline]
     pub fn raise_registers(
         &mut self,
@@ -148,7 +149,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Whether a write of `new` over `old` replaces one plain string with another, as replicas see it.
+    /// Whether a write of `new` over `old` replaces one plain string with another, as replicas see
+    /// it.
     #[inline]
     pub(super) fn stays_plain_string(&self, old: Entry, new: &[u8]) -> bool {
         old.is_string()

@@ -1,6 +1,7 @@
-//! Changes of streams. Each operation puts or removes [elements](Element), and these edits are what is logged.
+//! Changes streams. Each operation puts or removes [elements](Element), and these edits are logged.
 //!
-//! The differences between one leader and several writers end here: command handlers use the same calls in all modes.
+//! This module hides the differences between one leader and several writers: command handlers use
+//! the same calls in all modes.
 
 use crate::collection::LargeCollection;
 use crate::key::Key;
@@ -15,7 +16,7 @@ use crate::types::Elements as _;
 use super::edit::Editor;
 use super::{RecordTooLong, Txn, WrongType};
 
-/// A consumer that polls in vain has its `seen_ms` logged at most this often.
+/// A consumer that polls without receiving entries has its `seen_ms` logged at most this often.
 const SEEN_RESOLUTION_MS: u64 = 50;
 
 /// An upper bound for the bytes of an edit, without group name, consumer name and fields.
@@ -45,7 +46,8 @@ impl<'a> Txn<'a> {
         Ok(StreamEditor { editor: Editor::open(self, *key, Kind::STREAM)?, source })
     }
 
-    /// Checks that the record has room for `count` stream edits that each repeat `names_len` bytes of names.
+    /// Checks that the record has room for `count` stream edits that each repeat `names_len` bytes
+    /// of names.
     pub fn check_stream_room(&self, count: u64, names_len: usize) -> Result<(), RecordTooLong> {
         self.check_room([(count as usize).saturating_mul(names_len + EDIT_LEN_MAX).min(1 << 40)])
     }
@@ -99,7 +101,8 @@ impl StreamEditor<'_, '_> {
         existed
     }
 
-    /// Removes up to `count` of the oldest entries, as many as the record has room for. Returns their number.
+    /// Removes up to `count` of the oldest entries, as many as the record has room for. Returns
+    /// their number.
     pub fn trim(&mut self, count: u64) -> u64 {
         let mut count = count.min(self.view().len());
         if !self.is_merged() {
@@ -116,12 +119,14 @@ impl StreamEditor<'_, '_> {
         count
     }
 
-    /// Removes one entry as part of a trim. Unlike [`Self::delete`], it leaves the counters as they are.
+    /// Removes one entry as part of a trim. Unlike [`Self::delete`], it leaves the counters as they
+    /// are.
     pub fn trim_entry(&mut self, id: StreamId) -> bool {
         self.editor.remove_element(Name::Entry(id))
     }
 
-    /// Checks that the record has room to delete `entries` entries, and to acknowledge the given number in each group.
+    /// Checks that the record has room to delete `entries` entries, and to acknowledge the given
+    /// number in each group.
     pub fn check_deletion_room<'g>(
         &self,
         entries: u64,
@@ -135,8 +140,8 @@ impl StreamEditor<'_, '_> {
         self.editor.txn.check_room([total.min(1 << 40)])
     }
 
-    /// Overwrites the stream's counters. With several writers they can only grow: returns false, and changes nothing,
-    /// if one would shrink.
+    /// Overwrites the stream's counters. With several writers they can only grow: returns false,
+    /// and changes nothing, if one would shrink.
     pub fn set_counters(&mut self, new: Counters) -> bool {
         let old = self.view().counters();
         let shrinks = new.last_id < old.last_id
@@ -207,8 +212,8 @@ impl StreamEditor<'_, '_> {
         deleted.pending_len()
     }
 
-    /// Passes a group's next `count` entries to `visit` and moves the group past them. They become pending for `owner`,
-    /// if there is one. Returns their number.
+    /// Passes a group's next `count` entries to `visit` and moves the group past them. They become
+    /// pending for `owner`, if there is one. Returns their number.
     pub fn deliver(
         &mut self,
         group: &[u8],
@@ -250,12 +255,14 @@ impl StreamEditor<'_, '_> {
         self.editor.put_element(Element::Pending(group, pending));
     }
 
-    /// Removes a pending entry without acknowledging it: a concurrent claim on another replica keeps it.
+    /// Removes a pending entry without acknowledging it: a concurrent claim on another replica
+    /// keeps it.
     pub fn drop_pending(&mut self, group: &[u8], id: StreamId) {
         self.editor.remove_element(Name::Pending(group, id));
     }
 
-    /// Acknowledges pending entries, overruling concurrent deliveries and claims. Returns how many were pending.
+    /// Acknowledges pending entries, overruling concurrent deliveries and claims. Returns how many
+    /// were pending.
     pub fn acknowledge(&mut self, group: &[u8], ids: &[StreamId]) -> u64 {
         let mut count = 0;
         for &id in ids {
@@ -265,14 +272,15 @@ impl StreamEditor<'_, '_> {
             }
         }
         if count > 0 && self.is_merged() {
-            // Merging assumes that a write which survives a concurrent DEL keeps its key in existence. A tombstone
-            // is not stored, so an element that is stored goes with it.
+            // Merging assumes that a write which survives a concurrent DEL keeps its key in
+            // existence. A tombstone is not stored, so an element that is stored goes with it.
             self.count(|own| own);
         }
         count
     }
 
-    /// Fills a key that does not exist with a copy of `stream`, as if this replica had written all of it.
+    /// Fills a key that does not exist with a copy of `stream`, as if this replica had written all
+    /// of it.
     pub fn restore(&mut self, stream: &Stream) {
         self.count(|_| stream.counters());
         let mut buffer = Vec::new();
@@ -325,7 +333,8 @@ impl StreamEditor<'_, '_> {
         if !self.is_merged() {
             return self.editor.put_element(Element::Group(group, position));
         }
-        // The group passes only the entries that this replica has seen, unless the client names an id beyond them.
+        // The group passes only the entries that this replica has seen, unless the client names an
+        // id beyond them.
         let all = self.view().counters();
         let last_id = if position.last_id > all.last_id { position.last_id } else { StreamId::MIN };
         self.editor.put_element(Element::Group(group, Position { last_id, entries_read: None }));

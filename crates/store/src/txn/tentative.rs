@@ -1,13 +1,15 @@
 //! Tentative writes: changes that a transaction can still roll back (ADR 32).
 //!
-//! A script discovers its keys while it runs, so it locks stripes out of order and must be able to give up. Its writes
-//! change the values in place, after saving a copy of each old entry. The copy shares large values copy-on-write.
+//! A script discovers its keys while it runs, so it locks stripes out of order and must be able to
+//! give up. Its writes change the values in place, after saving a copy of each old entry. The copy
+//! shares large values copy-on-write.
 //!
-//! The record gets its LSN only when the writes are confirmed, with every stripe held. The log order therefore agrees
-//! with the order in which transactions used each key, and a rollback leaves no gap in the log.
+//! The record gets its LSN only when the writes are confirmed, with every stripe held. The log
+//! order therefore agrees with the order in which transactions used each key, and a rollback leaves
+//! no gap in the log.
 //!
-//! Invariants: no stripe is released while writes are tentative; [`TENTATIVE`] is never visible outside the
-//! transaction; the CRDT metadata and the log change only on confirmation.
+//! Invariants: no stripe is released while writes are tentative; [`TENTATIVE`] is never visible
+//! outside the transaction; the CRDT metadata and the log change only on confirmation.
 
 #[cfg(all(test, shuttle))]
 mod interleavings;
@@ -44,7 +46,8 @@ const CONSUMERS_MAX: usize = 1_000;
 pub(super) struct UndoLog {
     /// Oldest first. A key can appear more than once.
     saved: Vec<SavedKey>,
-    /// From the first write on: the worker's log buffer. The effects go to a temporary one meanwhile.
+    /// From the first write on: the worker's log buffer. The effects go to a temporary one
+    /// meanwhile.
     log: Option<LogBuffer>,
     /// In the merging modes: the effects that the CRDT metadata does not have yet.
     pending: Vec<PendingWrite>,
@@ -64,8 +67,9 @@ struct SavedKey {
 }
 
 impl Txn<'_> {
-    /// Runs `body` with tentative writes, which are confirmed if it returns `Ok` and rolled back otherwise. Meanwhile
-    /// [`Txn::try_reach`] succeeds for every stripe that is free. Observers also see changes that are rolled back.
+    /// Runs `body` with tentative writes, which are confirmed if it returns `Ok` and rolled back
+    /// otherwise. Meanwhile [`Txn::try_reach`] succeeds for every stripe that is free. Observers
+    /// also see changes that are rolled back.
     ///
     /// # Errors
     /// The error of `body`.
@@ -177,7 +181,8 @@ impl Txn<'_> {
         self.undo.as_mut().expect("the caller has checked").saved.push(saved);
     }
 
-    /// Logs the temporary record under a real stamp, gives the changed keys its version and frees the saved entries.
+    /// Logs the temporary record under a real stamp, gives the changed keys its version and frees
+    /// the saved entries.
     fn confirm(&mut self, undo: &UndoLog, record: Option<&LogBuffer>) {
         let version = record.map_or(0, |record| {
             let effects = record.effects_since(0);

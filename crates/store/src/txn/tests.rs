@@ -1,4 +1,4 @@
-//! Transactions end to end: what a writer logs, replay rebuilds.
+//! End-to-end transaction tests: replaying a writer's log must rebuild its state.
 
 mod memory;
 
@@ -91,7 +91,7 @@ pub(crate) fn contents(keyspace: &Keyspace, db: u8) -> Vec<(Vec<u8>, Vec<u8>, Op
     found
 }
 
-/// Whether a value of any key lies outside its entry.
+/// Whether any key's value is stored outside its entry.
 fn has_large_values(keyspace: &Keyspace) -> bool {
     let mut writer = writer();
     writer.now_ms = 0;
@@ -105,7 +105,7 @@ fn has_large_values(keyspace: &Keyspace) -> bool {
     })
 }
 
-/// The elements of a collection in an order that does not depend on how it lies in memory.
+/// The elements of a collection, in an order that does not depend on its memory layout.
 fn elements(kept: &Kept) -> Vec<u8> {
     let mut all = Vec::new();
     kept.shared().for_each_row(|row| all.extend_from_slice(row));
@@ -203,7 +203,7 @@ fn a_worker_does_not_keep_the_room_that_a_long_edit_took() {
     assert!(writer.edits.capacity() <= 64 << 10);
 }
 
-/// Keys that time changes.
+/// The number of keys that have a deadline or a field with one.
 fn timed(keyspace: &Keyspace) -> i64 {
     keyspace.sum(|tally| tally.timed(0))
 }
@@ -330,7 +330,7 @@ pub(super) enum Step {
     Flush,
     Swap,
     Both(u8, u8),
-    /// Changes the collection of a key, whose kind goes by its number: so many elements come or go.
+    /// Adds or removes a number of elements in a collection. The key's number determines its type.
     Collection(u8, bool, u16, u16),
     Rename(u8, u8),
     Pieces(u16),
@@ -415,7 +415,7 @@ fn collection(k: u8) -> Vec<u8> {
     format!("collection:{}", k % 12).into_bytes()
 }
 
-/// Changes a collection; one of another kind, which a rename has put there, goes first.
+/// Changes a collection. If a rename has put another type under its key, deletes that first.
 fn change(txn: &mut Txn<'_>, k: u8, comes: bool, at: u16, count: u16) {
     let (name, keyspace) = (collection(k), txn.keyspace());
     let key = keyspace.key(&name);
@@ -474,7 +474,7 @@ fn replay_alone(keyspace: &Keyspace, writer: &mut Writer, records: &[(Stamp, Vec
     }
 }
 
-/// As a follower applies.
+/// Applies records as a follower does.
 pub(crate) fn replay_live(keyspace: &Keyspace, writer: &mut Writer, records: &[(Stamp, Vec<u8>)]) {
     let all = records.iter().map(|(stamp, effects)| Record { stamp: *stamp, effects });
     let all: Vec<_> = all.collect();
@@ -515,8 +515,8 @@ fn replay_of_a_flush_deletes_what_its_own_record_had_written_before() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// The heart of recovery: a snapshot whose pieces are taken at different moments, plus the log
-    /// from where it began, is the state at the end.
+    /// The central property of recovery: a snapshot whose pieces are taken at different moments,
+    /// plus the log since its start, rebuilds the final state.
     #[test]
     fn a_fuzzy_snapshot_and_the_log_since_rebuild_the_state(
         steps in prop::collection::vec(step(), 1..120),
@@ -566,7 +566,8 @@ proptest! {
                 prop_assert_eq!(rebuilt.len(db), keyspace.len(db));
                 prop_assert_eq!(rebuilt.deadlines(db), keyspace.deadlines(db));
             }
-            // Large values have capacity to spare, and trees rows of other lengths, as they grew and shrank.
+            // The spare capacity of large values and the row lengths of trees depend on their
+            // history.
             if !has_large_values(&keyspace) && !has_large_values(&rebuilt) {
                 prop_assert_eq!(rebuilt.memory(), keyspace.memory());
             }
@@ -586,7 +587,7 @@ fn a_snapshot_has_no_list_twice_though_segments_unite_while_it_is_taken() {
         let key = keyspace.key(name.as_bytes());
         let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
         let mut list = txn.edit_list(&key).expect("nothing yet");
-        // A part of a large value has 64 KiB.
+        // Each list is large enough to be encoded in several parts.
         (0..400).for_each(|_| list.push(&[b'v'; 1_000]));
         drop(list);
         txn.commit();
@@ -622,7 +623,7 @@ fn a_snapshot_has_no_list_twice_though_segments_unite_while_it_is_taken() {
 #[test]
 fn a_walk_in_small_steps_comes_to_its_end_though_cursors_are_rounded() {
     let (keyspace, mut writer) = (keyspace(), writer());
-    // Many keys of one slot: their buckets are finer than a cursor.
+    // With many keys in one slot, buckets are finer than the resolution of a cursor.
     for i in 0..20_000 {
         put(&keyspace, &mut writer, format!("{{tag}}{i}").as_bytes(), b"v", Deadline::None);
     }

@@ -146,7 +146,8 @@ impl Summary {
         place.merges_by_maximum()
     }
 
-    /// The registers as one sketch, and an empty value for each registered type that no entry stands for.
+    /// The registers as one sketch, and an empty value for each registered type that no entry
+    /// stands for.
     fn into_values(self) -> impl Iterator<Item = (Class, Write)> {
         let sketch = self.sketch.map(|(dot, registers)| {
             (Class::Sketch, Write::new(dot, registers.encode_canonical().into()))

@@ -15,14 +15,14 @@ struct Histories<'c> {
     events: Vec<(Record, Event)>,
     held: Vec<Region>,
     spoil: Spoil,
-    /// Histories that were gone through.
+    /// The number of histories checked so far.
     count: u64,
 }
 
-/// Makes a record wrong, so that a mistake can be found.
+/// Corrupts a record, to show that the check detects a defect.
 type Spoil = fn(&mut Record);
 
-/// What went wrong, and after which events.
+/// A description of the failure, and the events that led to it.
 type Disagreement = (&'static str, Vec<Event>);
 
 impl Histories<'_> {
@@ -32,14 +32,14 @@ impl Histories<'_> {
         all.all(|(at, (_, event))| heard & 1 << at == 0 || event.past & !heard == 0)
     }
 
-    /// All histories that go on from this one with up to `more` events.
+    /// Checks all histories that extend this one by up to `more` events.
     fn go_on(&mut self, more: usize) -> Result<(), Disagreement> {
         self.count += 1;
         if more == 0 {
             return Ok(());
         }
         let origins = self.events.iter().map(|(record, _)| record.dot.origin.0);
-        // Regions are alike: one that has done nothing yet stands for the others.
+        // Regions are symmetric, so one region without events represents all such regions.
         let begun = origins.max().map_or(0, |last| last + 1);
         for origin in 0..REGIONS.min(begun + 1) {
             let own = self.events.iter().enumerate();

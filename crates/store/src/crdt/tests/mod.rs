@@ -75,7 +75,7 @@ struct Region {
     value: Value,
 }
 
-/// A record of one key, on its way to the others.
+/// A record that changes one key, as sent to the other regions.
 #[derive(Clone, Debug)]
 struct Record {
     dot: Dot,
@@ -96,7 +96,8 @@ impl Region {
         self.clock.advance(record.dot);
     }
 
-    /// Carries out a command as a store does. None: it changes nothing here, or the key is of another type.
+    /// Runs a command as the store would. Returns `None` if it changes nothing here, or if the key
+    /// has another type.
     fn command(&self, command: Command, dot: Dot, held: &VersionVector) -> Option<(Record, Event)> {
         let (place, act) = command.part();
         let (now, kind) = (self.value.kind(), place.kind());
@@ -152,12 +153,12 @@ impl Region {
     }
 }
 
-/// What clients do, by the parts of a key that it concerns.
+/// Client commands, grouped by the parts of a key that they change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Command {
     /// SET.
     Set(u8),
-    /// HSET, SADD (a value of nothing), ZADD, LSET, SETRANGE.
+    /// HSET, SADD (with an empty value), ZADD, LSET, SETRANGE.
     Write(Kind, u8, u8),
     /// INCRBY, HINCRBY, ZINCRBY.
     Add(Kind, u8, i64),

@@ -11,7 +11,7 @@ use super::*;
 
 const REGIONS: usize = 3;
 
-/// What travels from one region to another, in order.
+/// A message from one region to another. Each link delivers in order.
 #[derive(Clone, Debug)]
 enum Message {
     Record(usize),
@@ -32,7 +32,7 @@ struct Network {
     /// A planted defect: compact once all replicas have a record, before they all know that.
     is_hasty: bool,
     nodes: [Node; REGIONS],
-    /// From one, to another.
+    /// Indexed by sender, then by receiver.
     links: [[VecDeque<Message>; REGIONS]; REGIONS],
     records: Vec<Record>,
     events: Vec<Event>,
@@ -69,7 +69,8 @@ impl Network {
         self.records.push(record);
     }
 
-    /// The next message of a link arrives, unless it has to wait for others. Whether there was one.
+    /// Delivers a link's next message, unless it depends on undelivered ones. Returns whether it
+    /// did.
     fn deliver(&mut self, from: usize, to: usize) -> bool {
         let Some(message) = self.links[from][to].front() else { return false };
         let node = &mut self.nodes[to];
@@ -155,7 +156,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Takes the steps, then lets everything arrive and settle.
+/// Runs the steps, then delivers all messages and compacts the metadata.
 fn run(steps: Vec<Step>, mut network: Network) -> Result<(), TestCaseError> {
     for step in steps {
         match step {
@@ -196,7 +197,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    // `TREFOIL_CASES=1000000 cargo test --release -p trefoil-store network` goes through more.
+    // To run more cases: `TREFOIL_CASES=1000000 cargo test --release -p trefoil-store network`.
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
     #[test]

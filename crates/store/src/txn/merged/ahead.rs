@@ -1,5 +1,5 @@
-//! Prefetching for the merger. Merging is dominated by cache misses, so the keys of upcoming records are prefetched
-//! while earlier ones are merged.
+//! Prefetching for the merger. Merging is dominated by cache misses, so the keys of upcoming
+//! records are prefetched while earlier ones are merged.
 
 use crate::key::KeyHash;
 use crate::keyspace::Keyspace;
@@ -9,8 +9,8 @@ use crate::record::{Effect, Note};
 /// Number of records prefetched as one batch.
 const AHEAD: usize = 16;
 
-/// Prefetches the memory that the first notes in `told`, received from another region, will need. Returns the bytes of
-/// `told` covered.
+/// Prefetches the memory that the first notes in `told`, received from another region, will need.
+/// Returns how many bytes of `told` it has covered.
 pub fn prefetch_told(keyspace: &Keyspace, told: &[u8]) -> usize {
     let (mut rest, mut keys) = (told, [None; AHEAD]);
     for key in &mut keys {

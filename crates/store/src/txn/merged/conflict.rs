@@ -1,5 +1,5 @@
-//! Conflicts between concurrent values (siblings): the handler that picks the visible one, and the log of those that
-//! lost.
+//! Conflicts between concurrent values (siblings): the handler that picks the visible one, and the
+//! log of those that lost.
 
 use trefoil_clock::{Dot, ShardId};
 
@@ -44,7 +44,8 @@ impl Keyspace {
         Some(self.crdt()?.conflicts())
     }
 
-    /// Calls `visit` with the database and name of each key that has siblings, until it returns false.
+    /// Calls `visit` with the database and name of each key that has siblings, until it returns
+    /// false.
     pub fn contested(&self, mut visit: impl FnMut(u8, &[u8]) -> bool) {
         let Some(crdt) = self.crdt() else { return };
         for table in self.tables() {
@@ -136,7 +137,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Recomputes the visible value of every key that has siblings. The transaction must be exclusive.
+    /// Recomputes the visible value of every key that has siblings. The transaction must be
+    /// exclusive.
     pub(super) fn show_contested(&mut self, crdt: &CrdtState) {
         let before = self.table;
         for table in self.keyspace.tables() {
@@ -164,9 +166,9 @@ impl Txn<'_> {
     }
 }
 
-/// Sets the conflict handler for all regions. An empty `source` restores last-write-wins. The caller holds the
-/// exclusive gate. `dot` names the original write if this call only relays it. The values that the handler resolves are
-/// logged after it in the same record.
+/// Sets the conflict handler for all regions. An empty `source` restores last-write-wins. The
+/// caller holds the exclusive gate. `dot` names the original write if this call only relays it. The
+/// values that the handler resolves are logged after it in the same record.
 ///
 /// # Panics
 ///

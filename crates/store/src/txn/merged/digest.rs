@@ -1,7 +1,8 @@
-//! Checks that two regions hold the same data by comparing digests of a stripe: its key names and a hash of each value.
+//! Checks that two regions hold the same data by comparing digests of a stripe: its key names and a
+//! hash of each value.
 //!
-//! Both regions keep accepting writes. A comparison is valid only if the receiver has every record that the sender had,
-//! and has made no change to the stripe that the sender had not seen.
+//! Both regions keep accepting writes. A comparison is valid only if the receiver has every record
+//! that the sender had, and has made no change to the stripe that the sender had not seen.
 
 use std::collections::BTreeMap;
 
@@ -119,8 +120,8 @@ pub fn stripe_digest(keys: &[KeyDigest]) -> u64 {
     fnv(&bytes)
 }
 
-/// Appends a stripe's digest to `out` as a [`Note::Digest`]. The caller must ensure that no exclusive transaction runs
-/// concurrently.
+/// Appends a stripe's digest to `out` as a [`Note::Digest`]. The caller must ensure that no
+/// exclusive transaction runs concurrently.
 ///
 /// # Panics
 ///
@@ -135,8 +136,8 @@ pub fn tell_digest(keyspace: &Keyspace, table: Table, stripe: u16, out: &mut Vec
     Note::Digest { table, stripe, clock: &clock_to_bytes(&clock), keys: &bytes }.encode(out);
 }
 
-/// Compares another region's digest with the local stripe. The caller must ensure that no exclusive transaction runs
-/// concurrently.
+/// Compares another region's digest with the local stripe. The caller must ensure that no exclusive
+/// transaction runs concurrently.
 ///
 /// # Errors
 ///

@@ -19,7 +19,8 @@ use crate::txn::Txn;
 use crate::txn::flush::Logged;
 
 impl Txn<'_> {
-    /// Merges a flush of a table's `shards` into every key that the record does not otherwise mention.
+    /// Merges a flush of a table's `shards` into every key that the record does not otherwise
+    /// mention.
     pub(super) fn join_flush(
         &mut self,
         crdt: &CrdtState,

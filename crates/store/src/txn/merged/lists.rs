@@ -1,5 +1,5 @@
-//! List edits in multi-leader and leaderless modes. Indexes differ between regions, so each element is identified by a
-//! position that stays fixed from its insertion to its removal.
+//! List edits in multi-leader and leaderless modes. Indexes differ between regions, so each element
+//! is identified by a position that stays fixed from its insertion to its removal.
 
 use std::ops::ControlFlow;
 
@@ -81,7 +81,8 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// Encodes the removal of up to `count` elements from `start` as edits by position, for other regions.
+    /// Encodes the removal of up to `count` elements from `start` as edits by position, for other
+    /// regions.
     pub(in crate::txn) fn removal(&self, start: u64, mut count: u64) -> Vec<u8> {
         let mut edits = Vec::new();
         self.list().walk_elements(Direction::Forward, start, |element| {

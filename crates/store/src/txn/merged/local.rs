@@ -1,4 +1,5 @@
-//! Records local writes in the CRDT metadata, and logs the details that other replicas need to merge them.
+//! Records local writes in the CRDT metadata, and logs the details that other replicas need to
+//! merge them.
 
 use trefoil_clock::{Dot, Shards};
 
@@ -61,7 +62,8 @@ impl Txn<'_> {
         if shards.is_empty() { Shards::COMMON } else { shards }
     }
 
-    /// Records a local write in the CRDT metadata, and logs the extra details that other regions need to merge it.
+    /// Records a local write in the CRDT metadata, and logs the extra details that other regions
+    /// need to merge it.
     pub(in crate::txn) fn tell(&mut self, effect: &Effect<'_>, mut reach: Reach<'_>) {
         let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else { return };
         let stamp = self.stamp.expect("an effect belongs to a record");
@@ -157,9 +159,10 @@ impl Txn<'_> {
         }
     }
 
-    /// Increments a numeric or missing string. In multi-leader and leaderless modes the increment is a counter update,
-    /// so concurrent increments add up. `sum` is the result without concurrent writers. Returns the text written for a
-    /// counter update, whose decimal digits may differ from `sum`, or `None` if `sum` was written.
+    /// Increments a numeric or missing string. In multi-leader and leaderless modes the increment
+    /// is a counter update, so concurrent increments add up. `sum` is the result without concurrent
+    /// writers. Returns the text written for a counter update, whose decimal digits may differ from
+    /// `sum`, or `None` if `sum` was written.
     pub fn increase(&mut self, key: &Key<'_>, by: Option<Amount>, sum: &[u8]) -> Option<String> {
         let before = self.keyspace.crdt().and_then(|_| self.find(key));
         let text = before.map(|(_, entry)| entry.value().bytes());
@@ -201,8 +204,8 @@ pub(super) fn note(
     note_write(crdt, dots, (dot, None), KeyWrite::of(effect), effect.creates(), reach);
 }
 
-/// Records a write in a key's CRDT metadata. `ends` is the key's deadline if it has expired. Returns the details that
-/// other regions need.
+/// Records a write in a key's CRDT metadata. `ends` is the key's deadline if it has expired.
+/// Returns the details that other regions need.
 fn note_write(
     crdt: &CrdtState,
     dots: &mut DotMap,

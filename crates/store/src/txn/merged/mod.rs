@@ -1,8 +1,9 @@
-//! Transactions in multi-leader and leaderless modes: merges remote records. The module `local` handles local writes.
+//! Transactions in multi-leader and leaderless modes: merges remote records. The module `local`
+//! handles local writes.
 //!
-//! A remote record changes the visible value through the same mutators as a command. The resulting effects are logged,
-//! so followers and recovery need not merge. They are preceded by the original record ([`Note::Merged`]), for readers
-//! that need its causal context.
+//! A remote record changes the visible value through the same mutators as a command. The resulting
+//! effects are logged, so followers and recovery need not merge. They are preceded by the original
+//! record ([`Note::Merged`]), for readers that need its causal context.
 //!
 //! Invariants:
 //!
@@ -120,8 +121,8 @@ pub enum Merged {
     TooEarly,
 }
 
-/// Merges a remote record into the keyspace. The caller is inside the shared side of the exclusive gate, or holds the
-/// gate if `is_alone` is set.
+/// Merges a remote record into the keyspace. The caller is inside the shared side of the exclusive
+/// gate, or holds the gate if `is_alone` is set.
 ///
 /// # Errors
 ///
@@ -191,7 +192,8 @@ pub fn merge(
     Ok(Merged::Yes(outcome))
 }
 
-/// Logs a record of a shard that this node does not store, for hinted handoff to an unavailable replica.
+/// Logs a record of a shard that this node does not store, for hinted handoff to an unavailable
+/// replica.
 fn keep_for_others(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -213,7 +215,8 @@ impl Txn<'_> {
         self.mode = Mode::Merging;
         // Later local writes must get a higher timestamp.
         self.keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
-        // Advance before assigning the LSN, so that a snapshot that starts after this record covers its dot.
+        // Advance before assigning the LSN, so that a snapshot that starts after this record covers
+        // its dot.
         crdt.known().merged.advance(dot);
         let lsn = self.begin(2 * effects.len() + 64).lsn;
         if dot.stamp.millis() + LATE_MS < self.keyspace.sequencer().stamp_ms(self.writer.now_ms) {
@@ -225,7 +228,8 @@ impl Txn<'_> {
         Note::Merged { dot, clock: bytes, effects }.encode(log.effects());
     }
 
-    /// Updates the CRDT metadata for a record that is about to be replayed, as the region's leader did.
+    /// Updates the CRDT metadata for a record that is about to be replayed, as the region's leader
+    /// did.
     ///
     /// # Errors
     ///
@@ -334,7 +338,7 @@ impl Txn<'_> {
         });
     }
 
-    /// Like `join`, but `hear` does the merge into the key's metadata.
+    /// Like `join`, but the closure performs the merge into the key's metadata.
     fn join_key(
         &mut self,
         crdt: &CrdtState,

@@ -1,7 +1,8 @@
 //! Tentative writes in multi-leader and leaderless modes.
 //!
-//! CRDT metadata cannot be rolled back, and a tentative record has no dot. Its effects therefore enter the metadata when
-//! they are confirmed. The stripes stay locked until then, so no merge can come between a write and its dot.
+//! CRDT metadata cannot be rolled back, and a tentative record has no dot. Its effects therefore
+//! enter the metadata when they are confirmed. The stripes stay locked until then, so no merge can
+//! come between a write and its dot.
 
 use super::{Addition, Reach, Removal, Stored};
 use crate::crdt::effects::PlaceValue;
@@ -41,7 +42,8 @@ impl Txn<'_> {
         Stored::new(self.look_up(&key), self.keyspace.hasher()).get(&Place::Deadline)
     }
 
-    /// Appends confirmed effects to the open record, and records those in `pending` in the CRDT metadata.
+    /// Appends confirmed effects to the open record, and records those in `pending` in the CRDT
+    /// metadata.
     pub(in crate::txn) fn log_pending(&mut self, effects: &[u8], pending: &[PendingWrite]) {
         let mut logged = 0;
         for PendingWrite { offset, is_narrow, added, removal, deadline } in pending {

@@ -1,8 +1,8 @@
-//! Fast path for the most common merge: a remote write of a whole string whose writer had seen all of the key's
-//! unstable writes.
+//! Fast path for the most common merge: a remote write of a whole string whose writer had seen all
+//! of the key's unstable writes.
 //!
-//! Every replica has seen the stable ones, so nothing is concurrent. The value is stored as is, and its metadata is
-//! deferred as for a local write.
+//! Every replica has seen the stable ones, so nothing is concurrent. The value is stored as is, and
+//! its metadata is deferred as for a local write.
 
 use crate::keyspace::Keyspace;
 use crate::record::{DecodeError, Effect};

@@ -45,7 +45,8 @@ impl Prepared {
         self.0.is_empty()
     }
 
-    /// Takes the value that has only this element. A merge may choose a sibling that was not prepared.
+    /// Takes the value that has only this element. A merge may choose a sibling that was not
+    /// prepared.
     pub(in crate::txn) fn take(
         &mut self,
         (key, of): (&[u8], Registered),

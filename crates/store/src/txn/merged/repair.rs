@@ -69,7 +69,8 @@ impl<'a> Txn<'a> {
     }
 
     /// Replaces a key with another replica's [`KeySample::payload`], as this transaction's only
-    /// change. Returns false without a change if `token` is outdated or the key has unstable writes.
+    /// change. Returns false without a change if `token` is outdated or the key has unstable
+    /// writes.
     ///
     /// # Errors
     /// The payload is damaged or belongs to another key; nothing was changed.

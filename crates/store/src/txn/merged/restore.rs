@@ -1,4 +1,5 @@
-//! Writes the records that restore a renewed key, or withdraw a restore; see [`crate::crdt::restore`].
+//! Writes the records that restore a renewed key, or withdraw a restore; see
+//! [`crate::crdt::restore`].
 //!
 //! Such a record precedes the merge that makes it necessary, under the same locks. The key is then
 //! never missing here, and a crash between the two records loses nothing.

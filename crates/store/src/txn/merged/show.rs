@@ -1,4 +1,5 @@
-//! Connects CRDT metadata to stored values: reads a key's value for a merge, and writes back the visible result.
+//! Connects CRDT metadata to stored values: reads a key's value for a merge, and writes back the
+//! visible result.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +64,8 @@ impl Txn<'_> {
 }
 
 impl Txn<'_> {
-    /// The value that the conflict handler picks for a place, if there is a conflict for it to resolve.
+    /// The value that the conflict handler picks for a place, if there is a conflict for it to
+    /// resolve.
     fn decided(&self, key: &Key<'_>, place: &Place, dots: &DotMap) -> Option<Box<[u8]>> {
         let handler = self.keyspace.crdt()?.handler();
         handler.held(key.bytes(), place, dots)
@@ -129,7 +131,8 @@ fn shown_score(reading: CellValue<'_>) -> Score {
     exact.unwrap_or_else(|| reading.value.map(score_of_bytes).unwrap_or_default())
 }
 
-/// Encodes a place's value plus its increments as a single write. The handler's choice `chosen` takes precedence.
+/// Encodes a place's value plus its increments as a single write. The handler's choice `chosen`
+/// takes precedence.
 pub(super) fn folded(place: &Place, reading: CellValue<'_>, chosen: Option<&[u8]>) -> PlaceValue {
     let reading = CellValue { value: chosen.or(reading.value), ..reading };
     match place.kind().filter(|_| reading.added.is_some()) {

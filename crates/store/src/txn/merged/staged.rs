@@ -1,8 +1,9 @@
 //! Writes to detached keys in multi-leader and leaderless modes.
 //!
-//! A detached keyspace has no CRDT metadata, so its effects are staged. When the keys are adopted, the staged effects
-//! get their dot and are recorded like any local write. The write therefore observes all that was merged until then.
-//! That is correct because adoption fails if a merge has changed one of the values.
+//! A detached keyspace has no CRDT metadata, so its effects are staged. When the keys are adopted,
+//! the staged effects get their dot and are recorded like any local write. The write therefore
+//! observes all that was merged until then. That is correct because adoption fails if a merge has
+//! changed one of the values.
 //!
 //! A command may write to detached keys only if its effects depend on nothing but their values.
 
@@ -68,8 +69,9 @@ impl Txn<'_> {
         Some(Dot { stamp: self.keyspace.sequencer().reserve(self.writer.now_ms), origin })
     }
 
-    /// Logs staged effects of about `len` bytes, and records them in the CRDT metadata. The keys must still have their
-    /// old values. Returns `None`, having done nothing, if the effects are incomplete.
+    /// Logs staged effects of about `len` bytes, and records them in the CRDT metadata. The keys
+    /// must still have their old values. Returns `None`, having done nothing, if the effects are
+    /// incomplete.
     pub(in crate::txn) fn log_staged(&mut self, staged: &Staged, len: usize) -> Option<Stamp> {
         let writes = staged.writes.as_ref().filter(|writes| !writes.is_empty())?;
         let stamp = self.begin(len);

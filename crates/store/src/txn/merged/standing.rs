@@ -1,7 +1,9 @@
-//! A region's replication progress, and how it and the CRDT metadata are persisted in the log and in snapshots.
+//! A region's replication progress, and how it and the CRDT metadata are persisted in the log and
+//! in snapshots.
 //!
-//! All of it can be rebuilt from the log. The leader logs its origin and the records that all replicas are known to
-//! have ([`Note::Progress`]), then drops stable metadata. Replay does the same.
+//! All of it can be rebuilt from the log. The leader logs its origin and the records that all
+//! replicas are known to have ([`Note::Progress`]), then drops stable metadata. Replay does the
+//! same.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -75,8 +77,8 @@ impl Keyspace {
         holdings.is_none_or(|holdings| holdings.serves.has(shard_of_stripe(stripe.into())))
     }
 
-    /// Marks shards that are about to move away. Their keys are no longer expired or evicted here, so that local writes
-    /// to them stop.
+    /// Marks shards that are about to move away. Their keys are no longer expired or evicted here,
+    /// so that local writes to them stop.
     pub fn set_leaving(&self, shards: Shards) {
         if let Some(crdt) = self.crdt() {
             crdt.leaving().store(shards.bits(), Relaxed);
@@ -102,7 +104,8 @@ impl Keyspace {
         self.crdt().map_or(ShardId(0), |crdt| crdt.shard_of(stripe))
     }
 
-    /// The newest progress record up to which a peer with version vector `holds` has all records of `shards`.
+    /// The newest progress record up to which a peer with version vector `holds` has all records of
+    /// `shards`.
     #[must_use]
     pub fn reached_by(&self, holds: &VersionVector, shards: Shards) -> Option<Lsn> {
         self.crdt()?.known().resume_points.reached_by(holds, shards)
@@ -175,9 +178,9 @@ impl Keyspace {
     }
 }
 
-/// Logs this region's replication progress. Fills in [`RegionProgress::clock`], and adds it to the acknowledged records
-/// if `vouches` is set. Only the thread that merges remote records may call this. Call [`Keyspace::forget_settled`]
-/// once the log has the record.
+/// Logs this region's replication progress. Fills in [`RegionProgress::clock`], and adds it to the
+/// acknowledged records if `vouches` is set. Only the thread that merges remote records may call
+/// this. Call [`Keyspace::forget_settled`] once the log has the record.
 ///
 /// # Panics
 ///
@@ -206,8 +209,8 @@ pub fn stand(
     txn.commit()
 }
 
-/// Writes the first record of a new leadership period and returns its dot. A replica that has this record knows of the
-/// new period.
+/// Writes the first record of a new leadership period and returns its dot. A replica that has this
+/// record knows of the new period.
 ///
 /// # Panics
 ///
@@ -218,8 +221,9 @@ pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
     tell_all(keyspace, writer, &Note::Begins { after })
 }
 
-/// Logs this node's new shard ownership for its peers and returns the record's dot. A call to [`stand`] must follow to
-/// apply it locally, so a peer that sees this node acknowledge the record knows that the ownership is durable.
+/// Logs this node's new shard ownership for its peers and returns the record's dot. A call to
+/// [`stand`] must follow to apply it locally, so a peer that sees this node acknowledge the record
+/// knows that the ownership is durable.
 ///
 /// # Panics
 ///
@@ -238,8 +242,9 @@ fn tell_all(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
     dot
 }
 
-/// Deletes up to `count` keys of shards that this node no longer stores, starting at stripe `from`. No exclusive
-/// transaction may run concurrently. Returns the stripe to resume from if there may be more.
+/// Deletes up to `count` keys of shards that this node no longer stores, starting at stripe `from`.
+/// No exclusive transaction may run concurrently. Returns the stripe to resume from if there may be
+/// more.
 ///
 /// # Panics
 ///
@@ -283,9 +288,9 @@ pub fn clear_strays(
     None
 }
 
-/// Appends a stripe's CRDT metadata to a snapshot piece. The caller holds the stripe lock, and `lsn` is the last
-/// record. Keys `changed` since the snapshot began get an entry even if they have no metadata, or replay would mistake
-/// their new value for the old one.
+/// Appends a stripe's CRDT metadata to a snapshot piece. The caller holds the stripe lock, and
+/// `lsn` is the last record. Keys `changed` since the snapshot began get an entry even if they have
+/// no metadata, or replay would mistake their new value for the old one.
 pub(crate) fn keep(
     keyspace: &Keyspace,
     (table, stripe): (Table, u16),
@@ -330,7 +335,8 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Whether the loaded snapshot already reflects this record's change to a key of the selected table.
+    /// Whether the loaded snapshot already reflects this record's change to a key of the selected
+    /// table.
     pub(super) fn is_recalled(&self, crdt: &CrdtState, key: &[u8]) -> bool {
         let lsn = self.stamp.map_or(Lsn::ZERO, |stamp| stamp.lsn);
         matches!(self.mode, Mode::Replaying) && crdt.is_recalled(self.table, key, lsn)

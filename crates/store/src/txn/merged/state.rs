@@ -1,13 +1,14 @@
-//! State transfer: sends a region's whole state to a peer that was away for longer than the log is retained.
+//! State transfer: sends a region's whole state to a peer that was away for longer than the log is
+//! retained.
 //!
-//! The state is sent stripe by stripe. Causally stable keys are the same everywhere, so only their names are sent.
-//! Other keys are sent with their values and CRDT metadata, and a key that is not named has been deleted. The receiver
-//! merges this with its own concurrent writes.
+//! The state is sent stripe by stripe. Causally stable keys are the same everywhere, so only their
+//! names are sent. Other keys are sent with their values and CRDT metadata, and a key that is not
+//! named has been deleted. The receiver merges this with its own concurrent writes.
 //!
-//! Stripes are read at different times, so a received stripe is *ahead* of the region's version vector. After the last
-//! stripe, the region advances to the version vector that the sender had at the first, and log shipping resumes from
-//! there. A write to a key that is ahead logs its extra causal context ([`Note::Seen`]), which other regions need to
-//! merge it.
+//! Stripes are read at different times, so a received stripe is *ahead* of the region's version
+//! vector. After the last stripe, the region advances to the version vector that the sender had at
+//! the first, and log shipping resumes from there. A write to a key that is ahead logs its extra
+//! causal context ([`Note::Seen`]), which other regions need to merge it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,9 +46,9 @@ impl Keyspace {
     }
 }
 
-/// Appends a stripe's state to `out` as a [`Note::State`], and returns the LSN up to which it includes all records.
-/// `is_new` means that the receiver lacks even the stable data. The caller must ensure that no exclusive transaction
-/// runs concurrently.
+/// Appends a stripe's state to `out` as a [`Note::State`], and returns the LSN up to which it
+/// includes all records. `is_new` means that the receiver lacks even the stable data. The caller
+/// must ensure that no exclusive transaction runs concurrently.
 ///
 /// # Panics
 ///
@@ -98,8 +99,8 @@ pub fn tell_stripe(
     lsn
 }
 
-/// Merges another region's state of a stripe. The caller is inside the shared side of the exclusive gate, and is the
-/// only thread that merges.
+/// Merges another region's state of a stripe. The caller is inside the shared side of the exclusive
+/// gate, and is the only thread that merges.
 ///
 /// # Errors
 ///
@@ -134,8 +135,8 @@ pub fn merge_state(
     Ok(txn.commit())
 }
 
-/// Completes a state transfer: advances this region's version vector to `clock`, which the sender had at the first
-/// stripe.
+/// Completes a state transfer: advances this region's version vector to `clock`, which the sender
+/// had at the first stripe.
 ///
 /// # Panics
 ///
@@ -144,7 +145,8 @@ pub fn hold(keyspace: &Keyspace, writer: &mut Writer, clock: &VersionVector) -> 
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.mode = Mode::Merging;
-    // Advance before assigning the LSN, so that a snapshot that starts after this record covers `clock`.
+    // Advance before assigning the LSN, so that a snapshot that starts after this record covers
+    // `clock`.
     crdt.known().hold(clock);
     txn.begin(64);
     Note::Holds { clock: &clock_to_bytes(clock) }.encode(txn.writer.log.effects());
@@ -246,7 +248,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Fast path for an empty stripe: stable strings have nothing to conflict with, and need no metadata.
+    /// Fast path for an empty stripe: stable strings have nothing to conflict with, and need no
+    /// metadata.
     fn take_strings(&mut self, state: &State<'_>) {
         for (_, effect) in &state.strings {
             if let (Mode::Merging, &Effect::PutString { key, value, deadline, item, .. }) =
@@ -318,8 +321,8 @@ impl Txn<'_> {
         self.table = before;
         crdt.known().ahead.join(&state.clock, &state.stable);
         let mut keys = crdt.keys(state.table, state.stripe.into());
-        // This stripe now also lacks the metadata that the sender had dropped. A later transfer from here must report
-        // that.
+        // This stripe now also lacks the metadata that the sender had dropped. A later transfer
+        // from here must report that.
         keys.ahead.get_or_insert_default().join(&state.clock, &state.stable);
     }
 }

@@ -1,5 +1,5 @@
-//! Convergence tests: regions write the same keys with real transactions, and they and their followers must end up
-//! equal.
+//! Convergence tests: regions write the same keys with real transactions, and they and their
+//! followers must end up equal.
 
 mod conflicts;
 mod detached;
@@ -60,7 +60,8 @@ enum Command {
     Take(u8, u8),
     /// Raises a register of a HyperLogLog to a rank. Rank 0 only creates the sketch.
     Raise(u16, u8),
-    /// Writes a whole sketch with one register set, keeping the deadline. A dense one is not canonical.
+    /// Writes a whole sketch with one register set, keeping the deadline. A dense one is not
+    /// canonical.
     SetSketch(u16, Encoding),
     Flush,
     Stream(streams::StreamCommand),
@@ -340,8 +341,8 @@ fn set_sketch(txn: &mut Txn<'_>, key: &Key<'_>, index: u16, encoding: Encoding) 
     txn.put(key, (&registers.encode(encoding)[..]).into(), Deadline::Keep);
 }
 
-/// Delivers one region's next record to another, unless a causal dependency is missing. Returns whether it was
-/// delivered.
+/// Delivers one region's next record to another, unless a causal dependency is missing. Returns
+/// whether it was delivered.
 fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     let at = regions[to].heard[from];
     let Some((dot, clock, effects)) = regions[from].log.get(at).cloned() else { return false };
@@ -422,7 +423,8 @@ fn regions() -> Vec<Region> {
     (0..REGIONS as u32).map(Region::new).collect()
 }
 
-/// Runs `before` everywhere, then `first` and `second` concurrently in two regions, and checks the merged result.
+/// Runs `before` everywhere, then `first` and `second` concurrently in two regions, and checks the
+/// merged result.
 fn check(before: &[Command], first: &[Command], second: &[Command], expected: &str) {
     for swapped in [false, true] {
         let mut regions = regions();

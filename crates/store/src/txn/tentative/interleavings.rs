@@ -1,4 +1,5 @@
-//! Tentative transactions beside ordinary ones under many interleavings: run by `cargo xtask test --only shuttle`.
+//! Runs tentative and ordinary transactions concurrently under many interleavings. Run these tests
+//! with `cargo xtask test --only shuttle`.
 
 use std::sync::Arc;
 
@@ -55,7 +56,8 @@ fn transaction(keyspace: &Keyspace, mark: u8) -> Writer {
     writer
 }
 
-/// Deadlocks if `Txn::try_hold` waits. Fails if a rollback keeps a write, or a record gets its LSN at its first write.
+/// Deadlocks if `Txn::try_hold` waits. Fails if a rollback keeps a write, or a record gets its LSN
+/// at its first write.
 #[test]
 fn shuttle_scripts_that_lock_in_opposite_orders_are_serializable_in_log_order() {
     let check = || {

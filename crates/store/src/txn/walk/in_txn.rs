@@ -1,7 +1,7 @@
-//! Walks from within a transaction: SCAN, KEYS, RANDOMKEY, DBSIZE.
+//! Key iteration within a transaction: SCAN, KEYS, RANDOMKEY and DBSIZE.
 //!
-//! A walk locks a stripe at a time, so the transaction must not hold any: it is exclusive, and lets
-//! go of what it has met, or it was opened for no key at all.
+//! Iteration locks one stripe at a time, so the transaction must not hold any. It is either
+//! exclusive, and then unlocks its stripes first, or was opened without keys.
 
 use trefoil_clock::Shards;
 
@@ -9,7 +9,7 @@ use super::{Met, count_within, each_key_of_table, random_key_of_table, scan_tabl
 use crate::txn::Txn;
 
 impl Txn<'_> {
-    /// One step over the keys of the selected database, see [`crate::walk::scan`].
+    /// Runs one SCAN step on the selected database; see [`crate::walk::scan`].
     pub fn scan(&mut self, cursor: u64, count: usize, visit: impl FnMut(Met<'_>)) -> u64 {
         self.prepare_to_walk();
         let next = scan_table(self.keyspace, self.writer, self.table, cursor, count, visit);
@@ -25,7 +25,8 @@ impl Txn<'_> {
         key
     }
 
-    /// Visits the live keys of the selected database that are served here, see [`crate::walk::each_key`].
+    /// Visits the live keys of the selected database that are served here, see
+    /// [`crate::walk::each_key`].
     pub fn each_key(&mut self, visit: impl FnMut(Met<'_>)) {
         self.prepare_to_walk();
         let shards = self.writer.within.unwrap_or(Shards::ALL);
@@ -33,7 +34,7 @@ impl Txn<'_> {
         self.saw_everything();
     }
 
-    /// Keys in the selected database; those that have expired but were not met since count.
+    /// Counts the keys of the selected database, including expired ones that are not deleted yet.
     pub fn count_keys(&mut self) -> u64 {
         self.saw_everything();
         let table = self.table;
@@ -49,7 +50,7 @@ impl Txn<'_> {
         assert!(self.first.is_none() && self.rest.is_empty(), "a walk holds one stripe at a time");
     }
 
-    /// What a walk shows, or does not show any more, may be as new as the newest record.
+    /// Makes the reply depend on the newest record, which may have added or removed any key.
     fn saw_everything(&mut self) {
         let newest = self.keyspace.sequencer().last_lsn();
         self.saw(newest.0);

@@ -1,8 +1,8 @@
-//! Walks over the keys of a table: SCAN, RANDOMKEY, samples, pieces of a snapshot.
+//! Iterates over the keys of a table, for SCAN, RANDOMKEY, sampling and snapshots.
 //!
-//! A cursor is a place in the order of (slot, hash), rounded down to 48 bits so that every client
-//! language can carry it. What is there during a whole walk is met at least once, however the index
-//! grows or shrinks meanwhile.
+//! A cursor is a position in (slot, hash) order, truncated to 48 bits so that every client language
+//! can represent it. A key that exists throughout an iteration is visited at least once, however
+//! the index grows or shrinks meanwhile.
 
 mod copy;
 mod in_txn;
@@ -33,12 +33,12 @@ const STRIPE_SHIFT: u32 = 38;
 const PLACE_DROPPED_BITS: u32 = 64 - STRIPE_SHIFT;
 const SLOTS_PER_STRIPE: u16 = SLOTS / STRIPES as u16;
 const CURSOR_END: u64 = (STRIPES as u64) << STRIPE_SHIFT;
-/// Of a place in a stripe, what is the same for all keys of a slot.
+/// The bits of a position within a stripe that are the same for all keys of a slot.
 const SLOT_BITS: u64 = !(u64::MAX / SLOTS_PER_STRIPE as u64);
-/// So many keys of a slot are shown at once, where data is divided.
+/// When SCAN spans several nodes, a step visits up to this many keys to reach the end of a slot.
 const SLOT_KEYS_MAX: usize = 10_000;
 
-/// A key that a walk met.
+/// A key that an iteration visits, with its metadata.
 #[derive(Clone, Copy, Debug)]
 pub struct Met<'a> {
     /// Its name.
@@ -53,7 +53,7 @@ pub struct Met<'a> {
     pub access: u32,
 }
 
-/// The shard whose keys SCAN goes on with at a cursor, where data is divided.
+/// With partial replication, the shard in which SCAN continues at a cursor.
 #[must_use]
 pub fn shard_of_cursor(cursor: u64) -> ShardId {
     shard_of_stripe(usize::from(slot_of_cursor(cursor) / SLOTS_PER_STRIPE))
@@ -71,8 +71,8 @@ pub fn cursor_of_slot(slot: u16) -> u64 {
     (u64::from(slot) << STRIPE_SHIFT) / u64::from(SLOTS_PER_STRIPE)
 }
 
-/// One step of SCAN over a database: visits at least `count` keys, or to the end, a bucket at a
-/// time, and returns the next cursor, 0 at the end. Expired keys are not shown.
+/// Runs one SCAN step on a database. Reads whole buckets until it has covered about `count` keys or
+/// reaches the end, and returns the next cursor, or 0 at the end. Expired keys are skipped.
 pub fn scan(
     keyspace: &Keyspace,
     writer: &Writer,
@@ -84,7 +84,7 @@ pub fn scan(
     scan_table(keyspace, writer, keyspace.table_of(db), cursor, count, visit)
 }
 
-/// [`scan`] over a table, whatever database it is.
+/// Like [`scan`], but takes a table instead of a database number.
 pub(crate) fn scan_table(
     keyspace: &Keyspace,
     writer: &Writer,
@@ -105,8 +105,9 @@ pub(crate) fn scan_table(
     }
     let mut place = cursor << PLACE_DROPPED_BITS;
     let mut met = 0;
-    // Empty stripes cost little, but a sparse table must not turn one call into a thousand locks; unless that one
-    // is the only one: few keys are expected to come at once.
+    // Empty stripes are cheap, but a sparse table must not make one call take a thousand locks. The
+    // exception is a table whose keys all fit in one reply, which clients expect to get in a single
+    // call.
     let has_few = keyspace.sum(|tally| tally.keys(table)) <= count as i64;
     let mut steps = if has_few { usize::MAX } else { count.saturating_mul(10).max(64) };
     while usize::from(stripe) < STRIPES {
@@ -120,12 +121,13 @@ pub(crate) fn scan_table(
         let held = keyspace.hold(table, stripe);
         let mut next = Some(place);
         while let Some(place) = next {
-            // Another node may be asked to go on, which has its own order of hashes. A reply has an end all the same.
+            // The scan may continue on another node, whose hash order differs, so stop at a slot
+            // boundary. `SLOT_KEYS_MAX` still bounds the size of the reply.
             let is_known_by_all = spans_nodes && met < count.max(SLOT_KEYS_MAX);
             let shown = if is_known_by_all { place & SLOT_BITS } else { place };
             let reached = (u64::from(stripe) << STRIPE_SHIFT) | (shown >> PLACE_DROPPED_BITS);
-            // Rounded down, a place may fall into the bucket before it: then there is no progress
-            // yet, and the same cursor would come back for ever.
+            // A truncated position may fall into the previous bucket. Returning it would make no
+            // progress, and the client would get the same cursor forever.
             if (met >= count || steps == 0) && reached > cursor {
                 return reached;
             }
@@ -144,7 +146,8 @@ pub(crate) fn scan_table(
     0
 }
 
-/// Visits the live keys of a database that lie here, of some shards where data is divided, a stripe at a time.
+/// Visits the unexpired keys of a database that this node stores, one stripe at a time. With
+/// partial replication, only keys in `shards` are visited.
 pub fn each_key(
     keyspace: &Keyspace,
     writer: &Writer,
@@ -196,7 +199,7 @@ fn stripes_within<'a>(
     })
 }
 
-/// Visits the live keys of a slot of a database, holding its stripe's lock, until `visit` has enough.
+/// Visits the unexpired keys of one slot of a database under the stripe lock, until `visit` breaks.
 pub fn visit_slot(
     keyspace: &Keyspace,
     writer: &Writer,
@@ -218,7 +221,7 @@ pub fn visit_slot(
             let entry = Entry::from_pointer(pointer);
             let is_live =
                 entry.deadline().is_none_or(|deadline| deadline > writer.stored_expiry_ms());
-            // A bucket of a small index holds keys of its neighbours, too.
+            // In a small index, a bucket also holds keys of neighbouring slots.
             if !enough && is_live && slot_of(entry.key()) == slot {
                 enough = visit(entry.key()).is_break();
             }
@@ -226,16 +229,16 @@ pub fn visit_slot(
     }
 }
 
-/// A piece of a snapshot: the entries of one segment of the index, as versions and puts.
+/// A piece of a snapshot: the entries of one index segment, each encoded as a version and a put.
 #[derive(Debug)]
 pub struct Piece {
-    /// Small entries in it, which are encoded.
+    /// The number of small entries, which are already encoded.
     pub entries: u64,
-    /// Entries with large values, which are shared, not copied while the lock is held.
+    /// Entries with large values. They are shared, to avoid copying them under the stripe lock.
     pub large: Vec<LargeEntry>,
-    /// Where the next piece begins. None: the stripe is done.
+    /// The position at which the next piece starts, or `None` at the end of the stripe.
     pub next_place: Option<u64>,
-    /// The last LSN that was handed out when the piece was taken.
+    /// The last LSN that had been assigned when the piece was taken.
     pub lsn: Lsn,
 }
 
@@ -248,7 +251,7 @@ pub struct LargeEntry {
     value: LargeValue,
     deadline: Option<u64>,
     marks: Marks,
-    /// So many elements are encoded already.
+    /// The number of elements encoded so far.
     encoded: u64,
 }
 
@@ -258,18 +261,18 @@ enum LargeValue {
     Collection(SharedCollection),
 }
 
-/// Bytes of elements in a part of a collection, about: encoded in some thirty microseconds.
+/// The approximate size in bytes of one part of a collection. It encodes in about 30 microseconds.
 const PART_LEN: usize = 8 << 10;
 
 impl LargeEntry {
-    /// Whether nothing of it is encoded yet.
+    /// Whether encoding has not started yet.
     #[must_use]
     pub fn is_new(&self) -> bool {
         self.encoded == 0
     }
 
-    /// Encodes its version and its put; a collection comes in parts, each with the version, and each call encodes
-    /// the next one. Whether there is another.
+    /// Encodes the entry's version and its put. A collection is split into parts that each repeat
+    /// the version, and each call encodes the next part. Returns whether more parts remain.
     pub fn encode_part(&mut self, out: &mut Vec<u8>) -> bool {
         let LargeEntry { table, deadline, marks, version, encoded, .. } = *self;
         let key = &*self.key;
@@ -302,8 +305,9 @@ impl LargeEntry {
     }
 }
 
-/// Encodes the entries from `place` on of the segment that covers it, holding the stripe's lock; `start` is the last record
-/// before the snapshot. The caller sees to it that no exclusive transaction runs meanwhile: those are not protected by the lock.
+/// Encodes the entries of the index segment that covers `place`, from `place` on, under the stripe
+/// lock. `start` is the last record before the snapshot. The caller must ensure that no exclusive
+/// transaction runs concurrently, because the stripe lock does not make those atomic.
 pub fn piece(
     keyspace: &Keyspace,
     table: Table,

@@ -1,7 +1,7 @@
 //! Random samples of keys, for eviction, active expiry and RANDOMKEY.
 //!
-//! A stripe is drawn in proportion to its keys, and then keys within it. Every key therefore has the
-//! same chance, however the keys are spread over slots and databases.
+//! A stripe is drawn in proportion to its keys, and then keys within it. Every key therefore has
+//! the same chance, however the keys are spread over slots and databases.
 
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
@@ -46,8 +46,8 @@ impl Weights {
         self.0.last().map_or(0, |(sum, ..)| *sum)
     }
 
-    /// Adds a table's eligible stripes. One with fewer than `run` keys yields all of them in a draw,
-    /// so it weighs as much as a full run.
+    /// Adds a table's eligible stripes. One with fewer than `run` keys yields all of them in a
+    /// draw, so it weighs as much as a full run.
     fn add(
         &mut self,
         keyspace: &Keyspace,
@@ -88,7 +88,8 @@ pub(crate) struct Sampler {
 
 impl Sampler {
     /// Visits up to `run` keys of one stripe under its lock. Returns false if there are no keys.
-    /// Every call on one sampler has the same `population`. The sample is fair while `run` stays the same.
+    /// Every call on one sampler has the same `population`. The sample is fair while `run` stays
+    /// the same.
     pub(crate) fn draw(
         &mut self,
         keyspace: &Keyspace,
@@ -130,7 +131,7 @@ pub fn random_key(keyspace: &Keyspace, writer: &mut Writer, db: u8) -> Option<Ve
     random_key_of_table(keyspace, writer, keyspace.table_of(db))
 }
 
-/// [`random_key`] of a table, whatever database it is.
+/// Like [`random_key`], but takes a table instead of a database number.
 pub(crate) fn random_key_of_table(
     keyspace: &Keyspace,
     writer: &mut Writer,

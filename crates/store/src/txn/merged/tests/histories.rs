@@ -7,7 +7,8 @@ use super::*;
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Run(usize, u8, Vec<Command>),
-    /// Like `Run`, on a detached key. A record from the last region is merged before the key is adopted.
+    /// Like `Run`, on a detached key. A record from the last region is merged before the key is
+    /// adopted.
     RunDetached(usize, u8, Vec<Command>, usize),
     /// See [`Region::run_tentatively`].
     RunTentatively(usize, u8, Vec<Command>),

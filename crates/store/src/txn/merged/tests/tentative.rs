@@ -1,4 +1,5 @@
-//! Tentative writes merge like direct ones, and those that are rolled back never reach the CRDT metadata.
+//! Tentative writes merge like direct ones, and those that are rolled back never reach the CRDT
+//! metadata.
 
 use proptest::prelude::*;
 
