@@ -126,7 +126,7 @@ impl Workers {
 /// briefly saw the worker inside then sleeps forever), if `GateHandle::leave` omits the wakeup, if
 /// `give_up` omits `Wake::All`, or if `claim` checks only its own slot.
 #[test]
-fn shuttle_alone_is_alone_and_nobody_waits_for_ever() {
+fn shuttle_the_gate_is_exclusive_and_never_deadlocks() {
     let check = || {
         let workers = Workers::new(3);
         let plans = [

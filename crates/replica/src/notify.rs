@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_overwritten_is_not_told_as_deleted() {
+    fn an_overwritten_key_sends_no_delete_event() {
         let replica = Replica::for_tests(NoHost);
         let (keyspace, mut writer) = (&replica.keyspace, Writer::new(0, 1));
         let key = keyspace.key(b"a");

@@ -119,12 +119,12 @@ impl SnapshotStatus {
         self.lock().held
     }
 
-    /// For the snapshot thread: waits up to `patience` for a request. Returns false if the thread
+    /// For the snapshot thread: waits up to `timeout` for a request. Returns false if the thread
     /// must exit.
-    pub fn wait(&self, patience: Duration) -> bool {
+    pub fn wait(&self, timeout: Duration) -> bool {
         let idle =
             |state: &mut State| (!state.wanted || state.held) && !state.stop && !state.is_woken;
-        let waited = self.asked.wait_timeout_while(self.lock(), patience, idle);
+        let waited = self.asked.wait_timeout_while(self.lock(), timeout, idle);
         !waited.unwrap_or_else(PoisonError::into_inner).0.stop
     }
 
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_for_a_snapshot_gets_the_result_of_its_own() {
+    fn a_waiting_client_gets_the_result_of_its_own_snapshot() {
         let status = SnapshotStatus::default();
         assert_eq!(status.result_for(7), Ok(None));
         assert_eq!(status.result_for(8), Err(Busy));

@@ -144,12 +144,12 @@ fn examine(location: &Location, stream: String, history: &mut dyn History) -> Re
             "the archive and the node have different records at position {}",
             format_position(log.epochs.position(*lsn))
         )),
-        None => judge_tail(&survey, &log, history)?,
+        None => classify_tail(&survey, &log, history)?,
     };
     Ok(Placement { stream, survey, log, verdict, is_verified })
 }
 
-fn judge_tail(survey: &Survey, log: &LogState, history: &mut dyn History) -> Result<Verdict> {
+fn classify_tail(survey: &Survey, log: &LogState, history: &mut dyn History) -> Result<Verdict> {
     let Some(Point { position, hlc }) = survey.tail().filter(|it| !log.holds(it.position)) else {
         return Ok(Verdict::Continues);
     };

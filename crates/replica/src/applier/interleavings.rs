@@ -107,7 +107,7 @@ fn work(replica: &Replica, bell: &Bell, jobs: &[Job]) {
 /// Fails if `push` or `set_commit` does not notify, if `wait` loses a wakeup, if `step` drops the
 /// gate's wakeups, or if `tell` skips the callback after the last slice.
 #[test]
-fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
+fn shuttle_committed_records_are_applied_and_wake_a_parked_reader() {
     let check = || {
         let (replica, bell) = replica();
         let applier = start(&replica, &bell);
@@ -141,7 +141,7 @@ fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
         replica.applier.push(flush(1));
         let loader = {
             let replica = Arc::clone(&replica);
-            thread::spawn(move || load_anew(&replica))
+            thread::spawn(move || reload_data(&replica))
         };
         work(&replica, &bell, &[Job::ReadBehind(Lsn(2))]);
         loader.join().expect("no panic");
@@ -153,7 +153,7 @@ fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
 }
 
 /// A worker that pauses the applier from inside the gate, so that its record can't be applied.
-fn load_anew(replica: &Replica) {
+fn reload_data(replica: &Replica) {
     let mut pass = GateHandle::new(1);
     pass.begin(&replica.exclusive);
     assert!(pass.is_inside(), "nobody has asked to be alone");

@@ -52,8 +52,8 @@ pub struct Applier {
     needs_alone: bool,
     /// Called when the applied position advances. Cheap if there are no waiters.
     on_applied: Box<dyn Fn() + Send>,
-    slices_untold: u32,
-    patience: IdleWait,
+    slices_unreported: u32,
+    idle_wait: IdleWait,
 }
 
 impl Applier {
@@ -67,8 +67,8 @@ impl Applier {
             replica,
             needs_alone: false,
             on_applied,
-            slices_untold: 0,
-            patience: IdleWait::Ready,
+            slices_unreported: 0,
+            idle_wait: IdleWait::Ready,
         }
     }
 
@@ -78,7 +78,7 @@ impl Applier {
     ///
     /// A record can't be applied. No record is applied in part.
     pub fn run(&mut self) -> Result<(), ApplyFailure> {
-        while self.replica.applier.wait(self.patience) {
+        while self.replica.applier.wait(self.idle_wait) {
             self.step()?;
         }
         self.end();
@@ -89,7 +89,7 @@ impl Applier {
     /// wake-up.
     #[must_use]
     pub fn take_wakeup(&self) -> bool {
-        self.replica.applier.try_wait(self.patience)
+        self.replica.applier.try_wait(self.idle_wait)
     }
 
     /// Applies the committed records a slice at a time, leaving the gate between slices.
@@ -98,7 +98,7 @@ impl Applier {
     ///
     /// A record can't be applied.
     pub fn step(&mut self) -> Result<Step, ApplyFailure> {
-        self.patience = IdleWait::Ready;
+        self.idle_wait = IdleWait::Ready;
         while let Some(mut share) = self.next_batch() {
             let slice = self.slice(&mut share);
             let drained = self.replica.applier.advance(&share);
@@ -109,7 +109,7 @@ impl Applier {
                     if !self.needs_alone {
                         self.replica.applier.disengage();
                     }
-                    self.patience = IdleWait::Blocked;
+                    self.idle_wait = IdleWait::Blocked;
                     return Ok(Step::Blocked);
                 }
                 Err(lost) => {
@@ -151,7 +151,7 @@ impl Applier {
             false => Ok(Slice::Blocked),
         };
         replica.wake(self.pass.end(&replica.exclusive));
-        self.slices_untold += u32::from(share.applied > before);
+        self.slices_unreported += u32::from(share.applied > before);
         slice
     }
 
@@ -216,8 +216,8 @@ impl Applier {
 
     /// Notifies waiters of progress once the queue is drained or enough slices have accumulated.
     fn tell(&mut self, drained: bool) {
-        if self.slices_untold >= SLICES_PER_CALL || (drained && self.slices_untold > 0) {
-            self.slices_untold = 0;
+        if self.slices_unreported >= SLICES_PER_CALL || (drained && self.slices_unreported > 0) {
+            self.slices_unreported = 0;
             (self.on_applied)();
         }
     }

@@ -67,9 +67,9 @@ pub(super) enum IdleWait {
 }
 
 impl State {
-    fn has_work(&self, patience: IdleWait) -> bool {
+    fn has_work(&self, idle_wait: IdleWait) -> bool {
         let must_release_gate = self.engaged && !self.has_share();
-        must_release_gate || (patience == IdleWait::Ready && self.has_share())
+        must_release_gate || (idle_wait == IdleWait::Ready && self.has_share())
     }
 
     /// Whether the applier has work and is not paused.
@@ -234,13 +234,13 @@ impl ApplyQueue {
     }
 
     /// Blocks until there is work. Returns false if the applier must stop.
-    pub(super) fn wait(&self, patience: IdleWait) -> bool {
+    pub(super) fn wait(&self, idle_wait: IdleWait) -> bool {
         let mut state = self.lock();
         loop {
             if state.stopped {
                 return false;
             }
-            if state.has_work(patience) || std::mem::take(&mut state.rung) {
+            if state.has_work(idle_wait) || std::mem::take(&mut state.rung) {
                 return true;
             }
             state = self.bell.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -248,9 +248,9 @@ impl ApplyQueue {
     }
 
     /// Like [`ApplyQueue::wait`], but returns false instead of blocking.
-    pub(super) fn try_wait(&self, patience: IdleWait) -> bool {
+    pub(super) fn try_wait(&self, idle_wait: IdleWait) -> bool {
         let mut state = self.lock();
-        state.has_work(patience) || std::mem::take(&mut state.rung)
+        state.has_work(idle_wait) || std::mem::take(&mut state.rung)
     }
 
     /// The next batch of committed records, if any.

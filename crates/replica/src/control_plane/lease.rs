@@ -18,7 +18,7 @@ pub struct Lease {
     /// The expiry time, in milliseconds on `clock`.
     until_ms: AtomicU64,
     /// When the expiry was noticed, in milliseconds on `clock`, or 0.
-    lapsed_since_ms: AtomicU64,
+    expired_since_ms: AtomicU64,
     /// A monotonic clock that keeps running while the machine is suspended.
     clock: OnceLock<fn() -> u64>,
 }
@@ -76,7 +76,7 @@ impl Lease {
     /// Stops requiring the lease, because this node is not the leader or is standalone.
     pub fn release(&self) {
         self.until_ms.store(FREE, Ordering::Release);
-        self.lapsed_since_ms.store(0, Ordering::Release);
+        self.expired_since_ms.store(0, Ordering::Release);
     }
 
     /// Extends the lease if it is required. Returns whether it was newly acquired.
@@ -89,8 +89,8 @@ impl Lease {
         if now_ms >= until_ms {
             return false;
         }
-        let had_lapsed = self.lapsed_since_ms.swap(0, Ordering::AcqRel) != 0;
-        had_lapsed || now_ms >= before
+        let had_expired = self.expired_since_ms.swap(0, Ordering::AcqRel) != 0;
+        had_expired || now_ms >= before
     }
 
     /// Records that the lease has expired. Returns false if that was already known.
@@ -99,7 +99,7 @@ impl Lease {
             return false;
         }
         let since_ms = self.now_ms().max(1);
-        self.lapsed_since_ms
+        self.expired_since_ms
             .compare_exchange(0, since_ms, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
     }
@@ -107,7 +107,7 @@ impl Lease {
     /// Milliseconds since the expiry was noticed, or `None` if it has not expired.
     #[must_use]
     pub fn expired_for_ms(&self) -> Option<u64> {
-        match self.lapsed_since_ms.load(Ordering::Acquire) {
+        match self.expired_since_ms.load(Ordering::Acquire) {
             0 => None,
             since_ms => Some(self.now_ms().saturating_sub(since_ms)),
         }

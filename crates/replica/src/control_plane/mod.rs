@@ -106,7 +106,7 @@ impl ControlPlane {
 
     /// Set by the control thread.
     pub fn set_view(&self, view: Arc<ControlView>) {
-        self.note_reign(&view);
+        self.note_epoch_grant(&view);
         let policy = view.state.keyspaces.get(DEFAULT_KEYSPACE).filter(|_| view.state.is_managed());
         let max_loss = policy.and_then(|policy| policy.max_loss);
         self.max_loss.store(max_loss.unwrap_or(u64::MAX), Ordering::Release);
@@ -127,7 +127,7 @@ impl ControlPlane {
 
     /// Records when a new epoch was granted. The age of an epoch that predates this process is
     /// unknown.
-    fn note_reign(&self, view: &ControlView) {
+    fn note_epoch_grant(&self, view: &ControlView) {
         let epoch = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.epoch);
         let before = self.view().and_then(|before| epoch(&before));
         if let (Some(before), Some(epoch)) = (before, epoch(view))

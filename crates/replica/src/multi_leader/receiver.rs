@@ -67,7 +67,7 @@ impl Regions {
         wall_ms: u64,
     ) {
         lock(&self.clock_skew).on_message(wall_ms, peer, message);
-        lock(&self.links).entry(peer).or_default().on_heard(message.sent_ms, wall_ms);
+        lock(&self.links).entry(peer).or_default().on_peer_stamp(message.sent_ms, wall_ms);
         self.on_header(replica, peer, message);
     }
 
@@ -117,7 +117,7 @@ impl Regions {
             status.states += counts.states;
             status.last_ms = status.last_ms.max(counts.last_ms);
             if counts.records > 0 {
-                status.on_heard(counts.last_ms, wall_ms);
+                status.on_peer_stamp(counts.last_ms, wall_ms);
             }
             drop(links);
             replica.resume_reads();

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn who_fails_or_takes_too_much_decides_nothing() {
+    fn a_handler_that_fails_or_exceeds_its_limits_decides_nothing() {
         for source in [
             "error('no')",
             "return",

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_need_as_many_good_followers_as_redis_is_told() {
+    fn min_replicas_to_write_counts_only_healthy_followers() {
         let replica = Replica::for_tests(NoHost);
         let replication = &replica.replication;
         replication.set_followers(vec![
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_lead_is_restrained_whatever_its_followers_are() {
+    fn only_a_leader_takes_the_fast_path() {
         let replica = Replica::for_tests(NoHost);
         replica.replication.set_role(Role::Following);
         replica.restrain();

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_answers_those_who_came_before_it_was_sent() {
+    fn a_probe_answers_only_reads_that_began_before_it_was_sent() {
         let probes = Probes::default();
         let early = probes.draw();
         assert_eq!(probes.state(early), ProbeState::Wanted);

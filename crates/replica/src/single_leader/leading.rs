@@ -153,7 +153,7 @@ impl<D: Disk> Peers<D> {
         };
         let links: Vec<(LinkId, NodeId)> = self.inbound.iter().filter_map(greeted).collect();
         for (link, peer) in links {
-            self.on_greeted(link, peer);
+            self.on_handshake_done(link, peer);
         }
     }
 
@@ -646,7 +646,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn while_a_rule_gives_way_a_restart_goes_by_the_one_that_hears_more_members() {
+    fn a_restart_during_a_rule_change_uses_the_rule_that_needs_more_reports() {
         let (sync, one, two) = (Acks::Sync, Acks::SemiSync(1), Acks::SemiSync(2));
         for (a, b, careful_one) in
             [(one, sync, one), (two, one, one), (Acks::Async, sync, sync), (sync, sync, sync)]

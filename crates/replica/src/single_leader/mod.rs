@@ -58,14 +58,14 @@ use subscribers::Subscribers;
 use transition::Transition;
 
 /// The handshake timeout.
-const GREETING_MS_MAX: u64 = 5_000;
+const HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 /// The polling interval during a transition, in milliseconds.
 const CHANGE_POLL_MS: u64 = 1;
 /// The maximum number of open links.
 const LINKS_MAX: usize = 256;
 /// The maximum number of links still in their handshake, so that unidentified peers can't use up
 /// file descriptors.
-const GREETINGS_MAX: usize = 32;
+const HANDSHAKES_MAX: usize = 32;
 
 /// The environment and startup facts that the server or simulator provides.
 pub struct PeersOptions {
@@ -230,7 +230,7 @@ impl<D: Disk> Peers<D> {
             self.take_orders();
         }
         self.read_links();
-        self.tell_progress_when_due();
+        self.report_log_progress_when_due();
         self.ship_log();
         self.answer_inspections();
         Pass::step(&mut self.lookups, &self.replica, &self.disk);
@@ -273,7 +273,7 @@ impl<D: Disk> Peers<D> {
         let change = self.is_handing_over().then_some(self.now_ms + CHANGE_POLL_MS);
         let change = self.lookups.as_ref().map(|_| self.now_ms + 1).or(change);
         let greetings = self.inbound.values().filter(|link| link.greeting.is_some());
-        let greeting = greetings.map(|link| link.since_ms + GREETING_MS_MAX).min();
+        let greeting = greetings.map(|link| link.since_ms + HANDSHAKE_TIMEOUT_MS).min();
         let paced = self.pacing.deadline(self.now_ms, self.log_ends());
         let paced = paced.filter(|_| !self.inbound.is_empty());
         [core, change, greeting, paced, self.shipping_deadline(), Some(self.report_at_ms)]
@@ -328,7 +328,7 @@ impl<D: Disk> Peers<D> {
     pub fn on_accepted(&mut self, ip: Option<IpAddr>, keys: Credentials) -> Option<LinkId> {
         let greetings = self.inbound.iter().filter(|(_, it)| it.greeting.is_some() && !it.dialled);
         let greetings: Vec<LinkId> = greetings.map(|(link, _)| *link).collect();
-        if self.inbound.len() >= LINKS_MAX || greetings.len() >= GREETINGS_MAX {
+        if self.inbound.len() >= LINKS_MAX || greetings.len() >= HANDSHAKES_MAX {
             self.drop_link(*greetings.iter().min()?);
         }
         self.last_link += 1;
@@ -525,7 +525,7 @@ impl<D: Disk> Peers<D> {
                         self.on_dial_failed(error);
                         return false;
                     }
-                    self.on_greeted(link, peer.node);
+                    self.on_handshake_done(link, peer.node);
                 }
                 true
             }
@@ -540,7 +540,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    fn on_greeted(&mut self, link: LinkId, peer: NodeId) {
+    fn on_handshake_done(&mut self, link: LinkId, peer: NodeId) {
         match &mut self.part {
             Part::Leading(_) => self.on_visitor(link, peer),
             Part::Recovering(_) => self.on_reporter_link(link, peer),
@@ -598,7 +598,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    fn tell_progress(&mut self) {
+    fn report_log_progress(&mut self) {
         if self.change.is_some() {
             return;
         }
@@ -620,7 +620,7 @@ impl<D: Disk> Peers<D> {
                 None if leads || link.dialled => return false,
                 None => link.heard_ms,
             };
-            self.now_ms >= since_ms + GREETING_MS_MAX
+            self.now_ms >= since_ms + HANDSHAKE_TIMEOUT_MS
         };
         let silent: Vec<LinkId> = self.inbound.iter().filter(late).map(|(link, _)| *link).collect();
         for link in silent {

@@ -50,11 +50,11 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Reports the log's progress to the state machine, unless that can wait for the next poll.
-    pub(super) fn tell_progress_when_due(&mut self) {
+    pub(super) fn report_log_progress_when_due(&mut self) {
         let is_paced =
             !self.replica.log.is_urgent() && self.change.is_none() && !self.inbound.is_empty();
         if self.pacing.poll(self.now_ms, self.log_ends(), !is_paced) {
-            self.tell_progress();
+            self.report_log_progress();
         }
     }
 }

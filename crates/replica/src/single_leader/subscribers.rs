@@ -108,7 +108,7 @@ impl<D: Disk> Peers<D> {
     /// The part of a [step](Peers::step) that is needed while [`Peers::only_ships_log`] holds.
     pub fn ship_log_inline(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
-        self.tell_progress_when_due();
+        self.report_log_progress_when_due();
         self.ship_log();
         self.wake_waiting();
     }

@@ -148,7 +148,7 @@ impl<D: Disk> LogDriver<D> {
             syncer: None,
         };
         // Peers can read the recovered log even if the first turn waits for the disk.
-        driver.tell_extent();
+        driver.publish_extent();
         driver
     }
 
@@ -191,7 +191,7 @@ impl<D: Disk> LogDriver<D> {
             Ok(()) => self.tell(),
             Err(error) => _ = self.failed(error, false)?,
         }
-        self.tell_health();
+        self.publish_health();
         if self.is_file_check_due() {
             self.check_current_segment();
         }
@@ -254,7 +254,7 @@ impl<D: Disk> LogDriver<D> {
         }
         self.check_files()?;
         self.prepare()?;
-        self.tell_health();
+        self.publish_health();
         Ok(Turn::Continue)
     }
 
@@ -267,7 +267,7 @@ impl<D: Disk> LogDriver<D> {
             return Err(self.lost(error));
         }
         // This must precede the start of the next sync.
-        self.tell_unsynced();
+        self.publish_unsynced();
         if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.upkeep.ended()) {
             self.finish_upkeep(done)?;
         }
@@ -277,7 +277,7 @@ impl<D: Disk> LogDriver<D> {
         let mut records = count(&batches);
         if self.queue.fsync() == Fsync::Always && (1..self.grouping.target()).contains(&records) {
             let missing = self.grouping.target() - records;
-            batches.extend(self.queue.gather(missing, self.grouping.patience()));
+            batches.extend(self.queue.gather(missing, self.grouping.wait_limit()));
             records = count(&batches);
         }
         for batch in batches {
@@ -371,7 +371,7 @@ impl<D: Disk> LogDriver<D> {
     }
 
     /// Publishes the age of the unsynced records, and holds or releases writes.
-    fn tell_unsynced(&mut self) {
+    fn publish_unsynced(&mut self) {
         let durable = self.writer.durable_seq();
         let has_synced = self.unsynced.is_some_and(|(_, before)| before != durable);
         if has_synced && self.held_at.is_some_and(|at| at <= self.last_sync) {
@@ -510,7 +510,7 @@ impl<D: Disk> LogDriver<D> {
         self.noted = None;
         self.segments.ages.on_truncated(to);
         self.queue.changes_hold.set_layout(self.writer.layout());
-        self.tell_extent();
+        self.publish_extent();
         self.tell();
         self.queue.integrity.lock().is_replacing = false;
     }
@@ -529,7 +529,7 @@ impl<D: Disk> LogDriver<D> {
         self.merge.is_empty() && self.received.is_empty()
     }
 
-    fn tell_extent(&self) {
+    fn publish_extent(&self) {
         let (floor_bytes, kept_bytes) = (self.retired_bytes, self.writer.log_bytes());
         let end = self.writer.written_end(stream());
         let extent = Extent { end, end_bytes: floor_bytes + kept_bytes, floor_bytes };
@@ -542,11 +542,11 @@ impl<D: Disk> LogDriver<D> {
     }
 
     fn tell(&mut self) {
-        self.tell_unsynced();
+        self.publish_unsynced();
         let (appended, durable) = (self.writer.written(stream()), self.writer.durable(stream()));
         let before = (self.queue.appended(), self.queue.durable());
         if appended != before.0 {
-            self.tell_extent();
+            self.publish_extent();
         }
         self.queue.set_progress(appended, durable);
         if durable != before.1 {
@@ -557,7 +557,7 @@ impl<D: Disk> LogDriver<D> {
     }
 
     /// Publishes whether the log accepts new writes.
-    fn tell_health(&self) {
+    fn publish_health(&self) {
         let health = match self.failing {
             true => LogHealth::Stalled,
             false if self.segments.lacks_spare() && self.writer.is_low_on_room() => {
@@ -600,8 +600,8 @@ impl<D: Disk> LogDriver<D> {
             );
         }
         self.failing = true;
-        self.tell_health();
-        self.tell_unsynced();
+        self.publish_health();
+        self.publish_unsynced();
         // The records that were acknowledged before the failure are still owed their sync.
         let is_due = self.queue.fsync() == Fsync::Everysec && self.is_dirty() && !self.is_syncing();
         if let Some(syncer) = self.syncer.as_mut().filter(|_| is_due) {

@@ -24,7 +24,7 @@ impl GroupCommit {
     }
 
     /// How long the next group may wait to reach its target size.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn wait_limit(&self) -> Duration {
         (self.sync / 2).min(WAIT_MAX)
     }
 
@@ -46,7 +46,7 @@ mod tests {
             grouping.on_synced(records, Duration::from_micros(400));
         }
         assert_eq!(grouping.target(), 25);
-        assert!(grouping.patience() > Duration::ZERO);
+        assert!(grouping.wait_limit() > Duration::ZERO);
     }
 
     #[test]
@@ -57,6 +57,6 @@ mod tests {
             grouping.on_synced(1, Duration::from_secs(1));
         }
         assert_eq!(grouping.target(), 1);
-        assert!(grouping.patience() <= WAIT_MAX);
+        assert!(grouping.wait_limit() <= WAIT_MAX);
     }
 }

@@ -451,17 +451,17 @@ impl LogQueue {
         self.fsync() == Fsync::Always || !state.tasks.is_empty() || state.stop.is_some()
     }
 
-    /// For the log thread: waits for work, up to `patience` if that is set.
-    pub fn wait(&self, patience: Option<Duration>) {
+    /// For the log thread: waits for work, up to `timeout` if that is set.
+    pub fn wait(&self, timeout: Option<Duration>) {
         let mut state = self.lock();
         let idle = |state: &mut State| {
             state.waits = !state.has_work();
             state.waits
         };
-        state = match patience {
+        state = match timeout {
             None => self.filled.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner),
-            Some(patience) => {
-                let waited = self.filled.wait_timeout_while(state, patience, idle);
+            Some(timeout) => {
+                let waited = self.filled.wait_timeout_while(state, timeout, idle);
                 waited.unwrap_or_else(PoisonError::into_inner).0
             }
         };
@@ -484,9 +484,9 @@ impl LogQueue {
         }
     }
 
-    /// Group commit: waits up to `patience` for `records` records, then takes the batches. A sync
+    /// Group commit: waits up to `timeout` for `records` records, then takes the batches. A sync
     /// or stop request ends the wait.
-    pub fn gather(&self, records: usize, patience: Duration) -> Vec<LogBatch> {
+    pub fn gather(&self, records: usize, timeout: Duration) -> Vec<LogBatch> {
         let mut state = self.lock();
         state.records_wanted = records;
         let gathering = |state: &mut State| {
@@ -496,7 +496,7 @@ impl LogQueue {
                 && state.tasks.is_empty();
             state.waits
         };
-        let waited = self.filled.wait_timeout_while(state, patience, gathering);
+        let waited = self.filled.wait_timeout_while(state, timeout, gathering);
         state = waited.unwrap_or_else(PoisonError::into_inner).0;
         state.records_wanted = 0;
         self.take_batches(&mut state)

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_ready_serves_nothing() {
+    fn a_follower_that_is_not_ready_forwards_every_read() {
         let unready = |view: &mut ReadView<'_>| view.ready = false;
         for consistency in [Consistency::Eventual, Consistency::Session, Consistency::Bounded(500)]
         {

@@ -8,7 +8,7 @@ use crate::node::Peer;
 use crate::report::{ClusterView, ViewMember};
 
 /// A node without a report counts as reachable while its heartbeats arrive this often.
-const HEARD_MS: u64 = 2_000;
+const HEARTBEAT_TIMEOUT_MS: u64 = 2_000;
 
 /// All members, and the nodes that follow by REPLICAOF.
 pub(super) fn members(
@@ -86,7 +86,7 @@ pub(super) fn absent(answers: &[&Answer]) -> Vec<Member> {
 fn silence(lag: &Lag) -> Option<String> {
     match lag.silent_ms {
         _ if !lag.is_attached() => Some("it is not connected to its leader".into()),
-        Some(ms) if ms >= HEARD_MS => Some("it does not respond to its leader".into()),
+        Some(ms) if ms >= HEARTBEAT_TIMEOUT_MS => Some("it does not respond to its leader".into()),
         _ => None,
     }
 }
@@ -129,7 +129,7 @@ fn lag(row: &FollowerRow) -> Lag {
 
 fn put_answer(member: &mut Member, answer: &Answer) {
     member.trouble = answer.trouble.clone();
-    let is_heard = member.gossip.as_deref() == Some("alive") && member.silent_ms < Some(HEARD_MS);
+    let is_heard = member.gossip.as_deref() == Some("alive") && member.silent_ms < Some(HEARTBEAT_TIMEOUT_MS);
     member.is_late = answer.is_late && is_heard;
     let (report, process) = (&answer.report, &answer.report.process);
     member.is_linked = answer.status().is_some_and(|it| it.link_state() == LinkState::Streaming);

@@ -204,7 +204,7 @@ fn without_acknowledgements_all_others_or_half_of_them_after_a_while_decide() {
 }
 
 #[test]
-fn no_more_than_max_loss_is_lost_and_all_are_heard_for_that() {
+fn max_loss_needs_all_reports_and_bounds_the_loss() {
     let mut case = case(Acks::Async).received(B, at(4, 90));
     (case.rules.max_loss, case.rules.waited) = (Some(10), true);
     assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::Reports { have: 1, need: 2 }));

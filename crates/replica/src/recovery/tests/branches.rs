@@ -86,7 +86,7 @@ fn a_cut_goes_back_to_an_older_snapshot() {
 }
 
 #[test]
-fn an_epoch_that_anything_tells_of_is_not_used_again() {
+fn an_epoch_recorded_anywhere_on_disk_is_not_reused() {
     let disk = FaultDisk::new();
     let mut life = Life::begin(&disk).expect("an empty disk");
     life.put(b"a", b"1");
@@ -126,7 +126,7 @@ fn a_clean_stop_does_not_count_any_more_once_its_epoch_goes_on() {
 }
 
 #[test]
-fn who_stops_without_having_asked_its_followers_has_to_ask_at_the_next_start() {
+fn a_leader_that_stops_during_recovery_recovers_again_at_the_next_start() {
     for how in [Stop::Unproven, Stop::Clean] {
         let disk = FaultDisk::new();
         let mut life = Life::begin(&disk).expect("an empty disk");
@@ -241,7 +241,7 @@ fn ends(life: &mut Life) -> WrittenEnd {
 }
 
 #[test]
-fn a_running_node_loads_anew_what_is_on_disk() {
+fn a_running_node_reloads_its_data_from_disk() {
     let (_, disk, options) = seeded();
     let own = FaultDisk::new();
     let mut life = Life::begin(&own).expect("an empty disk");

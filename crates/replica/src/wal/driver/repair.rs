@@ -64,7 +64,7 @@ impl<D: Disk> LogDriver<D> {
         let spares = self.writer.drop_lost_spares().into_iter().map(|name| (name, true));
         let mark = self.writer.repair_end_mark().map(|is_repaired| (LOG_END.into(), is_repaired));
         // Frames without records are not published otherwise.
-        self.tell_extent();
+        self.publish_extent();
         let mut state = self.queue.integrity.lock();
         state.minor_faults = spares.chain(mark).collect();
         state.is_check_wanted = false;
@@ -79,7 +79,7 @@ impl<D: Disk> LogDriver<D> {
         };
         let new_segment = self.writer.start_segment(&note)?;
         self.sync_here()?;
-        self.tell_extent();
+        self.publish_extent();
         self.tell();
         let prefix = self.writer.segments().take_while(|it| it.first_seq <= damaged);
         let last = prefix.filter_map(|it| Some(it.range(stream())?.last)).max().unwrap_or_default();

@@ -82,7 +82,7 @@ impl<D: Disk> LogDriver<D> {
                 None => {
                     (self.segments.retained_after, self.segments.retire_after) =
                         (needed_after, None);
-                    self.tell_extent();
+                    self.publish_extent();
                 }
             }
         }
@@ -190,7 +190,7 @@ impl<D: Disk> LogDriver<D> {
             Err(error) => return Err(self.lost(error)),
         }
         if self.segments.is_retiring {
-            self.tell_extent();
+            self.publish_extent();
             self.queue.integrity.lock().on_retired(self.first_frame());
         }
         Ok(())

@@ -53,12 +53,12 @@ impl Trust {
                 std::cmp::Ordering::Greater => drop(FollowerCloseReason::NewerEpoch),
                 std::cmp::Ordering::Equal => Ok(()),
             },
-            _ => self.judge_stranger(fence),
+            _ => self.check_sender(fence),
         }
     }
 
     /// Checks whether the sender may lead this node at all.
-    fn judge_stranger(&self, fence: &Fence) -> Result<(), Distrust> {
+    fn check_sender(&self, fence: &Fence) -> Result<(), Distrust> {
         if self.adopts {
             return Ok(());
         }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_its_history_up_takes_another_cluster_and_an_older_epoch() {
+    fn a_follower_that_discards_its_history_accepts_another_cluster_and_an_older_epoch() {
         let trust = Trust { adopts: true, ..trust() };
         let other = Fence { cluster: ClusterId(7), epoch: Epoch(1), ..FENCE };
         assert_eq!(trust.judge(&other, &RESTART), Ok(()));

@@ -45,11 +45,11 @@ pub struct Follower {
     applied: Lsn,
     commit: Lsn,
     /// The commit position that the current leader sent. It counts only up to `end`.
-    told_commit: Lsn,
+    leader_commit: Lsn,
     /// The last record committed by members' acknowledgements. At most `end`.
     safe: Lsn,
     /// The safe position that the current leader sent.
-    told_safe: Lsn,
+    leader_safe: Lsn,
     leader_end: Lsn,
     /// Reads wait until this LSN is committed and applied.
     ready_at: Lsn,
@@ -114,9 +114,9 @@ impl Follower {
             flushed: log.flushed,
             applied: log.applied,
             commit: log.safe.min(end).min(log.applied),
-            told_commit: Lsn::ZERO,
+            leader_commit: Lsn::ZERO,
             safe: log.safe.min(end),
-            told_safe: Lsn::ZERO,
+            leader_safe: Lsn::ZERO,
             leader_end: Lsn::ZERO,
             ready_at: log.needs_commit_to,
             whole,
@@ -210,7 +210,7 @@ impl Follower {
         }
         self.applied = applied;
         self.probes.on_applied(applied);
-        self.judge_ready(out);
+        self.update_ready(out);
         self.acknowledge_progress(out);
     }
 
@@ -243,8 +243,8 @@ impl Follower {
         self.applied = applied;
         self.commit = self.commit.min(end.lsn);
         self.safe = self.safe.min(end.lsn);
-        self.told_commit = Lsn::ZERO;
-        self.told_safe = Lsn::ZERO;
+        self.leader_commit = Lsn::ZERO;
+        self.leader_safe = Lsn::ZERO;
     }
 
     /// Reports that the tail requested by a recovering leader has been sent.
@@ -321,16 +321,16 @@ impl Follower {
     /// actions.
     fn advance(&mut self, out: &mut Vec<FollowerAction>) {
         let end = self.end.lsn;
-        self.safe = self.safe.max(self.told_safe.min(end));
-        let commit = self.told_commit.min(end);
+        self.safe = self.safe.max(self.leader_safe.min(end));
+        let commit = self.leader_commit.min(end);
         if commit > self.commit {
             self.commit = commit;
             out.push(FollowerAction::CommitTo(commit));
         }
-        self.judge_ready(out);
+        self.update_ready(out);
     }
 
-    fn judge_ready(&mut self, out: &mut Vec<FollowerAction>) {
+    fn update_ready(&mut self, out: &mut Vec<FollowerAction>) {
         let reached = self.commit >= self.ready_at && self.applied >= self.ready_at;
         let ready = self.welcomed && reached && matches!(self.work, Work::None);
         if ready && !self.ready {

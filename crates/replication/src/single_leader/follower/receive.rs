@@ -160,7 +160,7 @@ impl Follower {
         if self.options.cluster != cluster {
             self.options.cluster = cluster;
             (self.commit, self.safe) = (Lsn::ZERO, Lsn::ZERO);
-            (self.told_commit, self.told_safe) = (Lsn::ZERO, Lsn::ZERO);
+            (self.leader_commit, self.leader_safe) = (Lsn::ZERO, Lsn::ZERO);
             out.push(FollowerAction::Adopt { cluster });
         }
     }
@@ -230,8 +230,8 @@ impl Follower {
             self.ready_at = self.ready_at.max(commit);
         }
         self.welcomed = true;
-        self.told_commit = commit;
-        self.told_safe = Lsn::ZERO;
+        self.leader_commit = commit;
+        self.leader_safe = Lsn::ZERO;
         self.acknowledge(out);
         self.advance(out);
     }
@@ -261,7 +261,7 @@ impl Follower {
         self.end = self.epochs.position(last);
         out.push(FollowerAction::Append { last });
         out.push(FollowerAction::Clock(append.clock));
-        self.told_commit = self.told_commit.max(append.commit);
+        self.leader_commit = self.leader_commit.max(append.commit);
         self.leader_end = self.leader_end.max(last);
         self.advance(out);
     }
@@ -272,8 +272,8 @@ impl Follower {
         if matches!(link.stage, Stage::Streaming) {
             link.first_end.get_or_insert(heartbeat.end);
             self.leader_end = heartbeat.end;
-            self.told_commit = self.told_commit.max(heartbeat.commit);
-            self.told_safe = self.told_safe.max(heartbeat.safe);
+            self.leader_commit = self.leader_commit.max(heartbeat.commit);
+            self.leader_safe = self.leader_safe.max(heartbeat.safe);
             out.push(FollowerAction::Clock(heartbeat.clock));
             self.advance(out);
         }
@@ -286,7 +286,7 @@ impl Follower {
         }
         self.probes.on_applied(self.applied);
         if self.is_streaming() {
-            self.told_commit = self.told_commit.max(commit);
+            self.leader_commit = self.leader_commit.max(commit);
             self.advance(out);
         }
     }

@@ -36,12 +36,12 @@ impl Follower {
     #[must_use]
     pub fn has_all_committed(&self) -> bool {
         let Some(led) = self.epochs.last() else { return false };
-        let told = self.epochs.position(self.told_commit);
+        let told = self.epochs.position(self.leader_commit);
         // The very first epoch inherits no records.
         let is_its_own = told.epoch == led.epoch || led.first_lsn <= Lsn(1);
         // A leader that continues its epoch after a restart has forgotten its commit position.
         let first_end = self.link.as_ref().and_then(|link| link.first_end);
-        let has_reached = first_end.is_some_and(|end| self.received >= end.max(self.told_commit));
+        let has_reached = first_end.is_some_and(|end| self.received >= end.max(self.leader_commit));
         self.is_streaming() && has_reached && is_its_own
     }
 

@@ -83,7 +83,7 @@ impl Leader {
     }
 
     /// The absence timeout, if one is set and the policy is `sync`.
-    fn patience_ms(&self) -> Option<u64> {
+    fn sync_timeout_ms(&self) -> Option<u64> {
         self.options.absent_after_ms.filter(|_| self.policy.acks == Acks::Sync)
     }
 
@@ -113,14 +113,14 @@ impl Leader {
     /// Whether writes can continue, now or soon, by dropping the absent members.
     pub(super) fn can_drop_absent(&self) -> bool {
         let stays = |node: &NodeId| self.followers.get(node).is_some_and(Progress::is_in_sync);
-        self.patience_ms().is_some() && self.rules.wanted().iter().any(stays)
+        self.sync_timeout_ms().is_some() && self.rules.wanted().iter().any(stays)
     }
 
     /// Drops members that have been absent for too long, and readmits those that have caught up.
-    pub(super) fn judge_presence(&mut self, now_ms: u64) {
-        let stood_still_ms = now_ms.saturating_sub(self.presence_judged_ms);
-        self.presence_judged_ms = now_ms;
-        let (patience_ms, absent_ms) = (self.patience_ms(), self.options.absent_after_ms);
+    pub(super) fn check_absences(&mut self, now_ms: u64) {
+        let stood_still_ms = now_ms.saturating_sub(self.absences_checked_ms);
+        self.absences_checked_ms = now_ms;
+        let (sync_timeout_ms, absent_ms) = (self.sync_timeout_ms(), self.options.absent_after_ms);
         let can_spare_leaving = self.can_spare_leaving();
         for progress in self.followers.values_mut().filter(|it| it.presence.is_dropped) {
             let presence = &progress.presence;
@@ -139,7 +139,7 @@ impl Leader {
         }
         // Without `sync`, one more than the rule needs must remain, so that writes survive the next
         // failure.
-        let (limit_ms, kept) = match patience_ms {
+        let (limit_ms, kept) = match sync_timeout_ms {
             Some(_) => (after_ms, 1),
             None => (SPARE_AFTER * after_ms, self.acks_needed() + 1),
         };

@@ -66,21 +66,21 @@ impl Beats {
 
     /// The age of the data on a follower that has answered heartbeat `answered` and applied up to
     /// `applied`, or `None` if it never answered one. A heartbeat counts as unanswered after
-    /// `patience_ms`.
+    /// `timeout_ms`.
     pub(super) fn age_ms(
         &self,
         now_ms: u64,
         answered: u64,
         applied: Lsn,
         end: Lsn,
-        patience_ms: u64,
+        timeout_ms: u64,
     ) -> Option<u64> {
         let age = |beat: &Beat| now_ms.saturating_sub(beat.at_ms);
         let waiting = self.beats.iter().find(|beat| beat.id > answered);
         if answered == 0 {
             return None;
         }
-        if applied >= end && waiting.is_none_or(|beat| age(beat) <= patience_ms) {
+        if applied >= end && waiting.is_none_or(|beat| age(beat) <= timeout_ms) {
             return Some(0);
         }
         let shown = self.beats.iter().rev().find(|beat| beat.id <= answered && beat.end <= applied);
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_everything_and_answers_has_no_lag_though_nothing_was_written_for_long() {
+    fn a_responsive_follower_of_an_idle_leader_has_no_lag() {
         let mut beats = Beats::default();
         for second in 1..=60 {
             beats.beat(second * 1_000, Lsn(10));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn between_heartbeats_lag_is_told_by_when_the_log_ended_where() {
+    fn lag_between_heartbeats_comes_from_samples_of_the_log_end() {
         let mut beats = Beats::default();
         beats.beat(1_000, Lsn(100));
         for ms in 1_001..=1_090_u64 {

@@ -79,7 +79,7 @@ pub struct Leader {
     beats: Beats,
     next_beat_ms: u64,
     /// When absent members were last checked for.
-    presence_judged_ms: u64,
+    absences_checked_ms: u64,
     /// The newer epoch that deposed this leader.
     deposed_by: Option<Epoch>,
     /// The followers that never become members.
@@ -130,7 +130,7 @@ impl Leader {
             resync_floor: Lsn::ZERO,
             beats: Beats::default(),
             next_beat_ms: now_ms,
-            presence_judged_ms: now_ms,
+            absences_checked_ms: now_ms,
             deposed_by: None,
             read_replicas: BTreeSet::new(),
             departures: Departures::default(),
@@ -181,7 +181,7 @@ impl Leader {
             link,
             up_at_ms: now_ms,
             heard_at_ms: now_ms,
-            told_commit: Lsn::ZERO,
+            sent_commit: Lsn::ZERO,
             probe: None,
             stage: Stage::Connecting,
         });
@@ -229,7 +229,7 @@ impl Leader {
     ) {
         let Some(attached) = self.attached_by(link) else { return };
         let told = attached.stage.flow_mut().and_then(|flow| flow.on_streamed(last, bytes));
-        attached.told_commit = attached.told_commit.max(told.unwrap_or_default());
+        attached.sent_commit = attached.sent_commit.max(told.unwrap_or_default());
         self.pump(link, out);
     }
 
@@ -395,7 +395,7 @@ impl Leader {
         let (end, commit, window) = (self.log.end, self.marks.commit(), self.options.window_bytes);
         let stream_max = self.options.stream_bytes_max;
         let Some(attached) = self.attached_by(link) else { return };
-        let told = attached.told_commit;
+        let told = attached.sent_commit;
         let Some(flow) = attached.stage.flow_mut() else { return };
         if let Some(room) = flow.room(end, window) {
             let (prev, bytes_max) = (flow.sent(), room.min(stream_max));
@@ -411,7 +411,7 @@ impl Leader {
     fn send_heartbeat(&mut self, link: LinkId, id: u64, out: &mut Vec<LeaderAction>) {
         let (end, commit, safe) = (self.log.end, self.marks.commit(), self.marks.safe());
         if let Some(attached) = self.attached_by(link) {
-            attached.told_commit = commit;
+            attached.sent_commit = commit;
             out.push(LeaderAction::Heartbeat { link, id, end, commit, safe });
         }
     }

@@ -58,7 +58,7 @@ pub(super) struct Attached {
     /// When the last message arrived.
     pub(super) heard_at_ms: u64,
     /// The last commit position sent.
-    pub(super) told_commit: Lsn,
+    pub(super) sent_commit: Lsn,
     /// The highest probe id to answer once the inherited log is committed.
     pub(super) probe: Option<u64>,
     pub(super) stage: Stage,

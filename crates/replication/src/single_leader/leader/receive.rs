@@ -124,7 +124,7 @@ impl Leader {
         progress.is_lost = false;
         progress.wants_snapshot = false;
         let Some(attached) = progress.attached_mut() else { return };
-        attached.told_commit = commit;
+        attached.sent_commit = commit;
         let flow = Flow::starting_after(fork.lsn);
         attached.stage = Stage::CatchingUp { flow, target, since_ms: now_ms };
         let welcome = Welcome {
@@ -163,7 +163,7 @@ impl Leader {
         if let Some(flow) = flow {
             flow.on_received(received);
         }
-        self.judge_round(now_ms, link, received, out);
+        self.end_catch_up_round(now_ms, link, received, out);
         self.note_presence(now_ms, node, before);
         self.advance(now_ms, out);
         self.pump(link, out);
@@ -171,7 +171,7 @@ impl Leader {
 
     /// Ends a catch-up round. A follower has caught up if it received the round's backlog quickly
     /// enough, since under load it always lags a little.
-    fn judge_round(
+    fn end_catch_up_round(
         &mut self,
         now_ms: u64,
         link: LinkId,

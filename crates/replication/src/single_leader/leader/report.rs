@@ -17,7 +17,7 @@ impl Leader {
     fn row(&self, now_ms: u64, progress: &Progress) -> FollowerRow {
         let acked = progress.acked;
         let end = self.log.end;
-        let patience_ms = 2 * self.options.heartbeat_ms;
+        let timeout_ms = 2 * self.options.heartbeat_ms;
         FollowerRow {
             node: progress.node,
             link: progress.attached().map(|attached| attached.link),
@@ -35,7 +35,7 @@ impl Leader {
                 progress.answered_beat,
                 acked.applied,
                 end,
-                patience_ms,
+                timeout_ms,
             ),
             client_port: progress.client_port,
         }

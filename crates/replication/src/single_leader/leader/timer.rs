@@ -32,7 +32,7 @@ impl Leader {
             self.next_beat_ms = now_ms + self.options.heartbeat_ms;
             self.beat(now_ms, out);
         }
-        self.judge_presence(now_ms);
+        self.check_absences(now_ms);
         self.advance(now_ms, out);
     }
 
@@ -64,12 +64,12 @@ impl Leader {
                 continue;
             }
             let Stage::Transfer(transfer) = &attached.stage else { continue };
-            let patience_ms = if transfer.is_complete() {
+            let timeout_ms = if transfer.is_complete() {
                 self.options.install_timeout_ms
             } else {
                 self.options.transfer_timeout_ms
             };
-            if since(transfer.moved_at_ms()) >= patience_ms {
+            if since(transfer.moved_at_ms()) >= timeout_ms {
                 self.give_up(now_ms, link, CloseReason::TransferStalled, out);
             }
         }
@@ -81,8 +81,8 @@ impl Leader {
         let seeding = progress.is_seeding.then_some(self.options.transfer_timeout_ms);
         let stranger =
             (!self.rules.is_member(progress.node)).then_some(self.options.forget_after_ms);
-        let patience_ms = seeding.into_iter().chain(stranger).min()?;
-        Some(since_ms.saturating_add(patience_ms))
+        let timeout_ms = seeding.into_iter().chain(stranger).min()?;
+        Some(since_ms.saturating_add(timeout_ms))
     }
 
     fn forget_absent(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {

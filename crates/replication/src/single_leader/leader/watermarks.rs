@@ -163,14 +163,14 @@ impl Leader {
         if self.deposed_by.is_some() {
             return;
         }
-        self.judge_attendance(now_ms, out);
+        self.update_availability(now_ms, out);
         let before = (self.marks.commit, self.marks.released);
         loop {
             self.raise_marks();
             let acked = acked_by(&self.followers);
             match self.rules.step(self.marks.owed_up_to(), acked) {
                 Step::Wait => break,
-                Step::Switched => self.judge_attendance(now_ms, out),
+                Step::Switched => self.update_availability(now_ms, out),
                 Step::Persist(members) => {
                     out.push(LeaderAction::PersistMembers { members });
                     break;
@@ -231,7 +231,7 @@ impl Leader {
     }
 
     /// Counts the in-sync members, and blocks, degrades or restores accordingly.
-    fn judge_attendance(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
+    fn update_availability(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         let in_sync = |node| self.followers.get(&node).is_some_and(Progress::is_in_sync);
         // Absent members will be dropped soon if others are in sync.
         let enough = self.rules.is_met_by(in_sync) || self.can_drop_absent();

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_knows_a_newer_epoch_ends_the_recovery_until_a_person_says_otherwise() {
+    fn a_newer_epoch_ends_the_recovery_unless_an_operator_forces_it() {
         let mut core = start(Acks::Sync, 2, &mut Vec::new());
         core.on_link(1, LinkId(2), NodeId(2), &mut Vec::new());
         let newer = EpochEntry { epoch: Epoch(4), leader: NodeId(2), first_lsn: Lsn(14) };
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_no_member_has_to_wait() {
+    fn a_non_member_is_refused_during_recovery() {
         let mut core = start(Acks::Sync, 1, &mut Vec::new());
         core.on_link(1, LinkId(9), NodeId(9), &mut Vec::new());
         let answer = say(&mut core, 9, 2, &follow(at(15), table().entries()), &[]);

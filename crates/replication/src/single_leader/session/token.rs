@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_several_regions_tells_what_was_held() {
+    fn a_multi_region_token_carries_its_version_vector() {
         let mut token = Token { region: RegionId(10), ..token(0xabc, 3, 1_234) };
         for (origin, stamp) in [(0x101, 0xfff), (2, 17)] {
             token.clock.advance(Dot { stamp: Hlc(stamp), origin: Origin(origin) });

@@ -55,7 +55,7 @@ impl FollowerStage {
     /// Runs one line and returns the follower's actions as text.
     pub(crate) fn play(&mut self, line: &Line) -> Vec<String> {
         let mut out = Vec::new();
-        let said = self.play_question(line);
+        let said = self.play_query(line);
         if said.is_empty() && !self.play_message(line, &mut out) {
             self.play_event(line, &mut out);
         }
@@ -63,7 +63,7 @@ impl FollowerStage {
         said.into_iter().chain(out.iter().map(describe::follower_action)).collect()
     }
 
-    fn play_question(&self, line: &Line) -> Vec<String> {
+    fn play_query(&self, line: &Line) -> Vec<String> {
         let follower = &self.follower;
         match line.word.as_str() {
             "status" => vec![format!(

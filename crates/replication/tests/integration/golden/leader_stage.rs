@@ -52,7 +52,7 @@ impl LeaderStage {
     /// Runs one line and returns the leader's actions as text.
     pub(crate) fn play(&mut self, line: &Line) -> Vec<String> {
         let mut out = Vec::new();
-        let mut said = self.play_question(line);
+        let mut said = self.play_query(line);
         if said.is_empty() && !self.play_message(line, &mut out) {
             said.extend(self.play_event(line, &mut out));
         }
@@ -61,7 +61,7 @@ impl LeaderStage {
         said
     }
 
-    fn play_question(&self, line: &Line) -> Vec<String> {
+    fn play_query(&self, line: &Line) -> Vec<String> {
         let leader = &self.leader;
         match line.word.as_str() {
             "rows" => leader.rows(self.now_ms).iter().map(describe::row).collect(),

@@ -16,7 +16,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn no_interleaving_breaks_an_invariant_and_all_come_to_rest(
+    fn every_interleaving_keeps_the_invariants_and_converges(
         steps in proptest::collection::vec((0..16_u8, 0..3_usize, any::<u8>()), 0..400)
     ) {
         let mut world = World::new();
@@ -24,6 +24,6 @@ proptest! {
             world.step(kind, who, dice);
             world.check();
         }
-        world.come_to_rest();
+        world.converge();
     }
 }

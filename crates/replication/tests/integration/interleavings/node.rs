@@ -114,17 +114,17 @@ impl Node {
     }
 
     pub(crate) fn write(&mut self, now_ms: u64) {
-        self.tell_log(now_ms);
+        self.report_log(now_ms);
     }
 
     pub(crate) fn sync(&mut self, now_ms: u64) {
         if self.cut_to.is_none() && self.installing.is_none() {
             self.flushed = self.end();
-            self.tell_log(now_ms);
+            self.report_log(now_ms);
         }
     }
 
-    fn tell_log(&mut self, now_ms: u64) {
+    fn report_log(&mut self, now_ms: u64) {
         if self.cut_to.is_none() && self.installing.is_none() {
             let mut out = Vec::new();
             self.follower.on_log(now_ms, self.end(), self.flushed, &mut out);

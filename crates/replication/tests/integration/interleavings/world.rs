@@ -95,7 +95,7 @@ impl World {
                 self.nodes[who].crash();
             }
             13 => self.pass_time(u64::from(dice)),
-            14 => self.keep_house(),
+            14 => self.complete_disk_work(),
             15 if dice < 60 => self.ask_for(dice),
             _ => {}
         }
@@ -214,7 +214,7 @@ impl World {
 
     /// Completes the leader's disk work: takes a requested snapshot, persists the members, syncs
     /// the log and drops the records that are no longer needed.
-    fn keep_house(&mut self) {
+    fn complete_disk_work(&mut self) {
         if std::mem::take(&mut self.snapshot_wanted) {
             self.last_snapshot += 1;
             let start = self.leader.commit();
@@ -251,7 +251,7 @@ impl World {
         for node in &self.nodes {
             assert_eq!(node.follower.end().lsn, node.end(), "core and log agree");
             if node.follower.state() == FollowerState::Streaming {
-                assert!(self.log.starts_with(&node.log), "who streams has a prefix");
+                assert!(self.log.starts_with(&node.log), "a streaming log is a prefix");
             }
         }
         let commit = self.leader.commit();
@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Delivers all messages and completes all work, then asserts that the nodes have converged.
-    pub(crate) fn come_to_rest(&mut self) {
+    pub(crate) fn converge(&mut self) {
         for _ in 0..400 {
             self.pass_time(50);
             for who in 0..self.nodes.len() {
@@ -295,7 +295,7 @@ impl World {
                 }
                 self.check();
             }
-            self.keep_house();
+            self.complete_disk_work();
             self.check();
         }
         for row in self.leader.rows(self.now_ms) {
