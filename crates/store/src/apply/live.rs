@@ -173,7 +173,7 @@ fn apply_any(
     let recall = || Txn::recall_conflicts(keyspace, decoded.iter().map(|(effect, _)| effect));
     if effects_len > HELD_LEN_MAX {
         let keys = decoded.iter().filter_map(|(effect, _)| effect.key());
-        apply_apart(keyspace, writer, record, (stripes, keys)).map_err(Stop::Malformed)?;
+        apply_detached(keyspace, writer, record, (stripes, keys)).map_err(Stop::Malformed)?;
         recall();
         return Ok(());
     }
@@ -190,7 +190,7 @@ fn apply_any(
 
 /// Applies a large record to detached copies of its keys, then installs the result. No other thread
 /// changes the keys meanwhile.
-fn apply_apart<'k>(
+fn apply_detached<'k>(
     keyspace: &Keyspace,
     writer: &mut Writer,
     &Record { stamp, effects }: &Record<'_>,

@@ -59,7 +59,7 @@ fn a_damaged_record_stops_there_and_changes_nothing() {
 }
 
 #[test]
-fn a_record_without_effects_counts_and_one_of_everything_is_left_for_who_is_alone() {
+fn an_empty_record_counts_and_a_keyspace_wide_one_needs_the_exclusive_gate() {
     let (keyspace, mut writer) = (keyspace(), writer());
     let alone = [
         encoded(&[Effect::Flush { table: 0 }]),
@@ -88,7 +88,7 @@ fn a_record_without_effects_counts_and_one_of_everything_is_left_for_who_is_alon
 }
 
 #[test]
-fn what_an_entry_has_already_is_not_applied_again() {
+fn an_effect_that_an_entry_already_reflects_is_skipped() {
     let (leader, mut leading) = (keyspace(), writer());
     put(&leader, &mut leading, b"k", b"v", Deadline::None);
     let mut txn = Txn::exclusive(&leader, &mut leading, 0);

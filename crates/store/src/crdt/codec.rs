@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_a_part_of_it_is_refused() {
+    fn metadata_round_trips_and_truncated_input_is_rejected() {
         let dot = |stamp, origin| Dot { stamp: Hlc(stamp), origin: Origin(origin) };
         let mut clock = VersionVector::default();
         [dot(1 << 60, 3), dot(7, 90_000)].into_iter().for_each(|end| clock.advance(end));

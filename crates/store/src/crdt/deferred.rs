@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_written_again_and_again_takes_no_more_room_than_others() {
+    fn superseded_writes_to_a_hot_key_are_pruned() {
         let mut deferred = DeferredWrites::default();
         put(&mut deferred, 1, b"old", false);
         put(&mut deferred, 2, b"busy", true);
@@ -243,14 +243,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_new_key_replaced_stays() {
+    fn writes_that_create_their_key_prune_nothing() {
         let mut deferred = DeferredWrites::default();
         (1..=100).for_each(|stamp| put(&mut deferred, stamp, b"key", true));
         assert_eq!(take(&mut deferred, None).len(), 100);
     }
 
     #[test]
-    fn many_keys_are_too_much_sometime_and_are_forgotten_in_order() {
+    fn the_buffer_fills_up_and_compacts_oldest_first() {
         let mut deferred = DeferredWrites::default();
         let writes = 1..=WRITES_MAX as u64;
         writes.clone().for_each(|stamp| put(&mut deferred, stamp, &stamp.to_le_bytes(), false));

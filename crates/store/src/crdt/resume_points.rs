@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_holds_something_goes_on_behind_it_however_long_the_log_is() {
+    fn a_peer_resumes_near_its_position_however_long_the_log_is() {
         let clock = |stamp| {
             let mut clock = VersionVector::default();
             clock.advance(Dot { stamp: Hlc(stamp), origin: Origin(1) });

@@ -581,7 +581,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_call_settled_counts_once_all_of_their_state_is_here() {
+    fn a_senders_stable_frontier_applies_once_its_state_transfer_completes() {
         let up_to = |stamp| {
             let mut clock = VersionVector::default();
             clock.advance(Dot { stamp: Hlc(stamp), origin: Origin(2) });
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_as_state_stands_before_no_record_until_it_is_held() {
+    fn a_resume_point_requires_the_partially_transferred_state() {
         let dot = |origin, stamp| Dot { stamp: Hlc(stamp), origin: Origin(origin) };
         let mut held = VersionVector::default();
         held.advance(dot(1, 5));

@@ -191,7 +191,7 @@ pub enum Note<'a> {
 
 const DETAIL: u8 = 17;
 pub(super) const MERGED: u8 = 18;
-const STANDING: u8 = 19;
+const PROGRESS: u8 = 19;
 const REMEMBERED: u8 = 20;
 const SEEN: u8 = 21;
 const STATE: u8 = 22;
@@ -201,7 +201,7 @@ const HANDLER: u8 = 25;
 const CONFLICT: u8 = 26;
 const DIGEST: u8 = 27;
 const SPANS: u8 = 28;
-const LIES: u8 = 29;
+const OWNERSHIP: u8 = 29;
 const KEPT: u8 = 30;
 const RESTORED: u8 = 31;
 const CATALOG: u8 = 32;
@@ -268,13 +268,13 @@ impl<'a> Note<'a> {
                 put_all(out, &[clock]);
             }
             Note::Progress { origin, clock, acked, held, stable, holdings } => {
-                out.extend_from_slice(&[STANDING, 0]);
+                out.extend_from_slice(&[PROGRESS, 0]);
                 varint::put(out, origin.0.into());
                 put_all(out, &[clock, acked, held, stable]);
                 put_holdings(out, holdings);
             }
             Note::Lies { holdings } => {
-                out.extend_from_slice(&[LIES, 0]);
+                out.extend_from_slice(&[OWNERSHIP, 0]);
                 put_holdings(out, holdings);
             }
             Note::Begins { after } => {
@@ -338,13 +338,13 @@ impl<'a> Note<'a> {
             CATALOG => Note::Catalog { entries: CatalogEntries::parse(next()?)? },
             completion::OPCODE => Note::Completed(Completion::decode(input)?),
             HOLDS => Note::Holds { clock: next()? },
-            STANDING => {
+            PROGRESS => {
                 let (origin, clock) = (take_origin(input)?, take_bytes(input)?);
                 let (acked, held) = (take_bytes(input)?, take_bytes(input)?);
                 let (stable, holdings) = (take_bytes(input)?, take_holdings(input)?);
                 Note::Progress { origin, clock, acked, held, stable, holdings }
             }
-            LIES => Note::Lies { holdings: take_holdings(input)? },
+            OWNERSHIP => Note::Lies { holdings: take_holdings(input)? },
             KEPT => {
                 let dot = take_dot(input)?;
                 Note::Kept { dot, clock: take_bytes(input)?, effects: take_bytes(input)? }

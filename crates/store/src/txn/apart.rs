@@ -26,14 +26,14 @@ use super::{StripeId, Txn, Writer};
 /// Private copies of some keys, with the versions that the originals had when they were detached.
 pub struct Apart {
     keyspace: Keyspace,
-    keys: Vec<SetApart>,
+    keys: Vec<DetachedKey>,
     /// The version of the mapping from databases to tables when the keys were detached.
     names_version: u64,
     /// See [`Staged::author`].
     author: Option<Dot>,
 }
 
-struct SetApart {
+struct DetachedKey {
     table: Table,
     key: Box<[u8]>,
     /// The key's version when it was detached, or `None` if it did not exist.
@@ -51,7 +51,7 @@ impl Apart {
 
     /// Opens a transaction on all detached keys.
     pub fn txn<'a>(&'a self, writer: &'a mut Writer, db: u8) -> Txn<'a> {
-        let stripe_of = |known: &SetApart| {
+        let stripe_of = |known: &DetachedKey| {
             StripeId::new(known.table, self.keyspace.key(&known.key).stripe() as u16)
         };
         let mut stripes = self.keys.iter().map(stripe_of).collect();
@@ -68,7 +68,7 @@ impl Apart {
     }
 
     /// The current entry of a detached key. It stays valid until a transaction changes the key.
-    fn entry(&self, known: &SetApart) -> Option<Entry> {
+    fn entry(&self, known: &DetachedKey) -> Option<Entry> {
         let key = self.keyspace.key(&known.key);
         let held = self.keyspace.hold(known.table, key.stripe() as u16);
         let is_it = |pointer| Entry::from_pointer(pointer).key() == key.bytes();
@@ -102,7 +102,7 @@ impl Txn<'_> {
                 copy.add(&key, &entry.content());
             }
             let version = found.map(Entry::version);
-            apart.keys.push(SetApart { table, key: bytes.into(), version });
+            apart.keys.push(DetachedKey { table, key: bytes.into(), version });
         }
         drop(copy);
         apart
@@ -120,12 +120,12 @@ impl Txn<'_> {
             // After a SWAPDB, the locked stripes may belong to other tables.
             return false;
         }
-        let is_as_it_was = |known: &SetApart| {
+        let is_unchanged = |known: &DetachedKey| {
             self.select_table(known.table);
             let key = self.key(&known.key);
             self.look_up(&key).map(|(_, entry)| entry.version()) == known.version
         };
-        if !apart.keys.iter().all(is_as_it_was) {
+        if !apart.keys.iter().all(is_unchanged) {
             return false;
         }
         let adopted = mutation(|| {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn work_apart_comes_to_the_same_as_work_in_place_here_and_on_a_follower() {
+    fn detached_work_equals_work_in_place_on_leader_and_follower() {
         let (expected, mut writer) = filled();
         work(&mut Txn::several(&expected, &mut writer, 0, &mut stripes(&expected)));
 
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn work_on_a_key_that_has_changed_since_is_for_nothing() {
+    fn detached_work_is_discarded_if_a_key_has_changed() {
         let changes: [fn(&mut Txn<'_>); 3] = [
             |txn| assert!(txn.delete(&txn.key(b"gon"))),
             |txn| assert!(!txn.put(&txn.key(b"new"), b"v"[..].into(), Deadline::None)),

@@ -134,7 +134,7 @@ impl Txn<'_> {
         if !self.keyspace.has_table(table) {
             return;
         }
-        self.release_met();
+        self.release_exclusive_locks();
         let (keyspace, tally) = (self.keyspace, self.tally);
         let may_have_newer = !self.logs() && keyspace.may_have_version_from(stamp.lsn);
         let is_lazy = self.is_large(table);

@@ -484,7 +484,7 @@ impl<'a> Txn<'a> {
 
     /// Unlocks the stripes that an exclusive transaction has locked so far, so that iterating over
     /// many stripes does not hold them all.
-    fn release_met(&mut self) {
+    fn release_exclusive_locks(&mut self) {
         if self.exclusive {
             self.first = None;
             self.rest.clear();
@@ -494,7 +494,7 @@ impl<'a> Txn<'a> {
     /// Unlocks the stripes of an exclusive transaction, so that the caller can run code that locks
     /// stripes itself. A transaction that was opened on specific stripes keeps them.
     pub fn let_go(&mut self) {
-        self.release_met();
+        self.release_exclusive_locks();
     }
 
     /// Returns a locked stripe of the selected table. An exclusive transaction locks it if needed.

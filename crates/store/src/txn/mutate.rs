@@ -77,9 +77,9 @@ impl<'v> From<NewString<'v>> for NewValue<'v> {
 
 /// Aborts the process if a mutator panics. The value and the log may then differ, and recovery
 /// restores a consistent state from the log.
-struct Indivisible;
+struct AbortOnUnwind;
 
-impl Drop for Indivisible {
+impl Drop for AbortOnUnwind {
     fn drop(&mut self) {
         // `mutation` forgets it when the mutation is done, so this runs only when unwinding.
         std::process::abort();
@@ -88,7 +88,7 @@ impl Drop for Indivisible {
 
 #[inline(always)]
 pub(super) fn mutation<T>(change: impl FnOnce() -> T) -> T {
-    let guard = Indivisible;
+    let guard = AbortOnUnwind;
     let result = change();
     std::mem::forget(guard);
     result

@@ -157,7 +157,7 @@ impl<'a> Txn<'a> {
         self.select_table(table);
         let key = self.keyspace.key(bytes);
         if self.first.as_ref().is_some_and(|held| usize::from(held.number) != key.stripe()) {
-            self.release_met();
+            self.release_exclusive_locks();
         }
         let found = self.find(&key);
         let known = found.map(|(_, entry)| entry.version());

@@ -153,7 +153,7 @@ fn a_read_depends_on_what_it_saw() {
 }
 
 #[test]
-fn a_key_that_was_changed_after_the_record_was_numbered_is_out_of_reach() {
+fn a_key_changed_after_the_record_got_its_lsn_cannot_be_added() {
     let keyspace = keyspace();
     let (mut first, mut second) = (writer(), writer());
     let keys = [&b"a"[..], b"kept", b"changed", b"deleted", b"new"];
@@ -194,7 +194,7 @@ fn large_values_are_shared_until_they_change() {
 }
 
 #[test]
-fn a_worker_does_not_keep_the_room_that_a_long_edit_took() {
+fn the_edit_buffer_shrinks_after_a_long_edit() {
     let (keyspace, mut writer) = (keyspace(), writer());
     let key = keyspace.key(b"list");
     let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
@@ -576,7 +576,7 @@ proptest! {
 }
 
 #[test]
-fn a_snapshot_has_no_list_twice_though_segments_unite_while_it_is_taken() {
+fn a_snapshot_has_no_duplicate_list_when_index_segments_merge() {
     let (keyspace, mut writer) = (keyspace(), writer());
     // One slot, so one stripe, whose index has many segments.
     for i in 0..5_000 {
@@ -621,7 +621,7 @@ fn a_snapshot_has_no_list_twice_though_segments_unite_while_it_is_taken() {
 }
 
 #[test]
-fn a_walk_in_small_steps_comes_to_its_end_though_cursors_are_rounded() {
+fn a_scan_in_small_steps_terminates_despite_truncated_cursors() {
     let (keyspace, mut writer) = (keyspace(), writer());
     // With many keys in one slot, buckets are finer than the resolution of a cursor.
     for i in 0..20_000 {

@@ -57,7 +57,7 @@ impl Histories<'_> {
                     let Some((mut record, event)) = done else { continue };
                     (self.spoil)(&mut record);
                     self.events.push((record, Event { past, ..event }));
-                    self.hear_last()?;
+                    self.deliver_last()?;
                     self.go_on(more - 1)?;
                     self.events.pop();
                 }
@@ -67,7 +67,7 @@ impl Histories<'_> {
     }
 
     /// Computes the states that include the last event, in every delivery order.
-    fn hear_last(&mut self) -> Result<(), Disagreement> {
+    fn deliver_last(&mut self) -> Result<(), Disagreement> {
         let last = 1 << (self.events.len() - 1);
         let events: Vec<Event> = self.events.iter().map(|(_, event)| event.clone()).collect();
         for heard in last..last << 1 {

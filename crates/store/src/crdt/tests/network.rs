@@ -30,7 +30,7 @@ struct Node {
 
 struct Network {
     /// A planted defect: compact once all replicas have a record, before they all know that.
-    is_hasty: bool,
+    compacts_early: bool,
     nodes: [Node; REGIONS],
     /// Indexed by sender, then by receiver.
     links: [[VecDeque<Message>; REGIONS]; REGIONS],
@@ -39,7 +39,7 @@ struct Network {
 }
 
 impl Network {
-    fn new(is_hasty: bool) -> Network {
+    fn new(compacts_early: bool) -> Network {
         let nodes = std::array::from_fn(|at| {
             let mut node = Node::default();
             let others = (0..REGIONS).filter(|&other| other != at);
@@ -48,7 +48,7 @@ impl Network {
             node
         });
         let (links, records, events) = Default::default();
-        Network { is_hasty, nodes, links, records, events }
+        Network { compacts_early, nodes, links, records, events }
     }
 
     fn send(&mut self, from: usize, message: &Message) {
@@ -108,7 +108,7 @@ impl Network {
 
     fn compact(&mut self, at: usize) -> bool {
         let Node { region, horizon, .. } = &mut self.nodes[at];
-        let stable = match self.is_hasty {
+        let stable = match self.compacts_early {
             true => horizon.held(&region.clock),
             false => horizon.stable(&region.clock),
         };
@@ -201,13 +201,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
     #[test]
-    fn who_forgets_what_is_settled_shows_the_same(steps in steps()) {
+    fn compacting_stable_metadata_changes_no_value(steps in steps()) {
         run(steps, Network::new(false))?;
     }
 }
 
 #[test]
-fn who_forgets_too_early_is_found() {
+fn premature_compaction_is_detected() {
     let config = ProptestConfig { cases: 20_000, failure_persistence: None, ..Default::default() };
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(config, rng);
@@ -223,7 +223,7 @@ fn settle_all() -> impl Iterator<Item = Step> {
 }
 
 #[test]
-fn a_deadline_outlives_what_it_was_given_to() {
+fn a_deadline_outlives_the_value_it_was_set_on() {
     let (put, remove) = (|name| Command::Write(Kind::Hash, name, 1), Command::Remove);
     let mut steps: Vec<Step> =
         [put(1), put(2), Command::Expire(9)].map(|it| Step::Command(0, it, 0)).into();
@@ -240,7 +240,7 @@ fn a_deadline_outlives_what_it_was_given_to() {
 }
 
 #[test]
-fn what_lost_to_another_kind_is_kept_until_all_know_what_became_of_it() {
+fn the_loser_of_a_type_conflict_is_kept_until_the_outcome_is_stable() {
     let (field, member) = (|name| Command::Write(Kind::Hash, name, 1), Command::Write);
     let mut steps = vec![
         Step::Command(2, member(Kind::Set, 1, 0), 1),
@@ -264,7 +264,7 @@ fn what_lost_to_another_kind_is_kept_until_all_know_what_became_of_it() {
 }
 
 #[test]
-fn a_record_that_comes_again_changes_nothing() {
+fn a_duplicate_record_changes_nothing() {
     let mut network = Network::new(false);
     network.command(0, Command::Set(5), 0);
     for step in settle_all() {

@@ -104,7 +104,7 @@ impl Txn<'_> {
                 drop(keys);
                 self.log_details(table, bytes, &details);
             }
-            (&Effect::Flush { table }, None) => self.tell_flush(crdt, table),
+            (&Effect::Flush { table }, None) => self.track_flush(crdt, table),
             (_, None) => {}
         }
     }
@@ -132,7 +132,7 @@ impl Txn<'_> {
         write
     }
 
-    fn tell_flush(&mut self, crdt: &CrdtState, table: Table) {
+    fn track_flush(&mut self, crdt: &CrdtState, table: Table) {
         for stripe in 0..STRIPES {
             let mut keys = crdt.keys(table, stripe);
             catch_up(crdt, &mut keys, None);

@@ -149,7 +149,7 @@ pub fn merge(
     let shard = Shards::from(dot.origin.shard());
     if crdt.is_divided() && !holdings.merges().with(Shards::COMMON).includes(shard) {
         let is_kept = holdings.keeps.includes(shard);
-        let outcome = is_kept.then(|| keep_for_others(keyspace, writer, foreign));
+        let outcome = is_kept.then(|| log_hinted_record(keyspace, writer, foreign));
         return Ok(Merged::Yes(outcome.unwrap_or_default()));
     }
     if let Some(outcome) = plain::take_over(keyspace, writer, foreign)? {
@@ -158,23 +158,23 @@ pub fn merge(
     if let Effect::Note(Note::Catalog { entries }) = Effect::decode(&mut &effects[..])? {
         return Ok(Merged::Yes(catalog::merge_record(keyspace, crdt, writer, foreign, entries)));
     }
-    let told = RecordDelta::of(|_| dot, effects)?;
-    told.keys.values().try_for_each(|saying| saying.delta.check(dot.stamp))?;
+    let record_delta = RecordDelta::of(|_| dot, effects)?;
+    record_delta.keys.values().try_for_each(|changes| changes.delta.check(dot.stamp))?;
     let mut own = crdt.clock_within(shard.with(Shards::COMMON));
-    if told.keys.values().any(|saying| !own.includes(&saying.seen)) {
+    if record_delta.keys.values().any(|changes| !own.includes(&changes.seen)) {
         return Ok(Merged::TooEarly);
     }
-    if told.needs_alone() && !is_alone {
+    if record_delta.needs_alone() && !is_alone {
         return Ok(Merged::NeedsAlone);
     }
     let stripe_of = |(table, key): &(Table, Box<[u8]>)| {
         StripeId::new(*table, keyspace.key(key).stripe() as u16)
     };
-    writer.prepared = Prepared::of(&told);
+    writer.prepared = Prepared::of(&record_delta);
     let mut txn = match is_alone {
         true => Txn::exclusive(keyspace, writer, 0),
         false => {
-            let mut stripes: Vec<StripeId> = told.keys.keys().map(stripe_of).collect();
+            let mut stripes: Vec<StripeId> = record_delta.keys.keys().map(stripe_of).collect();
             Txn::several(keyspace, writer, 0, &mut stripes)
         }
     };
@@ -184,9 +184,9 @@ pub fn merge(
     }
     let clocks = Clocks { own: &own, theirs: clock };
     let may_withdraw = !clock.includes_within(&crdt.known().restored, shard);
-    txn.restore_before(crdt, &told, clocks, may_withdraw);
+    txn.restore_before(crdt, &record_delta, clocks, may_withdraw);
     txn.begin_merged(crdt, foreign);
-    txn.join_all(crdt, told, shard, clocks);
+    txn.join_all(crdt, record_delta, shard, clocks);
     let outcome = txn.commit();
     writer.prepared = Prepared::default();
     Ok(Merged::Yes(outcome))
@@ -194,7 +194,7 @@ pub fn merge(
 
 /// Logs a record of a shard that this node does not store, for hinted handoff to an unavailable
 /// replica.
-fn keep_for_others(
+fn log_hinted_record(
     keyspace: &Keyspace,
     writer: &mut Writer,
     &Foreign { dot, clock, effects }: &Foreign<'_>,
@@ -249,9 +249,9 @@ impl Txn<'_> {
             Effect::Note(Note::Merged { dot, clock, effects }) => {
                 let clock = clock_of_bytes(clock)?;
                 if !self.replay_plain_remote(crdt, dot, &clock, effects)? {
-                    let told = RecordDelta::of(|_| dot, effects)?;
+                    let record_delta = RecordDelta::of(|_| dot, effects)?;
                     let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
-                    self.join_all(crdt, told, dot.origin.shard().into(), clocks);
+                    self.join_all(crdt, record_delta, dot.origin.shard().into(), clocks);
                 }
                 crdt.known().merged.advance(dot);
             }
@@ -278,9 +278,9 @@ impl Txn<'_> {
                     _ => {}
                 }
                 let shard_of = |key: &[u8]| crdt.shard_of(self.keyspace.key(key).stripe());
-                let told = RecordDelta::of(|key| name(shard_of(key)), effects)?;
+                let record_delta = RecordDelta::of(|key| name(shard_of(key)), effects)?;
                 let clocks = Clocks { own: &own, theirs: &crdt.clock() };
-                self.join_all(crdt, told, Shards::ALL, clocks);
+                self.join_all(crdt, record_delta, Shards::ALL, clocks);
             }
         }
         Ok(())
@@ -290,15 +290,15 @@ impl Txn<'_> {
     fn join_all(
         &mut self,
         crdt: &CrdtState,
-        told: RecordDelta,
+        record_delta: RecordDelta,
         shards: Shards,
         clocks: Clocks<'_>,
     ) {
         let table = self.table;
-        for &table in &told.flushed {
-            self.join_flush(crdt, (table, shards), &told, clocks);
+        for &table in &record_delta.flushed {
+            self.join_flush(crdt, (table, shards), &record_delta, clocks);
         }
-        for ((table, key), KeyDelta { delta, seen, .. }) in told.keys {
+        for ((table, key), KeyDelta { delta, seen, .. }) in record_delta.keys {
             self.table = table;
             let mut theirs = clocks.theirs;
             let mut with = VersionVector::default();
@@ -310,7 +310,7 @@ impl Txn<'_> {
             self.join(crdt, &key, delta, Clocks { theirs, ..clocks });
         }
         self.table = table;
-        if let Some(handler) = &told.handler
+        if let Some(handler) = &record_delta.handler
             && let Ok(Effect::Note(note)) = Effect::decode(&mut &handler[..])
             && crdt.install_handler(&note)
             && matches!(self.mode, Mode::Merging)
@@ -345,7 +345,7 @@ impl Txn<'_> {
         bytes: &[u8],
         delta: &Delta,
         clocks: Clocks<'_>,
-        hear: impl FnOnce(&mut DotMap, Clocks<'_>, &Stored<'_>) -> Changes,
+        join_dots: impl FnOnce(&mut DotMap, Clocks<'_>, &Stored<'_>) -> Changes,
     ) {
         let key = self.keyspace.key(bytes);
         if self.is_recalled(crdt, bytes) {
@@ -359,7 +359,7 @@ impl Txn<'_> {
         let clocks = Clocks { own: ahead.as_ref().unwrap_or(clocks.own), ..clocks };
         drop(keys);
         let changes = self.noting_conflicts((bytes, delta), &mut dots, |dots| {
-            hear(dots, clocks, &Stored::new(found, self.keyspace.hasher()))
+            join_dots(dots, clocks, &Stored::new(found, self.keyspace.hasher()))
         });
         if matches!(self.mode, Mode::Merging) {
             let version = |found: Option<(_, Entry)>| found.map(|(_, entry)| entry.version());

@@ -16,8 +16,8 @@ pub(super) fn take_over(
     writer: &mut Writer,
     foreign @ &Foreign { dot, clock, effects }: &Foreign<'_>,
 ) -> Result<Option<Outcome>, DecodeError> {
-    let mut behind = effects;
-    let effect = Effect::decode(&mut behind)?;
+    let mut rest = effects;
+    let effect = Effect::decode(&mut rest)?;
     let Effect::PutString { table, key, value, deadline, item, .. } = effect else {
         return Ok(None);
     };
@@ -25,7 +25,7 @@ pub(super) fn take_over(
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
     let mut keys = crdt.keys(table, key.stripe());
-    if !behind.is_empty() || !keys.may_defer(key.bytes(), clock) {
+    if !rest.is_empty() || !keys.may_defer(key.bytes(), clock) {
         return Ok(None);
     }
     txn.begin_merged(crdt, foreign);

@@ -218,7 +218,7 @@ pub fn stand(
 pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let after = crdt.last_common();
-    tell_all(keyspace, writer, &Note::Begins { after })
+    log_common_note(keyspace, writer, &Note::Begins { after })
 }
 
 /// Logs this node's new shard ownership for its peers and returns the record's dot. A call to
@@ -229,11 +229,11 @@ pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
 ///
 /// The keyspace is in single-leader mode.
 pub fn tell_holdings(keyspace: &Keyspace, writer: &mut Writer, holdings: ShardOwnership) -> Dot {
-    tell_all(keyspace, writer, &Note::Lies { holdings })
+    log_common_note(keyspace, writer, &Note::Lies { holdings })
 }
 
 /// Writes a record in the common shard, which every node receives.
-fn tell_all(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
+fn log_common_note(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     let dot = crdt.name(txn.begin(8).hlc, ShardId(0));

@@ -73,15 +73,15 @@ pub fn tell_stripe(
     let mut keys = crdt.keys(table, stripe.into());
     catch_up(crdt, &mut keys, None);
     let clock = keys.clock(&crdt.clock_within(about));
-    let known_settled = crdt.known().stable.within(about);
-    let stable = keys.stable(&known_settled);
+    let known_stable = crdt.known().stable.within(about);
+    let stable = keys.stable(&known_stable);
     let lsn = keyspace.sequencer().last_lsn();
     // Removing part of a key leaves no trace except in the key's version.
-    let settled_to = (!is_new).then(|| keyspace.reached_by(&known_settled, about)).flatten();
-    let settled_to = settled_to.unwrap_or(Lsn::ZERO);
+    let stable_lsn = (!is_new).then(|| keyspace.reached_by(&known_stable, about)).flatten();
+    let stable_lsn = stable_lsn.unwrap_or(Lsn::ZERO);
     held.state().index.for_each(|pointer| {
         let entry = Entry::from_pointer(pointer);
-        match entry.version() < settled_to.0 && !keys.known.contains_key(entry.key()) {
+        match entry.version() < stable_lsn.0 && !keys.known.contains_key(entry.key()) {
             true => put_bytes(&mut unchanged, entry.key()),
             false => values.push((Box::<[u8]>::from(entry.key()), Carried::of_entry(entry))),
         }
@@ -205,7 +205,7 @@ impl<'r> State<'r> {
         while !unchanged.is_empty() {
             names.insert(take_bytes(&mut unchanged)?);
         }
-        let (mut recents, mut values) = (BTreeMap::<_, DotMap>::new(), BTreeMap::new());
+        let (mut dot_maps, mut values) = (BTreeMap::<_, DotMap>::new(), BTreeMap::new());
         let mut strings = Vec::new();
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
@@ -213,18 +213,18 @@ impl<'r> State<'r> {
                 effect.key().filter(|(of, _)| *of == table).ok_or(DecodeError::NotAPut)?;
             match effect {
                 Effect::Note(Note::Remembered { dots, .. }) => {
-                    recents.insert(key, DotMap::of_bytes(dots)?);
+                    dot_maps.insert(key, DotMap::of_bytes(dots)?);
                 }
                 // A key's metadata precedes its value.
-                Effect::PutString { .. } if !recents.contains_key(key) => {
+                Effect::PutString { .. } if !dot_maps.contains_key(key) => {
                     strings.push((key, effect));
                 }
                 _ => drop(values.insert(key, KeyWrite::of(&effect).into_places().collect())),
             }
         }
         let mut keys = BTreeMap::new();
-        for key in values.keys().chain(recents.keys()).copied().collect::<BTreeSet<_>>() {
-            let dots = recents.remove(key).unwrap_or_default();
+        for key in values.keys().chain(dot_maps.keys()).copied().collect::<BTreeSet<_>>() {
+            let dots = dot_maps.remove(key).unwrap_or_default();
             keys.insert(key, RecordDelta::new(dots, values.remove(key).unwrap_or_default()));
         }
         let (clock, stable) = (clock_of_bytes(clock)?, clock_of_bytes(stable)?);

@@ -352,10 +352,10 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
         return false;
     }
     let foreign = Foreign { dot, clock: &clock, effects: &effects };
-    let mut hear =
+    let mut try_merge =
         |is_alone| merge(&to.keyspace, &mut to.writer, &foreign, is_alone).expect("it is whole");
-    let merged = match hear(false) {
-        Merged::NeedsAlone => hear(true),
+    let merged = match try_merge(false) {
+        Merged::NeedsAlone => try_merge(true),
         merged => merged,
     };
     if merged == Merged::TooEarly {
@@ -446,7 +446,7 @@ fn show(contents: &[(Vec<u8>, Vec<u8>, Option<u64>)]) -> String {
 }
 
 #[test]
-fn each_of_these_pairs_means_what_it_says() {
+fn concurrent_command_pairs_merge_as_specified() {
     use Command::*;
     let set = &[Set(5)][..];
     check(set, &[Increase(1)], &[Increase(2)], "8");
@@ -476,7 +476,7 @@ fn list(region: &mut Region) -> String {
 }
 
 #[test]
-fn values_of_a_list_stand_where_each_region_has_put_them() {
+fn concurrent_list_edits_keep_their_positions() {
     use Command::*;
     let push = |text: &str| text.bytes().map(Push).collect::<Vec<_>>();
     let insert = |at: u8, text: &str| {
@@ -506,7 +506,7 @@ fn values_of_a_list_stand_where_each_region_has_put_them() {
 }
 
 #[test]
-fn followers_take_much_out_of_a_list_at_once() {
+fn followers_apply_a_large_list_removal() {
     let mut regions = regions();
     regions[0].run(b"k", &[Command::Push(1); 4_000]);
     regions[0].run(b"k", &[Command::Take(7, 200); 15]);
@@ -545,7 +545,7 @@ fn a_key_that_two_regions_hold_differently_is_found() {
 }
 
 #[test]
-fn what_is_known_to_all_is_remembered_by_nobody() {
+fn causally_stable_writes_leave_no_metadata() {
     let mut regions = regions();
     for (at, region) in regions.iter_mut().enumerate() {
         region.run(b"n", &[Command::Increase(1)]);
@@ -561,7 +561,7 @@ fn what_is_known_to_all_is_remembered_by_nobody() {
 }
 
 #[test]
-fn who_is_new_does_not_get_back_what_is_gone_from_who_has_not_heard_that_yet() {
+fn a_lagging_peer_does_not_resurrect_a_deleted_key_on_a_new_region() {
     let mut regions = regions();
     regions[0].run(b"key", &[Command::Set(1)]);
     deliver_all(&mut regions);
@@ -583,7 +583,7 @@ fn who_is_new_does_not_get_back_what_is_gone_from_who_has_not_heard_that_yet() {
 }
 
 #[test]
-fn what_is_added_to_a_key_that_expires_elsewhere_expires_as_well() {
+fn an_increment_concurrent_with_an_expiry_keeps_the_deadline() {
     let mut regions = regions();
     regions[0].run(b"n", &[Command::Set(5), Command::Expire(Some(10))]);
     deliver_all(&mut regions);
@@ -611,7 +611,7 @@ fn increase(region: &mut Region, by: f64) {
 }
 
 #[test]
-fn what_was_settled_while_a_snapshot_was_taken_is_not_added_again() {
+fn an_increment_that_became_stable_during_a_snapshot_counts_once() {
     let mut regions = regions();
     assert_eq!(regions[1].keyspace.key(b"z").stripe() % 2, 1, "it comes into the second half");
     increase(&mut regions[0], ((1u64 << 53) - 1) as f64);

@@ -13,7 +13,7 @@ impl Txn<'_> {
     pub fn scan(&mut self, cursor: u64, count: usize, visit: impl FnMut(Met<'_>)) -> u64 {
         self.prepare_to_walk();
         let next = scan_table(self.keyspace, self.writer, self.table, cursor, count, visit);
-        self.saw_everything();
+        self.depend_on_last_record();
         next
     }
 
@@ -21,7 +21,7 @@ impl Txn<'_> {
     pub fn random_key(&mut self) -> Option<Vec<u8>> {
         self.prepare_to_walk();
         let key = random_key_of_table(self.keyspace, self.writer, self.table);
-        self.saw_everything();
+        self.depend_on_last_record();
         key
     }
 
@@ -31,12 +31,12 @@ impl Txn<'_> {
         self.prepare_to_walk();
         let shards = self.writer.within.unwrap_or(Shards::ALL);
         each_key_of_table(self.keyspace, self.writer, self.table, shards, visit);
-        self.saw_everything();
+        self.depend_on_last_record();
     }
 
     /// Counts the keys of the selected database, including expired ones that are not deleted yet.
     pub fn count_keys(&mut self) -> u64 {
-        self.saw_everything();
+        self.depend_on_last_record();
         let table = self.table;
         if let Some(shards) = self.writer.within.or(self.writer.hidden.map(|_| Shards::ALL)) {
             self.prepare_to_walk();
@@ -46,12 +46,12 @@ impl Txn<'_> {
     }
 
     fn prepare_to_walk(&mut self) {
-        self.release_met();
+        self.release_exclusive_locks();
         assert!(self.first.is_none() && self.rest.is_empty(), "a walk holds one stripe at a time");
     }
 
     /// Makes the reply depend on the newest record, which may have added or removed any key.
-    fn saw_everything(&mut self) {
+    fn depend_on_last_record(&mut self) {
         let newest = self.keyspace.sequencer().last_lsn();
         self.saw(newest.0);
     }

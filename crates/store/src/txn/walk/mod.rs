@@ -123,8 +123,8 @@ pub(crate) fn scan_table(
         while let Some(place) = next {
             // The scan may continue on another node, whose hash order differs, so stop at a slot
             // boundary. `SLOT_KEYS_MAX` still bounds the size of the reply.
-            let is_known_by_all = spans_nodes && met < count.max(SLOT_KEYS_MAX);
-            let shown = if is_known_by_all { place & SLOT_BITS } else { place };
+            let needs_slot_boundary = spans_nodes && met < count.max(SLOT_KEYS_MAX);
+            let shown = if needs_slot_boundary { place & SLOT_BITS } else { place };
             let reached = (u64::from(stripe) << STRIPE_SHIFT) | (shown >> PLACE_DROPPED_BITS);
             // A truncated position may fall into the previous bucket. Returning it would make no
             // progress, and the client would get the same cursor forever.

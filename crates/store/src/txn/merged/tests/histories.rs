@@ -170,7 +170,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
     #[test]
-    fn all_end_with_the_same_and_forgetting_changes_nothing(steps in steps(command())) {
+    fn regions_converge_with_and_without_compaction(steps in steps(command())) {
         check_convergence(&steps)?;
     }
 }
