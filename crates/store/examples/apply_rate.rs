@@ -1,4 +1,5 @@
-//! How many records a second one core applies beside readers: SETs of random keys among a million.
+//! Measures how many records per second one core applies while readers are allowed. The records are
+//! SETs of random keys out of a million.
 //!
 //! `cargo run --release -p trefoil-store --example apply_rate [records]`
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it measures time")]
@@ -17,7 +18,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const KEYS: u64 = 1_000_000;
 const BATCH: usize = 128;
 
-/// Encoded records one after another, and where each begins.
+/// A sequence of encoded records, with the offset of each.
 struct Stream {
     bytes: Vec<u8>,
     bounds: Vec<usize>,

@@ -1,26 +1,27 @@
-//! When, or how often, an entry was used: the 24 access bits, in one of two readings.
+//! The 24 access bits of an entry, which record when (LRU) or how often (LFU) it was used.
 //!
-//! LRU: seconds, modulo 2^24. LFU: minutes modulo 2^16, then a logarithmic counter of 8 bits that
-//! starts at 5, rises with probability 1 / ((counter - 5) * factor + 1) and falls by one for every
-//! `decay` minutes without use: the scheme, and the numbers, of Redis, so that OBJECT FREQ and
-//! OBJECT IDLETIME mean the same.
+//! Under LRU they hold the time in seconds, modulo 2^24. Under LFU they hold the time in minutes,
+//! modulo 2^16, followed by an 8-bit logarithmic counter. The counter starts at 5, rises with
+//! probability `1 / ((counter - 5) * factor + 1)` and falls by one for every `decay` minutes
+//! without use. The scheme and its constants match Redis, so that OBJECT FREQ and OBJECT IDLETIME
+//! have the same meaning.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
-/// Counter of a new entry.
+/// The initial LFU counter of an entry.
 const LFU_INITIAL: u32 = 5;
 
-/// How the access bits are read; follows `maxmemory-policy`.
+/// Selects the meaning of the access bits, according to `maxmemory-policy`.
 pub struct AccessMode {
     counts: AtomicBool,
     lfu_log_factor: AtomicU32,
     lfu_decay_minutes: AtomicU32,
 }
 
-/// A use of a key that another server tells of.
+/// Access history of a key, as reported by another server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PastUse {
-    /// The last use was so long ago.
+    /// The idle time in seconds.
     SecondsAgo(u64),
     /// The LFU counter.
     Frequency(u8),
@@ -47,35 +48,35 @@ impl Clone for AccessMode {
 }
 
 impl AccessMode {
-    /// Entries remember when they were used.
+    /// Makes entries record when they were last used.
     pub fn set_lru(&self) {
         self.counts.store(false, Relaxed);
     }
 
-    /// Entries remember how often they were used.
+    /// Makes entries record how often they are used.
     pub fn set_lfu(&self) {
         self.counts.store(true, Relaxed);
     }
 
-    /// `lfu-log-factor` and `lfu-decay-time` (minutes).
+    /// Applies `lfu-log-factor` and `lfu-decay-time` (in minutes).
     pub fn set_lfu_parameters(&self, log_factor: u32, decay_minutes: u32) {
         self.lfu_log_factor.store(log_factor, Relaxed);
         self.lfu_decay_minutes.store(decay_minutes, Relaxed);
     }
 
-    /// Whether the bits are counters.
+    /// Whether the access bits hold an LFU counter.
     #[must_use]
     pub fn is_lfu(&self) -> bool {
         self.counts.load(Relaxed)
     }
 
-    /// The bits of a new entry.
+    /// The access bits of a newly created entry.
     #[inline]
     pub(crate) fn fresh(&self, now_ms: u64) -> u32 {
         if self.is_lfu() { minutes(now_ms) << 8 | LFU_INITIAL } else { seconds(now_ms) }
     }
 
-    /// The bits after one more use; `random` is uniform.
+    /// The access bits after one more use. `random` must be uniformly distributed.
     #[inline]
     pub(crate) fn touched(&self, bits: u32, now_ms: u64, random: impl FnOnce() -> u32) -> u32 {
         if !self.is_lfu() {
@@ -88,7 +89,8 @@ impl AccessMode {
         minutes(now_ms) << 8 | (counter + u32::from(rises))
     }
 
-    /// The bits of an entry that was used like that. None: bits of this mode do not tell.
+    /// Converts imported access history to access bits. Returns `None` if the current mode does not
+    /// track that kind of history.
     pub(crate) fn past(&self, used: PastUse, now_ms: u64) -> Option<u32> {
         match (used, self.is_lfu()) {
             (PastUse::SecondsAgo(ago), false) => {
@@ -99,7 +101,7 @@ impl AccessMode {
         }
     }
 
-    /// The LFU counter, decayed to now: OBJECT FREQ.
+    /// The LFU counter after decay up to `now_ms`, as OBJECT FREQ reports it.
     #[must_use]
     pub fn frequency(&self, bits: u32, now_ms: u64) -> u32 {
         let elapsed = elapsed(minutes(now_ms), bits >> 8, 0xffff);
@@ -107,7 +109,7 @@ impl AccessMode {
         (bits & 0xff).saturating_sub(periods)
     }
 
-    /// Milliseconds since the last use, to the second: OBJECT IDLETIME.
+    /// Milliseconds since the last use, with a resolution of one second, for OBJECT IDLETIME.
     #[must_use]
     pub fn idle_ms(&self, bits: u32, now_ms: u64) -> u64 {
         u64::from(elapsed(seconds(now_ms), bits, 0x00ff_ffff)) * 1000

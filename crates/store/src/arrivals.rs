@@ -1,17 +1,19 @@
-//! Where something has come that somebody may wait for: lists, sorted sets and streams that are new, or were changed.
+//! Records the keys that may unblock a client, such as lists, sorted sets and streams that were
+//! created or changed.
 //!
-//! Noted where effects are encoded, so that no command can forget it, and only while anybody waits. Who is
-//! served, and when, is the node's.
+//! Arrivals are recorded where effects are encoded, so that no command can omit them, and only
+//! while some client is blocked. The node decides which client to serve, and when.
 
 use crate::kind::Kind;
 use crate::record::Effect;
 
-/// A place to look at.
+/// A change after which blocked clients must be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Arrival {
-    /// This key of a table holds a changed value of a type that clients can wait for, or has lost one with blocked readers.
+    /// A key holds a changed value of a type that clients can block on, or has lost a value that
+    /// had blocked readers.
     Key {
-        /// The table, whatever database it is.
+        /// The table, regardless of which database maps to it.
         table: u8,
         /// The key.
         key: Box<[u8]>,
@@ -21,16 +23,16 @@ pub enum Arrival {
         /// The table.
         table: u8,
     },
-    /// These databases have exchanged all that they hold.
+    /// Two databases were swapped.
     Swap {
-        /// One of them.
+        /// The first database.
         a: u8,
-        /// The other one.
+        /// The second database.
         b: u8,
     },
 }
 
-/// Whether an effect may bring what somebody waits for.
+/// Whether an effect may unblock a client.
 #[inline(always)]
 pub(crate) fn may_bring(effect: &Effect<'_>) -> bool {
     match effect {
@@ -48,7 +50,7 @@ fn is_awaited(kind: Kind) -> bool {
     }
 }
 
-/// Notes where an effect has brought something.
+/// Appends the arrival that an effect causes, if any.
 #[cold]
 pub(crate) fn note(arrivals: &mut Vec<Arrival>, effect: &Effect<'_>) {
     let arrival = match (effect, effect.key()) {

@@ -96,9 +96,9 @@ impl Catalog {
         }
     }
 
-    /// Replaces a namespace with the output of another catalog's [`Catalog::encode_some`], without a
-    /// log record. It is for witnesses, which have no log. Returns false, and changes nothing, if the
-    /// bytes are malformed.
+    /// Replaces a namespace with the output of another catalog's [`Catalog::encode_some`], without
+    /// a log record. It is for witnesses, which have no log. Returns false, and changes nothing, if
+    /// the bytes are malformed.
     #[must_use]
     pub fn replace(&self, namespace: Namespace, mut encoded: &[u8]) -> bool {
         let copy = Catalog::default();

@@ -32,7 +32,8 @@ impl Default for DefragPass {
 }
 
 impl DefragPass {
-    /// Takes one step inside the shared side of the exclusive gate. Returns whether the pass continues.
+    /// Takes one step inside the shared side of the exclusive gate. Returns whether the pass
+    /// continues.
     pub fn step(&mut self, keyspace: &Keyspace, mover: &mut Mover<'_>) -> bool {
         if self.table == TABLES {
             return false;

@@ -1,20 +1,21 @@
-//! The limits of compact encodings, as Redis names them: OBJECT ENCODING answers by them, memory does not.
+//! Redis's limits for compact encodings. They affect the reply of OBJECT ENCODING, not the layout
+//! in memory.
 //!
-//! How values lie in memory is our own. But clients and test suites ask, so an entry remembers whether its
-//! collection would have outgrown its compact encoding in Redis.
+//! Trefoil has its own memory layout. Clients and test suites still query the encoding, so each
+//! entry records whether its collection would have outgrown the compact encoding in Redis.
 
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering::Relaxed};
 
-/// How many elements, and how long ones, an encoding takes.
+/// The size limits of one compact encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compact {
-    /// Elements.
+    /// The maximum number of elements.
     pub len_max: u64,
-    /// Bytes of the longest element.
+    /// The maximum length of an element, in bytes.
     pub element_len_max: usize,
 }
 
-/// The limits in force.
+/// The currently configured limits.
 #[derive(Debug)]
 pub struct Encodings {
     hash: Limits,
@@ -92,28 +93,29 @@ impl Default for Encodings {
 }
 
 impl Encodings {
-    /// Changes the limits of hashes; what was made before stays as it is called.
+    /// Sets the limits for hashes. Existing values keep their reported encoding.
     pub fn set_hash(&self, limits: Compact) {
         self.hash.set(limits);
     }
 
-    /// The same of sets, and how many integers one of integers has at most.
+    /// Sets the limits for sets, and the maximum number of members of an intset.
     pub fn set_set(&self, limits: Compact, intset_len_max: u64) {
         self.set.set(limits);
         self.intset_len_max.store(u32::try_from(intset_len_max).unwrap_or(u32::MAX), Relaxed);
     }
 
-    /// The same of sorted sets.
+    /// Sets the limits for sorted sets.
     pub fn set_sorted_set(&self, limits: Compact) {
         self.sorted_set.set(limits);
     }
 
-    /// The same of lists, as `list-max-listpack-size` says it: so many values, or by -1 to -5 one of five sizes.
+    /// Applies `list-max-listpack-size`: either a number of values, or -1 to -5 to select one of
+    /// five sizes in bytes.
     pub fn set_list(&self, limit: i64) {
         self.list.store(limit, Relaxed);
     }
 
-    /// How many values a compact list has at most, and how many bytes.
+    /// The maximum number of values and the maximum bytes of a compact list.
     #[must_use]
     pub fn list(&self) -> (u64, usize) {
         const SIZES: [usize; 5] = [4 << 10, 8 << 10, 16 << 10, 32 << 10, 64 << 10];
@@ -133,7 +135,8 @@ impl Encodings {
         self.sparse_len_max.load(Relaxed) as usize
     }
 
-    /// Applies `stream-node-max-entries`. Zero, which is no limit in Redis, selects the default of 100.
+    /// Applies `stream-node-max-entries`. Zero, which is no limit in Redis, selects the default of
+    /// 100.
     pub fn set_stream_trim_batch(&self, entries: u64) {
         let entries = if entries == 0 { 100 } else { entries.min(10_000) as u32 };
         self.stream_trim_batch.store(entries, Relaxed);
@@ -156,25 +159,25 @@ impl Encodings {
         self.stream_idmp_seconds.load(Relaxed).into()
     }
 
-    /// Of hashes.
+    /// The limits for hashes.
     #[must_use]
     pub fn hash(&self) -> Compact {
         self.hash.get()
     }
 
-    /// Of sets that hold something else than integers.
+    /// The limits for sets that have a non-integer member.
     #[must_use]
     pub fn set(&self) -> Compact {
         self.set.get()
     }
 
-    /// Of sorted sets.
+    /// The limits for sorted sets.
     #[must_use]
     pub fn sorted_set(&self) -> Compact {
         self.sorted_set.get()
     }
 
-    /// Members of a set of integers.
+    /// The maximum number of members of an intset.
     #[must_use]
     pub fn intset_len_max(&self) -> u64 {
         u64::from(self.intset_len_max.load(Relaxed))

@@ -1,19 +1,20 @@
-//! An entry: one allocation with header, key and small value.
+//! An entry: a single allocation that holds a header, a key and a small value.
 //!
 //! ```text
 //! 0   u64  version (low 48 bits of the LSN that last changed it) | kind (8) | flags (8)
 //! 8   u24  access: seconds of last use (LRU), or minutes and a logarithmic counter (LFU)
 //! 11  varint key length, varint payload length
 //!     u64  deadline in Unix milliseconds, if HAS_DEADLINE
-//!     u64  the same of the field of a hash that expires first, or earlier, if HAS_SOONEST
-//!     key, payload (the value, or if SHARED, and then aligned, a reference to it)
+//!     u64  lower bound of the earliest deadline of a hash's fields, if HAS_SOONEST
+//!     key, payload (the value, or an aligned reference to it if SHARED)
 //!     8 bytes of memcached attributes if HAS_ITEM, and 5 more if LONG_ITEM
 //! ```
-//! 13 bytes of header for small strings: a key of 16 and a value of 64 fit the allocator's class
-//! of 96. It is not a value with behaviour: what a change means is decided in [`crate::txn`].
+//! The header of a small string takes 13 bytes, so a 16-byte key with a 64-byte value fits the
+//! allocator's 96-byte class. This module defines only the layout; [`crate::txn`] defines the
+//! semantics of changes.
 //!
-//! Invariants: the allocation's size is `size_class` of its content; an entry of kind
-//! [`Kind::String`] with SHARED owns one count of its `Arc`.
+//! Invariants: the size of the allocation is the `size_class` of its content; an entry of kind
+//! [`Kind::String`] with SHARED owns one reference count of its `Arc`.
 
 mod attributes;
 mod varint;
@@ -32,7 +33,7 @@ use crate::size_class::size_class;
 /// A large value that the store, replies and snapshots share without copying.
 pub type SharedBytes = Arc<Vec<u8>>;
 
-/// Strings of this many bytes and more are kept as [`SharedBytes`].
+/// Strings of at least this many bytes are stored as [`SharedBytes`].
 pub const SHARED_LEN_MIN: usize = 16 * 1024;
 
 const VERSION_BITS: u64 = (1 << 48) - 1;
@@ -44,7 +45,7 @@ const HAS_SOONEST: u8 = 16;
 
 const SHARED_ALIGN: usize = align_of::<SharedBytes>();
 const _: () = assert!(SHARED_ALIGN <= ALIGN);
-// Either may lie in the payload of an entry.
+// The payload of an entry can hold either pointer type.
 const _: () = assert!(
     size_of::<SharedCollection>() == size_of::<SharedBytes>()
         && align_of::<SharedCollection>() == SHARED_ALIGN
@@ -54,17 +55,18 @@ const ALIGN: usize = 8;
 const ACCESS_AT: usize = 8;
 const LENGTHS_AT: usize = 11;
 
-/// A handle to an entry. Copies alias; the holder of the stripe's lock decides.
+/// A handle to an entry. Copies alias the same memory, and the stripe's lock guards access.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry(NonNull<u8>);
 
-/// What a new or rewritten entry shall hold.
+/// The content to write to a new or rewritten entry.
 #[derive(Clone, Copy)]
 pub(crate) struct Content<'a> {
     pub(crate) version: u64,
     pub(crate) access: u32,
     pub(crate) deadline: Option<u64>,
-    /// When the first field of a hash expires, Unix milliseconds; None: none ever does.
+    /// The earliest deadline of a hash's fields in Unix milliseconds, or `None` if no field has
+    /// one.
     pub(crate) soonest: Option<u64>,
     pub(crate) marks: Marks,
     pub(crate) kind: Kind,
@@ -73,14 +75,14 @@ pub(crate) struct Content<'a> {
     pub(crate) item: Option<Item>,
 }
 
-/// A value of any kind, as it lies in an entry.
+/// A value of any type, in the form in which an entry stores it.
 #[derive(Clone, Copy)]
 pub(crate) enum Payload<'a> {
     /// A string, or a row of elements.
     Inline(&'a [u8]),
     /// A large string.
     Shared(&'a SharedBytes),
-    /// A collection that is longer than a row.
+    /// A collection that does not fit in one row.
     Large(&'a SharedCollection),
 }
 
@@ -94,10 +96,10 @@ impl<'a> From<Value<'a>> for Payload<'a> {
     }
 }
 
-/// A string value, where it lies.
+/// A borrowed string value.
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'a> {
-    /// Within the entry, or anywhere outside the store.
+    /// Bytes inside the entry, or in any buffer outside the store.
     Inline(&'a [u8]),
     /// A large value that can be shared.
     Shared(&'a SharedBytes),
@@ -145,9 +147,9 @@ impl Entry {
         entry
     }
 
-    /// Replaces the content if neither is shared and it fits the same size class, so that the memory
-    /// stays what it was; else says no and changes nothing.
-    /// `content.value` must not lie within this entry.
+    /// Overwrites the entry in place if neither the old nor the new payload is shared and the size
+    /// class stays the same. Otherwise returns false and changes nothing. `content.payload` must
+    /// not point into this entry.
     #[inline]
     pub(crate) fn rewrite(self, content: &Content<'_>) -> bool {
         let shared = self.flags() & SHARED != 0 || !matches!(content.payload, Payload::Inline(_));
@@ -176,25 +178,25 @@ impl Entry {
         }
     }
 
-    /// Frees the entry and its share of a shared value.
+    /// Frees the entry and releases its reference to a shared value.
     ///
     /// # Safety
-    /// The caller has taken the entry out of the index and holds the last handle.
+    /// The caller has removed the entry from the index and holds the last handle.
     pub(crate) unsafe fn free(self) {
         let layout = layout(self.size());
         match self.payload() {
             Payload::Inline(_) => {}
-            // SAFETY: the entry owns one count, which `write` put there.
+            // SAFETY: the entry owns one reference count, which `write` stored.
             Payload::Shared(shared) => drop(unsafe { ptr::read(shared) }),
-            // SAFETY: likewise.
+            // SAFETY: as above.
             Payload::Large(large) => drop(unsafe { ptr::read(large) }),
         }
-        // SAFETY: allocated with this layout; nobody uses it any more.
+        // SAFETY: the entry was allocated with this layout and is no longer in use.
         unsafe { dealloc(self.0.as_ptr(), layout) };
     }
 
     /// # Safety
-    /// The allocation has the size class of the content; old content owns nothing.
+    /// The allocation has the size class of `content`, and any previous content owns no reference.
     #[inline]
     unsafe fn write(self, content: &Content<'_>) {
         let flags = if content.deadline.is_some() { HAS_DEADLINE } else { 0 }
@@ -204,8 +206,8 @@ impl Entry {
         let head = (content.version & VERSION_BITS)
             | (u64::from(content.kind.number()) << KIND_SHIFT)
             | (u64::from(flags) << FLAGS_SHIFT);
-        // SAFETY: `content.size()` bytes are ours, see the contract; the sum of the writes below is
-        // that size. A shared value is written at an address aligned for it.
+        // SAFETY: the caller guarantees `content.size()` writable bytes, and the writes below add
+        // up to that size. A shared value is written at a properly aligned address.
         unsafe {
             let base = self.0.as_ptr();
             base.cast::<u64>().write(head);
@@ -239,7 +241,7 @@ impl Entry {
 
     #[inline(always)]
     fn head(self) -> u64 {
-        // SAFETY: an entry in hand is alive and starts with its head.
+        // SAFETY: a handle points to a live entry, which starts with this word.
         unsafe { self.0.cast::<u64>().read() }
     }
 
@@ -260,7 +262,7 @@ impl Entry {
         unsafe { self.0.cast::<u64>().write(head) };
     }
 
-    /// Adds marks to those that it has.
+    /// Sets these marks in addition to the existing ones.
     pub(crate) fn mark(self, marks: Marks) {
         self.add_flags(marks.bits());
     }
@@ -283,7 +285,7 @@ impl Entry {
     /// The 24 access bits.
     #[inline]
     pub(crate) fn access(self) -> u32 {
-        // SAFETY: the header is at least 12 bytes, so four bytes from 8 on are within it.
+        // SAFETY: the header has at least 12 bytes, so it contains the four at offset 8.
         let word = unsafe { self.0.as_ptr().add(ACCESS_AT).cast::<u32>().read_unaligned() };
         u32::from_le(word) & 0x00ff_ffff
     }
@@ -319,8 +321,8 @@ impl Entry {
 
     #[inline(always)]
     fn slice<'a>(self, at: usize, len: usize) -> &'a [u8] {
-        // SAFETY: callers pass ranges of `parts`, which lie within the entry. The lifetime is the
-        // caller's care: within the crate slices live as long as the borrow of the transaction.
+        // SAFETY: callers pass ranges from `parts`, which are inside the entry. The caller chooses
+        // the lifetime: in this crate, slices live as long as the borrow of the transaction.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(at), len) }
     }
 
@@ -336,10 +338,10 @@ impl Entry {
         if self.flags() & SHARED == 0 {
             return Payload::Inline(self.slice(parts.payload_at, parts.payload_len));
         }
-        // SAFETY: within the entry.
+        // SAFETY: the offset is inside the entry.
         let at = unsafe { self.0.as_ptr().add(parts.payload_at) };
-        // SAFETY: a SHARED payload is the Arc that belongs to the kind, written by `write` at this aligned
-        // address. It lives as long as the entry, see `slice`.
+        // SAFETY: a SHARED payload is the Arc type for the entry's kind, which `write` stored at
+        // this aligned address. It lives as long as the entry; see `slice`.
         unsafe {
             match self.is_string() {
                 true => Payload::Shared(&*at.cast::<SharedBytes>()),
@@ -348,7 +350,7 @@ impl Entry {
         }
     }
 
-    /// All that it holds, to make another one like it.
+    /// The entry's complete content, from which a copy can be created.
     pub(crate) fn content<'a>(self) -> Content<'a> {
         Content {
             version: self.version(),
@@ -385,7 +387,7 @@ impl Entry {
         })
     }
 
-    /// The shared value of a string that has one, to be changed.
+    /// The shared value of a large string, for modification.
     ///
     /// # Safety
     /// The value is [`Payload::Shared`], and no other reference into this entry is alive.
@@ -396,7 +398,7 @@ impl Entry {
         unsafe { &mut *self.0.as_ptr().add(at).cast::<SharedBytes>() }
     }
 
-    /// The same of a collection.
+    /// The shared value of a large collection, for modification.
     ///
     /// # Safety
     /// The value is [`Payload::Large`], and no other reference into this entry is alive.
@@ -407,28 +409,30 @@ impl Entry {
         unsafe { &mut *self.0.as_ptr().add(at).cast::<SharedCollection>() }
     }
 
-    /// When the entry expires, Unix milliseconds.
+    /// The entry's deadline, in Unix milliseconds.
     #[inline(always)]
     pub(crate) fn deadline(self) -> Option<u64> {
         if self.flags() & HAS_DEADLINE == 0 {
             return None;
         }
         let at = self.parts().deadline_at;
-        // SAFETY: with HAS_DEADLINE eight bytes lie at `deadline_at`.
+        // SAFETY: HAS_DEADLINE means that eight bytes are stored at `deadline_at`.
         Some(unsafe { self.0.as_ptr().add(at).cast::<u64>().read_unaligned() })
     }
 
-    /// When the first field of this hash expires, Unix milliseconds. None: none ever does.
+    /// The earliest deadline of this hash's fields in Unix milliseconds, or `None` if no field has
+    /// one.
     #[inline(always)]
     pub(crate) fn soonest(self) -> Option<u64> {
         if self.flags() & HAS_SOONEST == 0 {
             return None;
         }
-        // SAFETY: with HAS_SOONEST eight bytes lie there.
+        // SAFETY: HAS_SOONEST means that eight bytes are stored at this address.
         Some(unsafe { self.soonest_at().cast::<u64>().read_unaligned() })
     }
 
-    /// Notes when the first field expires. False: the entry has no room for that, or room that is not needed any more.
+    /// Updates the earliest field deadline in place. Returns false if the entry must be rebuilt,
+    /// because it has no space for that deadline or no longer needs the space.
     pub(crate) fn set_soonest(self, soonest: Option<u64>) -> bool {
         let has_room = self.flags() & HAS_SOONEST != 0;
         if let Some(moment) = soonest.filter(|_| has_room) {
@@ -438,14 +442,14 @@ impl Entry {
         has_room == soonest.is_some()
     }
 
-    /// Behind the deadline, if there is one.
+    /// The address of the earliest field deadline. It follows the key's deadline, if any.
     #[inline(always)]
     fn soonest_at(self) -> *mut u8 {
         let before = if self.flags() & HAS_DEADLINE == 0 { 0 } else { 8 };
         self.0.as_ptr().wrapping_add(self.parts().deadline_at + before)
     }
 
-    /// Whether time changes it: then it is in the index of deadlines.
+    /// Whether the key or one of its fields has a deadline. Such an entry is in the deadline index.
     #[inline(always)]
     pub(crate) fn is_timed(self) -> bool {
         self.flags() & (HAS_DEADLINE | HAS_SOONEST) != 0
@@ -460,7 +464,7 @@ impl Entry {
         size_class(self.size())
     }
 
-    /// Bytes of memory that the entry takes, a shared value included.
+    /// The entry's memory usage in bytes, including a shared value.
     #[inline]
     pub(crate) fn memory(self) -> usize {
         let own = self.class();
@@ -475,7 +479,7 @@ impl Entry {
 }
 
 impl Content<'_> {
-    /// As [`Entry::is_timed`].
+    /// Like [`Entry::is_timed`].
     #[inline]
     pub(crate) fn is_timed(&self) -> bool {
         self.deadline.is_some() || self.soonest.is_some()
@@ -529,7 +533,7 @@ mod tests {
     }
 
     fn free(entry: Entry) {
-        // SAFETY: tests free each entry once and use it no more.
+        // SAFETY: tests free each entry once and do not use it afterwards.
         unsafe { entry.free() }
     }
 

@@ -1,8 +1,8 @@
-//! Eviction: which key goes when memory is short.
+//! Eviction: chooses the keys to delete when memory is short.
 //!
-//! As in Redis, an approximation: a sample of keys is ranked and the best candidates are kept in a
-//! small pool from one round to the next. Each eviction is a transaction of its own, logged as a
-//! delete, before the command that needs the memory takes its locks.
+//! The choice is approximate, as in Redis: a sample of keys is ranked, and a small pool keeps the
+//! best candidates from one round to the next. Each eviction is a separate transaction that is
+//! logged as a delete. It runs before the command that needs the memory takes its locks.
 
 use crate::entry::Entry;
 use crate::internal_keys::is_internal_key;
@@ -12,40 +12,40 @@ use crate::record::codec::Table;
 use crate::txn::{Txn, Writer};
 use crate::walk::{Population, Sampler};
 
-/// Keys that are sampled under one lock.
+/// The number of keys sampled per lock acquisition.
 const RUN: usize = 5;
-/// Bounds a round whose samples contain few keys that may be evicted, such as among replies of ONCE.
+/// Bounds a round whose samples contain few evictable keys, such as among the replies of ONCE.
 const DRAWS_MAX: usize = 512;
-/// After this many draws without such a key, each takes a whole segment of the index.
+/// After this many draws without an evictable key, each draw takes a whole segment of the index.
 const SHORT_DRAWS: usize = 16;
 const LONG_RUN: usize = 256;
 
-/// Candidates kept between rounds.
+/// The number of candidates kept between rounds.
 const POOL_LEN_MAX: usize = 16;
 
-/// What makes a key a good one to evict.
+/// The order in which keys are evicted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ranking {
-    /// Not used for long.
+    /// Least recently used first.
     Lru,
-    /// Not used often.
+    /// Least frequently used first.
     Lfu,
-    /// Any.
+    /// In random order.
     Random,
-    /// Expires soon.
+    /// Earliest deadline first.
     Deadline,
 }
 
 /// An eviction policy other than `noeviction`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// Which keys may go.
+    /// The keys that may be evicted.
     pub population: Population,
-    /// Which of them goes first.
+    /// The order in which they are evicted.
     pub ranking: Ranking,
 }
 
-/// The best candidates met so far, worst first.
+/// The best eviction candidates found so far, ordered from worst to best.
 #[derive(Default)]
 pub struct Pool {
     candidates: Vec<Candidate>,
@@ -61,8 +61,9 @@ struct Candidate {
 }
 
 impl Pool {
-    /// Evicts one key, having looked at about `samples` more. False: there is nothing to evict, or
-    /// that is for the leader to do. A stream stays if `keeps_stream` says so for its table and key.
+    /// Samples about `samples` more keys and evicts one. Returns false if there is nothing to
+    /// evict, or on a follower, which leaves eviction to its leader. A stream is skipped if
+    /// `keeps_stream` returns true for its table and key.
     pub fn evict_one(
         &mut self,
         keyspace: &Keyspace,
@@ -79,7 +80,7 @@ impl Pool {
         } else if policy.ranking == Ranking::Random {
             self.candidates.clear();
         }
-        // A candidate may be gone by the time it is its turn; then look again.
+        // Candidates may have been deleted since they were sampled. If so, sample again.
         for _ in 0..64 {
             if !self.fill(keyspace, writer, policy, samples) {
                 return false;
@@ -95,7 +96,7 @@ impl Pool {
                         && !(meta.kind == Kind::STREAM
                             && keeps_stream(candidate.table, &candidate.key))
                 });
-                // A key that has expired, and was only hidden so far, frees its memory too.
+                // An expired key that was only hidden until now also frees its memory.
                 let evicted = still_may && (txn.evict(&key) || txn.stamp().is_some());
                 txn.commit();
                 if evicted {
@@ -106,7 +107,7 @@ impl Pool {
         false
     }
 
-    /// Adds a sample of keys to the candidates. Returns whether there is one.
+    /// Adds a sample of keys to the pool. Returns whether the pool has any candidate.
     fn fill(
         &mut self,
         keyspace: &Keyspace,

@@ -1,13 +1,14 @@
-//! Active expiry: deletes keys, and fields of hashes, whose deadline has passed though nobody asks for them.
+//! Active expiry: deletes expired keys and hash fields that no command accesses.
 //!
-//! A cursor walks the index of deadlines, a bucket at a time; each expired key is deleted by a
-//! transaction of its own, so that a follower and a replay see when. How long a step may take is
-//! the caller's decision: it calls again while the answers say that it is worth it. Where expired keys
-//! are only hidden (on a follower, during a pause) there is nothing to do. In the merging modes, a key
-//! also stays hidden until its shard's [limit](crate::crdt::ExpiryLimit) allows the delete.
+//! A cursor scans the deadline index one bucket at a time. Each expired key is deleted in its own
+//! transaction, so that followers and replay see when it happened. The caller controls the time
+//! spent: it keeps calling while the results show that it is worthwhile. A node that only hides
+//! expired keys (a follower, or a node during a pause) does nothing here. In the merging modes, a
+//! key also stays hidden until its shard's [limit](crate::crdt::ExpiryLimit) allows the delete.
 //!
-//! The walk reaches every key, but may spend long among keys that live. [`ExpiryProbe`] therefore also
-//! deletes from random samples, which finds a backlog wherever it is, and lets all workers share it.
+//! The scan reaches every key, but may spend a long time on keys that have not expired.
+//! [`ExpiryProbe`] therefore also deletes from random samples, which finds a backlog wherever it
+//! is, and lets all workers share it.
 
 use crate::entry::Entry;
 use crate::key::STRIPES;
@@ -20,7 +21,7 @@ use crate::walk::{Population, Sampler};
 /// Keys in one random sample.
 const PROBE_KEYS: usize = 32;
 
-/// Where the walk stands. Every worker walks its own share of stripes.
+/// The position of the expiry scan. Each worker scans its own share of the stripes.
 #[derive(Clone, Default, Debug)]
 pub struct ExpiryCursor {
     table: u8,
@@ -28,22 +29,22 @@ pub struct ExpiryCursor {
     place: u64,
 }
 
-/// What a step found.
+/// The result of one expiry step.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ExpiryStep {
-    /// Keys with a deadline that were looked at.
+    /// The number of keys with a deadline that were examined.
     pub looked_at: usize,
-    /// Keys, and fields of hashes, that were deleted.
+    /// The number of keys and hash fields that were deleted.
     pub deleted: usize,
-    /// The memory that they took.
+    /// The bytes of memory that this released.
     pub freed_bytes: u64,
-    /// The walk came to the end and starts again.
+    /// The scan reached the end and restarts.
     pub wrapped: bool,
 }
 
-/// Looks at one bucket of the index of deadlines and deletes what has expired in it; the walk stays there as long as a
-/// hash has more expired fields than go in one transaction. `share` and `shares`: this walk visits every stripe whose
-/// number is `share` modulo `shares`.
+/// Deletes the expired keys and fields in one bucket of the deadline index. The cursor stays on
+/// that bucket while a hash has more expired fields than one transaction deletes. The scan visits
+/// the stripes whose number is `share` modulo `shares`.
 pub fn expire_step(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -155,7 +156,7 @@ impl<'k> Batch<'k> {
 }
 
 impl ExpiryCursor {
-    /// Skips a stripe that is not ours, or a table that has nothing to expire.
+    /// Skips a stripe of another worker, or a table that has nothing to expire.
     fn skip(&mut self, keyspace: &Keyspace, share: usize, shares: usize) -> bool {
         let has_timed =
             keyspace.has_table(self.table) && keyspace.sum(|tally| tally.timed(self.table)) > 0;

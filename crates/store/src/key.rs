@@ -1,4 +1,4 @@
-//! A key with what is computed from it once: its slot and its place in the index.
+//! A key together with its hash slot and its place in the index, which are computed once.
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline};
 use trefoil_clock::{SHARDS, ShardId};
@@ -6,37 +6,38 @@ use trefoil_clock::{SHARDS, ShardId};
 use crate::index::TAG_BITS;
 use crate::slot::slot_of;
 
-/// How many stripes a table has; a stripe is 16 slots under one lock.
+/// The number of stripes in a table. A stripe is 16 hash slots under one lock.
 pub const STRIPES: usize = 1_024;
 
 const SLOTS_PER_STRIPE_BITS: u32 = 4;
 const STRIPES_PER_SHARD: usize = STRIPES / SHARDS as usize;
 
-/// The shard that a stripe belongs to, where data is divided into them.
+/// The shard that a stripe belongs to, if the data is sharded.
 #[inline]
 #[must_use]
 pub fn shard_of_stripe(stripe: usize) -> ShardId {
     ShardId((stripe / STRIPES_PER_SHARD) as u32 + 1)
 }
 
-/// The shard that a slot belongs to, see [`crate::slot`].
+/// The shard that a hash slot (see [`crate::slot`]) belongs to.
 #[inline]
 #[must_use]
 pub fn shard_of_slot(slot: u16) -> ShardId {
     shard_of_stripe(usize::from(slot >> SLOTS_PER_STRIPE_BITS))
 }
 
-/// A key as a handler sees it: the bytes, and where they live.
+/// A key as command handlers use it: its bytes and its location in the keyspace.
 ///
-/// `place` orders the keys of a stripe by (slot, hash): the upper 4 bits are the slot within the
-/// stripe, the other 60 the upper bits of the hash. `tag` is made of the hash's lowest bits.
+/// The key's `place` orders the keys of a stripe by slot, then by hash. Its upper 4 bits are the
+/// slot within the stripe, and the other 60 are the upper bits of the hash. Its `tag` consists of
+/// the lowest bits of the hash.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
     bytes: &'a [u8],
     hash: KeyHash,
 }
 
-/// What is computed from a key's bytes, without them: kept while a batch is prefetched.
+/// The values computed from a key, without its bytes. They are kept while a batch is prefetched.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyHash {
     place: u64,
@@ -44,20 +45,20 @@ pub struct KeyHash {
     tag: u16,
 }
 
-/// Hashes keys with a secret seed, so that nobody outside can choose colliding keys.
+/// Hashes keys with a secret seed, so that clients cannot choose colliding keys.
 #[derive(Clone, Copy)]
 pub struct KeyHasher {
     secrets: RapidSecrets,
 }
 
 impl KeyHasher {
-    /// A hasher with this seed. The seed need not be kept: nothing on disk depends on it.
+    /// Creates a hasher. The seed need not be persisted, because nothing on disk depends on it.
     #[must_use]
     pub fn new(seed: u64) -> KeyHasher {
         KeyHasher { secrets: RapidSecrets::seed(seed) }
     }
 
-    /// The key of these bytes.
+    /// Computes the slot, place and tag of a key.
     #[inline]
     #[must_use]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
@@ -73,7 +74,7 @@ impl KeyHasher {
         Key { bytes, hash }
     }
 
-    /// The hash of something that is no key: a field, a member.
+    /// Hashes bytes that are not a key, such as a field or a member.
     #[inline]
     pub(crate) fn hash(&self, bytes: &[u8]) -> u64 {
         rapidhash_v3_micro_inline::<true, false>(bytes, &self.secrets)
@@ -81,14 +82,14 @@ impl KeyHasher {
 }
 
 impl<'a> Key<'a> {
-    /// A key that was hashed before: `hash` is that of these bytes.
+    /// Rebuilds a key without hashing it again. `hash` must have been computed from `bytes`.
     #[inline]
     #[must_use]
     pub fn hashed(bytes: &'a [u8], hash: KeyHash) -> Key<'a> {
         Key { bytes, hash }
     }
 
-    /// What was computed from the bytes.
+    /// The values computed from the key's bytes.
     #[inline]
     #[must_use]
     pub fn hash(&self) -> KeyHash {
@@ -116,13 +117,13 @@ impl<'a> Key<'a> {
         usize::from(self.hash.slot >> SLOTS_PER_STRIPE_BITS)
     }
 
-    /// The place within the stripe, see the type.
+    /// The key's sort position within its stripe; see [`Key`].
     #[inline]
     pub(crate) fn place(&self) -> u64 {
         self.hash.place
     }
 
-    /// Bits of hash that the index keeps beside the pointer. Never 0.
+    /// The hash bits that the index stores beside the pointer. The tag is never 0.
     #[inline]
     pub(crate) fn tag(&self) -> u16 {
         self.hash.tag

@@ -1,10 +1,11 @@
-//! A keyspace: sixteen tables of stripes, their sequencer and counters.
+//! A keyspace: sixteen tables of stripes, with their sequencer and counters.
 //!
-//! Databases are names of tables: `SWAPDB` exchanges two names. Tables come into being when they
-//! are first written to.
+//! A database number is a name for a table, and `SWAPDB` exchanges two names. A table is allocated
+//! on its first write.
 //!
-//! Lock order: (table, stripe) ascending. Whoever holds the node's exclusive gate, or at most one
-//! stripe at a time, need not care. A transaction takes any other stripe only if it is free.
+//! Stripes are locked in ascending order of (table, stripe). The order does not matter to a thread
+//! that holds the node's exclusive gate, or at most one stripe at a time. A transaction takes any
+//! further stripe only if it is not locked.
 
 mod headroom;
 pub(crate) mod release;
@@ -36,11 +37,11 @@ use crate::types::Caches;
 /// A logical database with its own replication policy.
 pub struct Keyspace {
     tables: [OnceLock<Box<[Stripe]>>; TABLES as usize],
-    /// Database number to table number.
+    /// Maps database numbers to table numbers.
     names: [AtomicU8; TABLES as usize],
-    /// When `names` last changed, for replay.
+    /// The version at which `names` last changed, for replay.
     names_version: AtomicU64,
-    /// How often a table was emptied or swapped in this process.
+    /// The number of times that a table was flushed or swapped in this process.
     flushes: AtomicU64,
     /// The LSN at which a leader last sampled a stripe. It is set under that stripe's lock.
     pub(crate) sampled_at: AtomicU64,
@@ -55,22 +56,23 @@ pub struct Keyspace {
     pub databases: u8,
     observer: ObserverSlot,
     catalog: Catalog,
-    /// How many wait for a list or a sorted set.
+    /// The number of clients that are blocked on keys.
     awaited: CachePadded<AtomicU64>,
-    /// The most rows that a transaction has touched; only in debug builds.
+    /// The most rows that one transaction has touched. Counted only in debug builds.
     most_rows: AtomicU64,
-    /// Collections that are gone, and not freed yet.
+    /// Deleted collections that have not been freed yet.
     pub(crate) lazy_free: Arc<LazyFreeQueue>,
     caches: Arc<Caches>,
     headroom: AtomicU64,
-    /// Several regions write it, or what it was made for: values of lists have positions.
+    /// Several regions write this keyspace, or the one that it was derived from. List values then
+    /// have positions.
     is_merged: bool,
-    /// Some: several regions write it, and it is remembered who wrote what.
+    /// CRDT metadata, which records the origin of writes. Present only if several regions write.
     crdt: Option<Box<CrdtState>>,
 }
 
 impl Keyspace {
-    /// An empty keyspace for `workers` writers of counters.
+    /// Creates an empty keyspace with one set of counters for each of `workers` threads.
     #[must_use]
     pub fn new(hasher: KeyHasher, sequencer: Sequencer, workers: usize) -> Keyspace {
         Keyspace {
@@ -98,7 +100,8 @@ impl Keyspace {
         }
     }
 
-    /// The same, to be written by several regions; this origin numbers the records of this one.
+    /// Enables CRDT merging, so that several regions can write the keyspace. `origin` identifies
+    /// the records of the local region.
     #[must_use]
     pub fn written_by_regions(mut self, origin: Origin) -> Keyspace {
         self.is_merged = true;
@@ -106,7 +109,8 @@ impl Keyspace {
         self
     }
 
-    /// The same where each region has some of its shards only, and this one begins with these.
+    /// Like [`Keyspace::written_by_regions`], for partial replication. `holdings` names the shards
+    /// that this replica stores initially.
     #[must_use]
     pub fn written_in_shards(mut self, origin: Origin, holdings: ShardOwnership) -> Keyspace {
         self = self.written_by_regions(origin);
@@ -114,20 +118,20 @@ impl Keyspace {
         self
     }
 
-    /// What was written lately, if several regions write.
+    /// The CRDT metadata of recent writes, if several regions write the keyspace.
     #[inline(always)]
     pub(crate) fn crdt(&self) -> Option<&CrdtState> {
         self.crdt.as_deref()
     }
 
-    /// Whether what it holds is written by several regions.
+    /// Whether several regions write this keyspace's data.
     #[inline(always)]
     pub fn is_merged(&self) -> bool {
         self.is_merged
     }
 
-    /// An empty one with the same settings for one writer, whose records would follow on those of this one. What
-    /// its collections leave is cleared away here.
+    /// Creates an empty keyspace with the same settings, for a single writer. Its sequencer
+    /// continues from this keyspace's last record, and it shares this keyspace's lazy-free queue.
     pub(crate) fn alike(&self) -> Keyspace {
         let Stamp { lsn, hlc } = self.sequencer.last();
         let mut other = Keyspace::new(self.hasher, Sequencer::starting_after(lsn, hlc), 1);
@@ -140,12 +144,13 @@ impl Keyspace {
         other.is_merged = self.is_merged;
         let (tables, version) = self.names();
         other.restore_names(tables, version);
-        // Whether anybody waits for what comes is known when it comes here.
+        // Always record arrivals. Whether any client is blocked is known only when the changes
+        // reach this keyspace.
         other.begin_to_wait();
         other
     }
 
-    /// Computes what the index needs to know of a key.
+    /// Computes a key's hash slot and its place in the index.
     #[inline]
     #[must_use]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
@@ -163,45 +168,47 @@ impl Keyspace {
         &self.catalog
     }
 
-    /// Where changed keys are reported.
+    /// The observer to which changed keys are reported.
     #[inline(always)]
     #[must_use]
     pub fn observer(&self) -> &ObserverSlot {
         &self.observer
     }
 
-    /// What registered types have derived from their values. [`Keyspace::memory`] does not include it.
+    /// The caches that registered types derive from their values. [`Keyspace::memory`] does not
+    /// include them.
     #[inline]
     #[must_use]
     pub fn caches(&self) -> &Caches {
         &self.caches
     }
 
-    /// Numbers the records.
+    /// The sequencer, which assigns LSNs and timestamps to records.
     #[must_use]
     pub fn sequencer(&self) -> &Sequencer {
         &self.sequencer
     }
 
-    /// Whether entries remember when or how often they were used.
+    /// Selects whether entries record when (LRU) or how often (LFU) they are used.
     #[must_use]
     pub fn access_mode(&self) -> &AccessMode {
         &self.access_mode
     }
 
-    /// Which collections OBJECT ENCODING calls compact.
+    /// The limits within which OBJECT ENCODING reports a collection as compact.
     #[must_use]
     pub fn encodings(&self) -> &Encodings {
         &self.encodings
     }
 
-    /// Somebody waits for a list or a sorted set: from now on transactions note where such have come. Whoever says
-    /// so holds the stripe of the key, so that the next one who does knows it.
+    /// Registers a blocked client, so that transactions record arrivals from now on. The caller
+    /// holds the stripe of the key, which guarantees that the stripe's next holder sees the
+    /// registration.
     pub fn begin_to_wait(&self) {
         self.awaited.fetch_add(1, Relaxed);
     }
 
-    /// One who waited does so no more.
+    /// Unregisters a client that is no longer blocked.
     pub fn end_waiting(&self) {
         self.awaited.fetch_sub(1, Relaxed);
     }
@@ -211,7 +218,7 @@ impl Keyspace {
         self.awaited.load(Relaxed) != 0
     }
 
-    /// A transaction has touched so many rows of collections.
+    /// Records the number of collection rows that a transaction touched.
     #[inline(always)]
     pub(crate) fn on_rows(&self, rows: u64) {
         if cfg!(debug_assertions) {
@@ -219,8 +226,8 @@ impl Keyspace {
         }
     }
 
-    /// The most rows of collections that one transaction has touched since this was asked last: what others
-    /// waited for. Counted in debug builds only, for tests.
+    /// The most collection rows that one transaction has touched since the previous call, as a
+    /// measure of how long it blocked others. Counted only in debug builds, for tests.
     pub fn take_most_rows(&self) -> u64 {
         self.most_rows.swap(0, Relaxed)
     }
@@ -260,52 +267,52 @@ impl Keyspace {
         self.tallies.iter().map(|tally| count(tally).get()).sum()
     }
 
-    /// Keys in a database.
+    /// The number of keys in a database.
     #[must_use]
     pub fn len(&self, db: u8) -> u64 {
         let table = self.table_of(db);
         u64::try_from(self.sum(|tally| tally.keys(table))).unwrap_or(0)
     }
 
-    /// Whether a database holds nothing.
+    /// Whether a database has no keys.
     #[must_use]
     pub fn is_empty(&self, db: u8) -> bool {
         self.len(db) == 0
     }
 
-    /// Keys with a deadline in a database.
+    /// The number of keys with a deadline in a database.
     #[must_use]
     pub fn deadlines(&self, db: u8) -> u64 {
         let table = self.table_of(db);
         u64::try_from(self.sum(|tally| tally.deadlines(table))).unwrap_or(0)
     }
 
-    /// Bytes of data, counted by ourselves: entries, values and their places in the index.
+    /// The bytes of data by the store's own accounting: entries, values and their index slots.
     #[must_use]
     pub fn memory(&self) -> u64 {
         u64::try_from(self.sum(|tally| &tally.bytes)).unwrap_or(0)
     }
 
-    /// The table that a database's name stands for.
+    /// The table that a database maps to.
     #[inline]
     #[must_use]
     pub fn table_of(&self, db: u8) -> u8 {
         self.names[usize::from(db)].load(Relaxed)
     }
 
-    /// The database whose name stands for a table.
+    /// The database that maps to a table.
     #[must_use]
     pub fn db_of(&self, table: u8) -> u8 {
         (0..TABLES).find(|&db| self.table_of(db) == table).expect("each table has a name")
     }
 
-    /// All names: the table of each database, and the version of that state.
+    /// The table of each database, and the version of that mapping.
     #[must_use]
     pub fn names(&self) -> ([u8; TABLES as usize], u64) {
         (std::array::from_fn(|db| self.table_of(db as u8)), self.names_version.load(Relaxed))
     }
 
-    /// Sets the names as a snapshot had them. Only while nothing is served.
+    /// Restores the database mapping from a snapshot. The node must not be serving clients.
     pub fn restore_names(&self, tables: [u8; TABLES as usize], version: u64) {
         for (name, table) in self.names.iter().zip(tables) {
             name.store(table, Relaxed);
@@ -323,7 +330,8 @@ impl Keyspace {
         self.flushes.load(Relaxed)
     }
 
-    /// Whether the keyspace may already reflect the record `lsn`, which is being replayed, or a later one.
+    /// Whether the keyspace may already reflect the record `lsn`, which is being replayed, or a
+    /// later one.
     pub(crate) fn may_have_version_from(&self, lsn: Lsn) -> bool {
         self.loaded_version.load(Relaxed) >= lsn.0 || self.sequencer.last_lsn().0 + 1 != lsn.0
     }
@@ -345,9 +353,9 @@ impl Keyspace {
         self.names_version.store(version, Relaxed);
     }
 
-    /// Empties everything, as if new: entries, names, counters of data, and the numbering of records;
-    /// counters of events stay, and stamps still rise. The caller holds the exclusive gate, and no
-    /// other thread changes data or counts.
+    /// Clears the entries, the database mapping, the data counters and the LSN. Event counters are
+    /// kept, and timestamps keep increasing. The caller holds the exclusive gate, and no other
+    /// thread may change data or counters.
     pub fn reset(&self) {
         self.observer.on_all_changed();
         release::drop_entries(self);
@@ -383,19 +391,19 @@ impl Keyspace {
         self.stripes(table)[usize::from(stripe)].hold(table, stripe)
     }
 
-    /// The same unless somebody else holds it.
+    /// Locks a stripe, or returns `None` if it is already locked.
     pub(crate) fn try_hold(&self, table: u8, stripe: u16) -> Option<Held<'_>> {
         self.stripes(table)[usize::from(stripe)].try_hold(table, stripe)
     }
 
-    /// Starts to bring the bucket of a key of a database into the cache.
+    /// Prefetches the index bucket of a key in a database.
     #[inline(always)]
     #[must_use]
     pub fn prefetch_bucket(&self, db: u8, key: KeyHash, pinned: &Guard) -> Option<BucketHint> {
         self.prefetch_bucket_in_table(self.table_of(db), key, pinned)
     }
 
-    /// The same for a key of a table, whatever database it is.
+    /// Like `prefetch_bucket`, for a table instead of a database.
     #[inline(always)]
     pub(crate) fn prefetch_bucket_in_table(
         &self,
@@ -409,13 +417,13 @@ impl Keyspace {
         Some(bucket)
     }
 
-    /// Starts to bring a key's stripe into the cache, which leads to its bucket.
+    /// Prefetches a key's stripe, which is needed to locate its bucket.
     #[inline]
     pub fn prefetch_stripe(&self, db: u8, key: KeyHash) {
         self.prefetch_stripe_in_table(self.table_of(db), key);
     }
 
-    /// The same for a key of a table, whatever database it is.
+    /// Like `prefetch_stripe`, for a table instead of a database.
     #[inline(always)]
     pub(crate) fn prefetch_stripe_in_table(&self, table: u8, key: KeyHash) {
         if let Some(stripes) = self.tables[usize::from(table)].get() {
@@ -427,7 +435,8 @@ impl Keyspace {
         }
     }
 
-    /// Starts to bring into the cache what a write to a key touches besides its entry, once its stripe is there.
+    /// Prefetches the memory that a write to a key touches besides its entry. Call it once the
+    /// stripe has been prefetched.
     #[inline]
     pub fn prefetch_write(&self, db: u8, key: KeyHash) {
         if let Some(crdt) = self.crdt() {
@@ -435,8 +444,8 @@ impl Keyspace {
         }
     }
 
-    /// Starts to bring the entries that these keys probably have into the cache, all buckets first: by the time the last one is asked for, the first
-    /// has come and leads to its entry.
+    /// Prefetches the likely entries of these keys. All buckets are requested first, so that the
+    /// first one has arrived, and can be searched for its entry, when the last one is requested.
     pub(crate) fn prefetch_keys<const N: usize>(
         &self,
         keys: [Option<(u8, KeyHash)>; N],
@@ -450,7 +459,7 @@ impl Keyspace {
             .for_each(|(bucket, key)| self.prefetch_entry(bucket, key, pinned));
     }
 
-    /// Starts to bring the entry that a key probably has into the cache.
+    /// Prefetches the likely entry of a key: the first one in its bucket with a matching tag.
     #[inline(always)]
     pub fn prefetch_entry(&self, bucket: BucketHint, key: KeyHash, pinned: &Guard) {
         if let Some(entry) = bucket.entry(key.tag(), pinned) {

@@ -1,4 +1,4 @@
-//! What an entry says of its value: the type, and marks for OBJECT ENCODING.
+//! An entry's metadata about its value: the type, and marks for OBJECT ENCODING.
 
 use crate::types::Registered;
 
@@ -7,13 +7,13 @@ use crate::types::Registered;
 pub enum Kind {
     /// A string of bytes.
     String,
-    /// Values in order.
+    /// A sequence of values.
     List,
-    /// Members, each once.
+    /// A set of distinct members.
     Set,
-    /// Fields with values.
+    /// A map from fields to values.
     Hash,
-    /// Members in the order of their scores.
+    /// Distinct members, ordered by score.
     SortedSet,
     /// A type from the [registry](crate::types).
     Other(Registered),
@@ -31,7 +31,7 @@ impl Kind {
         Kind::CLASSIC.into_iter().chain(Registered::ALL.iter().copied().map(Kind::Other))
     }
 
-    /// The number that stands for it in entries, in the log and in snapshots.
+    /// The number that identifies the type in entries, in the log and in snapshots.
     #[inline]
     #[must_use]
     pub const fn number(self) -> u8 {
@@ -45,7 +45,7 @@ impl Kind {
         }
     }
 
-    /// The kind of a number.
+    /// The type with this number, if there is one.
     #[inline]
     #[must_use]
     pub fn of_number(number: u8) -> Option<Kind> {
@@ -74,46 +74,47 @@ impl Kind {
     }
 }
 
-/// What is remembered of how a value came to be, for OBJECT ENCODING alone.
+/// Flags that record a value's history. Only OBJECT ENCODING uses them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Marks(u8);
 
 impl Marks {
-    /// Nothing.
+    /// No marks.
     pub const NONE: Marks = Marks(0);
-    /// A string was changed in the middle or at the end; a collection has outgrown its compact encoding once.
+    /// A string was edited in place or appended to, or a collection has at some time outgrown its
+    /// compact encoding.
     pub const RAW: Marks = Marks(4);
-    /// A set has held something else than integers.
+    /// A set has had a non-integer member.
     pub const MIXED: Marks = Marks(8);
 
-    /// Whether all of `other` are set.
+    /// Whether all marks in `other` are set.
     #[inline]
     #[must_use]
     pub fn has(self, other: Marks) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Both together.
+    /// The union of both sets of marks.
     #[must_use]
     pub fn with(self, other: Marks) -> Marks {
         Marks(self.0 | other.0)
     }
 
-    /// `mark`, if `is_set`.
+    /// Returns `mark` if `is_set` is true, and no marks otherwise.
     #[inline]
     #[must_use]
     pub fn when(is_set: bool, mark: Marks) -> Marks {
         if is_set { mark } else { Marks::NONE }
     }
 
-    /// As the log and snapshots write them.
+    /// The encoding used in the log and in snapshots.
     #[inline]
     #[must_use]
     pub fn bits(self) -> u8 {
         self.0
     }
 
-    /// Those that these bits stand for; others mean nothing.
+    /// Decodes marks, ignoring unknown bits.
     #[inline]
     #[must_use]
     pub fn of_bits(bits: u8) -> Marks {

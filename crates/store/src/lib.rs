@@ -1,11 +1,13 @@
-//! The store: what a node holds in memory, and the one way to change it.
+//! The store: a node's in-memory data, and the only way to change it.
 //!
-//! A [`Keyspace`] is sixteen tables of 1,024 stripes; a stripe is an index of entries under one
-//! lock. A [`txn::Txn`] holds stripes and offers read views and mutators; a mutator changes the value
-//! and logs its effect in one go. [`apply`] plays records back through the same mutators.
+//! A [`Keyspace`] consists of sixteen tables of 1,024 stripes. A stripe is an index of entries
+//! under one lock. A [`txn::Txn`] locks stripes and provides read views and mutators. Each mutator
+//! changes a value and logs the effect in one step. [`apply`] replays records through the same
+//! mutators.
 //!
-//! It is not a server and not a log: it never waits, reads no clock, starts no thread and knows no
-//! file. Time comes in with the [`txn::Writer`] of a worker, records go out through its buffer.
+//! This crate contains neither the server nor the log: it never waits, reads a clock, starts a
+//! thread or accesses a file. A worker's [`txn::Writer`] supplies the time, and its buffer receives
+//! the records.
 
 pub mod access;
 mod amount;

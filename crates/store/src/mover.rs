@@ -1,7 +1,7 @@
 //! Moves single allocations out of sparsely used pages, for defragmentation.
 //!
-//! A move changes neither content nor capacity, so it is not logged or counted. An allocation that a
-//! snapshot, a reply or another key shares stays where it is.
+//! A move changes neither content nor capacity, so it is not logged or counted. An allocation that
+//! a snapshot, a reply or another key shares stays where it is.
 
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub(crate) const ELEMENTS_PER_STEP: u64 = 64;
 /// Larger allocations have pages of their own.
 const BYTES_MAX: usize = 16 << 10;
 
-/// The allocator's knowledge of its pages.
+/// Queries the allocator about the usage of its pages.
 pub trait Pages {
     /// Whether moving an allocation would help to empty its page.
     ///
@@ -40,7 +40,7 @@ impl<'p> Mover<'p> {
     /// Whether the caller should move an allocation.
     ///
     /// # Safety
-    /// As of [`Pages::is_sparse`].
+    /// See [`Pages::is_sparse`].
     pub(crate) unsafe fn should_move(&mut self, address: NonNull<u8>) -> bool {
         // SAFETY: the caller gives the same guarantee.
         let is_sparse = unsafe { self.pages.is_sparse(address) };

@@ -16,7 +16,7 @@
 use trefoil_clock::{Dot, Hlc, ShardId};
 
 const BEHIND: u64 = 1 << 63;
-/// Bytes of a stamp.
+/// The length of a step's timestamp, in bytes.
 const STAMP: usize = 8;
 /// A first byte of at least this value encodes a length.
 const LONG: u8 = 248;
@@ -30,10 +30,10 @@ pub struct Inserted {
     pub index: u32,
 }
 
-/// The position of a new element between two others; None is an end of the list.
+/// Returns the position of a new element between two others. `None` stands for an end of the list.
 ///
 /// # Panics
-/// If the neighbours are not in order, or one was made by a later record.
+/// If the neighbours are not in order, or one of them was inserted by a later record.
 #[must_use]
 pub fn between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<u8> {
     try_between(left, right, new).expect("a later step fits between two neighbours")

@@ -1,9 +1,9 @@
-//! Asking for memory before it is read, so that several waits for it become one.
+//! Software prefetching, which lets several cache misses overlap.
 
-/// Bytes of a cache line.
+/// The size of a cache line, in bytes.
 const LINE: usize = 64;
 
-/// Asks for a cache line. Never faults, whatever the address.
+/// Prefetches a cache line. It never faults, even for an invalid address.
 #[inline(always)]
 pub(crate) fn prefetch(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
@@ -15,7 +15,8 @@ pub(crate) fn prefetch(address: *const u8) {
     let _ = address;
 }
 
-/// Like [`prefetch`], for a line that will be written. Another core's copy is invalidated now instead of at the write.
+/// Like [`prefetch`], for a line that will be written. Another core's copy is invalidated now
+/// instead of at the write.
 #[inline(always)]
 pub(crate) fn prefetch_for_write(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
@@ -27,11 +28,11 @@ pub(crate) fn prefetch_for_write(address: *const u8) {
     prefetch(address);
 }
 
-/// No more is asked for at once: the processor has room for so many requests only.
+/// The most lines to prefetch at once. A processor supports only a few outstanding requests.
 const LINES_MAX: usize = 16;
 
-/// Asks for a slice, or the beginning of a long one: who goes through a row of elements, each of which says where the
-/// next one begins, would wait for its lines one by one.
+/// Prefetches a slice, or the start of a long one. In a row, each element determines where the next
+/// one begins, so a scan would otherwise wait for one cache line after another.
 #[inline(always)]
 pub(crate) fn prefetch_all<T>(slice: &[T]) {
     let start: *const u8 = slice.as_ptr().cast();

@@ -1,4 +1,5 @@
-//! Numbers the records of a shard: LSN and HLC in one step, under the locks of the record's stripes.
+//! Assigns the LSN and the HLC timestamp of a shard's records. Both are assigned in one step, under
+//! the locks of the record's stripes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,13 +8,13 @@ use trefoil_clock::{Hlc, HlcClock, Lsn, paced_ms};
 use crate::record::Stamp;
 use crate::sync::{Mutex, lock};
 
-/// The sequencer of one shard. Its LSNs are dense; LSN and HLC rise together.
+/// The sequencer of one shard. Its LSNs have no gaps, and LSNs and timestamps increase together.
 ///
 /// Every write of every worker passes through it, so all its fields share one cache line.
 #[repr(align(128))]
 pub struct Sequencer {
     state: Mutex<State>,
-    /// The highest LSN handed out; behind `state`, never ahead.
+    /// The highest LSN assigned. It may lag behind `state`, but is never ahead of it.
     last: AtomicU64,
     /// See [`paced_ms`].
     paced_until_ms: AtomicU64,
@@ -25,7 +26,7 @@ struct State {
 }
 
 impl Sequencer {
-    /// Continues after what recovery found.
+    /// Creates a sequencer that continues after the last recovered record.
     #[must_use]
     pub fn starting_after(lsn: Lsn, hlc: Hlc) -> Sequencer {
         let state = State { lsn, clock: HlcClock::starting_after(hlc) };
@@ -36,19 +37,19 @@ impl Sequencer {
         }
     }
 
-    /// Keeps stamps ahead of the time until it reaches `unix_ms`; see [`paced_ms`].
+    /// Keeps timestamps ahead of the wall clock until it reaches `unix_ms`; see [`paced_ms`].
     pub fn pace_until(&self, unix_ms: u64) {
         self.paced_until_ms.fetch_max(unix_ms, Ordering::Relaxed);
     }
 
-    /// The physical part of a stamp that is taken at `wall_ms`.
+    /// The physical part of a timestamp that is taken at `wall_ms`.
     #[inline]
     #[must_use]
     pub fn stamp_ms(&self, wall_ms: u64) -> u64 {
         paced_ms(wall_ms, self.paced_until_ms.load(Ordering::Relaxed))
     }
 
-    /// The next stamp.
+    /// Assigns the next LSN and timestamp.
     #[inline]
     pub fn next(&self, wall_ms: u64) -> Stamp {
         let mut state = lock(&self.state);
@@ -58,26 +59,28 @@ impl Sequencer {
         Stamp { lsn: state.lsn, hlc }
     }
 
-    /// A timestamp that is later than all earlier stamps and earlier than all later ones. It takes no LSN.
+    /// Returns a timestamp that sorts after all earlier ones and before all later ones, without
+    /// consuming an LSN.
     pub(crate) fn reserve(&self, wall_ms: u64) -> Hlc {
         lock(&self.state).clock.tick(self.stamp_ms(wall_ms))
     }
 
-    /// The last stamp that was handed out or found.
+    /// The last LSN and timestamp that were assigned or observed.
     #[must_use]
     pub fn last(&self) -> Stamp {
         let state = lock(&self.state);
         Stamp { lsn: state.lsn, hlc: state.clock.last() }
     }
 
-    /// The last LSN that was handed out, without a lock.
+    /// The last LSN that was assigned. This takes no lock.
     #[must_use]
     pub fn last_lsn(&self) -> Lsn {
         Lsn(self.last.load(Ordering::Acquire))
     }
 
-    /// Goes on from a record that was numbered elsewhere: by recovery, while nothing is served, and by
-    /// a follower for each record, under the locks of the record's stripes and before it is applied.
+    /// Advances past a record that was numbered elsewhere. Recovery calls it before the node serves
+    /// clients. A follower calls it before applying each record, under the locks of the record's
+    /// stripes.
     #[inline]
     pub fn resume(&self, lsn: Lsn, hlc: Hlc) {
         let mut state = lock(&self.state);
@@ -86,8 +89,8 @@ impl Sequencer {
         self.last.store(state.lsn.0, Ordering::Release);
     }
 
-    /// Starts again after this record, though more may have been numbered; stamps still rise. Only
-    /// while nobody else touches data.
+    /// Restarts numbering after `lsn`, even if higher LSNs were assigned. Timestamps keep
+    /// increasing. No other thread may access the data meanwhile.
     pub fn reset(&self, lsn: Lsn, hlc: Hlc) {
         let mut state = lock(&self.state);
         state.lsn = lsn;

@@ -1,7 +1,8 @@
 //! The allocator's size classes.
 
-/// The allocator's good size for `len` bytes: steps of 16 up to 128, then four steps an octave, as
-/// in jemalloc. An overwrite within one class needs no new allocation.
+/// Rounds `len` up to the allocator's size class. As in jemalloc, classes are 16 bytes apart up to
+/// 128, and then there are four per doubling. An overwrite within one class needs no new
+/// allocation.
 #[inline]
 #[must_use]
 pub fn size_class(len: usize) -> usize {

@@ -1,11 +1,12 @@
-//! Slots: CRC16 of a key or of its `{tag}`, as in Redis Cluster (XMODEM polynomial 0x1021).
+//! Hash slots: the CRC16 of a key or its `{tag}`, as in Redis Cluster (XMODEM polynomial 0x1021).
 
-/// How many slots there are.
+/// The number of hash slots.
 pub const SLOTS: u16 = 16_384;
 
 const POLYNOMIAL: u16 = 0x1021;
 
-/// `TABLES[k][b]`: the CRC of byte `b` followed by `k` zero bytes, for eight bytes a step.
+/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes. The tables allow processing
+/// eight bytes per step.
 const TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {
@@ -55,8 +56,8 @@ fn crc16(bytes: &[u8]) -> u16 {
     crc
 }
 
-/// The part of a key that decides its slot: what stands between the first `{` and the next `}`, if
-/// that is not empty, else the whole key.
+/// The part of a key that determines its slot: the bytes between the first `{` and the next `}` if
+/// there are any, and otherwise the whole key.
 #[inline]
 fn hashed_part(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&b| b == b'{') else { return key };

@@ -24,14 +24,14 @@ pub(crate) struct Stripe {
 #[cfg(not(shuttle))]
 const _: () = assert!(std::mem::offset_of!(Stripe, counts) == 64);
 
-/// What the lock protects.
+/// The part of a stripe that its lock protects.
 #[derive(Default)]
 pub(crate) struct StripeState {
     /// All entries.
     pub(crate) index: Index,
-    /// The entries with a deadline, at the same places.
+    /// The entries that have a key or field deadline, at the same places as in `index`.
     pub(crate) deadlines: Index,
-    /// Version of the last delete: what a read that found nothing has seen.
+    /// The version of the last delete. A read of a missing key depends on this version.
     pub(crate) last_delete: u64,
     /// Set while the stripe is being hashed for a comparison.
     pub(crate) capture: Option<Weak<Mutex<capture::Capture>>>,

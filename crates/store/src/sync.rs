@@ -10,13 +10,13 @@ pub(crate) use shuttle::sync::{Mutex, MutexGuard};
 
 use std::sync::{PoisonError, TryLockError};
 
-/// Locks. A panic while the lock was held does not make the data unusable: a panic in the middle of
-/// a change aborts the process, so what is there is whole.
+/// Locks a mutex, ignoring poisoning. A panic in the middle of a change aborts the process, so the
+/// data behind a poisoned lock is still consistent.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The same if nobody has locked it.
+/// Like [`lock`], but returns `None` if the mutex is already locked.
 pub(crate) fn try_lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     match mutex.try_lock() {
         Ok(guard) => Some(guard),

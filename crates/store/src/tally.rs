@@ -1,13 +1,13 @@
-//! Counters of one worker. Only their owner writes them; whoever reports sums all workers'.
+//! Per-worker counters. Only the owning worker writes them, and readers sum them over all workers.
 //!
-//! A key that one worker adds and another deletes counts +1 here and -1 there, so single counters
-//! may be negative while the sums are right.
+//! A key that one worker adds and another deletes counts as +1 in the first and -1 in the second. A
+//! single counter can therefore be negative, although the sum is correct.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use crate::record::codec::TABLES;
 
-/// What a worker counts.
+/// The counters of one worker.
 #[derive(Default)]
 pub struct Tally {
     keys: [Count; TABLES as usize],
@@ -17,11 +17,11 @@ pub struct Tally {
     pub bytes: Count,
     /// Reads that found their key.
     pub hits: Count,
-    /// Reads that did not.
+    /// Reads that did not find their key.
     pub misses: Count,
     /// Keys deleted because their deadline passed.
     pub expired: Count,
-    /// Fields of hashes deleted because their deadlines passed.
+    /// Hash fields deleted because their deadline passed.
     pub expired_fields: Count,
     /// Keys deleted because memory was needed.
     pub evicted: Count,
@@ -29,7 +29,7 @@ pub struct Tally {
     pub records: Count,
 }
 
-/// What some entries add to the counters, or the change of that.
+/// The contribution of some entries to the counters, or a change in that contribution.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Footprint {
     pub(crate) keys: i64,
@@ -51,7 +51,8 @@ impl Footprint {
     }
 }
 
-/// The contents of one stripe. The holder of its lock writes them, and sampling reads them without it.
+/// The counters of one stripe. The holder of its lock writes them, and sampling reads them without
+/// the lock.
 #[derive(Default)]
 pub(crate) struct StripeCounts {
     pub(crate) keys: Count,
@@ -88,28 +89,29 @@ impl StripeCounts {
 pub struct Count(AtomicI64);
 
 impl Count {
-    /// Adds, by the owner of the tally.
+    /// Adds to the counter. Only its owner may call this.
     #[inline(always)]
     pub fn add(&self, change: i64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(change), Relaxed);
     }
 
-    /// The value.
+    /// The current value.
     #[inline]
     #[must_use]
     pub fn get(&self) -> i64 {
         self.0.load(Relaxed)
     }
 
-    /// Starts again at 0 (CONFIG RESETSTAT). Racing with the owner's `add` may lose either.
+    /// Resets the counter to 0, for CONFIG RESETSTAT. In a race with the owner's `add`, either
+    /// update may be lost.
     pub fn reset(&self) {
         self.0.store(0, Relaxed);
     }
 }
 
 impl Tally {
-    /// Counts of what is there start again at 0; those of what happened stay. Only while the owner
-    /// does not count.
+    /// Resets the counters of stored data and keeps the event counters. The owner must not update
+    /// them meanwhile.
     pub(crate) fn forget_data(&self) {
         let counts = self.keys.iter().chain(&self.deadlines).chain(&self.timed);
         let data = counts.chain([&self.bytes]);
@@ -130,7 +132,7 @@ impl Tally {
         &self.deadlines[usize::from(table)]
     }
 
-    /// Keys in a table that time changes: those with a deadline, and hashes with fields that have one.
+    /// Keys in a table that have a deadline, or a hash field with a deadline.
     #[inline]
     #[must_use]
     pub(crate) fn timed(&self, table: u8) -> &Count {

@@ -1,14 +1,14 @@
-//! How much is done with collections while keys are held: counted in debug builds, so that tests can bound it
-//! without a clock.
+//! Counts the collection rows that are accessed while keys are locked. Only debug builds count, so
+//! that tests can bound the work without a clock.
 
 use std::cell::Cell;
 
 thread_local! {
-    /// Rows that this thread has looked at or changed.
+    /// The number of rows that this thread has read or changed.
     static ROWS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A row is looked at or changed.
+/// Counts one row that is read or changed.
 #[inline(always)]
 pub(crate) fn on_row() {
     if cfg!(debug_assertions) {
@@ -16,7 +16,7 @@ pub(crate) fn on_row() {
     }
 }
 
-/// Rows so far; always 0 in release builds.
+/// This thread's row count so far. It is always 0 in release builds.
 #[inline(always)]
 pub(crate) fn rows() -> u64 {
     if cfg!(debug_assertions) { ROWS.get() } else { 0 }

@@ -14,7 +14,7 @@ fn put_long(out: &mut Vec<u8>, mut value: u64) {
         (value, last) = (value >> 7, last + 1);
     }
     bytes |= u128::from(value) << (8 * last);
-    // A copy of a length that is known beforehand takes no call.
+    // A fixed-length copy is inlined instead of calling `memcpy`.
     let len = out.len() + last + 1;
     out.extend_from_slice(&bytes.to_le_bytes());
     out.truncate(len);

@@ -1,4 +1,4 @@
-//! Memory under churn: what one thread frees and another allocates is used again.
+//! Checks that memory freed by one thread is reused when other threads allocate.
 
 mod resident;
 
@@ -16,7 +16,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const WORKERS: usize = 4;
 const KEYS: u32 = 50_000;
 
-/// One worker's round: every key gets a value of another length, or is deleted now and then.
+/// Runs one round of one worker: overwrites random keys with values of varying length, and
+/// occasionally deletes one.
 fn churn(keyspace: &Keyspace, writer: &mut Writer, round: u32) {
     let mut spare = LogBatch::default();
     for i in 0..KEYS {
@@ -38,7 +39,7 @@ fn churn(keyspace: &Keyspace, writer: &mut Writer, round: u32) {
     writer.log.take(spare);
 }
 
-/// All workers' rounds, in threads that live as long as the server's: for all of them.
+/// Runs the rounds of all workers. Like the server's threads, each thread lives through all phases.
 fn churn_together(keyspace: &Keyspace, phases: &[u32], mut after: impl FnMut()) {
     let barrier = Barrier::new(WORKERS + 1);
     std::thread::scope(|scope| {
@@ -70,9 +71,9 @@ fn resident_memory_stops_growing_while_four_workers_overwrite_each_others_keys()
     let mut seen = Vec::new();
     churn_together(&keyspace, &[6, 18], || seen.push(resident()));
     assert!(keyspace.len(0) > u64::from(KEYS) / 2);
-    // The later rounds allocate and free some 700 MB. The allocator may keep pages half full in each
-    // thread's heap, which comes to as much as the data; memory that is not used again would come to
-    // many times that.
+    // The later rounds allocate and free about 700 MB. The allocator may keep half-full pages in
+    // each thread's heap, which can add up to the size of the data. Without reuse, the growth would
+    // be many times larger.
     let (data, grown) = (keyspace.memory(), seen[1].saturating_sub(seen[0]));
     assert!(grown < data, "{data} bytes of data, resident after 6 and 24 rounds: {seen:?}");
 }

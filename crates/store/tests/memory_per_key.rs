@@ -1,4 +1,4 @@
-//! What a key costs, as the operating system sees it, with the allocator that the server uses.
+//! Measures the resident memory per key, with the allocator that the server uses.
 
 mod resident;
 

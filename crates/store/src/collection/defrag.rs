@@ -5,8 +5,8 @@ use super::tree::{Node, Tree};
 use crate::mover::Mover;
 
 impl LargeCollection {
-    /// Defragments the part at `cursor`, which starts at 0. Returns the next cursor, if there is more.
-    /// A change between two calls can make the pass skip or repeat a part.
+    /// Defragments the part at `cursor`, which starts at 0. Returns the next cursor, if there is
+    /// more. A change between two calls can make the pass skip or repeat a part.
     pub(crate) fn defragment(&mut self, cursor: u64, mover: &mut Mover<'_>) -> Option<u64> {
         match &mut self.0 {
             Form::List(tree) => tree.defragment(cursor, mover),

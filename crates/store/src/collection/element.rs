@@ -1,20 +1,21 @@
-//! Elements as bytes, one behind the other: the same in memory, in snapshots and in the log.
+//! The encoding of elements, which are packed back to back in rows. It is the same in memory, in
+//! snapshots and in the log.
 //!
 //! ```text
-//! of a list         varint length, value; where several regions write, the value has its position before it: varint
-//!                   length, position
-//! of a hash, a set  varint (length * 2 + 1 if it expires), [u64 deadline], field, varint length, value
-//! of a sorted set   u64 score, so coded that it sorts as a number; varint length, member
-//! of another type   varint length, name; varint length, value
+//! list          varint length, value; if several regions write, the value starts with
+//!               varint length, position
+//! hash, set     varint (length * 2 + 1 if it expires), [u64 deadline], field, varint length, value
+//! sorted set    u64 score, encoded to sort numerically; varint length, member
+//! other types   varint length, name; varint length, value
 //! ```
 //! All integers are little-endian. The elements of a set are fields with empty values.
 //!
-//! The functions here read rows that the store has written itself, and panic on others: whatever comes
-//! from outside passes [`whole`] first.
+//! The functions here read rows that the store wrote itself, and panic on malformed ones. External
+//! input must pass [`whole`] first.
 
 use crate::Kind;
 
-/// A score of a sorted set: a float that is not NaN, ordered like a number; zero has no sign.
+/// A score of a sorted set: a float other than NaN, ordered numerically. Zero has no sign.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Score(u64);
 
@@ -30,7 +31,7 @@ impl Score {
     /// Zero.
     pub const ZERO: Score = Score(SIGN);
 
-    /// None: it is not a number.
+    /// Returns `None` for NaN.
     #[must_use]
     pub fn new(value: f64) -> Option<Score> {
         if value.is_nan() {
@@ -40,7 +41,7 @@ impl Score {
         Some(Score(if bits & SIGN == 0 { bits | SIGN } else { !bits }))
     }
 
-    /// The number.
+    /// The score as a float.
     #[inline]
     #[must_use]
     pub fn value(self) -> f64 {
@@ -51,7 +52,7 @@ impl Score {
         self.0.to_le_bytes()
     }
 
-    /// Of bytes that [`Score::to_bytes`] made, or that [`whole`] has passed.
+    /// Decodes bytes that [`Score::to_bytes`] produced or that [`whole`] has validated.
     pub(crate) fn from_bytes(bytes: [u8; 8]) -> Score {
         Score(u64::from_le_bytes(bytes))
     }
@@ -78,7 +79,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A varint at the front, and how many bytes it has.
+/// Decodes the varint at the start of `input`. Returns its value and its length in bytes.
 #[inline(always)]
 fn len_at(input: &[u8]) -> (usize, usize) {
     let first = input[0];
@@ -96,7 +97,7 @@ fn len_at(input: &[u8]) -> (usize, usize) {
     }
 }
 
-/// Takes a length and its bytes off the front.
+/// Removes a length-prefixed byte string from the front of `input`, and returns it.
 #[inline(always)]
 pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> &'a [u8] {
     let (len, width) = len_at(input);
@@ -112,12 +113,12 @@ fn take_u64(input: &mut &[u8]) -> u64 {
     u64::from_le_bytes(*bytes)
 }
 
-/// A field of a hash, or a member of a set: then its value is empty.
+/// A field of a hash, or a member of a set, which has an empty value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FieldElement<'a> {
     pub(crate) field: &'a [u8],
     pub(crate) value: &'a [u8],
-    /// Unix milliseconds.
+    /// The field's deadline, in Unix milliseconds.
     pub(crate) deadline: Option<u64>,
 }
 
@@ -142,10 +143,11 @@ impl<'a> FieldElement<'a> {
         FieldElement { field, value: take_bytes(input), deadline }
     }
 
-    /// The name of the element at a place of a row, and where the next one begins: for who looks for another one.
+    /// Returns the name of the element at offset `at` and the offset of the next one, for searches.
     ///
-    /// The next length is known only once this one was read, so whoever goes through a row waits for memory at each.
-    /// With branches for what is usual, an empty value above all, the processor goes on meanwhile.
+    /// Each offset depends on the previous element's lengths, so a scan waits for a load at each
+    /// element. Branching on the common cases, especially an empty value, lets the processor
+    /// continue speculatively.
     #[inline(always)]
     pub(crate) fn skim(row: &[u8], at: usize) -> (&[u8], usize) {
         let head = row[at];
@@ -195,7 +197,7 @@ impl<'a> ScoredElement<'a> {
     }
 }
 
-/// Appends an element of a list that several regions write: its position stands before its value.
+/// Appends an element of a CRDT list: its position, followed by its value.
 pub(crate) fn put_placed(out: &mut Vec<u8>, position: &[u8], value: &[u8]) {
     put_bytes(out, position);
     out.extend_from_slice(value);
@@ -209,7 +211,8 @@ pub fn split_placed(element: &[u8]) -> (&[u8], &[u8]) {
     len.map_or((&[], element), |len| rest.split_at(len))
 }
 
-/// How many elements of this kind the bytes are. None: they are not whole elements, or a score is none.
+/// Validates the bytes as elements of this kind, and returns their number. Returns `None` if an
+/// element is truncated or malformed, or if a score is not a number.
 pub(crate) fn whole(kind: Kind, mut input: &[u8]) -> Option<u64> {
     let mut count = 0;
     while !input.is_empty() {

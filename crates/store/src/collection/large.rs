@@ -1,6 +1,7 @@
-//! A collection apart from its entry: one that is longer than a row, or is being changed.
+//! A collection stored outside its entry, because it exceeds one row or is being changed.
 //!
-//! All changes of collections go through here. Each is total: a change of what is not there does nothing.
+//! All changes to collections go through this module. None can fail: changing an element that does
+//! not exist does nothing.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use crate::Kind;
 use crate::key::KeyHasher;
 use crate::types::Elements;
 
-/// A collection that the store, replies and snapshots share; whoever changes it while others do copies what it
-/// touches.
+/// A collection that the store, replies and snapshots share. While it is shared, a write copies the
+/// parts that it changes.
 pub type SharedCollection = Arc<LargeCollection>;
 
-/// See the module.
+/// A collection of any type that is stored outside its entry.
 #[derive(Clone, Debug)]
 pub struct LargeCollection(pub(super) Form);
 
@@ -33,7 +34,7 @@ pub(super) enum Form {
     Other(Box<dyn Elements>),
 }
 
-/// Elements of one kind from outside, known to be whole.
+/// Encoded elements of one kind that have been validated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Content<'a> {
     kind: Kind,
@@ -41,39 +42,39 @@ pub struct Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    /// None: these are not elements of that kind.
+    /// Returns `None` if the bytes are not valid elements of this kind.
     #[must_use]
     pub fn new(kind: Kind, elements: &'a [u8]) -> Option<Content<'a>> {
         whole(kind, elements).map(|_| Content { kind, elements })
     }
 
-    /// Of elements that the store has written.
+    /// Wraps elements that the store wrote itself. Only debug builds validate them.
     pub(crate) fn of_own(kind: Kind, elements: &'a [u8]) -> Content<'a> {
         debug_assert!(whole(kind, elements).is_some());
         Content { kind, elements }
     }
 
-    /// What they are elements of.
+    /// The type of the collection that the elements belong to.
     #[must_use]
     pub fn kind(self) -> Kind {
         self.kind
     }
 
-    /// Their bytes.
+    /// The encoded elements.
     #[must_use]
     pub fn elements(self) -> &'a [u8] {
         self.elements
     }
 
-    /// The first moment at which a field expires, Unix milliseconds.
+    /// The earliest deadline of any field, in Unix milliseconds.
     pub(crate) fn soonest(self) -> Option<u64> {
         let mut rest = if self.kind == Kind::Hash { self.elements } else { &[] };
         let next = || (!rest.is_empty()).then(|| FieldElement::take(&mut rest));
         std::iter::from_fn(next).filter_map(|element| element.deadline).min()
     }
 
-    /// Each element as the arguments of a command that adds it: values, members, fields with their values,
-    /// scores with their members. Of a registered type: the labels and values that clients see.
+    /// The elements as the arguments of a command that adds them: values, members, field-value
+    /// pairs or score-member pairs. For a registered type, the labels and values that clients see.
     pub fn words(self) -> impl Iterator<Item = std::borrow::Cow<'a, [u8]>> {
         let (kind, mut rest) = (self.kind, self.elements);
         let next = move || {
@@ -104,18 +105,18 @@ impl<'a> Content<'a> {
 }
 
 impl LargeCollection {
-    /// One that is empty.
+    /// Creates an empty collection.
     ///
     /// # Panics
-    /// A string is no collection.
+    /// If `kind` is a string.
     pub(crate) fn empty(kind: Kind) -> LargeCollection {
         LargeCollection::of_row(kind, &[])
     }
 
-    /// Of the row of an entry.
+    /// Creates a collection from the row stored in an entry.
     ///
     /// # Panics
-    /// As [`LargeCollection::empty`].
+    /// If `kind` is a string, or a registered type with a row that is not empty.
     pub(crate) fn of_row(kind: Kind, row: &[u8]) -> LargeCollection {
         LargeCollection(match kind {
             Kind::String => panic!("a string is no collection"),
@@ -130,7 +131,7 @@ impl LargeCollection {
         })
     }
 
-    /// What it is.
+    /// The type of the collection.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match &self.0 {
@@ -142,7 +143,7 @@ impl LargeCollection {
         }
     }
 
-    /// Elements in it.
+    /// The number of elements.
     #[must_use]
     pub fn len(&self) -> u64 {
         match &self.0 {
@@ -153,13 +154,13 @@ impl LargeCollection {
         }
     }
 
-    /// Whether it has none.
+    /// Whether it has no elements.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// When the first field of a hash expires, Unix milliseconds.
+    /// The earliest deadline of a hash's fields, in Unix milliseconds.
     #[inline]
     pub(crate) fn soonest(&self) -> Option<u64> {
         match &self.0 {
@@ -168,7 +169,7 @@ impl LargeCollection {
         }
     }
 
-    /// Up to `max` fields of a hash that have expired by then.
+    /// The names of up to `max` hash fields that have expired by `now_ms`.
     pub(crate) fn expired(&self, now_ms: u64, max: usize) -> Vec<Vec<u8>> {
         let mut names = Vec::new();
         if let Form::Hash(tree) = &self.0 {
@@ -180,7 +181,7 @@ impl LargeCollection {
         names
     }
 
-    /// Takes it apart, so that it can be freed a little at a time.
+    /// Moves the collection's parts to `nodes`, so that they can be freed incrementally.
     pub(super) fn fell(self, nodes: &mut Nodes) {
         match self.0 {
             Form::List(tree) => nodes.lists.push(tree.into_root()),
@@ -194,7 +195,7 @@ impl LargeCollection {
         }
     }
 
-    /// Bytes of memory.
+    /// The memory usage, in bytes.
     pub(crate) fn memory(&self) -> usize {
         let own = size_of::<LargeCollection>() + 16;
         own + match &self.0 {
@@ -205,7 +206,7 @@ impl LargeCollection {
         }
     }
 
-    /// The row that it is, if it is short enough to lie in an entry.
+    /// The collection as a single row, if it is short enough to be stored inside an entry.
     pub(crate) fn as_row(&self) -> Option<&[u8]> {
         let row = match &self.0 {
             Form::List(tree) => tree.as_row(),
@@ -216,7 +217,8 @@ impl LargeCollection {
         row.filter(|row| row.len() <= ROW_LEN_MAX)
     }
 
-    /// Visits its elements, some at a time, so that one call after the other makes the same again.
+    /// Visits the elements in batches. Passing the batches to `extend` in order rebuilds the
+    /// collection.
     pub(crate) fn for_each_row(&self, mut visit: impl FnMut(&[u8])) {
         match &self.0 {
             Form::List(tree) => tree.for_each_row(&mut visit),
@@ -229,14 +231,14 @@ impl LargeCollection {
         }
     }
 
-    /// All elements, one behind the other.
+    /// All encoded elements, concatenated.
     pub(crate) fn elements(&self) -> Vec<u8> {
         let mut elements = Vec::with_capacity(self.memory());
         self.for_each_row(|row| elements.extend_from_slice(row));
         elements
     }
 
-    /// Visits elements one by one, from one on, in the same order.
+    /// Visits single elements from index `from` on, in the same order as `for_each_row`.
     pub(crate) fn walk(&self, from: u64, mut visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
         let forward = Direction::Forward;
         match &self.0 {
@@ -257,7 +259,7 @@ impl LargeCollection {
         }
     }
 
-    /// Adds elements: to the end of a list, else each in its place.
+    /// Adds elements. A list appends them, and other types insert each in its own order.
     pub(crate) fn extend(&mut self, hasher: &KeyHasher, content: Content<'_>) {
         let mut rest = content.elements;
         if content.kind != self.kind() {
@@ -286,7 +288,7 @@ impl LargeCollection {
         }
     }
 
-    /// As a list. None: it is something else.
+    /// A list view, or `None` if the collection has another type.
     #[must_use]
     pub fn as_list(&self) -> Option<ListView<'_>> {
         if let Form::List(tree) = &self.0 { Some(ListView::of_tree(tree)) } else { None }
@@ -305,7 +307,7 @@ impl LargeCollection {
         &mut **elements
     }
 
-    /// As a hash or a set.
+    /// A view of a hash or a set, or `None` if the collection has another type.
     #[must_use]
     pub(crate) fn as_table<'t>(
         &'t self,
@@ -318,7 +320,7 @@ impl LargeCollection {
         }
     }
 
-    /// As a sorted set.
+    /// A sorted set view, or `None` if the collection has another type.
     #[must_use]
     pub(crate) fn as_sorted<'t>(&'t self, hasher: &'t KeyHasher) -> Option<SortedView<'t>> {
         if let Form::Sorted(sorted) = &self.0 {
@@ -328,27 +330,28 @@ impl LargeCollection {
         }
     }
 
-    /// Puts a value into a list before the one at `index`, or at the end.
+    /// Inserts a list value before `index`, or at the end if `index` is out of range.
     pub(crate) fn insert(&mut self, index: u64, value: &[u8]) {
         if let Form::List(tree) = &mut self.0 {
             tree.insert(index, value);
         }
     }
 
-    /// Puts another value in the place of the one at `index` of a list.
+    /// Replaces the list value at `index`.
     pub(crate) fn replace(&mut self, index: u64, value: &[u8]) {
         if let Form::List(tree) = &mut self.0 {
             tree.replace(index, value);
         }
     }
 
-    /// Takes up to `count` values out of a list, from `start` on. Many are returned, to be freed later.
+    /// Removes up to `count` list values from `start` on. If there are many, they are returned for
+    /// lazy freeing.
     pub(crate) fn remove_range(&mut self, start: u64, count: u64) -> Option<LargeCollection> {
         let Form::List(tree) = &mut self.0 else { return None };
         tree.remove(start, count).map(|gone| LargeCollection(Form::List(gone)))
     }
 
-    /// Puts a field into a hash, or a member into a set. Whether it is new.
+    /// Adds or replaces a hash field or a set member. Returns whether it is new.
     pub(crate) fn put_field(&mut self, hasher: &KeyHasher, field: Field<'_>) -> bool {
         let Field { name: field, value, deadline } = field;
         match &mut self.0 {
@@ -359,7 +362,7 @@ impl LargeCollection {
         }
     }
 
-    /// Puts a member into a sorted set.
+    /// Adds a member to a sorted set, or updates its score.
     pub(crate) fn put_score(&mut self, hasher: &KeyHasher, score: Score, member: &[u8]) -> Placed {
         match &mut self.0 {
             Form::Sorted(sorted) => sorted.put(ByHash(hasher), score, member),
@@ -367,7 +370,7 @@ impl LargeCollection {
         }
     }
 
-    /// Takes a field or a member out. Whether it was there.
+    /// Removes a field or a member. Returns whether it existed.
     pub(crate) fn remove_member(&mut self, hasher: &KeyHasher, name: &[u8]) -> bool {
         match &mut self.0 {
             Form::List(_) => false,
@@ -378,7 +381,7 @@ impl LargeCollection {
     }
 }
 
-/// Cuts elements into rows that leave room for more.
+/// Splits elements into rows that have room to grow.
 fn for_each_chunk<O: Order>(mut rest: &[u8], mut visit: impl FnMut(&[u8], u64)) {
     while !rest.is_empty() {
         let (mut len, mut count) = (0, 0);

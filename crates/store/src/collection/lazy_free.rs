@@ -1,4 +1,5 @@
-//! The lazy-free queue, which frees deleted large collections and flushed tables a little at a time.
+//! The lazy-free queue, which frees deleted large collections and flushed tables a little at a
+//! time.
 //!
 //! A command that deletes a collection holds the key's lock, so it must not free millions of rows.
 //! It queues its reference instead, and a worker frees the rows between commands. Parts that a
@@ -15,7 +16,8 @@ const ROWS_PER_BATCH: usize = 32;
 
 /// Keys that a flush has removed from the keyspace.
 pub(crate) trait FlushedKeys: Send {
-    /// Frees a batch of keys, and queues their large values. Returns their number, or `None` at the end.
+    /// Frees a batch of keys, and queues their large values. Returns their number, or `None` at the
+    /// end.
     fn free_some(&mut self, queue: &LazyFreeQueue) -> Option<u64>;
 }
 
@@ -124,7 +126,7 @@ impl LazyFreeQueue {
 }
 
 impl Nodes {
-    /// Frees a node. False: there is none.
+    /// Frees one node. Returns false if none is left.
     fn free_one(&mut self) -> bool {
         if let Some(node) = self.lists.pop() {
             node.fell(&mut self.lists);

@@ -1,7 +1,7 @@
-//! Lists: values one behind the other, found by their index.
+//! Lists: sequences of values that are accessed by index.
 //!
-//! Where several regions write, each value has its [position](crate::crdt::position) before it. The values stand in the
-//! order of their positions.
+//! If several regions write, each value is preceded by its [position](crate::position), and the
+//! values are sorted by position.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -10,10 +10,10 @@ use super::Direction;
 use super::element::{put_bytes, split_placed, take_bytes};
 use super::tree::{Cut, Order, Splice, Tree, by_index, count, cut_in_order, walk_row};
 
-/// So many values are worth more than going from row to row.
+/// Removing at least this many values detaches whole subtrees instead of editing row by row.
 const MANY: u64 = 64;
 
-/// Leaves of a list have no bounds: an element is where it is.
+/// The order of a list. Leaves need no bounds, because elements are found by index.
 pub(super) struct InOrder;
 
 impl Order for InOrder {
@@ -35,11 +35,11 @@ impl Order for InOrder {
     }
 }
 
-/// A list in the store. Valid until the transaction changes something.
+/// A read-only view of a stored list. It is valid until the transaction makes a change.
 #[derive(Clone, Copy, Debug)]
 pub struct ListView<'t> {
     form: Form<'t>,
-    /// Values have positions.
+    /// Each value is preceded by its position.
     is_placed: bool,
 }
 
@@ -58,12 +58,12 @@ impl<'t> ListView<'t> {
         ListView { form: Form::Tree(tree), is_placed: false }
     }
 
-    /// The same elements, whose values have positions or not.
+    /// Returns the view with `is_placed` set, which says whether values are preceded by positions.
     pub(crate) fn placed(self, is_placed: bool) -> ListView<'t> {
         ListView { is_placed, ..self }
     }
 
-    /// How many values it has, at least 1.
+    /// The number of values. A stored list has at least one.
     #[must_use]
     pub fn len(self) -> u64 {
         match self.form {
@@ -72,7 +72,7 @@ impl<'t> ListView<'t> {
         }
     }
 
-    /// Never, in the store.
+    /// Whether the list is empty. A stored list never is.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.len() == 0
@@ -84,7 +84,7 @@ impl<'t> ListView<'t> {
         Some(self.value_of(self.element(index)?))
     }
 
-    /// What stands at an index, with its position if it has one.
+    /// The element at an index, including its position if it has one.
     fn element(self, index: u64) -> Option<&'t [u8]> {
         let mut found = None;
         self.walk_elements(Direction::Forward, index, |element| {
@@ -103,10 +103,10 @@ impl<'t> ListView<'t> {
         Some(split_placed(self.element(index)?).0)
     }
 
-    /// The index of the value that has a position, or the one that it would have.
+    /// Returns the index of the value with this position, or `Err` with the index where it belongs.
     pub(crate) fn find(self, position: &[u8]) -> Result<u64, u64> {
         let (mut low, mut high) = (0, self.len());
-        // Most come to the end.
+        // Most inserts are appends, so probe the end first.
         let mut middle = high.saturating_sub(1);
         while let Some(there) = self.position(middle).filter(|_| low < high) {
             match there.cmp(position) {
@@ -119,7 +119,7 @@ impl<'t> ListView<'t> {
         Err(low)
     }
 
-    /// Visits values one after the other, having passed over `skip` from the end that it begins at.
+    /// Visits the values in `direction`, after skipping the first `skip` in that direction.
     pub fn walk(
         self,
         direction: Direction,
@@ -129,7 +129,7 @@ impl<'t> ListView<'t> {
         self.walk_elements(direction, skip, |element| visit(self.value_of(element)));
     }
 
-    /// The same with the positions.
+    /// Like `walk`, but the elements include their positions.
     pub(crate) fn walk_elements(
         self,
         direction: Direction,
@@ -147,7 +147,7 @@ impl<'t> ListView<'t> {
 }
 
 impl Tree<()> {
-    /// Puts a value before the one at `index`, or at the end.
+    /// Inserts a value before `index`, or at the end if `index` is out of range.
     pub(crate) fn insert(&mut self, index: u64, value: &[u8]) {
         let index = index.min(self.len());
         let mut added = Vec::with_capacity(value.len() + 5);
@@ -158,7 +158,7 @@ impl Tree<()> {
         self.splice(&InOrder, by_index(&mut index), |_| splice);
     }
 
-    /// Puts another value in the place of the one at `index`. Nothing happens if there is none.
+    /// Replaces the value at `index`. Does nothing if `index` is out of range.
     pub(crate) fn replace(&mut self, index: u64, value: &[u8]) {
         if index >= self.len() {
             return;
@@ -172,7 +172,8 @@ impl Tree<()> {
         self.splice(&InOrder, by_index(&mut index), |_| splice);
     }
 
-    /// Takes out up to `count` values from `start` on. Many are returned, to be freed later.
+    /// Removes up to `count` values from `start` on. If there are many, they are returned for lazy
+    /// freeing.
     pub(crate) fn remove(&mut self, start: u64, count: u64) -> Option<Tree<()>> {
         let mut count = count.min(self.len().saturating_sub(start));
         if count == self.len() {
@@ -197,7 +198,7 @@ impl Tree<()> {
         many
     }
 
-    /// Where the element at `index` begins in its row.
+    /// The byte offset of the element at `index` within its row.
     fn offset(&self, mut index: u64) -> usize {
         let row = self.row(by_index(&mut index));
         let mut at = 0;

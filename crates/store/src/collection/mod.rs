@@ -1,10 +1,12 @@
-//! Values of many elements: lists, hashes, sets, sorted sets.
+//! Collections: lists, hashes, sets and sorted sets.
 //!
-//! A small one is a row of packed elements (`element`) within its entry. A large one is a tree of such
-//! rows (`tree`), shared copy-on-write with snapshots and replies. Both forms are read through the same
-//! views and changed through the same operations; which form a value has is nobody's business outside.
+//! A small collection is a row of packed elements (`element`) inside its entry. A large one is a
+//! tree of such rows (`tree`), shared copy-on-write with snapshots and replies. Both forms are read
+//! through the same views and changed through the same operations, so callers need not know which
+//! form a value has.
 //!
-//! It knows no key, no log and no lock: [`crate::txn`] changes values and logs what was changed.
+//! This module has no notion of keys, the log or locks: [`crate::txn`] changes values and logs the
+//! changes.
 
 mod defrag;
 pub(crate) mod element;
@@ -26,14 +28,14 @@ pub use list::ListView;
 pub use sorted::{Placed, Ranked, SortedView};
 pub use table::{Field, TableView};
 
-/// A row of elements longer than this leaves its entry and becomes a tree.
+/// A row with more bytes than this moves out of its entry and becomes a tree.
 pub(crate) const ROW_LEN_MAX: usize = 512;
 
-/// From which end a walk goes.
+/// The direction of an iteration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
-    /// From the first element on.
+    /// From the first element to the last.
     Forward,
-    /// From the last element back.
+    /// From the last element to the first.
     Backward,
 }

@@ -1,6 +1,6 @@
-//! Sorted sets: members, each once, ordered by score and then by their bytes.
+//! Sorted sets: distinct members, ordered by score and then bytewise.
 //!
-//! One that is longer than a row has a second tree, which finds the score of a member.
+//! A sorted set that exceeds one row has a second tree, which maps members to scores.
 
 use std::ops::ControlFlow;
 
@@ -10,7 +10,7 @@ use super::table::{ByHash, Field, TableView};
 use super::tree::{Child, Cut, Order, Splice, Tree, by_bound, count, cut_in_order, walk_row};
 use crate::key::KeyHasher;
 
-/// What a leaf of members begins with.
+/// The lower bound of the members in a subtree.
 #[derive(Clone, Default, Debug)]
 pub(super) struct From {
     score: Score,
@@ -43,7 +43,7 @@ impl Order for ByScore {
         while !left.is_empty() {
             last = ScoredElement::take(&mut left).score;
         }
-        // Another score separates them by itself.
+        // If the scores differ, the score alone separates the rows.
         From { score, member: if last == score { member.into() } else { Box::default() } }
     }
 
@@ -55,32 +55,32 @@ impl Order for ByScore {
 /// A member with its score.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Ranked<'t> {
-    /// Its score.
+    /// The member's score.
     pub score: Score,
-    /// Its bytes.
+    /// The member's bytes.
     pub member: &'t [u8],
 }
 
-/// What became of a member that was put into a sorted set.
+/// The result of putting a member into a sorted set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Placed {
-    /// It is new.
+    /// The member is new.
     Added,
-    /// It was there with another score.
+    /// The member existed with another score.
     Moved,
-    /// It was there with this score.
+    /// The member existed with the same score.
     Unchanged,
 }
 
-/// A sorted set of its own.
+/// A sorted set that is stored outside its entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Sorted {
     pub(super) members: Tree<From>,
-    /// Members with their scores as values; None as long as there is one row only.
+    /// Maps members to their scores. It is `None` until `members` outgrows one row.
     pub(super) scores: Option<Tree<u64>>,
 }
 
-/// A sorted set in the store. Valid until the transaction changes something.
+/// A read-only view of a stored sorted set. It is valid until the transaction makes a change.
 #[derive(Clone, Copy)]
 pub struct SortedView<'t> {
     form: Form<'t>,
@@ -102,7 +102,7 @@ impl<'t> SortedView<'t> {
         SortedView { form: Form::Sorted(sorted), hasher }
     }
 
-    /// How many members it has, at least 1.
+    /// The number of members. A stored sorted set has at least one.
     #[must_use]
     pub fn len(self) -> u64 {
         match self.form {
@@ -111,7 +111,7 @@ impl<'t> SortedView<'t> {
         }
     }
 
-    /// Never, in the store.
+    /// Whether the sorted set is empty. A stored one never is.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.len() == 0
@@ -126,8 +126,8 @@ impl<'t> SortedView<'t> {
         }
     }
 
-    /// How many members come first, if `is_before` says of each whether it does: true up to some place in the
-    /// order, and false from there on.
+    /// Counts the leading members for which `is_before` holds. The predicate must be true up to
+    /// some point in the order, and false after it.
     #[must_use]
     pub fn count_while(self, mut is_before: impl FnMut(Ranked<'_>) -> bool) -> u64 {
         match self.form {
@@ -136,13 +136,13 @@ impl<'t> SortedView<'t> {
         }
     }
 
-    /// How many members come before this one, which need not be there.
+    /// The number of members that sort before this one, which need not exist.
     #[must_use]
     pub fn rank(self, score: Score, member: &[u8]) -> u64 {
         self.count_while(|other| (other.score, other.member) < (score, member))
     }
 
-    /// Visits members one after the other, having passed over `skip` from the end that it begins at.
+    /// Visits the members in `direction`, after skipping the first `skip` in that direction.
     pub fn walk(
         self,
         direction: Direction,
@@ -172,7 +172,7 @@ impl<'t> SortedView<'t> {
         found
     }
 
-    /// One step of ZSCAN, see [`TableView::scan`].
+    /// Runs one step of ZSCAN; see [`TableView::scan`].
     pub fn scan(self, cursor: u64, count: u64, mut visit: impl FnMut(Ranked<'t>)) -> u64 {
         if let Form::Sorted(Sorted { scores: Some(scores), .. }) = self.form {
             let view = TableView::of_tree(scores, self.hasher);
@@ -220,7 +220,7 @@ fn by_place<'e>(element: &'e ScoredElement<'e>) -> impl FnMut(&[Child<From>]) ->
 }
 
 impl Sorted {
-    /// Of one row.
+    /// Creates a sorted set from one row.
     pub(super) fn of_row(row: &[u8]) -> Sorted {
         Sorted { members: Tree::of_row::<ByScore>(row), scores: None }
     }
@@ -260,7 +260,7 @@ impl Sorted {
         passed + count_in_row(row, &mut is_before)
     }
 
-    /// Puts a member in its place.
+    /// Adds a member, or updates its score.
     pub(super) fn put(&mut self, order: ByHash<'_>, score: Score, member: &[u8]) -> Placed {
         let placed = match self.score(order, member) {
             Some(known) if known == score => return Placed::Unchanged,
@@ -287,7 +287,7 @@ impl Sorted {
         placed
     }
 
-    /// Takes a member out. Whether it was there.
+    /// Removes a member. Returns whether it existed.
     pub(super) fn remove(&mut self, order: ByHash<'_>, member: &[u8]) -> bool {
         let Some(score) = self.score(order, member) else { return false };
         self.take_out(ScoredElement { score, member });
@@ -305,7 +305,7 @@ impl Sorted {
         });
     }
 
-    /// Finds the scores of all members.
+    /// Builds the tree that maps members to scores.
     fn index(&self, order: ByHash<'_>) -> Tree<u64> {
         let mut scores = Tree::of_row::<ByHash<'_>>(&[]);
         self.members.walk::<ByScore>(Direction::Forward, 0, &mut |mut element| {
@@ -321,7 +321,7 @@ fn scored_field<'a>(element: ScoredElement<'a>, score: &'a [u8; 8]) -> FieldElem
     FieldElement { field: element.member, value: score, deadline: None }
 }
 
-/// Where in a row an element is, or belongs.
+/// The byte offset of an element in a row, or the offset at which to insert it.
 fn offset(row: &[u8], element: &ScoredElement<'_>) -> usize {
     let mut rest = row;
     while !rest.is_empty() {

@@ -1,4 +1,4 @@
-//! Hashes and sets: fields, each once, found by their hash. A set's values are empty.
+//! Hashes and sets: distinct fields that are looked up by hash. The values of a set are empty.
 
 use std::ops::ControlFlow;
 
@@ -8,12 +8,12 @@ use super::timed::Picking;
 use super::tree::{Child, Cut, NEVER, Order, Splice, Tree, count, walk_row};
 use crate::key::KeyHasher;
 
-/// Leaves are ordered by the hash of their fields, which are in any order within.
+/// Orders leaves by the hashes of their fields. Within a leaf, fields are unordered.
 #[derive(Clone, Copy)]
 pub(super) struct ByHash<'h>(pub(super) &'h KeyHasher);
 
 impl ByHash<'_> {
-    /// The hash of a field, or a member: 48 bits, so that it makes a cursor.
+    /// The hash of a field or a member. It has 48 bits, so that it can serve as a scan cursor.
     #[inline]
     pub(super) fn hash(self, field: &[u8]) -> u64 {
         self.0.hash(field) >> 16
@@ -24,7 +24,7 @@ impl Order for ByHash<'_> {
     type Bound = u64;
 
     const IS_STRICT: bool = false;
-    // With what an Arc adds, one of the sizes that allocators have.
+    // Together with the Arc's header, this is exactly one of the allocator's size classes.
     const LEAF_LEN_MAX: usize = 752;
     const ROW_COUNT_MAX: u64 = 32;
 
@@ -54,7 +54,8 @@ impl Order for ByHash<'_> {
             rest = behind;
         }
         elements.sort_unstable_by_key(|(hash, _)| *hash);
-        // Elements with one hash stay together: the place nearest to the middle where it changes.
+        // Elements with equal hashes must stay together, so split at the change of hash that is
+        // nearest to the middle.
         let half = elements.len() / 2;
         let changes = |&at: &usize| elements[at - 1].0 != elements[at].0;
         let at = (1..elements.len()).filter(changes).min_by_key(|at| at.abs_diff(half))?;
@@ -66,11 +67,12 @@ impl Order for ByHash<'_> {
     }
 }
 
-/// Hashes of fields are below it.
+/// The exclusive upper bound of field hashes.
 const HASH_END: u64 = 1 << 48;
 
-/// Picks the child that a hash belongs to. Hashes are spread evenly, so it is looked for where its share of the
-/// node's range says: a large node is not in the cache, and each step of a search by halves would wait for it.
+/// Picks the child that a hash belongs to. Hashes are uniformly distributed, so this interpolates
+/// within the node's range. A large node is not in the cache, and a binary search would miss the
+/// cache at each step.
 #[inline(always)]
 fn by_hash(hash: u64) -> impl FnMut(&[Child<u64>]) -> usize {
     let hash = hash.min(HASH_END - 1);
@@ -95,14 +97,14 @@ fn by_hash(hash: u64) -> impl FnMut(&[Child<u64>]) -> usize {
     }
 }
 
-/// A field as it is shown.
+/// A hash field or a set member, as views return it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Field<'t> {
-    /// Its name, or the member of a set.
+    /// The field's name, or the member of a set.
     pub name: &'t [u8],
-    /// Its value.
+    /// The field's value.
     pub value: &'t [u8],
-    /// When it expires, Unix milliseconds.
+    /// The field's deadline, in Unix milliseconds.
     pub deadline: Option<u64>,
 }
 
@@ -112,12 +114,13 @@ impl<'t> From<FieldElement<'t>> for Field<'t> {
     }
 }
 
-/// A hash or a set in the store. Valid until the transaction changes something.
+/// A read-only view of a stored hash or set. It is valid until the transaction makes a change.
 #[derive(Clone, Copy)]
 pub struct TableView<'t> {
     form: Form<'t>,
     hasher: &'t KeyHasher,
-    /// Fields that have expired by then are not shown, Unix milliseconds; 0: there are none.
+    /// Fields that have expired by this time (Unix milliseconds) are hidden. 0 means that none has
+    /// expired.
     now_ms: u64,
 }
 
@@ -136,12 +139,13 @@ impl<'t> TableView<'t> {
         TableView { form: Form::Tree(tree), hasher, now_ms: 0 }
     }
 
-    /// The same at a moment at which fields may have expired.
+    /// Returns a view that hides the fields that have expired by `now_ms`.
     pub(crate) fn at(self, now_ms: u64) -> TableView<'t> {
         TableView { now_ms, ..self }
     }
 
-    /// How many fields it has, at least 1 unless all have expired a moment ago.
+    /// The number of unexpired fields. It is at least 1, unless all have expired and are not yet
+    /// deleted.
     #[must_use]
     pub fn len(self) -> u64 {
         match self.form {
@@ -163,19 +167,22 @@ impl<'t> TableView<'t> {
         }
     }
 
-    /// The same with those that have expired a moment ago, at once.
+    /// The number of fields, including expired ones that are not yet deleted. This avoids a search
+    /// for expired fields.
     #[must_use]
     pub fn len_with_expired(self) -> u64 {
         self.at(0).len()
     }
 
-    /// Whether it has none: never, in the store, unless all have expired a moment ago.
+    /// Whether the view has no fields. For a stored value, this means that all have expired and are
+    /// not yet deleted.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.nth(0).is_none()
     }
 
-    /// Fields that [`TableView::len`] goes through at most: none, unless more than a few have expired.
+    /// An upper bound of the fields that [`TableView::len`] scans. It is 0 unless more than a few
+    /// have expired.
     #[must_use]
     pub fn len_effort(self) -> u64 {
         let Form::Tree(tree) = self.form else { return 0 };
@@ -189,7 +196,7 @@ impl<'t> TableView<'t> {
         if has_many { tree.len() } else { 0 }
     }
 
-    /// The field of this name.
+    /// Looks up a field by name.
     #[inline]
     #[must_use]
     pub fn get(self, name: &[u8]) -> Option<Field<'t>> {
@@ -202,7 +209,7 @@ impl<'t> TableView<'t> {
             .map(|found| found.element.into())
     }
 
-    /// The field at an index, in an order that only says that each has its place.
+    /// The field at an index. The order is arbitrary, but each field has exactly one index.
     #[must_use]
     pub fn nth(self, index: u64) -> Option<Field<'t>> {
         let mut found = None;
@@ -210,8 +217,8 @@ impl<'t> TableView<'t> {
         found
     }
 
-    /// The fields at these indexes, in the order of the indexes; one may come several times. They are found in one
-    /// walk.
+    /// Returns the field at each of `indexes`, which may contain duplicates, in the same order. All
+    /// are found in one pass.
     #[must_use]
     pub fn all_at(self, indexes: &[u64]) -> Vec<Field<'t>> {
         let mut places: Vec<usize> = (0..indexes.len()).collect();
@@ -242,7 +249,7 @@ impl<'t> TableView<'t> {
         });
     }
 
-    /// Visits fields until `visit` has enough.
+    /// Visits fields until `visit` breaks.
     pub fn walk(self, mut visit: impl FnMut(Field<'t>) -> ControlFlow<()>) {
         let mut visit = |mut element: &'t [u8]| {
             let element = FieldElement::take(&mut element);
@@ -259,8 +266,9 @@ impl<'t> TableView<'t> {
         }
     }
 
-    /// One step of HSCAN, SSCAN, ZSCAN: visits at least `count` fields or to the end, and returns the next
-    /// cursor, 0 at the end. What is there during a whole walk is met at least once.
+    /// Runs one step of HSCAN, SSCAN or ZSCAN: scans at least `count` fields, or all that remain.
+    /// Returns the next cursor, or 0 at the end. A field that exists during the whole scan is
+    /// visited at least once.
     pub fn scan(self, cursor: u64, count: u64, mut visit: impl FnMut(Field<'t>)) -> u64 {
         let Form::Tree(tree) = self.form else {
             self.for_each(visit);
@@ -285,10 +293,10 @@ impl<'t> TableView<'t> {
     }
 }
 
-/// Expired fields that are counted in no time.
+/// Counting up to this many expired fields takes negligible time.
 const FEW: u64 = 50;
 
-/// Where a field lies in a row.
+/// A field and its byte range in a row.
 struct Found<'t> {
     at: usize,
     len: usize,
@@ -300,7 +308,7 @@ fn find<'t>(row: &'t [u8], name: &[u8]) -> Option<Found<'t>> {
     let mut at = 0;
     while at < row.len() {
         let (field, next) = FieldElement::skim(row, at);
-        // Names of one length are told apart by their last bytes mostly, as numbers are.
+        // Names of equal length, such as numbers, usually differ in their last byte.
         if field.len() == name.len() && field.last() == name.last() && field == name {
             let element = FieldElement::take(&mut &row[at..]);
             return Some(Found { at, len: next - at, element });
@@ -311,7 +319,7 @@ fn find<'t>(row: &'t [u8], name: &[u8]) -> Option<Found<'t>> {
 }
 
 impl Tree<u64> {
-    /// Puts a field in its place. Whether it is new.
+    /// Adds or replaces a field. Returns whether it is new.
     pub(super) fn put(&mut self, order: ByHash<'_>, element: &FieldElement<'_>) -> bool {
         let hash = order.hash(element.field);
         let row = self.row(by_hash(hash));
@@ -330,7 +338,7 @@ impl Tree<u64> {
         is_new
     }
 
-    /// Takes a field out. Whether it was there.
+    /// Removes a field. Returns whether it existed.
     pub(super) fn remove_field(&mut self, order: ByHash<'_>, name: &[u8]) -> bool {
         let hash = order.hash(name);
         let Some(Found { at, len, .. }) = find(self.row(by_hash(hash)), name) else { return false };

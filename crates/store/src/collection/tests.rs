@@ -1,4 +1,4 @@
-//! Collections against plain models of them, from one row to trees of several levels.
+//! Tests collections against simple models, from a single row to trees of several levels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{KeyHasher, Kind};
 
-/// A value whose length decides how soon rows are cut.
+/// A value of length `len`, which determines how soon rows are split.
 fn text(seed: u32, len: usize) -> Vec<u8> {
     format!("{seed:0len$}").into_bytes()
 }
@@ -22,7 +22,7 @@ fn walked<T>(walk: impl FnOnce(&mut dyn FnMut(T) -> ControlFlow<()>)) -> Vec<T> 
     all
 }
 
-/// What was written by rows is the same collection again.
+/// Rebuilds a collection from its rows, and checks that the length is the same.
 fn check_rebuilt(large: &LargeCollection, hasher: &KeyHasher) -> LargeCollection {
     let mut elements = Vec::new();
     large.for_each_row(|row| elements.extend_from_slice(row));
@@ -109,7 +109,7 @@ proptest! {
         let rebuilt = check_rebuilt(&list, &hasher);
         let view = rebuilt.as_list().expect("a list");
         prop_assert_eq!(walked(|visit| view.walk(Direction::Forward, 0, visit)), model);
-        // Whoever shared the list at the start still sees it as it was.
+        // A clone taken at the start still has the original content.
         prop_assert_eq!(shared.len(), u64::from(start));
         let view = shared.as_list().expect("a list");
         let before = walked(|visit| view.walk(Direction::Forward, 0, visit));
@@ -204,8 +204,8 @@ proptest! {
         }
     }
 
-    /// With long members every row is one of them, so that few make three levels: branches are emptied, united and
-    /// filled again, and what lies at their seams has to be found.
+    /// Long members get one row each, so a few of them produce three levels. Branches are emptied,
+    /// merged and refilled, and the members at their boundaries must still be found.
     #[test]
     fn members_are_found_where_branches_were_united(
         waves in prop::collection::vec((0u32..900, 0u32..400), 2..30),
@@ -235,7 +235,7 @@ proptest! {
     }
 }
 
-/// Who looks for a member goes through its row.
+/// A lookup scans the member's row, so rows must have few members.
 #[test]
 fn rows_of_short_members_are_short() {
     let hasher = KeyHasher::new(6);
@@ -265,7 +265,7 @@ fn a_scan_meets_all_that_stays_while_the_hash_grows_and_shrinks() {
         if cursor == 0 {
             break;
         }
-        // Others come and go meanwhile.
+        // Other members are added and removed during the scan.
         for i in 0..60 {
             if round < 100 {
                 put(&mut set, &text(10_000 + round * 60 + i, 8));

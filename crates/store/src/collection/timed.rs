@@ -1,7 +1,7 @@
-//! Tables some of whose fields have expired and are still there.
+//! Reads hashes with fields that have expired but are not yet deleted.
 //!
-//! Each child of a tree knows when the first field below it expires. So only rows that hold an expired one are gone
-//! through; what lies below other children counts as a whole.
+//! Each child in a tree stores the earliest deadline below it. Only rows that contain an expired
+//! field need to be scanned, and other subtrees are counted as a whole.
 
 use std::iter::Peekable;
 use std::ops::ControlFlow;
@@ -12,7 +12,7 @@ use super::tree::Node;
 use crate::toil;
 
 impl Node<u64> {
-    /// Visits fields that have expired by then, until `visit` has enough.
+    /// Visits the fields that have expired by `now_ms`, until `visit` breaks.
     pub(super) fn walk_expired<'t>(
         &'t self,
         now_ms: u64,
@@ -38,14 +38,14 @@ impl Node<u64> {
     }
 }
 
-/// Looks for fields by their indexes among those that have not expired, in one walk.
+/// Finds fields by their indexes among the unexpired fields, in one pass.
 pub(super) struct Picking<I: Iterator<Item = u64>, V> {
     pub(super) now_ms: u64,
-    /// Ascending; one may come several times.
+    /// The wanted indexes in ascending order, possibly with duplicates.
     pub(super) indexes: Peekable<I>,
-    /// Gets a field for each index that there is.
+    /// Receives the field for each index that is in range.
     pub(super) visit: V,
-    /// Fields behind us.
+    /// The number of unexpired fields passed so far.
     pub(super) passed: u64,
 }
 

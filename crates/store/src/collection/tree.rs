@@ -1,15 +1,17 @@
-//! A tree of rows: a B+tree that counts its elements and shares its nodes copy-on-write.
+//! A tree of rows: a counted B+tree whose nodes are shared copy-on-write.
 //!
-//! Leaves are rows of packed elements, at most [`Order::LEAF_LEN_MAX`] bytes, each in an allocation of exactly its
-//! size. What the elements are and how leaves are ordered is said by an [`Order`]; a position within the tree
-//! is found by a closure that picks a child at each level, by bound or by count.
+//! Leaves are rows of packed elements, of at most [`Order::LEAF_LEN_MAX`] bytes, each in an
+//! allocation of exactly its size. An [`Order`] defines the elements and the order of the leaves. A
+//! search takes a closure that picks a child at each level, by bound or by count.
 //!
-//! A clone shares everything and costs nothing; a change copies the path to its leaf as far as somebody else
-//! shares it. So a snapshot, a reply or COPY keeps a value of any size as it is while it is written to.
+//! A clone shares all nodes and takes constant time. A write copies the shared nodes on the path to
+//! its leaf. A snapshot, a reply or COPY can therefore keep an unchanging version of a value of any
+//! size while writes continue.
 //!
-//! Invariants: all leaves are equally deep; no node but the root is empty; a child's `len` counts the elements
-//! below it, and its `soonest` is when the first of them expires; what lies below a child is not before its `from` (the
-//! first child's means nothing) and before the next one's.
+//! Invariants: all leaves have the same depth; only the root can be empty; a child's `len` is the
+//! number of elements below it, and its `soonest` is their earliest deadline; the elements below a
+//! child sort at or after its `from`, and before the next child's. The first child's `from` is
+//! unused.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,49 +21,52 @@ use crate::prefetch::{prefetch, prefetch_all};
 use crate::size_class::size_class;
 use crate::toil;
 
-/// Children of a branch.
+/// The maximum number of children of a branch.
 const FANOUT_MAX: usize = 64;
 
-/// So many children more a branch gets room for when it is full: trees are kept for long, and grow slowly.
+/// A full branch grows its capacity by this many children. The step is small because trees live
+/// long and grow slowly.
 const ROOM_FOR: usize = 8;
 
-/// When something expires that never does.
+/// The deadline of an element that never expires.
 pub(super) const NEVER: u64 = u64::MAX;
 
-/// What an [`Arc`] adds to an allocation.
+/// The bytes that an [`Arc`] adds to an allocation.
 const ARC_LEN: usize = 16;
 
-/// What the elements of a tree are, and how its leaves are ordered.
+/// Defines the elements of a tree and the order of its leaves.
 pub(super) trait Order {
-    /// Separates two neighbours.
+    /// The separator key between two adjacent nodes.
     type Bound: Clone + Default;
 
-    /// Whether the elements within a row are in order, too: then what grows at an end leaves full rows behind.
+    /// Whether the elements within a row are ordered too. If so, inserts at either end of the tree
+    /// start a new row, which leaves the other rows full.
     const IS_STRICT: bool;
 
-    /// A leaf is cut when it has more bytes, unless it is one element. Long leaves take less memory; who changes one
-    /// copies it.
+    /// A leaf with more bytes is split, unless it has a single element. Longer leaves use less
+    /// memory, but a write copies the whole leaf.
     const LEAF_LEN_MAX: usize = ROW_LEN_MAX;
 
-    /// A row in a branch is cut when it grows beyond this: who looks for an element that has no order goes through all.
+    /// A row below a branch is split when it has more elements. This bounds the linear search in an
+    /// unordered row.
     const ROW_COUNT_MAX: u64 = u64::MAX;
 
-    /// Bytes of the first element of a row.
+    /// The length in bytes of the first element of a row.
     fn element_len(row: &[u8]) -> usize;
 
-    /// When the first element of a row expires, Unix milliseconds, or [`NEVER`].
+    /// The earliest deadline in a row, in Unix milliseconds, or [`NEVER`].
     fn soonest(_: &[u8]) -> u64 {
         NEVER
     }
 
-    /// What separates two neighbouring rows, neither of them empty: as short as it can be.
+    /// The shortest bound that separates two adjacent non-empty rows.
     fn bound(&self, left: &[u8], right: &[u8]) -> Self::Bound;
 
-    /// Cuts a row in two. None: it is one element, or all of them belong together.
+    /// Splits a row in two. Returns `None` if it has one element, or all must stay together.
     fn cut(&self, row: &[u8]) -> Option<Cut<Self::Bound>>;
 }
 
-/// A row that became two.
+/// The two halves of a split row.
 pub(super) struct Cut<B> {
     pub(super) left: Arc<[u8]>,
     pub(super) right: Arc<[u8]>,
@@ -69,26 +74,26 @@ pub(super) struct Cut<B> {
     pub(super) from: B,
 }
 
-/// A change of one row.
+/// A replacement of a byte range in one row.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Splice<'a> {
-    /// Where in the row.
+    /// The byte offset in the row.
     pub(super) at: usize,
-    /// Bytes that go.
+    /// The number of bytes to remove.
     pub(super) removed: usize,
-    /// Bytes that come instead.
+    /// The bytes to insert in their place.
     pub(super) added: &'a [u8],
-    /// Elements more than before.
+    /// The change in the number of elements.
     pub(super) change: i64,
 }
 
-/// See the module. `B` is the bound of its order.
+/// A counted, copy-on-write B+tree of rows. `B` is the bound type of its [`Order`].
 #[derive(Clone, Debug)]
 pub(super) struct Tree<B> {
     pub(super) root: Node<B>,
     len: u64,
     memory: usize,
-    /// When the first element expires, Unix milliseconds, or [`NEVER`].
+    /// The earliest deadline of any element, in Unix milliseconds, or [`NEVER`].
     soonest: u64,
 }
 
@@ -107,7 +112,7 @@ pub(super) struct Child<B> {
 }
 
 impl<B: Clone + Default> Tree<B> {
-    /// Of one row.
+    /// Creates a tree with a single row.
     pub(super) fn of_row<O: Order<Bound = B>>(row: &[u8]) -> Tree<B> {
         Tree {
             root: Node::Leaf(Arc::from(row)),
@@ -117,29 +122,29 @@ impl<B: Clone + Default> Tree<B> {
         }
     }
 
-    /// Elements in it.
+    /// The number of elements.
     #[inline]
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
-    /// When the first element expires, Unix milliseconds, or [`NEVER`].
+    /// The earliest deadline of any element, in Unix milliseconds, or [`NEVER`].
     #[inline]
     pub(super) fn soonest(&self) -> u64 {
         self.soonest
     }
 
-    /// Bytes of memory, about.
+    /// The approximate memory usage, in bytes.
     pub(super) fn memory(&self) -> usize {
         self.memory
     }
 
-    /// The row that it is, if it is only one.
+    /// The tree's only row, or `None` if it has several.
     pub(super) fn as_row(&self) -> Option<&[u8]> {
         if let Node::Leaf(row) = &self.root { Some(row) } else { None }
     }
 
-    /// Adds a row of so many elements behind all others, whose order it continues.
+    /// Appends a row of `count` elements, which must sort after all existing ones.
     pub(super) fn append_row<O: Order<Bound = B>>(&mut self, order: &O, row: &[u8], count: u64) {
         let last = |children: &[Child<B>]| children.len() - 1;
         let at = self.row(last).len();
@@ -168,7 +173,7 @@ impl<B: Clone + Default> Tree<B> {
         }
     }
 
-    /// The same, with the bound of the row behind it, if there is one.
+    /// Like `row`, but also returns the lower bound of the next row, if there is one.
     pub(super) fn row_and_next(
         &self,
         mut pick: impl FnMut(&[Child<B>]) -> usize,
@@ -186,7 +191,7 @@ impl<B: Clone + Default> Tree<B> {
         }
     }
 
-    /// Changes the row that `pick` leads to, as `find` says when it sees it.
+    /// Edits the row that `pick` leads to. `find` receives the row and returns the edit.
     pub(super) fn splice<'a, O: Order<Bound = B>>(
         &mut self,
         order: &'a O,
@@ -195,7 +200,7 @@ impl<B: Clone + Default> Tree<B> {
     ) {
         let (splice, expires) = (Splice::default(), self.soonest != NEVER);
         let mut change = Change { order, pick, find, splice, expires, memory: 0 };
-        // Of a tree that is one row only the bytes are limited.
+        // Pass a count of 0, because a single-row tree is limited only in bytes.
         let new = change.node(&mut self.root, 0, Edge { first: true, last: true });
         self.memory = self.memory.saturating_add_signed(change.memory);
         self.len = self.len.saturating_add_signed(change.splice.change);
@@ -212,9 +217,9 @@ impl<B: Clone + Default> Tree<B> {
         }
     }
 
-    /// Takes out the rows that lie wholly among `count` elements from the one at `start` on, which are not all; what
-    /// hangs together goes together, whatever its size. They are returned as a tree that is only good to be freed.
-    /// Not for elements that expire.
+    /// Detaches the rows that are entirely within the `count` elements from `start` on. The range
+    /// must not cover the whole tree, and no element may have a deadline. Subtrees are detached as
+    /// a unit, whatever their size. The returned tree is valid only for freeing.
     pub(super) fn cut_out(&mut self, start: u64, count: u64) -> Option<Tree<B>> {
         debug_assert!(count < self.len, "an empty tree is another one");
         debug_assert!(self.soonest == NEVER, "what is cut out is not looked at");
@@ -223,7 +228,7 @@ impl<B: Clone + Default> Tree<B> {
         if len == 0 {
             return None;
         }
-        // What they take is not counted for each branch: about their share.
+        // Memory is not tracked per branch, so estimate it from the share of elements.
         let share = self.memory as u128 * u128::from(len) / u128::from(self.len);
         let memory = usize::try_from(share).unwrap_or(0);
         self.memory -= memory;
@@ -232,7 +237,7 @@ impl<B: Clone + Default> Tree<B> {
         Some(Tree { root: Node::Branch(Arc::new(gone)), len, memory, soonest: NEVER })
     }
 
-    /// Takes away roots that have one child only.
+    /// Reduces the height while the root has only one child.
     fn lower(&mut self) {
         while let Node::Branch(children) = &self.root
             && let [only] = &children[..]
@@ -241,7 +246,7 @@ impl<B: Clone + Default> Tree<B> {
         }
     }
 
-    /// Visits elements one after the other, having passed over `skip` from the end that it begins at.
+    /// Visits the elements in `direction`, after skipping the first `skip` in that direction.
     pub(super) fn walk<'t, O: Order<Bound = B>>(
         &'t self,
         direction: Direction,
@@ -251,14 +256,15 @@ impl<B: Clone + Default> Tree<B> {
         let _ = walk_node::<O>(&self.root, self.len, direction, &mut skip, visit);
     }
 
-    /// Takes the tree apart, so that it can be freed a little at a time.
+    /// Returns the root, so that the tree can be freed incrementally.
     pub(super) fn into_root(self) -> Node<B> {
         self.root
     }
 }
 
 impl<B: Clone> Node<B> {
-    /// Takes out what lies wholly between two places of this node, which does not. How many elements that were.
+    /// Moves the subtrees that are entirely within `start..end` to `gone`, and returns their number
+    /// of elements. The range must not cover this whole node.
     fn cut_out(&mut self, start: u64, end: u64, gone: &mut Vec<Child<B>>) -> u64 {
         let Node::Branch(children) = self else { return 0 };
         let children = Arc::make_mut(children);
@@ -282,7 +288,7 @@ impl<B: Clone> Node<B> {
 }
 
 impl<B> Node<B> {
-    /// Frees this node unless others share it. What hung from it is left in `orphans`.
+    /// Frees this node unless it is shared, and moves its children to `orphans`.
     pub(super) fn fell(self, orphans: &mut Vec<Node<B>>) {
         if let Node::Branch(children) = self
             && let Ok(children) = Arc::try_unwrap(children)
@@ -303,7 +309,7 @@ impl<B> Node<B> {
         }
     }
 
-    /// When the first element below it expires.
+    /// The earliest deadline of the elements below this node.
     fn soonest<O: Order<Bound = B>>(&self) -> u64 {
         match self {
             Node::Leaf(row) => O::soonest(row),
@@ -315,7 +321,7 @@ impl<B> Node<B> {
 }
 
 impl<B> Child<B> {
-    /// How full it is, in percent.
+    /// The node's fill factor, in percent.
     fn fill<O: Order<Bound = B>>(&self) -> u64 {
         match &self.node {
             Node::Leaf(row) => {
@@ -327,7 +333,7 @@ impl<B> Child<B> {
     }
 }
 
-/// Picks the child with the element at `index`, which is counted down to its place in the row.
+/// Picks the child that contains the element at `index`, and makes `index` relative to that child.
 #[inline]
 pub(super) fn by_index<B>(index: &mut u64) -> impl FnMut(&[Child<B>]) -> usize + '_ {
     |children| {
@@ -342,9 +348,12 @@ pub(super) fn by_index<B>(index: &mut u64) -> impl FnMut(&[Child<B>]) -> usize +
     }
 }
 
-/// Picks the last child whose bound `is_reached`, which is true up to some place; the first one's means nothing. A search
-/// by halves would wait for memory at each step. This one waits twice: for some children spread over all, and for those
-/// between two of them; more often only where a bound has more than a number to compare.
+/// Picks the last child whose bound satisfies `is_reached`, which must be true up to some child and
+/// false after it. The first child's bound is ignored.
+///
+/// A binary search would miss the cache at each step. This search waits for memory twice: for every
+/// eighth child, and then for the children between two of those. It waits more often only if
+/// comparing a bound takes more than a number.
 #[inline]
 pub(super) fn by_bound<B>(children: &[Child<B>], mut is_reached: impl FnMut(&B) -> bool) -> usize {
     const STRIDE: usize = 8;
@@ -364,14 +373,14 @@ struct Edge {
     last: bool,
 }
 
-/// A change on its way down.
+/// The state of an edit as it descends the tree.
 struct Change<'c, O, P, F> {
     order: &'c O,
     pick: P,
     find: F,
-    /// What `find` said.
+    /// The edit that `find` returned.
     splice: Splice<'c>,
-    /// Something in the tree expires, or will: else nobody has to look when.
+    /// An existing or added element has a deadline. Otherwise `soonest` needs no update.
     expires: bool,
     memory: isize,
 }
@@ -382,8 +391,8 @@ where
     P: FnMut(&[Child<O::Bound>]) -> usize,
     F: FnMut(&[u8]) -> Splice<'c>,
 {
-    /// Changes what is below a node, `count` elements. If it became too large, its right part is returned as a new
-    /// neighbour.
+    /// Applies the edit below a node that has `count` elements. If the node splits, returns its new
+    /// right sibling.
     fn node(
         &mut self,
         node: &mut Node<O::Bound>,
@@ -412,7 +421,7 @@ where
             return None;
         }
         let len = row.len() - removed + added.len();
-        // A tree that is one row may go back into its entry.
+        // A single-row tree stays short enough to move back into its entry.
         let len_max = if edge.first && edge.last { ROW_LEN_MAX } else { O::LEAF_LEN_MAX };
         if O::IS_STRICT && len > len_max && removed == 0 && !row.is_empty() {
             if edge.last && at == row.len() {
@@ -442,7 +451,7 @@ where
         Child { from, len: count::<O>(&row), soonest: O::soonest(&row), node: Node::Leaf(row) }
     }
 
-    /// A row of `before` bytes has `now` bytes.
+    /// Accounts for a row whose length changed from `before` to `now` bytes.
     fn count_memory(&mut self, now: usize, before: usize) {
         self.memory += size_class(now + ARC_LEN) as isize - size_class(before + ARC_LEN) as isize;
     }
@@ -482,7 +491,7 @@ where
         Some(Child { from, len, soonest: node.soonest::<O>(), node })
     }
 
-    /// Takes out a child that has become empty; unites one that has become small with its neighbour.
+    /// Removes a child that has become empty, or merges an underfull one with a sibling.
     fn tidy(&mut self, children: &mut Vec<Child<O::Bound>>, at: usize) {
         if children.len() == 1 || (children[at].len > 0 && children[at].fill::<O>() > 25) {
             return;
@@ -509,7 +518,7 @@ where
             }
             (Node::Branch(nodes), Node::Branch(more)) => {
                 let mut more = Arc::unwrap_or_clone(more);
-                // The first child's is not kept up, and it is the first one no more.
+                // A first child's bound is not maintained, and this child is no longer first.
                 more[0].from = right.from;
                 Arc::make_mut(nodes).extend(more);
             }
@@ -522,7 +531,7 @@ fn row_memory<B>(len: usize) -> usize {
     size_class(len + ARC_LEN) + size_of::<Child<B>>()
 }
 
-/// The row after a change, which has `len` bytes then.
+/// Returns a copy of the row with the edit applied. `len` is the resulting length in bytes.
 fn spliced(row: &[u8], &Splice { at, removed, added, .. }: &Splice<'_>, len: usize) -> Arc<[u8]> {
     let mut new: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
     let bytes = Arc::get_mut(&mut new).expect("nobody else knows it yet");
@@ -532,7 +541,7 @@ fn spliced(row: &[u8], &Splice { at, removed, added, .. }: &Splice<'_>, len: usi
     new
 }
 
-/// Elements of a row.
+/// The number of elements in a row.
 pub(super) fn count<O: Order>(mut row: &[u8]) -> u64 {
     let mut count = 0;
     while !row.is_empty() {
@@ -542,7 +551,7 @@ pub(super) fn count<O: Order>(mut row: &[u8]) -> u64 {
     count
 }
 
-/// Cuts a row whose elements are in order where its half is.
+/// Splits an ordered row at an element boundary near its middle.
 pub(super) fn cut_in_order<O: Order>(order: &O, row: &[u8]) -> Option<Cut<O::Bound>> {
     let mut at = O::element_len(row);
     while at < row.len() / 2 {

@@ -10,21 +10,21 @@ pub(super) fn varint_len(value: usize) -> usize {
 pub(super) unsafe fn write_varint(at: *mut u8, mut value: usize) -> usize {
     let mut len = 0;
     while value >= 0x80 {
-        // SAFETY: see the contract.
+        // SAFETY: the caller guarantees room for the whole varint.
         unsafe { at.add(len).write(value as u8 | 0x80) };
         value >>= 7;
         len += 1;
     }
-    // SAFETY: see the contract.
+    // SAFETY: the caller guarantees room for the whole varint.
     unsafe { at.add(len).write(value as u8) };
     len + 1
 }
 
 /// # Safety
-/// `at` points at what `write_varint` wrote.
+/// `at` points to a varint that `write_varint` wrote.
 #[inline(always)]
 pub(super) unsafe fn read_varint(at: *const u8) -> (usize, usize) {
-    // SAFETY: see the contract.
+    // SAFETY: the caller guarantees a valid varint, which has at least one byte.
     let first = unsafe { at.read() };
     if first < 0x80 {
         return (first as usize, 1);

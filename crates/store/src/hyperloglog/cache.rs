@@ -1,7 +1,8 @@
 //! A worker's cache of recent estimates.
 //!
-//! Redis caches the estimate inside the value, but here a read must not write. This cache is keyed by a seeded hash of
-//! the sketch, which is much cheaper than the estimate. It therefore needs no invalidation and works on followers too.
+//! Redis caches the estimate inside the value, but here a read must not write. This cache is keyed
+//! by a seeded hash of the sketch, which is much cheaper than the estimate. It therefore needs no
+//! invalidation and works on followers too.
 
 use super::{Invalid, Sketch};
 use crate::key::KeyHasher;

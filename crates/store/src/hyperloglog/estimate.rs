@@ -1,4 +1,5 @@
-//! The improved raw estimator of Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
+//! The improved raw estimator of Ertl, "New cardinality estimation algorithms for HyperLogLog
+//! sketches" (2017).
 
 use std::f64::consts::LOG2_E;
 

@@ -1,4 +1,5 @@
-//! Maps an element to a register and a rank. The hash function and its seed are part of the stored format.
+//! Maps an element to a register and a rank. The hash function and its seed are part of the stored
+//! format.
 
 use super::{INDEX_BITS, REGISTERS, Update};
 

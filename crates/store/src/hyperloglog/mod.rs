@@ -1,4 +1,5 @@
-//! HyperLogLog sketches in Redis's string format, so that GET, SET, DUMP and RESTORE move them between servers.
+//! HyperLogLog sketches in Redis's string format, so that GET, SET, DUMP and RESTORE move them
+//! between servers.
 //!
 //! ```text
 //! 0   "HYLL"
@@ -9,8 +10,9 @@
 //!
 //! A client can store any bytes with SET, so nothing here trusts its input.
 //!
-//! Replicas that merge concurrent writes must end with equal bytes. They keep sketches in a *canonical* form, which
-//! depends on the registers alone: not on the order of updates, nor on a node's configuration.
+//! Replicas that merge concurrent writes must end with equal bytes. They keep sketches in a
+//! *canonical* form, which depends on the registers alone: not on the order of updates, nor on a
+//! node's configuration.
 
 mod cache;
 mod dense;
@@ -35,11 +37,13 @@ const HEADER_LEN: usize = 16;
 const ENCODING_AT: usize = 4;
 const STALE: u8 = 0x80;
 
-/// A canonical sketch with more non-zero registers is dense. This many take about 3,000 bytes when sparse. Unlike the
-/// byte length, the count never shrinks as registers rise. Replicas must agree on it, so it is part of the format.
+/// A canonical sketch with more non-zero registers is dense. This many take about 3,000 bytes when
+/// sparse. Unlike the byte length, the count never shrinks as registers rise. Replicas must agree
+/// on it, so it is part of the format.
 const CANONICAL_SPARSE_MAX: usize = 1_600;
 
-/// With more updates than this, decoding all registers is cheaper than searching a sparse sketch for each.
+/// With more updates than this, decoding all registers is cheaper than searching a sparse sketch
+/// for each.
 const SEARCHES_MAX: usize = 32;
 
 /// Why a string cannot be used as a sketch.
@@ -180,7 +184,8 @@ impl<'a> Sketch<'a> {
         }
     }
 
-    /// Returns the updates that would change the sketch, one for each register, as the content of [`Updates`].
+    /// Returns the updates that would change the sketch, one for each register, as the content of
+    /// [`Updates`].
     #[inline]
     pub(crate) fn effective(
         self,
@@ -204,7 +209,8 @@ impl<'a> Sketch<'a> {
         Ok(effective)
     }
 
-    /// Returns a copy with the updates applied. It is dense if `encoding` says so or a rank requires it.
+    /// Returns a copy with the updates applied. It is dense if `encoding` says so or a rank
+    /// requires it.
     pub(crate) fn raised(
         self,
         updates: Updates<'_>,
@@ -268,7 +274,8 @@ impl Registers {
         (0..).zip(self.0.iter()).filter_map(|(index, &rank)| Update::new(index, rank))
     }
 
-    /// Encodes a sketch. It is dense regardless of `encoding` if a rank is too large for the sparse form.
+    /// Encodes a sketch. It is dense regardless of `encoding` if a rank is too large for the sparse
+    /// form.
     #[must_use]
     pub fn encode(&self, encoding: Encoding) -> Vec<u8> {
         let encoding = if self.fit_sparse() { encoding } else { Encoding::Dense };

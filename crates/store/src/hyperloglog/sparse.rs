@@ -174,7 +174,8 @@ pub(super) fn get(body: &[u8], index: usize) -> Result<u8, Invalid> {
     seek(body, index).map(|(_, run)| run.rank)
 }
 
-/// Applies an update of at most [`RANK_MAX`] to a sketch, header included. Shortest runs stay shortest.
+/// Applies an update of at most [`RANK_MAX`] to a sketch, header included. Shortest runs stay
+/// shortest.
 pub(super) fn raise(sketch: &mut Vec<u8>, update: Update) -> Result<(), Invalid> {
     let (body, index) = (&sketch[HEADER_LEN..], usize::from(update.index));
     // Rewrites the runs that the register may join: the one before it, and all up to the next zero.

@@ -1,20 +1,21 @@
 //! A bucket of the index: one cache line of eight pointers, each with a tag in its upper bits.
 //!
-//! A word is `passed (1 bit), tag (15 bits), address (48 bits)`; tag 0 means that the slot is empty.
-//! The eight `passed` bits together, slot 0 lowest, count the entries that belong here or before but
-//! had to go past this bucket: a search goes on to the next bucket only while the count is not 0. A
-//! count that reached 255 stays there until a rebuild.
+//! A word is `passed (1 bit), tag (15 bits), address (48 bits)`, and tag 0 marks an empty slot. The
+//! eight `passed` bits, with slot 0 as the lowest, form an overflow count: the number of entries
+//! whose home is this bucket or an earlier one, but that are stored in a later one. A search
+//! continues in the next bucket only if the count is not 0. A count that reaches 255 stays there
+//! until the segment is rebuilt.
 //!
-//! All words are atomics with relaxed order: only the holder of the stripe's lock writes them or
-//! believes what they say; others read them to prefetch, which may be wrong but never undefined.
+//! All words are relaxed atomics. Only the holder of the stripe's lock writes them or relies on
+//! their values. Other threads read them to prefetch, where a stale value is harmless.
 
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 
-/// Pointers in a bucket.
+/// The number of pointers in a bucket.
 pub(super) const SLOTS: usize = 8;
 
-/// Bits of a tag.
+/// The number of bits in a tag.
 pub(crate) const TAG_BITS: u32 = 15;
 
 const TAG_SHIFT: u32 = 48;
@@ -53,7 +54,7 @@ impl Bucket {
         self.words[slot].load(Relaxed).addr()
     }
 
-    /// The slots that hold this tag (0: the empty slots).
+    /// The slots that have this tag. Tag 0 selects the empty slots.
     #[inline(always)]
     pub(super) fn matches(&self, tag: u16) -> Matches {
         let mut matches = 0;
@@ -64,7 +65,7 @@ impl Bucket {
         Matches(matches)
     }
 
-    /// Whether a search has to look at the next bucket too.
+    /// Whether any entry overflowed past this bucket, so that a search must continue in the next.
     #[inline(always)]
     pub(super) fn was_passed(&self) -> bool {
         (0..SLOTS).fold(0, |all, slot| all | self.word(slot)) & PASSED != 0
@@ -76,13 +77,13 @@ impl Bucket {
         self.matches(0).next()
     }
 
-    /// What the slot points at, if it is occupied.
+    /// The slot's pointer, if the slot is occupied.
     #[inline(always)]
     pub(super) fn get(&self, slot: usize) -> Option<NonNull<u8>> {
         NonNull::new(self.peek(slot))
     }
 
-    /// What the slot points at, without a claim that it is current.
+    /// The slot's pointer, which may be null, or stale if the stripe is not locked.
     #[inline(always)]
     pub(super) fn peek(&self, slot: usize) -> *mut u8 {
         self.words[slot].load(Relaxed).map_addr(|word| word & ADDRESS)
@@ -107,7 +108,7 @@ impl Bucket {
         self.set(slot, 0, std::ptr::null_mut());
     }
 
-    /// Writes tag and pointer of a slot; its passed bit stays.
+    /// Writes the tag and the pointer of a slot, and keeps its `passed` bit.
     #[inline]
     fn set(&self, slot: usize, tag: usize, pointer: *mut u8) {
         let passed = self.word(slot) & PASSED;
@@ -130,12 +131,12 @@ impl Bucket {
         }
     }
 
-    /// Counts one more entry that went past this bucket.
+    /// Increments the overflow count.
     pub(super) fn pass(&self) {
         self.set_passed(self.passed().saturating_add(1));
     }
 
-    /// Takes back one [`Bucket::pass`].
+    /// Reverts one [`Bucket::pass`].
     pub(super) fn unpass(&self) {
         let passed = self.passed();
         debug_assert!(passed > 0, "an entry lies past a bucket that counts none");

@@ -1,10 +1,12 @@
-//! The directory of an index: which segment holds which range of places.
+//! The directory of an index, which maps ranges of places to segments.
 //!
-//! `2^depth` words, each a segment's address with its number of buckets less one in the six low
-//! bits (segments are aligned to 64) and its depth in the eight high ones (addresses of user memory
-//! have at most 56 bits), so that a lookup touches no segment header. The address of the directory
-//! itself carries `depth` in its low bits. Old directories and segments are freed when no hint leads
-//! to them and no reader is pinned any more, because a prefetch reads them without the lock.
+//! It has `2^depth` words. Each holds a segment's address, its number of buckets minus one in the
+//! six low bits (segments are aligned to 64), and its depth in the eight high bits (user-space
+//! addresses have at most 56 bits). A lookup therefore reads no segment header. The pointer to the
+//! directory itself carries `depth` in its low bits.
+//!
+//! Prefetching reads directories and segments without the lock. A replaced one is therefore freed
+//! only when no hint points to it and no earlier reader is still pinned.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::{self, NonNull};
@@ -19,14 +21,14 @@ const LOW_BITS: usize = ALIGN - 1;
 const HIGH_SHIFT: u32 = usize::BITS - 8;
 const ADDRESS_BITS: usize = (1 << HIGH_SHIFT) - 1 - LOW_BITS;
 
-/// The directory's address and depth in one word. Null: the index is empty.
+/// The directory's address and depth in one word. It is null if the index is empty.
 #[derive(Clone, Copy)]
 pub(super) struct Directory(*mut u8);
 
 // SAFETY: a directory is memory that any thread may read; it is changed under the stripe's lock.
 unsafe impl Send for Directory {}
 
-/// A segment as a directory names it.
+/// A decoded directory word, which refers to a segment.
 #[derive(Clone, Copy)]
 pub(super) struct SegmentRef {
     pub(super) address: NonNull<u8>,
@@ -84,7 +86,7 @@ impl Directory {
     /// The directory entry that covers `place`.
     #[inline(always)]
     pub(super) fn index_of(self, place: u64) -> usize {
-        // A shift by 64 is undefined, so two shifts: the first is at most 63.
+        // A shift by 64 would overflow, so shift twice, by at most 63 each time.
         ((place >> 1) >> (63 - self.depth())) as usize
     }
 
@@ -109,7 +111,7 @@ impl Directory {
         self.entry(index).store(word_of(segment), Ordering::Release);
     }
 
-    /// Makes every entry that covers `segment`'s range, of which `place` is one, point at it.
+    /// Points all directory entries in `segment`'s range at it. `place` is any place in that range.
     pub(super) fn cover(self, place: u64, segment: Segment) {
         let run = 1usize << (self.depth() - segment.depth());
         let first = self.index_of(place) & !(run - 1);
@@ -118,7 +120,7 @@ impl Directory {
         }
     }
 
-    /// A directory twice as fine with the same segments.
+    /// A directory with twice as many entries, which point to the same segments.
     pub(super) fn doubled(self) -> Directory {
         let twice = Directory::allocate(self.depth() + 1);
         for index in 0..1usize << self.depth() {
@@ -144,7 +146,7 @@ impl Directory {
     }
 
     /// # Safety
-    /// Nobody may use this directory any more, not even to prefetch. Its segments live on.
+    /// No thread may use this directory any more, even to prefetch. Its segments are not freed.
     unsafe fn free(self) {
         let base = self.0.map_addr(|address| address & !LOW_BITS);
         // SAFETY: allocated by `allocate` with this layout; the caller promises that it is unused.
@@ -152,10 +154,10 @@ impl Directory {
     }
 }
 
-/// Memory that the index does not use any more, but readers who follow an old hint may.
+/// Memory that the index no longer uses, but that readers can still reach through an old hint.
 ///
-/// It must not be given to the epochs before the hint leads elsewhere: a reader that pins later and
-/// still finds it by the hint would not hold it back.
+/// It must not be handed to epoch-based reclamation until the hint has been updated. Otherwise a
+/// reader that pins later could still reach it, and would not delay its reclamation.
 #[derive(Default)]
 pub(super) struct Retired(Option<Box<Link>>);
 
@@ -192,15 +194,16 @@ impl Retired {
         self.0 = Some(Box::new(Link { memory, next }));
     }
 
-    /// Frees all of it once no reader can look at it. No hint leads there any more.
+    /// Schedules the memory to be freed once no reader can access it. No hint may still point to
+    /// it.
     #[cold]
     pub(super) fn free(&mut self) {
         let pinned = epoch::pin();
         while let Some(link) = self.0.take() {
             let Link { memory, next } = *link;
             self.0 = next;
-            // SAFETY: readers that pin from now on can't reach the memory; the closure runs when
-            // those that were pinned before are gone.
+            // SAFETY: readers that pin from now on cannot reach the memory, and the closure runs
+            // after all earlier readers have unpinned.
             unsafe { pinned.defer_unchecked(move || memory.free()) };
         }
     }
@@ -213,9 +216,9 @@ pub fn free_retired() {
 
 impl Memory {
     /// # Safety
-    /// Nobody may use this memory any more, not even to prefetch.
+    /// No thread may use this memory any more, even to prefetch.
     unsafe fn free(self) {
-        // SAFETY: the caller's promise is the one that is asked for.
+        // SAFETY: the caller gives the same guarantee.
         unsafe {
             match self {
                 Memory::Directory(directory) => directory.free(),
@@ -225,7 +228,7 @@ impl Memory {
     }
 }
 
-/// A segment's address with what a lookup needs to know of it.
+/// Packs a segment's address, number of buckets and depth into a directory word.
 fn word_of(segment: Segment) -> *mut u8 {
     let low = segment.buckets() as usize - 1;
     let high = (segment.depth() as usize) << HIGH_SHIFT;

@@ -1,15 +1,17 @@
-//! The index: an extendible hash table of pointers to entries, ordered by place.
+//! The index: an extendible hash table of pointers to entries, ordered by place (see
+//! [`crate::key::Key`]).
 //!
-//! Extendible hashing after Fagin, Nievergelt, Pippenger and Strong (TODS 1979); cache-line buckets
-//! with tags as in many recent tables, overflow into the next bucket with a count of what went past.
+//! It uses the extendible hashing of Fagin, Nievergelt, Pippenger and Strong (TODS 1979). Buckets
+//! are cache lines with tags, as in many recent hash tables. A full bucket overflows into the next
+//! one, and counts the entries that did so.
 //!
-//! It is not a map: it knows neither keys nor entries, only pointers, their places and their tags;
-//! the caller compares keys. It is not a lock: whoever changes it holds the stripe's lock, and the
-//! borrow checker sees to that. Only [`Hint`] reads it from outside, to prefetch.
+//! The index stores only pointers with their places and tags, so the caller compares keys. It does
+//! no locking: a writer holds the stripe's lock, which the borrow checker enforces. Only [`Hint`]
+//! reads it without the lock, to prefetch.
 //!
 //! Invariants: an entry is in the segment that covers its place; a segment of depth `d` covers
-//! `2^(D-d)` consecutive words of a directory of depth `D`; a cursor is a place, so a walk that
-//! goes on after the index grew or shrank misses nothing that was there all the time.
+//! `2^(D-d)` consecutive words of a directory of depth `D`. A cursor is a place, so a scan that
+//! resumes after the index has grown or shrunk misses no entry that was present throughout.
 
 mod bucket;
 mod directory;
@@ -30,20 +32,20 @@ use segment::{Position, Segment, home_of};
 use crate::mover::Mover;
 use crate::prefetch::prefetch;
 
-/// The most leading bits of a place that a segment may be told apart by.
+/// The maximum depth of a segment: the number of leading bits of a place that select it.
 const DEPTH_MAX: u32 = 40;
 
-/// How far from its home an entry may be placed before the segment is made larger.
+/// The most buckets that an insert probes before it grows or splits the segment.
 const PROBES_MAX: u32 = 8;
 
 /// The index of one stripe.
 pub struct Index {
     directory: Directory,
-    /// What changes replaced since the last [`Index::publish`]: a hint may still lead there.
+    /// Memory replaced since the last [`Index::publish`]. A hint may still point to it.
     retired: Retired,
 }
 
-/// Where an entry was found. Valid until the index changes.
+/// The location of an entry. It is valid until the index changes.
 #[derive(Clone, Copy)]
 pub struct Found {
     segment: Segment,
@@ -52,7 +54,7 @@ pub struct Found {
     pub entry: NonNull<u8>,
 }
 
-/// What others may know of an index without its lock: enough to prefetch.
+/// A lock-free pointer to an index's directory, which may be used only to prefetch.
 #[derive(Default)]
 pub struct Hint(AtomicPtr<u8>);
 
@@ -94,7 +96,8 @@ impl Index {
         None
     }
 
-    /// Adds an entry that is not there yet. `place_of` tells the place of entries already there.
+    /// Inserts an entry that is not in the index. `place_of` returns the place of an existing
+    /// entry.
     pub fn insert(
         &mut self,
         place: u64,
@@ -114,7 +117,7 @@ impl Index {
         }
     }
 
-    /// Takes an entry out. `place` is its place.
+    /// Removes the entry `found`, whose place is `place`.
     pub fn remove(&mut self, place: u64, found: Found, place_of: impl Fn(NonNull<u8>) -> u64) {
         let segment = found.segment;
         segment.take(place, found.position);
@@ -131,7 +134,7 @@ impl Index {
         found.segment.bucket(found.position.bucket).replace(found.position.slot as usize, entry);
     }
 
-    /// Forgets all entries; the caller owns them.
+    /// Removes all entries without freeing them. The caller owns them.
     pub fn clear(&mut self) {
         let mut retired = std::mem::take(&mut self.retired);
         self.for_each_segment(|segment| retired.add_segment(segment));
@@ -160,8 +163,8 @@ impl Index {
         self.for_each_segment(|segment| segment.for_each(|_, entry| visit(entry)));
     }
 
-    /// Calls `visit` with the entries from `place` on of the segment that covers it, and returns the
-    /// first place after that segment. None: it was the last.
+    /// Calls `visit` with the entries at or after `place` in the segment that covers `place`.
+    /// Returns the first place after that segment, or `None` if it was the last.
     pub fn visit_segment(
         &self,
         place: u64,
@@ -172,7 +175,8 @@ impl Index {
             return None;
         }
         let segment = self.segment(place);
-        // It begins before `place` if it has been united since the walk was there: a walk meets nothing twice.
+        // The segment starts before `place` if it was merged since the previous step. Its earlier
+        // entries must not be visited twice.
         let begins_there = place.unbounded_shl(segment.depth()) == 0;
         let next_place = next_range(place, segment.depth());
         if let Some(next_place) = next_place {
@@ -186,8 +190,8 @@ impl Index {
         next_place
     }
 
-    /// Calls `visit` with the entries whose home is the bucket that covers `place`, and returns the
-    /// first place after it. None: it was the last bucket.
+    /// Calls `visit` with the entries whose home is the bucket that covers `place`. Returns the
+    /// first place after that bucket, or `None` if it was the last.
     pub fn visit_bucket(
         &self,
         place: u64,
@@ -237,7 +241,7 @@ impl Index {
         }
     }
 
-    /// Publishes where the index is to those who prefetch. To be called after a change of entries.
+    /// Updates the hint that prefetching threads read. Call it after changing the index.
     #[inline]
     pub fn publish(&mut self, hint: &Hint) {
         if hint.0.load(Ordering::Relaxed) != self.directory.word() {
@@ -246,8 +250,8 @@ impl Index {
         self.release();
     }
 
-    /// Lets go of what changes replaced. To be called instead of [`Index::publish`] if the index has
-    /// no hint.
+    /// Schedules replaced segments and directories to be freed. Call it instead of
+    /// [`Index::publish`] if the index has no hint.
     #[inline]
     pub fn release(&mut self) {
         if !self.retired.is_empty() {
@@ -255,7 +259,7 @@ impl Index {
         }
     }
 
-    /// Bytes that segments and directory take, for reports; walks all segments.
+    /// The bytes used by the segments and the directory, for reports. It visits every segment.
     #[must_use]
     pub fn memory(&self) -> usize {
         let mut bytes = 0;
@@ -295,7 +299,7 @@ impl Index {
         }
     }
 
-    /// Replaces the only segment by one with this much room.
+    /// Replaces the only segment by one with capacity for `room` entries.
     fn rebuild(
         &mut self,
         place: u64,
@@ -324,7 +328,7 @@ impl Index {
         self.retired.add_segment(segment);
     }
 
-    /// Unites a sparse segment with its neighbour, or makes the only one smaller.
+    /// Merges a sparse segment with its neighbour, or shrinks the only segment.
     fn shrink(&mut self, place: u64, segment: Segment, place_of: &impl Fn(NonNull<u8>) -> u64) {
         let depth = segment.depth();
         if depth == 0 {
@@ -357,8 +361,8 @@ impl Drop for Index {
 }
 
 impl Hint {
-    /// The bucket that `place` belongs to, to be prefetched. The caller is pinned
-    /// ([`crossbeam_epoch::pin`]) until it has used the answer.
+    /// The home bucket of `place`, for prefetching. The caller must stay pinned
+    /// ([`crossbeam_epoch::pin`]) while it uses the result.
     #[inline(always)]
     pub fn bucket(&self, place: u64, _pinned: &crossbeam_epoch::Guard) -> Option<BucketHint> {
         let directory = Directory::from_word(self.0.load(Ordering::Acquire));
@@ -371,7 +375,7 @@ impl Hint {
     }
 }
 
-/// A bucket that may be looked at while pinned, though what it says may be out of date.
+/// A bucket that may be read while the thread is pinned. Its content may be stale.
 #[derive(Clone, Copy)]
 pub struct BucketHint(*const bucket::Bucket);
 
@@ -383,19 +387,20 @@ impl BucketHint {
         self.0.cast()
     }
 
-    /// The first entry in the bucket whose tag matches: an address to prefetch, not to read.
+    /// The first entry in the bucket whose tag matches. The address may be prefetched, but must not
+    /// be dereferenced.
     #[inline(always)]
     #[must_use]
     pub fn entry(self, tag: u16, _pinned: &crossbeam_epoch::Guard) -> Option<*const u8> {
-        // SAFETY: the bucket was reachable when this thread had pinned, so it is not freed before
-        // the thread unpins; it consists of atomics.
+        // SAFETY: the bucket was reachable after this thread pinned, so it is not freed before the
+        // thread unpins. It consists of atomics.
         let bucket = unsafe { &*self.0 };
         let slot = bucket.matches(tag).next()?;
         Some(bucket.peek(slot))
     }
 }
 
-/// Places all entries of `from` anew, each in the segment that `to` names for its place.
+/// Reinserts each entry of `from` into the segment that `to` returns for its place.
 fn move_all(from: Segment, place_of: &impl Fn(NonNull<u8>) -> u64, to: impl Fn(u64) -> Segment) {
     // `place_of` reads each entry's key. Prefetching lets those cache misses overlap.
     from.for_each(|_, entry| prefetch(entry.as_ptr()));

@@ -1,14 +1,16 @@
-//! A segment of the index: up to 19 buckets in one allocation, with a header behind them.
+//! A segment of the index: up to 19 buckets followed by a header, in one allocation.
 //!
-//! The allocator aligns to 16 bytes, buckets are cache lines: one line more than the buckets is
-//! asked for, the buckets begin at the first line boundary, and the header lies in what is left of
-//! that line behind them. So sizes are the allocator's classes exactly, and none is rounded up.
+//! The allocator aligns to 16 bytes, but buckets must be aligned to cache lines. A segment
+//! therefore allocates one extra line. The buckets start at the first line boundary, and the header
+//! uses the space that remains after them. Sizes thus match the allocator's classes exactly, and
+//! none is rounded up.
 //!
-//! Entries are placed in the bucket that their place (see [`crate::key`]) names, or in the next one
-//! with room, around the end. Buckets are in the order of places, so a bucket is a range of places.
+//! An entry is stored in its home bucket, which its place (see [`crate::key`]) selects, or else in
+//! the next bucket with room, wrapping around. Buckets are ordered by place, so each is the home of
+//! a range of places.
 //!
-//! Invariants: `live` entries are filled slots; every bucket between an entry's home and where it
-//! lies counts it as passed.
+//! Invariants: `live` is the number of occupied slots; an entry is in the overflow count of every
+//! bucket from its home up to, but excluding, the one that stores it.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
@@ -16,25 +18,26 @@ use std::ptr::NonNull;
 use super::bucket::{Bucket, SLOTS};
 use crate::prefetch::prefetch;
 
-/// Sizes of a segment in cache lines, one for the header included: the allocator's classes, so
-/// nothing is lost. An index of one segment grows through them; one of several has only the last,
-/// because blocks of one size leave no holes: with sizes up to 64 lines a table whose stripes all
-/// grow from one size to the next left a third of the index in half-empty pages.
+/// The segment sizes in cache lines, including one for the header. They are the allocator's size
+/// classes, so no memory is wasted. An index with one segment grows through them. An index with
+/// several uses only the largest, because equal-sized blocks leave no holes: with sizes up to 64
+/// lines, a table whose stripes all grow in step leaves a third of the index in half-empty pages.
 const LINES: [u8; 12] = [2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20];
 
 const LINE: usize = 64;
 
-/// Slots of the largest segment.
+/// The number of slots in the largest segment.
 const SLOTS_MAX: usize = (LINES[LINES.len() - 1] as usize - 1) * SLOTS;
 
-/// How many entries ahead a walk prefetches. A core can wait for only a few dozen cache lines at once.
+/// How many entries ahead a walk prefetches. A core can wait for only a few dozen cache lines at
+/// once.
 const PREFETCH_DISTANCE: usize = 16;
 
 #[repr(C)]
 struct Header {
-    /// Entries, 0..=buckets * SLOTS.
+    /// The number of entries, `0..=buckets * SLOTS`.
     live: u32,
-    /// How many leading bits of a place all entries of this segment share, 0..=[`super::DEPTH_MAX`].
+    /// The number of leading place bits that all entries share, at most [`super::DEPTH_MAX`].
     depth: u32,
     /// Bytes between the start of the allocation and the first bucket, 0..64.
     lead: u32,
@@ -43,21 +46,22 @@ struct Header {
 const ALIGN: usize = 16;
 const _: () = assert!(size_of::<Header>() <= ALIGN, "the least that is left behind the buckets");
 
-/// A handle to a segment. Copies alias: what may be done with one is said where it is done.
+/// A handle to a segment. Copies alias the same memory, so each unsafe access states its
+/// conditions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Segment {
     first: NonNull<Bucket>,
     buckets: u32,
 }
 
-/// Where an entry lies.
+/// The location of an entry within a segment.
 #[derive(Clone, Copy)]
 pub(super) struct Position {
     pub(super) bucket: u32,
     pub(super) slot: u32,
 }
 
-/// The bucket, of `buckets`, that a place belongs to in a segment of this depth.
+/// The index of the home bucket of `place`, in a segment with this depth and number of buckets.
 #[inline(always)]
 pub(super) fn home_of(place: u64, depth: u32, buckets: u32) -> u32 {
     let fraction = (place << depth) >> 32;
@@ -65,7 +69,7 @@ pub(super) fn home_of(place: u64, depth: u32, buckets: u32) -> u32 {
 }
 
 impl Segment {
-    /// An empty segment that can take `entries` entries, as far as one segment can.
+    /// Creates an empty segment with capacity for `entries`, or the largest if none is big enough.
     pub(super) fn with_room_for(entries: usize, depth: u32) -> Segment {
         let lines = LINES
             .into_iter()
@@ -84,14 +88,14 @@ impl Segment {
         // SAFETY: the layout is not of size zero.
         let memory = unsafe { alloc_zeroed(layout) };
         let lead = memory.align_offset(LINE);
-        // SAFETY: `lead` is less than a line, of which there is one more than buckets.
+        // SAFETY: `lead` is less than a line, and the allocation has one extra line.
         let Some(first) = NonNull::new(unsafe { memory.add(lead) }).filter(|_| !memory.is_null())
         else {
             handle_alloc_error(layout)
         };
         let segment = Segment { first: first.cast(), buckets };
-        // SAFETY: the lead is a multiple of 16 below 64, so at least 16 bytes are left behind the
-        // buckets, aligned; the memory is ours alone. Zeroed memory is an array of empty buckets.
+        // SAFETY: `lead` is a multiple of 16 below 64, so at least 16 aligned bytes remain after
+        // the buckets. The memory is not shared yet. Zeroed memory is an array of empty buckets.
         unsafe { segment.header().write(Header { live: 0, depth, lead: lead as u32 }) };
         segment
     }
@@ -106,10 +110,10 @@ impl Segment {
         copy
     }
 
-    /// Gives the memory back.
+    /// Frees the segment.
     ///
     /// # Safety
-    /// Nobody may use this segment any more, not even to prefetch.
+    /// No thread may use this segment any more, even to prefetch.
     pub(super) unsafe fn free(self) {
         let layout = layout(self.buckets);
         // SAFETY: the segment is alive until here; `lead` says where its allocation starts. It was
@@ -129,7 +133,7 @@ impl Segment {
     }
 
     fn header(self) -> NonNull<Header> {
-        // SAFETY: the header lies behind the buckets, within the allocation.
+        // SAFETY: the header follows the buckets, within the allocation.
         unsafe { self.first.add(self.buckets as usize).cast() }
     }
 
@@ -170,27 +174,28 @@ impl Segment {
         Segment::bucket_at(self.first.cast(), index)
     }
 
-    /// Whether the segment should get one more entry without growing first.
+    /// Whether the segment can take another entry without growing first.
     pub(super) fn has_room(self) -> bool {
         self.live() < self.limit()
     }
 
-    /// How many entries it takes before it grows.
+    /// The number of entries at which the segment must grow.
     pub(super) fn limit(self) -> u32 {
         limit(self.buckets)
     }
 
-    /// Whether the entries of both would fill at most two thirds of one.
+    /// Whether the entries of both segments would fill at most two thirds of one.
     pub(super) fn fits_together_with(self, other: Segment) -> bool {
         (self.live() + other.live()) * 3 <= self.buckets * SLOTS as u32 * 2
     }
 
-    /// Whether it is the largest kind of segment.
+    /// Whether the segment has the largest size.
     pub(super) fn is_full_size(self) -> bool {
         self.buckets() + 1 == u32::from(LINES[LINES.len() - 1])
     }
 
-    /// Puts an entry at its home or at most `probes_max` buckets further. False: no room there.
+    /// Stores an entry in one of the `probes_max` buckets that start at its home. Returns false if
+    /// they are all full.
     pub(super) fn place(self, place: u64, tag: u16, entry: NonNull<u8>, probes_max: u32) -> bool {
         let buckets = self.buckets();
         let home = home_of(place, self.depth(), buckets);
@@ -209,7 +214,7 @@ impl Segment {
         false
     }
 
-    /// Takes the entry at `position`, whose place is `place`, out.
+    /// Removes the entry at `position`, whose place is `place`.
     pub(super) fn take(self, place: u64, position: Position) {
         let buckets = self.buckets();
         self.bucket(position.bucket).clear(position.slot as usize);
@@ -233,8 +238,8 @@ impl Segment {
         }
     }
 
-    /// Calls `visit`, which reads the entry, with every entry. Entries are scattered in memory, so their first two
-    /// cache lines are prefetched.
+    /// Calls `visit` with every entry, for a visitor that reads them. Entries are scattered in
+    /// memory, so their first two cache lines are prefetched.
     pub(super) fn for_each_prefetched(self, mut visit: impl FnMut(NonNull<u8>)) {
         let (mut entries, mut count) = ([std::ptr::null_mut(); SLOTS_MAX], 0);
         for index in 0..self.buckets() {
@@ -266,7 +271,7 @@ impl Segment {
     }
 }
 
-/// How many entries a segment takes before it grows: nine tenths of its slots.
+/// The number of entries at which a segment must grow: nine tenths of its slots.
 fn limit(buckets: u32) -> u32 {
     (buckets * SLOTS as u32 * 9).div_ceil(10)
 }

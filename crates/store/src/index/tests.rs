@@ -1,4 +1,4 @@
-//! The index against hashbrown: whatever is inserted and removed, both hold the same.
+//! Tests the index against hashbrown: after any inserts and removals, both hold the same entries.
 
 use std::ptr::NonNull;
 
@@ -39,7 +39,7 @@ fn drain(mut index: Index) -> usize {
     count
 }
 
-/// Places that look like hashes (spread) or like one slot and few hash bits (clustered).
+/// Produces places that look like hashes. Tests shift them right to simulate clustered keys.
 fn spread(i: u64) -> u64 {
     i.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -115,7 +115,7 @@ proptest! {
 
 #[test]
 fn a_million_entries_take_at_most_thirteen_bytes_each() {
-    // As many entries as a stripe has when a table of a million keys is spread over 1,024 stripes.
+    // Each stripe has 977 entries when a million keys are spread over 1,024 stripes.
     let mut bytes = 0;
     for stripe in 0..64u64 {
         let mut index = Index::default();

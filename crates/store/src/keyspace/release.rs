@@ -1,4 +1,4 @@
-//! Frees entries and takes them out of the keyspace's counters. Nothing here is logged.
+//! Frees entries and subtracts them from the keyspace's counters. Nothing here is logged.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::record::codec::TABLES;
 use crate::stripe::Held;
 use crate::tally::{Footprint, Tally};
 
-/// Bytes that a key costs in the index, counted for `maxmemory`: a slot of a bucket at its usual
-/// fill. A key with a deadline costs it twice.
+/// The bytes that `maxmemory` charges for a key in the index: one bucket slot at the typical fill
+/// factor. A key with a deadline is charged twice.
 pub const INDEX_BYTES: i64 = 12;
 
 /// Frees an entry; a large collection goes to the lazy-free queue.
 ///
 /// # Safety
-/// As of [`Entry::free`].
+/// See [`Entry::free`].
 #[inline]
 pub(crate) unsafe fn free(keyspace: &Keyspace, entry: Entry) {
     // SAFETY: the caller gives the same guarantee.
@@ -26,7 +26,7 @@ pub(crate) unsafe fn free(keyspace: &Keyspace, entry: Entry) {
 }
 
 /// # Safety
-/// As of [`Entry::free`].
+/// See [`Entry::free`].
 #[inline]
 unsafe fn free_with(queue: &LazyFreeQueue, entry: Entry) {
     if let Payload::Large(large) = entry.payload()
@@ -34,11 +34,11 @@ unsafe fn free_with(queue: &LazyFreeQueue, entry: Entry) {
     {
         queue.push(Arc::clone(large));
     }
-    // SAFETY: the caller's promise is the one that is asked for.
+    // SAFETY: the caller gives the same guarantee.
     unsafe { entry.free() };
 }
 
-/// What an entry adds to the counters.
+/// An entry's contribution to the counters.
 #[inline(always)]
 pub(crate) fn footprint(entry: Entry) -> Footprint {
     let (deadlines, timed) = (entry.deadline().is_some().into(), entry.is_timed().into());
@@ -80,7 +80,8 @@ pub(crate) fn detach_all(mut held: Held<'_>, keyspace: &Keyspace, tally: &Tally)
     keyspace.lazy_free.push_flushed(Box::new(detached), total.keys as u64);
 }
 
-/// The indexes of a flushed stripe. It owns the entries from `next_place` on; earlier ones are freed.
+/// The indexes of a flushed stripe. It owns the entries from `next_place` on; earlier ones are
+/// freed.
 struct DetachedStripe {
     index: Index,
     _deadlines: Index,
@@ -88,7 +89,8 @@ struct DetachedStripe {
 }
 
 impl DetachedStripe {
-    /// Passes on the ownership of one segment's entries. Returns their number, or `None` at the end.
+    /// Passes on the ownership of one segment's entries. Returns their number, or `None` at the
+    /// end.
     fn take_segment(&mut self, mut take: impl FnMut(Entry)) -> Option<u64> {
         let mut keys = 0;
         let place_of = |_| unreachable!("the walk starts at the beginning of each segment");
@@ -115,7 +117,7 @@ impl Drop for DetachedStripe {
     }
 }
 
-/// Empties every stripe of a keyspace that nobody else uses, as if nothing had ever been there.
+/// Empties every stripe and resets its last delete version. No other thread may use the keyspace.
 pub(super) fn drop_entries(keyspace: &Keyspace) {
     for table in (0..TABLES).filter(|&table| keyspace.has_table(table)) {
         for stripe in 0..STRIPES as u16 {

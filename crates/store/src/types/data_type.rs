@@ -139,7 +139,8 @@ pub trait Elements: Any + Debug + Send + Sync {
     /// Adds or replaces an element that [`DataType::accepts`].
     fn put_element(&mut self, name: &[u8], value: &[u8]);
 
-    /// Like `put_element`. `source` has the same element, so a type may share it instead of decoding `value`.
+    /// Like `put_element`. `source` has the same element, so a type may share it instead of
+    /// decoding `value`.
     fn put_from(&mut self, _source: &dyn Elements, name: &[u8], value: &[u8]) {
         self.put_element(name, value);
     }
@@ -173,7 +174,8 @@ pub trait Elements: Any + Debug + Send + Sync {
         None
     }
 
-    /// Splits a large deleted value, so that it is freed between commands. The rest is freed at once.
+    /// Splits a large deleted value, so that it is freed between commands. The rest is freed at
+    /// once.
     fn into_garbage(self: Box<Self>) -> Vec<Garbage> {
         Vec::new()
     }

@@ -1,6 +1,6 @@
-//! What the operating system says of this process's memory.
+//! Reads this process's memory usage from the operating system.
 
-/// Anonymous resident memory, bytes.
+/// The anonymous resident memory, in bytes.
 pub(crate) fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux tells of itself");
     let line = status.lines().find(|line| line.starts_with("RssAnon")).expect("a line RssAnon");

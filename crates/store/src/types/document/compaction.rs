@@ -25,7 +25,8 @@ impl Compaction {
 }
 
 impl Document {
-    /// Whether the updates have outgrown the base. Each compaction is then paid for by as many bytes of edits.
+    /// Whether the updates have outgrown the base. Each compaction is then paid for by as many
+    /// bytes of edits.
     #[must_use]
     pub fn needs_compaction(&self) -> bool {
         self.update_bytes > UPDATE_BYTES_MIN

@@ -29,7 +29,8 @@ impl DataType for DocumentType {
         Name::decode(name).is_some_and(|name| name.admits(value))
     }
 
-    /// Only equal values meet, when two replicas write the same join or copy the same key.
+    /// Concurrent values are always equal. They arise when two replicas write the same join or copy
+    /// the same key.
     fn merge_rule(&self, _: &[u8]) -> MergeRule {
         MergeRule::Maximum
     }
@@ -107,7 +108,8 @@ impl Elements for Document {
         }
     }
 
-    /// Progress stays, because an update is removed only for a base that covers it, or with its generation.
+    /// Progress stays, because an update is removed only for a base that covers it, or with its
+    /// generation.
     fn remove_element(&mut self, encoded: &[u8]) -> bool {
         let Some((name, value)) = Name::decode(encoded).zip(self.elements.remove(encoded)) else {
             return false;

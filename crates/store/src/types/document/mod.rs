@@ -104,7 +104,8 @@ impl Document {
         self.elements.contains_key(&name.encode()[..])
     }
 
-    /// Bytes of the largest base. Other bases come from concurrent compactions, and mostly repeat it.
+    /// Bytes of the largest base. Other bases come from concurrent compactions, and mostly repeat
+    /// it.
     #[must_use]
     pub fn base_bytes(&self) -> usize {
         self.chunks(name::BASE, 0).map(|base| base.update.len()).max().unwrap_or(0)

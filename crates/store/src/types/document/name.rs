@@ -16,7 +16,8 @@ pub struct Generation(pub u64);
 /// Makes an element's name unique, and ties the element to a generation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// A Lamport clock: higher than that of every update that the author had. For a version, Unix milliseconds.
+    /// A Lamport clock: higher than that of every update that the author had. For a version, Unix
+    /// milliseconds.
     pub counter: u64,
     /// The random id of the process that wrote it.
     pub author: u32,

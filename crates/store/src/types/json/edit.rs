@@ -56,8 +56,9 @@ pub enum Change<'e> {
     },
 }
 
-/// RedisJSON cannot write to a path with a name that starts with a space, or has a quote or a backslash.
-/// If an edit has one, a single leader announces a write of this common ancestor instead of the edits.
+/// RedisJSON cannot write to a path with a name that starts with a space, or has a quote or a
+/// backslash. If an edit has one, a single leader announces a write of this common ancestor instead
+/// of the edits.
 pub(crate) fn addressable_ancestor<'e>(edits: &[JsonEdit<'e>]) -> Option<&'e [Step<'e>]> {
     let is_odd = |step: &Step<'_>| match step {
         Step::Member(name) => name.escaped().starts_with(' ') || name.plain().contains(['"', '\\']),
@@ -138,7 +139,8 @@ impl Json {
         removals
     }
 
-    /// The operations of an edit. `first` identifies its first inserted item or suffix, if it has any.
+    /// The operations of an edit. `first` identifies its first inserted item or suffix, if it has
+    /// any.
     pub(crate) fn operations(
         &self,
         edit: &JsonEdit<'_>,
@@ -150,7 +152,8 @@ impl Json {
         match (&edit.change, at.child.node().map(|node| (node, node.kind())), first) {
             (Change::Set(text), ..) => out.set(&at, text),
             (Change::Delete, Some(_), _) if !edit.path.is_empty() => {
-                // Redis deletes a document that JSON.DEL leaves empty, so a replica gets a JSON.SET.
+                // Redis deletes a document that JSON.DEL leaves empty, so a replica gets a
+                // JSON.SET.
                 let root = at.parent.filter(|_| !is_merged && edit.path.len() == 1);
                 if root.is_some_and(|root| !root.has_more_children(1)) {
                     return self.operations(

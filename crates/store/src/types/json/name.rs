@@ -121,7 +121,7 @@ impl<'k> ItemKey<'k> {
     }
 }
 
-/// What an element is, by its name.
+/// The role of an element, which its name determines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Role {
     /// A [`Content`] within this many containers.
@@ -200,8 +200,8 @@ pub(super) fn is_element(name: &[u8], value: &[u8]) -> bool {
         }
 }
 
-/// The path of an element for people. An index counts the items that its array was written with,
-/// and `[+]` stands for an item that was inserted later.
+/// The path of an element, for operators. An index counts the items that its array was written
+/// with, and `[+]` stands for an item that was inserted later.
 pub(super) fn label(name: &[u8]) -> String {
     let mut path = String::from("$");
     for Segment { layer, key } in segments(name) {

@@ -21,7 +21,7 @@ pub struct Node<'a> {
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Child<'a> {
     pub(super) slot: Option<&'a Slot>,
-    /// What its container was written with in this place.
+    /// The value that its container had in this place when the container was written.
     pub(super) inherited: Option<Span<'a>>,
 }
 
@@ -98,7 +98,8 @@ impl<'a> Node<'a> {
         ItemKey { index: index.saturating_add_signed(-shift), position: None }
     }
 
-    /// Whether it has more members or items than `count`. This mostly stops before counting them all.
+    /// Whether it has more members or items than `count`. This mostly stops before counting them
+    /// all.
     #[must_use]
     pub fn has_more_children(self, count: usize) -> bool {
         let mut written = self.rows(Kind::Object).filter(|(_, slot)| slot.written.is_some());

@@ -14,12 +14,12 @@ const LOGGED_MAX: usize = 4 * BYTES_MAX;
 const NAME_BYTES_MAX: usize = 4 * BYTES_MAX;
 /// Changing an element takes as long as scanning this many bytes.
 const ELEMENT_WORK: usize = 256;
-/// How often a single leader holds the logged bytes at once.
+/// The number of copies of the logged bytes that a single leader holds at once.
 const LOGGED_COPIES: usize = 2;
 /// The same for a node that merges the write. It cannot refuse, so the writer does.
 const LOGGED_COPIES_MERGED: usize = 6;
 
-/// Why edits were refused.
+/// The reason why edits were refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JsonError {
     /// The key holds another type.

@@ -11,7 +11,7 @@ pub(super) trait Row: Default {
     fn is_empty(&self) -> bool;
 }
 
-/// What rows contribute to their layer.
+/// The totals that rows contribute to their layer.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Counts {
     /// The change of an array's length.

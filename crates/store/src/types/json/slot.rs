@@ -203,7 +203,8 @@ impl Slot {
         }
     }
 
-    /// Visits the elements in and below this slot, whose segments are `path`, after the first `skip`.
+    /// Visits the elements in and below this slot, whose segments are `path`, after the first
+    /// `skip`.
     pub(super) fn walk(
         &self,
         path: &mut Vec<u8>,

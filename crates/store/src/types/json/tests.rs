@@ -1,4 +1,4 @@
-//! Edits against a plain tree, and the limits.
+//! Tests edits against a plain tree, and tests the limits.
 
 use std::ops::ControlFlow;
 

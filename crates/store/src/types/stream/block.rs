@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! block  the header of its first item, then the items
-//! item   varint zigzag(ms - base), varint seq, varint (body length * 2 + 1 if it has its own header), [header as bytes], body
+//! item   varint zigzag(ms - base), varint seq,
+//!        varint (body length * 2 + 1 if it has its own header), [header as bytes], body
 //! ```
-//! An item depends on the block but not on its neighbours, so inserting or removing one re-encodes nothing else.
+//! An item depends on the block but not on its neighbours, so inserting or removing one re-encodes
+//! nothing else.
 
 use std::ops::Range;
 
@@ -12,7 +14,8 @@ use super::StreamId;
 use super::bytes::{put_bytes, put_varint, take_bytes, take_varint};
 use crate::size_class::size_class;
 
-/// From this many items on, appends only fill up the block's allocation. Lookups scan a block linearly.
+/// From this many items on, appends only fill up the block's allocation. Lookups scan a block
+/// linearly.
 const ITEMS_TARGET: u64 = 56;
 /// Spare bytes that encoding an id and a length needs in order not to reallocate.
 const ITEM_OVERHEAD: usize = 20;

@@ -1,7 +1,9 @@
-//! A stream as the log, snapshots and merging see it: a map from names to values (docs/formats/record.md).
+//! A stream as the log, snapshots and merging see it: a map from names to values
+//! (docs/formats/record.md).
 //!
-//! Concurrent writes of any element but an entry resolve to the bytewise largest value. The values are laid out so
-//! that this picks the furthest cursor, the latest delivery, and an acknowledgement over any delivery.
+//! Concurrent writes of any element but an entry resolve to the bytewise largest value. The values
+//! are laid out so that this picks the furthest cursor, the latest delivery, and an acknowledgement
+//! over any delivery.
 
 use super::bytes::{
     put_framed, put_varint, take_array, take_bytes, take_id, take_u64, take_varint,
@@ -49,13 +51,14 @@ pub struct Position {
 /// A group's progress through the entries of one source, in multi-leader and leaderless modes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Cursor {
-    /// [`Counters::resets`] when the group was positioned. It lets a rewind win over a concurrent read.
+    /// [`Counters::resets`] when the group was positioned. It lets a rewind win over a concurrent
+    /// read.
     pub generation: u64,
     /// The source's entries up to this id were delivered.
     pub last_id: StreamId,
 }
 
-/// When a consumer was last heard of, in Unix milliseconds.
+/// A consumer's last activity, in Unix milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Activity {
     /// Its last attempt to read or claim.
@@ -109,8 +112,8 @@ pub enum Element<'a> {
     Consumer(&'a [u8], &'a [u8], Activity),
     /// A pending entry of a group.
     Pending(&'a [u8], Pending<'a>),
-    /// The tombstone of a pending entry. A stream never stores it: it lives in the CRDT metadata until it is causally
-    /// stable, and overrules concurrent deliveries and claims there.
+    /// The tombstone of a pending entry. A stream never stores it: it lives in the CRDT metadata
+    /// until it is causally stable, and overrules concurrent deliveries and claims there.
     Acknowledged(&'a [u8], StreamId),
 }
 

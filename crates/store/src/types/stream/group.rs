@@ -12,7 +12,8 @@ use super::{Activity, Cursor, Element, Name, Pending, Position, Source, StreamId
 /// A consumer group.
 #[derive(Clone, Default, Debug)]
 pub struct ConsumerGroup {
-    /// `None`: the group was destroyed, and these are invisible leftovers of concurrent reads on other replicas.
+    /// `None`: the group was destroyed, and these are invisible leftovers of concurrent reads on
+    /// other replicas.
     pub(super) position: Option<Position>,
     pub(super) cursors: BTreeMap<Source, Cursor>,
     /// Boxed, because the map reserves room for eleven values at a time.

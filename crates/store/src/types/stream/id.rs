@@ -58,7 +58,8 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// A writer whose entries reach every replica in id order: one region or leaderless node during one epoch.
+/// A writer whose entries reach every replica in id order: one region or leaderless node during one
+/// epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Source(pub(super) u32);
 
@@ -73,7 +74,8 @@ impl Source {
         Source(origin.in_shard(ShardId(0)).0 + 1)
     }
 
-    /// The smallest id in the millisecond `ms` that is above `last` and that no other source generates.
+    /// The smallest id in the millisecond `ms` that is above `last` and that no other source
+    /// generates.
     pub(crate) fn id_after(self, last: StreamId, ms: u64) -> Option<StreamId> {
         let least = last.successor()?.max(StreamId { ms, seq: 0 });
         let skipped = self.0.checked_sub(1).map(Origin).map_or(0, |origin| {

@@ -1,6 +1,8 @@
-//! An ordered map from ids to packed values, built for appending at the end and removing from the front.
+//! An ordered map from ids to packed values, built for appending at the end and removing from the
+//! front.
 //!
-//! Blocks are grouped into pages, and both are shared copy-on-write: a clone copies one pointer per page of about 4,000 items.
+//! Blocks are grouped into pages, and both are shared copy-on-write: a clone copies one pointer per
+//! page of about 4,000 items.
 //!
 //! Invariants: ids ascend across pages and blocks; no page and no block is empty.
 

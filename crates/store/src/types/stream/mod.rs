@@ -1,7 +1,8 @@
 //! Streams: entries in id order, with consumer groups.
 //!
-//! A stream is logged, stored in snapshots and merged as a map of [elements](Element), like the fields of a hash. This module
-//! keeps that map in packed, indexed form. [`crate::txn::StreamEditor`] turns commands into changes of elements.
+//! A stream is logged, stored in snapshots and merged as a map of [elements](Element), like the
+//! fields of a hash. This module keeps that map in packed, indexed form.
+//! [`crate::txn::StreamEditor`] turns commands into changes of elements.
 
 mod block;
 mod bytes;

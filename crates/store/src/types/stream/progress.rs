@@ -1,7 +1,8 @@
 //! The progress of a consumer group: which entries come next, and how many are left.
 //!
-//! With a single leader the position is one id, as in Redis. With several writers an entry can arrive after entries with
-//! larger ids, so the position is a version vector: one cursor per source.
+//! With a single leader the position is one id, as in Redis. With several writers an entry can
+//! arrive after entries with larger ids, so the position is a version vector: one cursor per
+//! source.
 
 use super::{ConsumerGroup, Counters, Position, Source, Stream, StreamEntry, StreamId};
 
@@ -69,7 +70,8 @@ impl Stream {
         Some(self.counters().added.saturating_sub(self.undelivered_len(group)))
     }
 
-    /// `lag` of XINFO. With a single leader it is Redis's estimate, which deletions can make unknown.
+    /// `lag` of XINFO. With a single leader it is Redis's estimate, which deletions can make
+    /// unknown.
     #[must_use]
     pub fn lag(&self, group: &ConsumerGroup) -> Option<i64> {
         let (position, added) = (group.position(), self.counters().added);
@@ -80,8 +82,8 @@ impl Stream {
         Some(added.wrapping_sub(read).cast_signed())
     }
 
-    /// The group's position as one id, for DUMP. It lies before every undelivered entry, so a restored group may repeat
-    /// entries but skips none.
+    /// The group's position as one id, for DUMP. It lies before every undelivered entry, so a
+    /// restored group may repeat entries but skips none.
     #[must_use]
     pub fn portable_position(&self, group: &ConsumerGroup) -> Position {
         let mut position =

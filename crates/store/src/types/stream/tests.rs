@@ -1,4 +1,4 @@
-//! The packed structures against plain models.
+//! Tests the packed structures against plain models.
 
 use proptest::prelude::*;
 use trefoil_clock::{Epoch, Origin, RegionId};
