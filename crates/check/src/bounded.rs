@@ -1,7 +1,7 @@
-//! P8: a bounded read is no older than its bound.
+//! Checks P8: a bounded-staleness read is no older than its bound.
 //!
-//! Whatever was acknowledged longer than the bound before the read was asked must show. Values carry
-//! numbers as for [`crate::session`].
+//! A read must reflect every write that was acknowledged more than the bound before the read was
+//! invoked. Values carry sequence numbers, as described in [`crate::session`].
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::findings::Findings;
 use crate::history::{Action, Operation};
 use crate::late::LateWrites;
 
-/// Checks reads with a bound against everybody's acknowledged writes.
+/// Checks bounded-staleness reads against the acknowledged writes of all clients.
 pub fn check(writes: &[Operation], reads: &[Operation], bound_us: u64) -> Findings {
     let mut findings = Findings::default();
     let newest = newest_by_time(writes);
@@ -19,7 +19,7 @@ pub fn check(writes: &[Operation], reads: &[Operation], bound_us: u64) -> Findin
         let known_until = read.invoked_us.saturating_sub(bound_us);
         let Some(writes) = newest.get(read.key.as_str()) else { continue };
         findings.count(1);
-        // The newest of those that were acknowledged before the bound's beginning.
+        // The read must reflect the newest write that was acknowledged before `known_until`.
         let behind = writes.partition_point(|write| write.returned_us() < Some(known_until));
         let Some(must_show) = behind.checked_sub(1).map(|at| writes[at]) else { continue };
         if read.number() < must_show.number() && !late.may_follow(read, must_show) {
@@ -38,7 +38,8 @@ pub fn check(writes: &[Operation], reads: &[Operation], bound_us: u64) -> Findin
     findings
 }
 
-/// Per key, by the time of their answers, the writes that were the newest until then.
+/// Returns, for each key and in reply order, the acknowledged writes whose sequence number was the
+/// highest so far.
 fn newest_by_time(writes: &[Operation]) -> BTreeMap<&str, Vec<&Operation>> {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     let mut acknowledged: Vec<&Operation> =
@@ -97,7 +98,7 @@ mod tests {
                 moments.push(at);
                 writes.push(set("a", &format!("#{n}"), (at, at + after)));
             }
-            // A follower that shows the state of some moment within the last 100.
+            // Models a follower that returns the state of some moment within the last 100 µs.
             let shown = |(at, age): (u64, u64)| {
                 let seen = moments.iter().filter(|m| **m <= at.saturating_sub(age)).count() - 1;
                 let value = format!("#{seen}");

@@ -1,7 +1,8 @@
-//! Rule 31: a counter holds what was acknowledged, and at most what has no answer on top of it.
+//! Checks rule 31: a counter equals the sum of its acknowledged increments, plus at most the
+//! increments with an unknown outcome.
 //!
-//! Increments are not idempotent, so this is where replay, retries and torn batches show. The checks
-//! look at keys that are only ever added to.
+//! Increments are not idempotent, so counters expose faulty replay, retries and torn batches. The
+//! checks cover only keys whose writes are all increments.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use crate::excerpt::excerpt;
 use crate::findings::Findings;
 use crate::history::{Action, End, Operation, Reply};
 
-/// Checks `acknowledged <= value <= acknowledged + unknown` for each key of `last`, the sums after
-/// everything had healed. Only for modes in which nothing that was acknowledged may be lost.
+/// Checks `acknowledged <= value <= acknowledged + unknown` for each key of `last`, which holds the
+/// values after all faults have healed. Valid only in modes that must not lose acknowledged writes.
 pub fn check(history: &[Operation], last: &BTreeMap<String, i64>) -> Findings {
     let mut findings = Findings::default();
     for (key, additions) in counters(history) {
@@ -49,8 +50,9 @@ pub fn check(history: &[Operation], last: &BTreeMap<String, i64>) -> Findings {
     findings
 }
 
-/// Checks that no sum was told twice, on keys whose additions are all positive: each of them made a
-/// sum of its own. Only for modes in which nothing that was acknowledged may be lost.
+/// Checks that no two increments of a key returned the same sum. It covers keys whose increments
+/// are all positive, since each of those produces a distinct sum. Valid only in modes that must not
+/// lose acknowledged writes.
 pub fn check_replies(history: &[Operation]) -> Findings {
     let mut findings = Findings::default();
     for (key, additions) in counters(history) {
@@ -71,7 +73,7 @@ pub fn check_replies(history: &[Operation]) -> Findings {
     findings
 }
 
-/// Keys that are only added to and read, with what was added.
+/// Returns the keys that are only incremented and read, with each increment and its amount.
 fn counters(history: &[Operation]) -> BTreeMap<&str, Vec<(&Operation, i64)>> {
     let mut keys: BTreeMap<&str, Vec<(&Operation, i64)>> = BTreeMap::new();
     for operation in history {

@@ -1,8 +1,10 @@
-//! P1, P2, P4 and P5: what was acknowledged is there, or what is missing is a suffix, archived.
+//! Checks P1, P2, P4 and P5: acknowledged writes survive, or the lost ones form a suffix of the
+//! leader's order and are archived.
 //!
-//! [`check`] compares the last state with a history in which nothing may be lost. [`check_suffix`]
-//! looks at a term of one leader of which the end may be lost: it must be an end, without holes and
-//! without halves of transactions. [`check_archived`] looks for what was lost in the archive.
+//! [`check`] compares the final state with a history in which no write may be lost.
+//! [`check_suffix`] examines one leader's term, whose last writes may be lost: the loss must be a
+//! suffix, without holes or partial transactions. [`check_archived`] looks for the lost writes in
+//! the archive.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -10,10 +12,10 @@ use crate::excerpt::excerpt;
 use crate::findings::Findings;
 use crate::history::{Action, End, Operation, Reply};
 
-/// Checks that no acknowledged SET or DEL is missing in the last state (P1, P4).
+/// Checks that the final state reflects every acknowledged SET and DEL (P1, P4).
 ///
-/// `last` tells each key's value after everything had healed; keys that are not in it are not judged,
-/// nor are keys with other writes than SET and DEL.
+/// `last` holds each key's value after all faults have healed. Keys that are not in `last`, and
+/// keys with writes other than SET and DEL, are skipped.
 pub fn check(history: &[Operation], last: &BTreeMap<String, Option<String>>) -> Findings {
     let mut findings = Findings::default();
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
@@ -31,10 +33,10 @@ pub fn check(history: &[Operation], last: &BTreeMap<String, Option<String>>) -> 
     findings
 }
 
-/// Says which write of a key is missing, if one is.
+/// Describes the violation if `found` was never written, or if it shows that a write was lost.
 fn loss(key: &str, writes: &[&Operation], found: Option<&str>) -> Option<String> {
     let shown = Reply::Value(found.map(str::to_owned));
-    // Who may have written last what was found there.
+    // Find the writes that could have produced the final value.
     let makes_it = |operation: &Operation| match &operation.action {
         Action::Set(value) => found == Some(value),
         _ => found.is_none(),
@@ -46,7 +48,7 @@ fn loss(key: &str, writes: &[&Operation], found: Option<&str>) -> Option<String>
         let around = excerpt(writes.iter().copied());
         return Some(format!("{key} holds {shown} in the end, which nobody wrote:{around}"));
     }
-    // The maker must be able to stand behind all that was acknowledged.
+    // At least one of these writes must be able to follow every acknowledged write.
     let overwrites = |operation: &&&Operation| {
         operation.is_acknowledged_write()
             && !makes_it(operation)
@@ -57,22 +59,22 @@ fn loss(key: &str, writes: &[&Operation], found: Option<&str>) -> Option<String>
     Some(format!("{key} holds {shown} in the end, an acknowledged write is lost:{around}"))
 }
 
-/// A write to a key of its own, during one leader's term.
+/// A write during one leader's term, to a key that no other write touches.
 #[derive(Clone, Debug)]
 pub struct Written<'a> {
-    /// The write.
+    /// The write, as the client recorded it.
     pub operation: &'a Operation,
-    /// Its place in the leader's order, where it is known.
+    /// The write's position in the leader's order, if known.
     pub order: Option<u64>,
     /// The transaction that it belongs to, if any.
     pub transaction: Option<u64>,
-    /// Whether it is there after the failover or the restart.
+    /// Whether the write is still present after the failover or restart.
     pub survived: bool,
 }
 
-/// Checks that what was lost is a suffix of the leader's order (P2, P5): whatever came surely behind a
-/// lost write is lost as well, transactions are lost or kept as a whole, and nothing that was
-/// acknowledged before `kept_before_us` is lost.
+/// Checks that the lost writes form a suffix of the leader's order (P2, P5). Every write that
+/// definitely followed a lost write must be lost too, each transaction must be lost or kept as a
+/// whole, and no write acknowledged before `kept_before_us` may be lost.
 pub fn check_suffix(
     promise: &'static str,
     writes: &[Written<'_>],
@@ -116,7 +118,7 @@ fn hole(later: &str, lost: &Written<'_>, kept: &Written<'_>) -> String {
     format!("the write to {key} is lost, but one {later} is there: a hole, not a suffix:{both}")
 }
 
-/// Transactions of which a part is there and a part is not.
+/// Describes each transaction that survived only in part.
 fn halves(writes: &[Written<'_>]) -> Vec<String> {
     let mut transactions: BTreeMap<u64, Vec<&Written<'_>>> = BTreeMap::new();
     for write in writes {
@@ -273,7 +275,7 @@ mod tests {
     }
 
     proptest! {
-        /// Writes take place one after another at some moment within their spans.
+        /// Writes take effect one at a time, each between its request and its reply.
         #[test]
         fn correct_ends_pass(
             gaps in proptest::collection::vec((0_u64..20, 0_u64..30, 0_u64..30), 1..40),

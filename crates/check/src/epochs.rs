@@ -1,29 +1,30 @@
-//! P9: `(epoch, lsn)` names one record, an epoch has one leader, and no LSN is acknowledged in two
-//! epochs.
+//! Checks P9: `(epoch, lsn)` identifies one record, each epoch has one leader, and no LSN is
+//! acknowledged in two epochs.
 
 use std::collections::BTreeMap;
 
 use crate::findings::Findings;
 
-/// A record as some node or client knows it.
+/// A log record as observed by one node or client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
-    /// The epoch that it was made in.
+    /// The epoch in which the record was written.
     pub epoch: u64,
-    /// Its number.
+    /// The record's log sequence number.
     pub lsn: u64,
-    /// Who led in that epoch, as far as the witness knows.
+    /// The leader of that epoch, if the observer knows it.
     pub leader: Option<String>,
-    /// What the record holds: the bytes' digest or a value, the same for the same record everywhere.
+    /// The record's content, as a digest or a value. All observers must represent the same record
+    /// in the same way.
     pub content: Option<String>,
-    /// Whether a client was told that it is done, in a mode in which that counts: neither degraded
-    /// nor async.
+    /// Whether a client received an acknowledgement in a mode that guarantees durability, which
+    /// excludes degraded and async mode.
     pub acknowledged: bool,
-    /// Who says so, for people.
+    /// The source of this observation, for reports.
     pub witness: String,
 }
 
-/// Checks what all witnesses say against each other.
+/// Checks that the observations are consistent with each other.
 pub fn check(records: &[Record]) -> Findings {
     let mut findings = Findings::default();
     findings.count(records.len());
@@ -92,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_position_that_names_two_records_is_caught() {
-        // The epoch was continued after a dirty restart.
+        // The leader kept its epoch after an unclean restart.
         let records = [record(3, 18, "a", "x", false), record(3, 18, "a", "y", false)];
         assert!(text(&records).contains("(3, 18) names two records"));
     }
@@ -112,7 +113,8 @@ mod tests {
     }
 
     proptest! {
-        /// Terms of leaders, each of which cuts some of what the one before had not acknowledged.
+        /// Generates terms in which each leader truncates some unacknowledged records of its
+        /// predecessor.
         #[test]
         fn correct_failovers_pass(
             terms in proptest::collection::vec((1_u64..10, 0_u64..10, 0_u64..10), 1..8),

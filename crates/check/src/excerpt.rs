@@ -1,11 +1,12 @@
-//! The few lines of a history that a person needs to see.
+//! Formats the few operations of a history that explain a violation.
 
 use crate::history::Operation;
 
-/// More lines than this are no excerpt.
+/// The maximum number of operations in an excerpt.
 const LINES_MAX: usize = 16;
 
-/// The operations by time, one per line, each once. What is too much is left out in the middle.
+/// Formats operations in time order, one per line and without duplicates. If there are too many,
+/// the middle ones are omitted.
 #[must_use]
 pub fn excerpt<'a>(operations: impl IntoIterator<Item = &'a Operation>) -> String {
     let mut chosen: Vec<&Operation> = operations.into_iter().collect();

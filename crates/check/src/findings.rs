@@ -1,16 +1,16 @@
-//! What a checker found.
+//! The results of the checkers.
 
 use std::fmt;
 
-/// So many violations are shown; the first ones tell enough.
+/// The maximum number of violations to print. The first few are enough for a diagnosis.
 const SHOWN_MAX: usize = 5;
 
-/// A promise that was broken, and the operations that show it.
+/// A violated guarantee, with the operations that demonstrate the violation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The promise's row, as `P6`.
+    /// The guarantee's label, such as `P6`.
     pub promise: &'static str,
-    /// One sentence, then the excerpt of the history that contradicts the promise.
+    /// A one-sentence description, followed by an excerpt of the history.
     pub text: String,
 }
 
@@ -24,18 +24,18 @@ impl fmt::Display for Violation {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 #[must_use]
 pub struct Findings {
-    /// Histories that were judged: one per key or per session.
+    /// The number of histories checked. Each key or session counts as one.
     pub histories: u64,
-    /// Operations in them.
+    /// The number of operations in those histories.
     pub operations: u64,
-    /// What was broken.
+    /// The violations found.
     pub violations: Vec<Violation>,
-    /// What could not be decided within the limits given. Not a pass.
+    /// The histories that could not be decided within the limits. They do not count as passed.
     pub undecided: Vec<String>,
 }
 
 impl Findings {
-    /// Findings about one more history that kept its promise.
+    /// Counts one more checked history and its operations.
     pub(crate) fn count(&mut self, operations: usize) {
         self.histories += 1;
         self.operations += operations as u64;
@@ -45,7 +45,7 @@ impl Findings {
         self.violations.push(Violation { promise, text });
     }
 
-    /// Whether everything was judged and nothing was broken.
+    /// Whether every history was decided and no violation was found.
     #[must_use]
     pub fn holds(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()

@@ -1,7 +1,7 @@
-//! Operations as a client saw them: asked when, answered when, with what.
+//! Operations as clients observed them: invocation time, reply time and reply.
 //!
-//! Times are microseconds of one clock that all clients of a history share. What has no answer may
-//! have happened at any time after it was asked, or never.
+//! Times are in microseconds, on one clock that all clients of a history share. An operation
+//! without a reply may have taken effect at any time after its invocation, or never.
 
 use std::fmt;
 
@@ -9,74 +9,74 @@ use serde::{Deserialize, Serialize};
 
 /// One operation on one key.
 ///
-/// Commands on several keys are recorded as one operation each, or, where they are to be seen as a
-/// whole, as one operation on a key that stands for all of them.
+/// A multi-key command is recorded as one operation per key. To check it as an atomic unit, record
+/// it as a single operation on a key that represents all of its keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Operation {
-    /// Who asked: one connection, or several that share a session.
+    /// The client: one connection, or several that share a session.
     pub client: u32,
-    /// The node that was asked.
+    /// The node that received the request.
     pub node: u32,
-    /// What it is about.
+    /// The key that the operation reads or writes.
     pub key: String,
-    /// What was asked.
+    /// The requested action.
     pub action: Action,
-    /// When the request left.
+    /// When the client sent the request.
     pub invoked_us: u64,
-    /// What came back.
+    /// The outcome.
     pub end: End,
 }
 
-/// What was asked for.
+/// The action that an operation requests.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Action {
-    /// Set to a value. Checkers find a value's writer by it, so no value is written twice.
+    /// Sets the value. Checkers identify a write by its value, so each value must be unique.
     Set(String),
-    /// Read.
+    /// Reads the value.
     Get,
-    /// Remove.
+    /// Deletes the key.
     Delete,
-    /// Add to a number; an absent key is 0.
+    /// Adds to an integer. A missing key counts as 0.
     Add(i64),
-    /// Put at the value's end; an absent key is empty.
+    /// Appends to the value. A missing key counts as empty.
     Append(String),
-    /// Be there: the member of a set. Its value is then [`PRESENT`].
+    /// Adds the set member that the key represents. Its value is then [`PRESENT`].
     Insert,
-    /// Come behind the last value of a queue. A queue reads as its values with blanks between them.
+    /// Adds a value to the tail of a queue. Reading a queue returns its values separated by spaces.
     Push(String),
-    /// Take the first value out of a queue.
+    /// Removes and returns the head of a queue.
     Pop,
-    /// Bring the first value of a queue behind its last one.
+    /// Moves the head of a queue to its tail.
     Rotate,
-    /// Set an absent key, as when acquiring a lock. The reply is 1 if it was set.
+    /// Sets a missing key, as when acquiring a lock. The reply is 1 if it was set.
     SetIfAbsent(String),
-    /// Remove the key if it has this value, as when releasing a lock. The reply is 1 if it did.
+    /// Deletes the key if it has this value, as when releasing a lock. The reply is 1 if it did.
     DeleteIfEqual(String),
 }
 
-/// The value of what is only there or not there.
+/// The value of a key that is only ever present or absent, such as a set member.
 pub const PRESENT: &str = "1";
 
 /// How an operation ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum End {
-    /// An answer came.
+    /// The client received a reply.
     Returned {
-        /// When it came; never before the request left.
+        /// When the reply arrived. This is never before the request was sent.
         at_us: u64,
-        /// What it said.
+        /// The content of the reply.
         reply: Reply,
     },
-    /// Refused for certain: nothing was done and nothing will be.
+    /// The operation was definitely rejected: it has not taken effect and never will.
     Refused,
-    /// No answer, or one that leaves it open.
+    /// There was no reply, or the reply left the outcome unknown.
     Unknown,
 }
 
-/// What an answer said.
+/// The content of a reply.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// It is done.
+    /// Success, without a value.
     Done,
     /// The value, if there was one.
     Value(Option<String>),
@@ -85,7 +85,7 @@ pub enum Reply {
 }
 
 impl Operation {
-    /// When the answer came.
+    /// Returns when the reply arrived, if there was one.
     #[must_use]
     pub fn returned_us(&self) -> Option<u64> {
         match self.end {
@@ -94,7 +94,7 @@ impl Operation {
         }
     }
 
-    /// The answer.
+    /// Returns the reply, if there was one.
     #[must_use]
     pub fn reply(&self) -> Option<&Reply> {
         match &self.end {
@@ -103,20 +103,21 @@ impl Operation {
         }
     }
 
-    /// Whether it changes its key, if it happened.
+    /// Whether the action can change its key, regardless of the outcome.
     #[must_use]
     pub fn is_write(&self) -> bool {
         self.action != Action::Get
     }
 
-    /// Whether it was a write that was acknowledged.
+    /// Whether the operation is an acknowledged write.
     #[must_use]
     pub fn is_acknowledged_write(&self) -> bool {
         self.is_write() && self.reply().is_some()
     }
 
-    /// The number that a write gave to its key or a read found there; an absent key is 0. None: there
-    /// is no number in it, or no answer that tells.
+    /// Returns the sequence number that a write stored or a read returned. A missing key counts
+    /// as 0. Returns `None` if the value has no number, or if the reply that would show it is
+    /// missing.
     #[must_use]
     pub fn number(&self) -> Option<u64> {
         match (&self.action, self.reply()) {
@@ -129,7 +130,8 @@ impl Operation {
     }
 }
 
-/// The sequence number that a value carries: what stands behind its last `#`, or all of it.
+/// Parses a value's sequence number: the text after its last `#`, or the whole value if it has
+/// none.
 #[must_use]
 pub fn number_of(value: &str) -> Option<u64> {
     value.rsplit('#').next()?.parse().ok()
@@ -188,7 +190,7 @@ impl fmt::Display for Seconds {
 pub(crate) mod tests {
     use super::*;
 
-    /// An operation of client 1 on node 0 that was answered.
+    /// Builds a completed operation of client 1 on node 0.
     pub(crate) fn answered(key: &str, action: Action, span: (u64, u64), reply: Reply) -> Operation {
         let end = End::Returned { at_us: span.1, reply };
         Operation { client: 1, node: 0, key: key.into(), action, invoked_us: span.0, end }
@@ -202,12 +204,12 @@ pub(crate) mod tests {
         answered(key, Action::Get, span, Reply::Value(value.map(str::to_owned)))
     }
 
-    /// The same operation without an answer.
+    /// Changes the operation's outcome to unknown.
     pub(crate) fn unknown(operation: Operation) -> Operation {
         Operation { end: End::Unknown, ..operation }
     }
 
-    /// The same operation by somebody else.
+    /// Assigns the operation to another client.
     pub(crate) fn by(client: u32, operation: Operation) -> Operation {
         Operation { client, ..operation }
     }

@@ -1,13 +1,15 @@
-//! Judges of histories: what clients asked and were told, checked against what was promised.
+//! History checkers: they compare the requests and replies that clients observed with Trefoil's
+//! guarantees.
 //!
-//! One file per promise, named as in the list of promises: a row without a checker is not promised.
-//! A checker is a function of a history. It reads no clock, starts no thread and uses no code of the
-//! store: a judge that shares code with the accused shares its mistakes.
+//! Each module checks one guarantee or a related group, and uses the labels from the list of
+//! guarantees (P1, P2 and so on). A property without a checker is not guaranteed. A checker is a
+//! pure function of a history: it reads no clock and starts no thread. It also uses no code from
+//! the store, because it would then share the store's bugs.
 //!
 //! Invariants:
-//! * A checker never cries wolf: whatever a correct store may do passes, with any timing.
-//! * A checker that gave up says so: [`Findings::undecided`] is not a pass.
-//! * Each finding shows the few operations that contradict each other, for people to read.
+//! * No false positives: every behaviour of a correct store passes, whatever the timing.
+//! * A checker that gives up reports it, and [`Findings::undecided`] does not count as a pass.
+//! * Each violation lists the few operations that contradict each other, in readable form.
 
 #![forbid(unsafe_code)]
 

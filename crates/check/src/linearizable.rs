@@ -1,14 +1,14 @@
-//! P3 and P6: every key behaves as if its operations had happened one after another, each at some
-//! moment between its request and its answer.
+//! Checks P3 and P6, linearizability: each key behaves as if its operations had taken effect one at
+//! a time, each at some moment between its request and its reply.
 //!
-//! The search follows Wing and Gong ("Testing and Verifying Concurrent Objects", 1993) with the
-//! just-in-time order and the memory of Lowe ("Testing for Linearizability", 2017): answers are taken
-//! by time, and each must be explained by operations that were open then. Keys are independent, so
-//! each is searched alone.
+//! The search follows Wing and Gong ("Testing and Verifying Concurrent Objects", 1993), with the
+//! just-in-time linearization and memoization of Lowe ("Testing for Linearizability", 2017). It
+//! processes replies in time order, and each must be explained by operations that were pending at
+//! that time. Keys are independent, so each is searched separately.
 //!
 //! Invariants:
-//! * An operation without an answer may take place at any time after its request, or never.
-//! * The search is bounded; what it could not decide is reported, and is not a pass.
+//! * An operation without a reply may take effect at any time after its request, or never.
+//! * The search is bounded. A key that it cannot decide is reported, and does not count as a pass.
 
 mod configurations;
 mod model;
@@ -21,10 +21,10 @@ use crate::findings::Findings;
 use crate::history::{Action, End, Operation, Reply};
 use search::{Outcome, Search, Stuck};
 
-/// How far a search may go.
+/// Bounds on the search.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Configurations visited per key.
+    /// The maximum number of configurations to visit for each key.
     pub configurations_max: u64,
 }
 
@@ -52,11 +52,11 @@ pub fn check(history: &[Operation], limits: Limits) -> Findings {
     findings
 }
 
-/// What matters, per key, by time of the request.
+/// Groups the operations that constrain the search by key, sorted by invocation time.
 fn by_key(history: &[Operation]) -> BTreeMap<&str, Vec<&Operation>> {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in history {
-        // A read without an answer tells nothing and changes nothing.
+        // A read without a reply reveals nothing and changes nothing.
         let silent_read = !operation.is_write() && operation.reply().is_none();
         if operation.end != End::Refused && !silent_read {
             keys.entry(&operation.key).or_default().push(operation);
@@ -69,7 +69,8 @@ fn by_key(history: &[Operation]) -> BTreeMap<&str, Vec<&Operation>> {
     keys
 }
 
-/// Where there are only SET and GET, a SET without an answer whose value nobody read explains nothing.
+/// Drops each SET with an unknown outcome whose value was never read, provided that the key has
+/// only SET and GET operations. Such a SET cannot explain any reply.
 fn drop_unseen(operations: &mut Vec<&Operation>) {
     let plain = |o: &&Operation| matches!(o.action, Action::Set(_) | Action::Get);
     if !operations.iter().all(plain) {
@@ -88,7 +89,7 @@ fn drop_unseen(operations: &mut Vec<&Operation>) {
     });
 }
 
-/// The operation that no order explains, and those that stand against it.
+/// Describes the operation that no order explains, and the operations that conflict with it.
 fn explain(key: &str, operations: &[&Operation], stuck: &Stuck) -> String {
     let failed = operations[stuck.operation];
     let values: Vec<String> =

@@ -1,9 +1,10 @@
-//! P7: a session reads its own writes, and never goes back in time, whichever node answers.
+//! Checks P7: a session gets read-your-writes and monotonic reads, whichever node serves it.
 //!
-//! A session is a [`Operation::client`]; its operations may overlap. Values carry a number per key
-//! that grows with each write: either one session writes the key, or the store numbers (INCR). Keys
-//! that are ever deleted or appended to tell no numbers and are left out. A session that was told
-//! that its branch is lost begins anew: under a new client number.
+//! [`Operation::client`] identifies a session, whose operations may overlap. Each value carries a
+//! per-key sequence number that grows with every write: either a single session writes the key, or
+//! the store assigns the numbers (INCR). Keys that are ever deleted or appended to have no usable
+//! numbers and are skipped. A session that is notified that its branch of history was lost restarts
+//! under a new client number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ pub fn check(history: &[Operation]) -> Findings {
         .map(|o| o.key.as_str())
         .collect();
     let mut views: BTreeMap<(u32, &str), Vec<&Operation>> = BTreeMap::new();
-    // The keys whose numbers the store gives.
+    // The keys whose sequence numbers the store assigns.
     let mut counted: BTreeSet<&str> = BTreeSet::new();
     for operation in history.iter().filter(|o| !unnumbered.contains(o.key.as_str())) {
         if operation.reply().is_some() {
@@ -45,7 +46,7 @@ pub fn check(history: &[Operation]) -> Findings {
     findings
 }
 
-/// The first read that shows less than the session had seen or written before.
+/// Describes the first read that returns an older value than the session had read or written.
 fn step_back(
     client: u32,
     key: &str,
@@ -58,7 +59,7 @@ fn step_back(
     let mut reads: Vec<&Operation> =
         operations.iter().copied().filter(|operation| operation.action == Action::Get).collect();
     reads.sort_by_key(|read| read.invoked_us);
-    // The operation with the highest number among those that were over before the read began.
+    // The operation with the highest number among those that completed before the read began.
     let mut newest: Option<&Operation> = None;
     for read in reads {
         while let Some(operation) = over.next_if(|o| o.returned_us() < Some(read.invoked_us)) {
@@ -79,7 +80,7 @@ fn step_back(
     None
 }
 
-/// A read of a number that nobody had begun to write.
+/// Describes the first read that returns a number whose write had not yet been invoked.
 fn out_of_nothing(key: &str, operations: &[&Operation], late: &LateWrites<'_>) -> Option<String> {
     let foreign = operations.iter().find(|read| {
         let Some(number) = read.number() else { return true };
@@ -163,7 +164,8 @@ mod tests {
     }
 
     proptest! {
-        /// One writer; sessions on followers that lag, but never fall behind what they saw.
+        /// Models one writer, and sessions on followers that lag but never behind the session's
+        /// reads.
         #[test]
         fn correct_sessions_pass(steps in proptest::collection::vec((0_u32..4, 0_u64..5), 1..80)) {
             let mut written = 0;

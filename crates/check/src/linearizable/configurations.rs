@@ -1,26 +1,27 @@
-//! Sets of configurations: what the key may hold, and which open operations have happened already.
+//! Sets of search configurations. A configuration is a possible value of the key, together with the
+//! pending operations that have already taken effect.
 //!
-//! Invariant: no configuration in a set is dominated by another one. A configuration dominates if it
-//! has the same value, the same answered operations behind it, and fewer of those without an answer:
-//! whatever can happen from the other can happen from it. Without this rule each operation without
-//! an answer would double the search.
+//! Invariant: no configuration in a set is dominated by another. A dominates B if both have the
+//! same value and have applied the same answered operations, and A has applied a subset of B's
+//! unanswered operations. Every execution that is possible from B is then possible from A. Without
+//! this rule, each unanswered operation would double the search space.
 
 use std::collections::HashMap;
 
 use super::model::Value;
 
-/// A possible state of affairs.
+/// One possible state of the key during the search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Configuration {
     pub(super) value: Value,
-    /// Open operations that will be answered and have happened. Ascending.
+    /// The pending operations that have taken effect and get a reply later, in ascending order.
     pub(super) answered: Vec<u32>,
-    /// Operations without an answer that have happened. Ascending.
+    /// The operations that have taken effect and never get a reply, in ascending order.
     pub(super) unanswered: Vec<u32>,
 }
 
 impl Configuration {
-    /// Inserts into an ascending list.
+    /// Inserts an operation into a sorted list, unless it is already there.
     pub(super) fn take(list: &mut Vec<u32>, operation: u32) {
         if let Err(at) = list.binary_search(&operation) {
             list.insert(at, operation);
@@ -31,12 +32,12 @@ impl Configuration {
 /// Configurations of which none dominates another.
 #[derive(Default)]
 pub(super) struct Configurations {
-    /// By value and answered operations: what has happened without an answer.
+    /// Maps a value and its answered operations to the possible sets of unanswered operations.
     sets: HashMap<(Value, Vec<u32>), Vec<Vec<u32>>>,
 }
 
 impl Configurations {
-    /// Adds a configuration. False: it was dominated.
+    /// Adds a configuration. Returns `false` if an existing one dominates or equals it.
     pub(super) fn insert(&mut self, new: &Configuration) -> bool {
         let known = self.sets.entry((new.value.clone(), new.answered.clone())).or_default();
         if known.iter().any(|other| is_subset(other, &new.unanswered)) {
@@ -47,7 +48,7 @@ impl Configurations {
         true
     }
 
-    /// All of them, in no order.
+    /// Returns all configurations, in arbitrary order.
     pub(super) fn into_vec(self) -> Vec<Configuration> {
         let mut all = Vec::new();
         for ((value, answered), sets) in self.sets {
@@ -63,7 +64,7 @@ impl Configurations {
     }
 }
 
-/// Whether all of one ascending list is in the other.
+/// Whether `small` is a subset of `large`. Both must be sorted.
 fn is_subset(small: &[u32], large: &[u32]) -> bool {
     if small.len() > large.len() {
         return false;

@@ -1,13 +1,14 @@
-//! What one key does when operations happen one after another.
+//! The sequential specification: how a key behaves when operations run one at a time.
 
 use std::rc::Rc;
 
 use crate::history::{Action, PRESENT, Reply};
 
-/// A key's value; None: there is none.
+/// A key's value, or `None` if the key does not exist.
 pub(super) type Value = Option<Rc<str>>;
 
-/// The value after an action, if the action may answer `reply` (None: any answer) at this value.
+/// Applies `action` to `value` and returns the resulting value, or `None` if the action cannot
+/// produce `reply` from that value. A `reply` of `None` matches any reply.
 pub(super) fn step(value: &Value, action: &Action, reply: Option<&Reply>) -> Option<Value> {
     let (next, answer) = match action {
         Action::Set(new) => (Some(Rc::from(new.as_str())), Reply::Done),

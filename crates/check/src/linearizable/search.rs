@@ -1,4 +1,4 @@
-//! The search itself, over the operations of one key.
+//! The search for a linearization of one key's operations.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -6,41 +6,41 @@ use super::configurations::{Configuration, Configurations};
 use super::model::{Value, step};
 use crate::history::{Action, Operation};
 
-/// So many possible values are shown to people.
+/// The maximum number of possible values to list in a report.
 const VALUES_SHOWN: usize = 8;
 
 /// How a search ended.
 pub(super) enum Outcome {
     Explained,
     Stuck(Stuck),
-    /// The limit was reached after so many answers.
+    /// The search reached its limit after explaining this many replies.
     GaveUp {
         answers: usize,
     },
 }
 
-/// An answer that nothing explains.
+/// A reply that no order of the operations explains.
 pub(super) struct Stuck {
     /// Index of the operation.
     pub(super) operation: usize,
-    /// What the key could hold before it.
+    /// Values that the key could have had before that reply.
     pub(super) values: Vec<Option<String>>,
 }
 
-/// A search over operations that are sorted by their requests.
+/// A search over operations that are sorted by invocation time.
 pub(super) struct Search<'a> {
     operations: &'a [&'a Operation],
-    /// For an operation without an answer: an equal one that was asked earlier. They are
-    /// interchangeable, so the earlier one goes first.
+    /// For each unanswered operation, the previous unanswered one with an equal action. The two are
+    /// interchangeable, so the search always applies the earlier one first.
     twins: Vec<Option<u32>>,
-    /// Asked and neither answered nor, without an answer, ever over. Ascending.
+    /// The pending operations, in ascending order. One that never gets a reply stays pending.
     open: Vec<u32>,
     configurations: Vec<Configuration>,
     visited: u64,
     visited_max: u64,
 }
 
-/// A request or an answer; requests of the same moment come first.
+/// The kind of an event. At equal times, requests sort before replies.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum What {
     Asked,
@@ -96,7 +96,7 @@ impl<'a> Search<'a> {
         self.configurations = configurations;
     }
 
-    /// Keeps what explains the answer. False: the limit was reached.
+    /// Keeps the configurations that explain the reply. Returns `false` if the limit was reached.
     fn on_answered(&mut self, index: u32) -> bool {
         let mut explained = Configurations::default();
         let mut seen = Configurations::default();
@@ -119,7 +119,8 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Puts a configuration to those that explain the answer, or to those that need to go on.
+    /// Adds a configuration to `explained` if operation `index` has taken effect in it. Otherwise
+    /// queues it in `unexplained` for further search, unless `seen` already covers it.
     fn sort_in(
         index: u32,
         mut configuration: Configuration,
@@ -135,7 +136,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The configuration after one more open operation, if that may happen now.
+    /// Applies the pending operation `next`. Returns `None` if it cannot take effect at this point.
     fn after(&self, before: &Configuration, next: u32) -> Option<Configuration> {
         let operation = self.operations[next as usize];
         let reply = operation.reply();
@@ -158,12 +159,13 @@ impl<'a> Search<'a> {
         Some(after)
     }
 
-    /// Takes what changes nothing and is answered rightly at this value: sooner is never worse.
+    /// Applies the candidates that leave the value unchanged and whose replies match it. Applying
+    /// these early never rules out a linearization.
     fn settle(&self, configuration: &mut Configuration, candidates: &[u32]) {
         for &open in candidates {
             let operation = self.operations[open as usize];
             let Some(reply) = operation.reply() else { continue };
-            // With the same answer these change nothing at any other moment either.
+            // With the same reply, these would leave the value unchanged at any other moment too.
             let idle = matches!(
                 operation.action,
                 Action::Get
@@ -181,7 +183,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// What the key may hold, a few of them.
+    /// Returns a few of the values that the key may currently have.
     fn values(&self) -> Vec<Option<String>> {
         let values: BTreeSet<Option<&str>> = self
             .configurations
@@ -192,7 +194,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// For each operation without an answer the equal one before it.
+/// Finds, for each unanswered operation, the previous unanswered one with an equal action.
 fn twins(operations: &[&Operation]) -> Vec<Option<u32>> {
     let mut last: HashMap<&Action, u32> = HashMap::new();
     let mut twins = Vec::with_capacity(operations.len());

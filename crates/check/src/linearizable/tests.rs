@@ -1,4 +1,4 @@
-//! Histories that are in order, and planted ones that are not.
+//! Tests with linearizable histories, and with histories that contain deliberate violations.
 
 use proptest::prelude::*;
 
@@ -26,7 +26,7 @@ fn a_read_that_misses_an_acknowledged_write_is_caught() {
 
 #[test]
 fn a_read_of_a_write_that_is_lost_later_is_caught() {
-    // Accident 1: somebody read what had not been committed yet.
+    // A dirty read: a client saw a write that had not been committed.
     let history = [
         set("a", "1", (1, 2)),
         unknown(set("a", "2", (3, 4))),
@@ -143,7 +143,7 @@ fn a_search_that_gives_up_says_so() {
     assert!(findings.undecided[0].contains("key a: 13 operations"), "{findings}");
 }
 
-/// One operation of a correct execution: gaps in time, what it does, and whether its answer is lost.
+/// One operation of a correct execution: its timing, its action, and whether its reply is lost.
 #[derive(Clone, Debug)]
 struct Step {
     invoked: u64,
@@ -164,7 +164,7 @@ fn steps(len_max: usize) -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..=len_max)
 }
 
-/// What a key is used as.
+/// The data type that a key models.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Use {
     Register,
@@ -173,7 +173,7 @@ enum Use {
     Member,
 }
 
-/// Runs the steps on a model, one after another by the time they take place.
+/// Runs the steps on the sequential model, in the order in which they take effect.
 fn execute(steps: &[Step], used_as: Use) -> Vec<Operation> {
     let mut order: Vec<(usize, &Step)> = steps.iter().enumerate().collect();
     order.sort_by_key(|(_, step)| step.invoked + step.takes_place_after);
@@ -239,15 +239,15 @@ proptest! {
         prop_assert!(findings.holds(), "{}", findings);
     }
 
-    // Each order of what was pushed is another list: there are many more ways to try.
+    // Each order of the pushes gives a different list, so the search space is much larger.
     #[test]
     fn correct_queues_pass(steps in steps(20)) {
         let findings = judge(&execute(&steps, Use::Queue));
         prop_assert!(findings.holds(), "{}", findings);
     }
 
-    // To be sure that nothing explains an answer all ways have to be tried: with many more steps the search gives up
-    // now and then, and says so instead.
+    // Proving that no order explains a reply takes an exhaustive search. With many more steps, the
+    // search sometimes gives up and reports the key as undecided.
     #[test]
     fn a_stale_read_after_a_correct_execution_is_caught(steps in steps(25)) {
         let mut history = execute(&steps, Use::Register);
