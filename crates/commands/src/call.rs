@@ -1,4 +1,4 @@
-//! What a handler sees of a call.
+//! The context that a command handler receives, and helpers to parse its arguments.
 
 use std::ops::Range;
 
@@ -11,27 +11,29 @@ use crate::error::CommandError;
 use crate::hold::Hold;
 use crate::wait::Wait;
 
-/// The code of a command that works on data.
+/// The handler of a command that operates on data.
 pub type DataHandler = fn(&mut Call<'_, '_>) -> Result<(), CommandError>;
 
-/// One call of a command. A handler that returns an error has changed nothing, but for
-/// [`CommandError::ReplyTooLong`], and what it has replied is dropped.
+/// One invocation of a command. If the handler returns an error, its partial reply is discarded,
+/// and it must not have changed any data. The exception is [`CommandError::ReplyTooLong`], which
+/// may follow a write.
 pub struct Call<'c, 't> {
     /// The arguments, the command's name first.
     pub args: Args<'c>,
     /// The transaction, holding the stripes of the declared keys.
     pub txn: &'c mut Txn<'t>,
-    /// Where the reply goes.
+    /// The writer for the reply.
     pub out: Reply<'c>,
     /// The database that the connection has selected.
     pub db: u8,
-    /// How long a string may get, bytes (`proto-max-bulk-len`).
+    /// The maximum length of a string, in bytes (`proto-max-bulk-len`).
     pub string_len_max: usize,
-    /// How much it may do here.
+    /// Limits the work that the command may do while it holds its keys.
     pub hold: Hold,
     /// The key at index 1, if it has been computed already.
     pub first_key: Option<Key<'c>>,
-    /// What the command would wait for, since it found nothing. Its reply is for those that can't wait.
+    /// Set by a blocking command that found no data, to say what it would wait for. The reply that
+    /// it has written is for clients that cannot block.
     pub wait: Option<Wait>,
 }
 
@@ -53,29 +55,30 @@ impl<'c> Call<'c, '_> {
         self.args.get(at)
     }
 
-    /// How many arguments there are, the name included.
+    /// The number of arguments, including the command's name.
     #[must_use]
     pub fn len(&self) -> usize {
         self.args.len()
     }
 
-    /// Never: a call has a name.
+    /// Always false, because the arguments include the command's name.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.args.len() == 0
     }
 
-    /// The argument at an index as an integer, as strictly as Redis reads it.
+    /// Parses the argument at an index as an integer, as strictly as Redis does.
     pub fn integer(&self, at: usize) -> Result<i64, CommandError> {
         crate::numbers::parse_i64(self.arg(at)).ok_or(CommandError::NotInteger)
     }
 
-    /// The same where a negative number counts from the other end.
+    /// Parses an integer whose sign selects a direction. Rejects `i64::MIN`, which has no negation.
     pub(crate) fn negatable(&self, at: usize) -> Result<i64, CommandError> {
         Some(self.integer(at)?).filter(|&n| n != i64::MIN).ok_or(CommandError::NotNegatable)
     }
 
-    /// The indexes of keys that the argument at `at` counts; something comes behind them.
+    /// Parses `numkeys` at `at` and returns the indexes of the keys that follow it. At least one
+    /// more argument must follow the keys.
     pub(crate) fn counted_keys(&self, at: usize) -> Result<Range<usize>, CommandError> {
         let count = crate::numbers::parse_i64(self.arg(at)).filter(|&count| count > 0);
         let count = count.ok_or(CommandError::Other("ERR numkeys should be greater than 0"))?;
@@ -83,14 +86,14 @@ impl<'c> Call<'c, '_> {
         end.filter(|&end| end < self.len()).map(|end| at + 1..end).ok_or(CommandError::Syntax)
     }
 
-    /// How many the argument at `at` asks to take out; 0 is allowed.
+    /// Parses the argument at `at` as a count of elements to remove. Zero is allowed.
     pub(crate) fn unsigned(&self, at: usize) -> Result<u64, CommandError> {
         crate::numbers::parse_i64(self.arg(at))
             .and_then(|number| u64::try_from(number).ok())
             .ok_or(CommandError::Other("ERR value is out of range, must be positive"))
     }
 
-    /// The number behind COUNT at `at`, which is the last option if it is there; 1 if not.
+    /// Parses an optional `COUNT n` at `at`, which must be the last option. The default is 1.
     pub(crate) fn pop_count(&self, at: usize) -> Result<u64, CommandError> {
         if at == self.len() {
             return Ok(1);
@@ -103,7 +106,7 @@ impl<'c> Call<'c, '_> {
         if at + 2 == self.len() { Ok(count.unsigned_abs()) } else { Err(CommandError::Syntax) }
     }
 
-    /// Whether the argument at an index is this word, in any case.
+    /// Whether the argument at an index equals `word`, ignoring ASCII case.
     #[must_use]
     pub fn is(&self, at: usize, word: &str) -> bool {
         self.arg(at).eq_ignore_ascii_case(word.as_bytes())

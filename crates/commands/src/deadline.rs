@@ -1,4 +1,4 @@
-//! Deadlines as commands spell them, turned into Unix milliseconds.
+//! Parses expiry options and converts them to deadlines in Unix milliseconds.
 
 use trefoil_store::Key;
 use trefoil_store::txn::Txn;
@@ -8,7 +8,7 @@ use crate::error::CommandError;
 use crate::numbers::parse_i64;
 use crate::spec::{Arg, ArgKind};
 
-/// How a number stands for a moment.
+/// The unit of an expiry argument, and whether it is relative or absolute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Timing {
     /// Seconds from now (EX).
@@ -21,20 +21,20 @@ pub(crate) enum Timing {
     AtMillis,
 }
 
-/// The choices of SET and GETEX, for COMMAND DOCS.
+/// The expiry options of SET and GETEX, for COMMAND DOCS.
 pub(crate) const EX: Arg = Arg::behind("seconds", "EX", ArgKind::Integer);
 pub(crate) const PX: Arg = Arg::behind("milliseconds", "PX", ArgKind::Integer);
 pub(crate) const EXAT: Arg = Arg::behind("unix-time-seconds", "EXAT", ArgKind::UnixTime);
 pub(crate) const PXAT: Arg = Arg::behind("unix-time-milliseconds", "PXAT", ArgKind::UnixTime);
 
-/// What SET and its relatives do about deadlines, for COMMAND DOCS.
+/// The expiry argument of SET and related commands, for COMMAND DOCS.
 pub(crate) const EXPIRATION: Arg = Arg::optional(
     "expiration",
     "",
     ArgKind::OneOf(&[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]),
 );
 
-/// When EXPIRE, HEXPIRE and their relatives change a deadline, for COMMAND DOCS.
+/// The condition argument of EXPIRE, HEXPIRE and related commands, for COMMAND DOCS.
 pub(crate) const CONDITION: Arg = Arg::optional(
     "condition",
     "",
@@ -46,7 +46,7 @@ pub(crate) const CONDITION: Arg = Arg::optional(
     ]),
 );
 
-/// When a deadline may be changed, as [`CONDITION`] says it.
+/// The parsed [`CONDITION`] options, which restrict when a deadline may be changed.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Conditions {
     has_none: bool,
@@ -56,7 +56,8 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// Reads the words from `at` on that are conditions, and says where the first one is that is none.
+    /// Parses the conditions that start at `at`. Also returns the index of the first argument that
+    /// is not a condition.
     pub(crate) fn parse(call: &Call<'_, '_>, mut at: usize) -> (Conditions, usize) {
         let mut conditions = Conditions::default();
         while at < call.len() {
@@ -73,7 +74,7 @@ impl Conditions {
         (conditions, at)
     }
 
-    /// Refuses those that contradict each other.
+    /// Rejects conditions that contradict each other.
     pub(crate) fn check(self) -> Result<Conditions, CommandError> {
         let Conditions { has_none, has_one, later, earlier } = self;
         match () {
@@ -87,7 +88,8 @@ impl Conditions {
         }
     }
 
-    /// Whether what has this deadline, or none, gets the new one. What has none lives for ever: no deadline is later.
+    /// Whether the conditions allow replacing the deadline `current` with `moment`. For GT and LT,
+    /// a missing deadline counts as infinitely late.
     pub(crate) fn allow(self, current: Option<u64>, moment: u64) -> bool {
         !(self.has_none && current.is_some()
             || self.has_one && current.is_none()
@@ -97,7 +99,7 @@ impl Conditions {
 }
 
 impl Timing {
-    /// The timing that an option of SET or GETEX announces.
+    /// Parses the name of an expiry option of SET or GETEX.
     pub(crate) fn announced_by(word: &[u8]) -> Option<Timing> {
         [
             ("EX", Timing::InSeconds),
@@ -110,7 +112,7 @@ impl Timing {
         .map(|(_, timing)| timing)
     }
 
-    /// The moment in Unix milliseconds; None if it does not fit 64 bits.
+    /// Converts `number` to Unix milliseconds. Returns `None` if that overflows an `i64`.
     pub(crate) fn moment(self, number: i64, now_ms: u64) -> Option<i64> {
         let millis = match self {
             Timing::InSeconds | Timing::AtSeconds => number.checked_mul(1000)?,
@@ -124,7 +126,7 @@ impl Timing {
 }
 
 impl Call<'_, '_> {
-    /// The deadline that the argument at `at` gives a value that is stored: a positive number.
+    /// Parses the argument at `at` as the expiry of a value being stored. It must be positive.
     pub(crate) fn deadline(
         &self,
         at: usize,
@@ -140,13 +142,13 @@ impl Call<'_, '_> {
     }
 }
 
-/// Milliseconds to the nearest second, as TTL and HTTL show them.
+/// Rounds milliseconds to the nearest second, as TTL and HTTL do.
 pub(crate) fn seconds(millis: u64) -> u64 {
     millis.saturating_add(500) / 1000
 }
 
-/// Gives a key a deadline, or none; a key whose new deadline has passed is deleted at once.
-/// Whether the key was there.
+/// Sets or clears a key's deadline, and returns whether the key existed. If the deadline has
+/// already passed, the key is deleted immediately.
 pub(crate) fn give_deadline(txn: &mut Txn<'_>, key: &Key<'_>, deadline: Option<u64>) -> bool {
     match deadline {
         Some(moment) if moment <= txn.expiry_ms() => txn.expire(key),

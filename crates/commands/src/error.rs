@@ -1,14 +1,14 @@
-//! What a caller can do wrong, and the one place that turns it into Redis's own words.
+//! Command errors, and their conversion to the error messages that Redis uses.
 
 use trefoil_store::txn::{OverBudget, RecordTooLong, WrongType};
 use trefoil_wire::resp::ReplyTooLong;
 
-/// A mistake of the caller. Nothing was changed.
+/// The reason why a command failed. Unless a variant says otherwise, no data was changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandError {
     /// The key holds another type.
     WrongType,
-    /// Options that do not exist or do not go together.
+    /// An option is unknown, or options conflict.
     Syntax,
     /// Not a decimal integer of 64 bits.
     NotInteger,
@@ -16,43 +16,45 @@ pub enum CommandError {
     NotFloat,
     /// An integer that is not in the range the command allows.
     OutOfRange,
-    /// The smallest integer where its magnitude counts.
+    /// The argument is `i64::MIN`, but the command needs its absolute value.
     NotNegatable,
-    /// INCR and DECR would leave 64 bits.
+    /// INCR or DECR would overflow a 64-bit integer.
     Overflow,
-    /// DECRBY by the smallest integer.
+    /// The argument of DECRBY is `i64::MIN`.
     DecrementOverflow,
     /// INCRBYFLOAT would yield NaN or infinity.
     NotFinite,
-    /// A deadline that is not positive or does not fit; the command's name.
+    /// The expiry time is not positive, or overflows. Holds the command's name.
     InvalidExpire(&'static str),
-    /// The key must be there.
+    /// The command requires an existing key.
     NoSuchKey,
-    /// SETRANGE before the start, GETRANGE and BIT commands likewise.
+    /// The offset of SETRANGE is negative.
     OffsetOutOfRange,
     /// A string longer than `proto-max-bulk-len`.
     TooLong,
-    /// SELECT and others.
+    /// The database index of SELECT or another command is out of range.
     DbOutOfRange,
-    /// A number of arguments that the command's own syntax forbids; its name.
+    /// The command's syntax does not allow this number of arguments. Holds the command's name.
     WrongArity(&'static str),
     /// Source and destination are the same.
     SameObject,
-    /// It would write more than a record of the log takes.
+    /// The command's writes would exceed the maximum size of a log record.
     RecordTooLong,
-    /// The reply is longer than the client may leave unread. The client is closed; what a command that writes had to do
-    /// is done.
+    /// The reply exceeds the client's output buffer limit, so the connection is closed. The
+    /// command's writes, if any, have taken effect.
     ReplyTooLong,
-    /// No mistake: it would go through so many elements, about, which takes too long where it was run. See
-    /// [`crate::Hold`].
+    /// Not a mistake: the command would process about this many elements, which takes too long in
+    /// the context where it was run. See [`crate::Hold`].
     TakesLong(u64),
-    /// Not a mistake: MIGRATE asks the node to perform its transfer. It is an error only where the client cannot be parked.
+    /// Not a mistake: MIGRATE asks the node to perform its transfer. It is an error only where the
+    /// client cannot be parked.
     NeedsTransfer,
-    /// Not a mistake: MC.GET has to write in order to hand out a recache token, so the node runs it again as MC.CLAIM.
+    /// Not a mistake: MC.GET has to write in order to hand out a recache token, so the node runs it
+    /// again as MC.CLAIM.
     NeedsRecacheToken,
-    /// Anything that only one command says. The text starts with the code (`ERR ...`).
+    /// An error that is specific to one command. The text starts with the code (`ERR ...`).
     Other(&'static str),
-    /// The same with details.
+    /// Like `Other`, with a text that is built at run time.
     Detailed(String),
 }
 
@@ -69,7 +71,7 @@ impl CommandError {
          replica of the key is reachable or removed. Retry with the same id, until that id expires",
     );
 
-    /// The line of the reply, code first, without the leading `-`.
+    /// Returns the text of the error reply, starting with the code and without the leading `-`.
     #[must_use]
     pub fn text(&self) -> std::borrow::Cow<'_, str> {
         let text = match self {

@@ -1,9 +1,10 @@
-//! Numbers with a significand of 64 bits, as INCRBYFLOAT adds them.
+//! Extended-precision floating point numbers (64-bit significand), for INCRBYFLOAT.
 //!
-//! Redis computes with the `long double` of x86: 0.1 + 0.2 is `0.3` there, and 2^63 + 1 is exact.
-//! These are the same numbers in software, so the same sums come out on every machine: text is read
-//! to the nearest one, sums are rounded to the nearest even one, and shown with at most 17 digits
-//! behind the point. Infinity is told apart when reading; NaN is no number here.
+//! Redis computes with the x86 `long double`, in which 0.1 + 0.2 prints as `0.3` and 2^63 + 1 is
+//! exact. This module emulates that type in software, so every machine produces the same sums.
+//! Parsing rounds to the nearest number, addition rounds to nearest with ties to even, and
+//! formatting prints at most 17 decimal places. The parser reports infinity separately and rejects
+//! NaN.
 
 mod big;
 
@@ -11,14 +12,14 @@ use std::cmp::Ordering;
 
 use big::Big;
 
-/// Longer texts are no numbers, as in Redis.
+/// Texts of this length or more are rejected, as in Redis.
 const TEXT_LEN_MAX: usize = 5 * 1024;
-/// Digits behind the point.
+/// The maximum number of decimal places to print.
 const FRACTION_DIGITS: u32 = 17;
-/// The powers of two of the first bit that an x86 number can have without losing precision.
+/// The range of binary exponents that the top bit of an x86 number can have at full precision.
 const TOP_BIT_MAX: i32 = 16_383;
 const TOP_BIT_MIN: i32 = -16_382;
-/// Powers of ten that are certainly beyond those of two.
+/// A decimal exponent beyond this magnitude is certainly outside the binary range.
 const DECIMAL_EXPONENT_MAX: i64 = 5_000;
 
 /// `significand * 2^exponent`, negated if `negative`. The significand's top bit is set, or it is
@@ -30,7 +31,7 @@ pub(crate) struct Extended {
     exponent: i32,
 }
 
-/// What a text stands for.
+/// The result of parsing a number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Parsed {
     /// A number.
@@ -42,8 +43,8 @@ pub(crate) enum Parsed {
 impl Extended {
     pub(crate) const ZERO: Extended = Extended { negative: false, significand: 0, exponent: 0 };
 
-    /// Reads a decimal or (after `0x`) hexadecimal number, with a sign, a fraction and an exponent
-    /// if it likes. None: it is none, or its magnitude is out of range.
+    /// Parses a decimal or (after `0x`) hexadecimal number with an optional sign, fraction and
+    /// exponent. Returns `None` if the text is invalid or the magnitude is out of range.
     pub(crate) fn parse(text: &[u8]) -> Option<Parsed> {
         if text.len() >= TEXT_LEN_MAX {
             return None;
@@ -63,15 +64,15 @@ impl Extended {
         Some(Parsed::Finite(Extended { negative, ..magnitude }))
     }
 
-    /// The sum. None: it is out of range.
+    /// Returns the sum, or `None` if it is out of range.
     pub(crate) fn plus(self, other: Extended) -> Option<Extended> {
         if self.significand == 0 || other.significand == 0 {
             return Some(if self.significand == 0 { other } else { self });
         }
         let order = (self.exponent, self.significand).cmp(&(other.exponent, other.significand));
         let (large, small) = if order == Ordering::Less { (other, self) } else { (self, other) };
-        // 62 bits below the significand are enough to round right; what is further below only
-        // counts as "not exactly a half".
+        // 62 guard bits below the significand are enough to round correctly. Any lower bits only
+        // set a sticky bit, which means "not exactly a half".
         const GUARD: u32 = 62;
         let high = u128::from(large.significand) << GUARD;
         let low = shift_right_sticky(
@@ -91,7 +92,7 @@ impl Extended {
         self.exponent + 63
     }
 
-    /// Decimal digits without an exponent, rounded to 17 behind the point, without trailing zeros.
+    /// Formats the number without an exponent or trailing zeros, rounded to 17 decimal places.
     pub(crate) fn to_text(self) -> String {
         let magnitude = if self.exponent < 0 {
             self.fraction_text()
@@ -103,7 +104,7 @@ impl Extended {
         if self.negative && magnitude != "0" { format!("-{magnitude}") } else { magnitude }
     }
 
-    /// The magnitude of a number that may have a fraction: below 2^64.
+    /// Formats the magnitude of a number that may have a fraction, and is therefore below 2^64.
     fn fraction_text(self) -> String {
         let one = 10_u128.pow(FRACTION_DIGITS);
         let units = u128::from(self.significand) * one;
@@ -113,7 +114,7 @@ impl Extended {
     }
 }
 
-/// Shifts right; if anything but zeros falls out, the last bit is set.
+/// Shifts right, and sets the lowest bit if any nonzero bit was shifted out.
 fn shift_right_sticky(bits: u128, by: u32) -> u128 {
     if by >= 128 {
         return u128::from(bits != 0);
@@ -122,7 +123,7 @@ fn shift_right_sticky(bits: u128, by: u32) -> u128 {
     kept | u128::from(kept << by != bits)
 }
 
-/// Divides by a power of two, rounding to the nearest, a half to the even neighbour.
+/// Divides by a power of two, rounding to nearest with ties to even.
 fn shift_right_half_even(bits: u128, by: u32) -> u128 {
     match by {
         0 => bits,
@@ -160,12 +161,12 @@ fn rounded(bits: u128, exponent: i32) -> Extended {
     }
 }
 
-/// Digits, perhaps with a point among them, and an exponent.
+/// A number in scientific notation: digits with an optional point, and an exponent.
 struct Scientific {
     digits: Big,
-    /// How many digits count, the leading zeros not.
+    /// The number of digits, excluding leading zeros.
     digits_len: i64,
-    /// Digits behind the point.
+    /// The number of digits after the point.
     fraction_len: i64,
     exponent: i64,
 }
@@ -262,7 +263,7 @@ fn nearest(mut numerator: Big, mut denominator: Big) -> Extended {
         }
         numerator.shift_left(1);
     }
-    // The remainder, doubled by the last step, against the denominator: is it half a unit?
+    // Round by comparing the remainder, which the last step doubled, with the denominator.
     let up = match numerator.cmp(&denominator) {
         Ordering::Less => 0,
         Ordering::Equal => significand & 1,

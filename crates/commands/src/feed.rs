@@ -25,7 +25,8 @@ pub enum LargeDetail {
     List(Vec<WordsPart>),
 }
 
-/// Operations that share a large value with the store, so that they can be encoded a part at a time.
+/// Operations that share a large value with the store, so that they can be encoded a part at a
+/// time.
 pub enum Streamed {
     /// One operation of any size: its name, its key's type and its fields.
     Large(&'static str, Kind, Vec<(&'static str, LargeDetail)>),

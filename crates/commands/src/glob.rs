@@ -1,9 +1,9 @@
-//! Glob patterns as KEYS, SCAN and PSUBSCRIBE read them: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
+//! Glob matching for KEYS, SCAN and PSUBSCRIBE: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
 
 /// Whether the whole of `text` matches `pattern`, byte by byte.
 ///
-/// Linear in `text` for patterns with one star; a star is only ever retried from the last one, so
-/// no pattern takes more than `pattern * text` steps.
+/// The time is linear in `text` for patterns with one star. Backtracking returns only to the most
+/// recent star, so no pattern takes more than `pattern * text` steps.
 #[must_use]
 pub fn glob_match(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);

@@ -3,9 +3,9 @@
 use crate::call::Call;
 use crate::error::CommandError;
 
-/// What a container answers when it was called with none of its subcommands.
+/// Returns the error for a container command whose subcommand is missing or unknown.
 pub(crate) fn unknown_subcommand(call: &Call<'_, '_>, container: &str) -> CommandError {
-    /// Bytes of the client's word that are shown.
+    /// The maximum number of bytes of the unknown subcommand that the error quotes.
     const SHOWN_LEN_MAX: usize = 128;
     if call.len() < 2 {
         return CommandError::Detailed(format!(
@@ -18,7 +18,7 @@ pub(crate) fn unknown_subcommand(call: &Call<'_, '_>, container: &str) -> Comman
     CommandError::Detailed(format!("ERR unknown subcommand '{word}'. Try {container} HELP."))
 }
 
-/// Answers lines of help.
+/// Replies with an array of help lines.
 pub(crate) fn reply_help(call: &mut Call<'_, '_>, lines: &[&str]) {
     call.out.array(lines.len());
     for line in lines {

@@ -1,36 +1,36 @@
-//! How much a command may do while others wait for its keys.
+//! Limits the work that a command may do while other clients wait for its keys.
 //!
-//! A command whose work depends on how much a key holds, or on how much it is asked for, says how much that is
-//! before it answers or changes anything. If it is too much, it is run again where nobody waits: on the same keys,
-//! [set apart].
+//! If a command's cost depends on the size of a value or of the request, it declares that cost
+//! before it replies or changes anything. If the cost is too high, the command is run again where
+//! it blocks no other client: [detached], on a snapshot of the same keys.
 //!
-//! [set apart]: trefoil_store::txn::Txn::set_apart
+//! [detached]: trefoil_store::txn::Txn::set_apart
 
 use crate::error::CommandError;
 
-/// Elements that are read in a few ten microseconds.
+/// The limit for a brief hold: the number of elements that can be read in tens of microseconds.
 const READS_MAX: u64 = 1_000;
 
-/// So many are read in the time in which one is written.
+/// The cost of writing one element, measured in element reads.
 const READS_PER_WRITE: u64 = 8;
 
-/// So many bytes of a string are hashed or combined in the time in which one element is read.
+/// The number of string bytes that can be hashed or combined in the time of one element read.
 const BYTES_PER_READ: usize = 512;
 
-/// What is allowed to a call.
+/// How long a call may hold its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hold {
-    /// Others may want its keys.
+    /// Other clients may be waiting for the keys, so expensive work is refused.
     Brief,
-    /// Nobody waits, or nothing can be done about it.
+    /// There is no limit, because no client is waiting or the wait cannot be avoided.
     Long,
 }
 
 impl Hold {
-    /// The command goes through so many elements.
+    /// Declares that the command will read this many elements.
     ///
     /// # Errors
-    /// That takes too long here.
+    /// Returns `TakesLong` if that is too much work for a brief hold.
     #[inline]
     pub fn reads(self, elements: u64) -> Result<(), CommandError> {
         if elements > READS_MAX && self == Hold::Brief {
@@ -39,7 +39,7 @@ impl Hold {
         Ok(())
     }
 
-    /// The command goes through so many bytes of strings.
+    /// Declares that the command will process this many bytes of strings.
     ///
     /// # Errors
     /// As [`Hold::reads`].
@@ -48,7 +48,7 @@ impl Hold {
         self.reads((bytes / BYTES_PER_READ) as u64)
     }
 
-    /// It adds so many, or takes them out.
+    /// Declares that the command will add or remove this many elements.
     ///
     /// # Errors
     /// As [`Hold::reads`].

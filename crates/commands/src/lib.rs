@@ -1,12 +1,13 @@
-//! Commands: how one is declared, and the families that work on data.
+//! Command declarations, and the handlers of all commands that operate on data.
 //!
-//! A command is declared beside its code: a [`Spec`] (what COMMAND INFO and COMMAND DOCS say, and
-//! what the dispatcher checks), then the function. A handler sees its arguments, a transaction and a
-//! reply; it cannot reach a lock, the log, a clock or a socket. Commands about connections and the
-//! server are declared the same way where those things are, in the node.
+//! Each command is declared next to its code: first a [`Spec`], which supplies COMMAND INFO,
+//! COMMAND DOCS and the dispatcher's checks, then the handler. A handler receives its arguments, a
+//! transaction and a reply writer. It has no access to locks, the log, clocks or sockets.
+//! Connection and server commands are declared in the same way in the node crate, which owns those
+//! resources.
 //!
-//! Adding a family is adding a file to `families/` and its commands to [`families::all`].
-//! A new data type goes in [`types`] instead.
+//! To add a command family, add a file to `families/` and list its commands in [`families::all`]. A
+//! new data type goes in [`types`] instead.
 
 #![forbid(unsafe_code)]
 

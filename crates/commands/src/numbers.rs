@@ -1,6 +1,6 @@
-//! Numbers in arguments and values, read as strictly as Redis reads them.
+//! Parses numbers in arguments and values, as strictly as Redis does.
 
-/// A decimal integer in its canonical form: no plus sign, no leading zeros, no spaces.
+/// Parses a decimal integer in canonical form: no plus sign, no leading zeros, no spaces.
 #[inline]
 #[must_use]
 pub fn parse_i64(bytes: &[u8]) -> Option<i64> {
@@ -21,7 +21,7 @@ pub fn parse_i64(bytes: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// An unsigned decimal integer, as cursors and ids are written.
+/// Parses an unsigned decimal integer, such as a cursor or an id.
 #[must_use]
 pub fn parse_u64(bytes: &[u8]) -> Option<u64> {
     if bytes.is_empty() || bytes.len() > 20 || !bytes.iter().all(u8::is_ascii_digit) {
@@ -30,7 +30,8 @@ pub fn parse_u64(bytes: &[u8]) -> Option<u64> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }
 
-/// A floating point number: decimal or exponent form, `inf` with a sign; not NaN, no spaces.
+/// Parses a float in decimal or exponent form, or `inf` with an optional sign. Rejects NaN and
+/// spaces.
 #[must_use]
 pub fn parse_f64(bytes: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(bytes).ok()?;

@@ -1,19 +1,20 @@
-//! Parts of rows: `start` and `stop` as LRANGE and ZRANGE take them.
+//! Resolves index ranges, such as the `start` and `stop` of LRANGE and ZRANGE.
 
-/// Consecutive elements.
+/// A range of consecutive elements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Part {
-    /// How many come before them.
+    /// The index of the first element.
     pub(crate) start: u64,
-    /// How many they are.
+    /// The number of elements.
     pub(crate) count: u64,
 }
 
 impl Part {
-    /// Nothing.
+    /// The empty range.
     pub(crate) const NONE: Part = Part { start: 0, count: 0 };
 
-    /// From `start` to `stop`, both included; negative ones count from the end, -1 is the last element.
+    /// Resolves the inclusive range from `start` to `stop` among `len` elements. Negative indexes
+    /// count from the end, so -1 is the last element.
     pub(crate) fn of(len: u64, start: i64, stop: i64) -> Part {
         let from_start = |index: i64| match index {
             0.. => Some(index.unsigned_abs()),
@@ -28,7 +29,7 @@ impl Part {
     }
 }
 
-/// The element that an index means, if there is one.
+/// Resolves an index that may be negative. Returns `None` if it is out of range.
 pub(crate) fn element(len: u64, index: i64) -> Option<u64> {
     match index {
         0.. => Some(index.unsigned_abs()).filter(|&index| index < len),

@@ -1,4 +1,4 @@
-//! Elements by chance: SPOP, SRANDMEMBER, HRANDFIELD, ZRANDMEMBER.
+//! Random sampling for SPOP, SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use trefoil_store::txn::Txn;
 use crate::call::Call;
 use crate::error::CommandError;
 
-/// As many as a client may ask for with repetitions, as in Redis: half of what fits a `long`.
+/// The largest count for a reply of pairs: half the range of a `long`, as in Redis.
 const COUNT_MAX: i64 = i64::MAX / 2;
 
 /// Samples indexes. It has its own generator because a collection view borrows the transaction.
@@ -20,17 +20,17 @@ impl Dice {
         Dice(SplitMix64::seed_from_u64(u64::from(txn.random()) << 32 | u64::from(txn.random())))
     }
 
-    /// Below `len`, each about as often as the others.
+    /// Returns an approximately uniform random index below `len`.
     pub(crate) fn index(&mut self, len: u64) -> u64 {
         ((u128::from(self.0.next_u64()) * u128::from(len)) >> 64) as u64
     }
 
-    /// Different indexes below `len`, at most as many as there are, ascending.
+    /// Returns `count` distinct indexes below `len` in ascending order, or all if there are fewer.
     pub(crate) fn different(&mut self, len: u64, count: u64) -> Vec<u64> {
         if count >= len {
             return (0..len).collect();
         }
-        // Floyd's way: one draw for each, whatever is wanted of how much.
+        // Floyd's algorithm takes one draw per result, whatever the ratio of `count` to `len`.
         let mut chosen = BTreeSet::new();
         for last in len - count..len {
             let index = self.index(last + 1);
@@ -42,12 +42,12 @@ impl Dice {
     }
 }
 
-/// How many elements a client wants.
+/// The size of the sample that a client requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wish {
-    /// That many, each at most once.
+    /// Up to this many distinct elements.
     Different(u64),
-    /// Exactly that many, whatever comes.
+    /// Exactly this many elements, with repetitions allowed.
     Any(u64),
 }
 
@@ -60,7 +60,8 @@ impl Wish {
         }
     }
 
-    /// Reads `key count [word]`; with the word elements come in pairs. Whether it is there.
+    /// Parses `key count [word]`, where `word` requests pairs (WITHVALUES or WITHSCORES). Also
+    /// returns whether `word` was given.
     pub(crate) fn parse(call: &Call<'_, '_>, word: &str) -> Result<(Wish, bool), CommandError> {
         let count = call.negatable(2)?;
         let in_pairs = call.len() == 4 && call.is(3, word);
@@ -71,7 +72,7 @@ impl Wish {
         Ok((wish, in_pairs))
     }
 
-    /// The same of elements that come in two words each, whose number must fit as well.
+    /// Like `of`, for a reply of pairs. Twice the count must also fit in an `i64`.
     fn of_pairs(count: i64) -> Result<Wish, CommandError> {
         if count.unsigned_abs() > COUNT_MAX.unsigned_abs() {
             return Err(CommandError::OutOfRange);
@@ -79,7 +80,7 @@ impl Wish {
         Ok(Wish::of(count))
     }
 
-    /// How many come of `len` elements.
+    /// The size of the sample from a collection of `len` elements.
     pub(crate) fn count(self, len: u64) -> u64 {
         match self {
             Wish::Different(count) => count.min(len),
@@ -87,7 +88,7 @@ impl Wish {
         }
     }
 
-    /// The indexes that are drawn of `len` elements, at least one.
+    /// Samples indexes from a collection of `len` elements, which must not be empty.
     pub(crate) fn indexes(self, dice: &mut Dice, len: u64) -> Indexes<'_> {
         match self {
             Wish::Different(count) => Indexes::Drawn(dice.different(len, count).into_iter()),
@@ -96,14 +97,14 @@ impl Wish {
     }
 }
 
-/// Indexes one by one: a client may ask for more than memory holds.
+/// Yields sampled indexes lazily, because a client may request more than fit in memory.
 pub(crate) enum Indexes<'d> {
     Drawn(std::vec::IntoIter<u64>),
     Drawing { dice: &'d mut Dice, len: u64, left: u64 },
 }
 
 impl Indexes<'_> {
-    /// How many are to come.
+    /// The number of remaining indexes.
     pub(crate) fn count_left(&self) -> usize {
         match self {
             Indexes::Drawn(indexes) => indexes.len(),

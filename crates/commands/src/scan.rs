@@ -1,4 +1,4 @@
-//! HSCAN, SSCAN, ZSCAN: a cursor and what is wanted of the elements that a step meets.
+//! Argument parsing and replies for HSCAN, SSCAN and ZSCAN.
 
 use trefoil_store::Kind;
 
@@ -8,10 +8,10 @@ use crate::glob::glob_match;
 use crate::numbers::parse_u64;
 use crate::spec::{Arg, ArgKind};
 
-/// Elements that a step looks at unless COUNT says otherwise.
+/// The number of elements that one call examines if COUNT is not given.
 const COUNT_DEFAULT: u64 = 10;
 
-/// For COMMAND DOCS.
+/// The arguments that these commands share, for COMMAND DOCS.
 pub(crate) const SCAN_ARGS: &[Arg] = &[
     Arg::required("key", ArgKind::Key(0)),
     Arg::required("cursor", ArgKind::Integer),
@@ -19,20 +19,21 @@ pub(crate) const SCAN_ARGS: &[Arg] = &[
     Arg::optional("count", "COUNT", ArgKind::Integer),
 ];
 
-/// One step.
+/// The parsed arguments of one scan call.
 pub(crate) struct Step<'c> {
     pub(crate) cursor: u64,
     pub(crate) count: u64,
     pattern: Option<&'c [u8]>,
-    /// Only the names of fields, or members, are wanted.
+    /// NOVALUES or NOSCORES was given, so only field names or members are returned.
     pub(crate) names_only: bool,
 }
 
 impl<'c> Step<'c> {
-    /// Of the arguments behind the key. None: it holds nothing, so nobody looks at the options.
+    /// Parses the arguments after the key. If the key does not exist, this ignores the options,
+    /// writes an empty reply and returns `None`.
     ///
     /// # Errors
-    /// A mistake in the options, or the key holds something else.
+    /// Fails if the cursor or an option is invalid, or if the key holds another type.
     pub(crate) fn parse(
         call: &mut Call<'c, '_>,
         kind: Kind,
@@ -69,13 +70,13 @@ impl<'c> Step<'c> {
         Ok(Some(step))
     }
 
-    /// Whether an element of this name is to be shown.
+    /// Whether `name` passes the MATCH filter.
     pub(crate) fn wants(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob_match(pattern, name))
     }
 }
 
-/// Whether the option at `at` says that names are enough: HSCAN and ZSCAN have one each.
+/// Whether the option at `at` is NOVALUES (valid only in HSCAN) or NOSCORES (only in ZSCAN).
 pub(crate) fn wants_names_only(call: &Call<'_, '_>, at: usize) -> Result<bool, CommandError> {
     let (no_values, no_scores) = (call.is(at, "NOVALUES"), call.is(at, "NOSCORES"));
     match () {
@@ -89,7 +90,7 @@ pub(crate) fn wants_names_only(call: &Call<'_, '_>, at: usize) -> Result<bool, C
     }
 }
 
-/// Answers a step: the next cursor, then what was met.
+/// Writes a scan reply: the next cursor, then the elements found.
 pub(crate) fn reply_step(call: &mut Call<'_, '_>, next: u64, words: &[Vec<u8>]) {
     let mut digits = itoa::Buffer::new();
     call.out.array(2);

@@ -1,4 +1,4 @@
-//! What is declared of a command.
+//! Command metadata: arity, flags, key positions and documentation.
 
 use std::ops::{BitOr, Range};
 
@@ -7,13 +7,13 @@ use trefoil_wire::Args;
 
 use crate::numbers::parse_i64;
 
-/// A command: its declaration and its code. `H` is the kind of handler.
+/// A command's declaration and handler. `H` is the handler's type.
 pub struct Command<H: 'static> {
     /// The declaration.
     pub spec: Spec,
-    /// The code.
+    /// The handler.
     pub run: H,
-    /// Commands that are its first argument (`CONFIG GET`); empty for most.
+    /// The subcommands, which the first argument selects (`CONFIG GET`). Most commands have none.
     pub subcommands: &'static [Command<H>],
 }
 
@@ -27,69 +27,74 @@ impl<H> Command<H> {
 /// The declaration of a command, in the terms of COMMAND INFO and COMMAND DOCS.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Lower case; a subcommand's own name without its container's.
+    /// The name in lower case. For a subcommand, it excludes the container's name.
     pub name: &'static str,
-    /// Arguments with the name: exactly n, or at least -n.
+    /// The number of arguments, including the name. A negative value, -n, means at least n.
     pub arity: i16,
-    /// What it does and where it is allowed.
+    /// The command's properties, and the contexts in which it is allowed.
     pub flags: Flags,
-    /// Where its keys are.
+    /// The positions of the keys among the arguments.
     pub keys: &'static [KeySpec],
-    /// The chapter of the manual.
+    /// The command's group in COMMAND DOCS and in the manual.
     pub group: Group,
-    /// The release of Redis that had it first.
+    /// The Redis release that introduced the command.
     pub since: &'static str,
     /// The feature level that the cluster must have reached, because of what the command writes.
     pub level: FeatureLevel,
-    /// One line.
+    /// A one-line description.
     pub summary: &'static str,
-    /// In the terms of COMMAND DOCS.
+    /// The time complexity, for COMMAND DOCS.
     pub complexity: &'static str,
-    /// For COMMAND DOCS.
+    /// The syntax of the arguments, for COMMAND DOCS.
     pub args: &'static [Arg],
     /// Hints for clients and proxies that COMMAND INFO passes on.
     pub tips: &'static [&'static str],
-    /// What keyspace notifications call all that it does, see [`Events`].
+    /// The keyspace notification event for all of the command's changes. See [`Events`].
     pub event: &'static str,
-    /// The same where it depends on the arguments, or is not one thing.
+    /// Overrides `event` if the event depends on the arguments, or differs between changes and
+    /// removals.
     pub events: Option<fn(Args<'_>) -> Events>,
-    /// Keys whose places the arguments do not tell: what is done with them.
+    /// How the command accesses keys whose positions cannot be derived from the arguments.
     pub unknown_keys: &'static [Access],
-    /// Calls that do less than the flags say, what does least first.
+    /// Variants of the command that do less than `flags` declares, the most restricted first.
     pub forms: &'static [Form],
-    /// Whether the argument of a call at an index is a secret, which SLOWLOG and MONITOR do not show.
+    /// Whether the argument at an index is a secret, which SLOWLOG and MONITOR must not show.
     pub is_secret: fn(Args<'_>, usize) -> bool,
 }
 
-/// What keyspace notifications call what a call has done. Empty: as it is called by itself (`set`, `sadd`, `del`).
+/// The keyspace notification events of a call. An empty name selects the default event for the
+/// change (`set`, `sadd`, `del`).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Events {
-    /// A value was made or changed. One that ends in `_` gets `from` or `to` behind it.
+    /// The event for a created or changed value. A name that ends in `_` gets `from` or `to`
+    /// appended.
     pub change: &'static str,
-    /// Elements were taken out. If none is left the record tells of a delete only, so this says how it came to that.
+    /// The event for removed elements. If the collection becomes empty, the log record contains
+    /// only a delete, so this name is needed to report the cause.
     pub removal: &'static str,
 }
 
 impl Events {
-    /// Changes that are called by themselves, and a removal that is called this.
+    /// Uses the default events for changes, and `removal` for removals.
     pub(crate) const fn removing(removal: &'static str) -> Events {
         Events { change: "", removal }
     }
 }
 
-/// The word behind the keys that the argument at `at` counts; empty: there is none.
+/// Returns the argument after the keys that `numkeys` at `at` counts, or an empty slice if there is
+/// none.
 pub(crate) fn behind_keys(args: Args<'_>, at: usize) -> &[u8] {
     let mut words = args.iter().skip(at);
     let count = words.next().and_then(parse_i64).and_then(|count| usize::try_from(count).ok());
     count.and_then(|count| words.nth(count)).unwrap_or_default()
 }
 
-/// A call of a command that does without some of its options, and so needs less than others.
+/// A variant of a command that omits certain options, and therefore needs weaker flags.
 #[derive(Clone, Copy, Debug)]
 pub struct Form {
-    /// A call has this form if none of these words is among its arguments behind the first.
+    /// A call has this form if none of these words appears among its arguments from index 2 on.
     pub without: &'static [&'static str],
-    /// Its flags.
+    /// The flags that replace those of the command.
     pub flags: Flags,
 }
 
@@ -114,7 +119,7 @@ impl Spec {
         is_secret: |_, _| false,
     };
 
-    /// Whether a call with this many arguments (the name included) fits.
+    /// Whether `len` arguments, including the name, satisfy the arity.
     #[inline]
     #[must_use]
     pub fn takes(&self, len: usize) -> bool {
@@ -122,7 +127,7 @@ impl Spec {
         if self.arity >= 0 { len == arity } else { len >= arity }
     }
 
-    /// What a call has done, in the words of keyspace notifications.
+    /// Returns the keyspace notification events for a call.
     #[must_use]
     pub fn events(&self, args: Args<'_>) -> Events {
         let overwrites = self.keys.first().is_some_and(|keys| keys.access == Access::Overwrite);
@@ -133,7 +138,7 @@ impl Spec {
         }
     }
 
-    /// Which of its forms a call has. None: it may do all that is declared.
+    /// Returns the index of the first form that matches a call, or `None` if the full flags apply.
     #[must_use]
     pub fn form(&self, args: Args<'_>) -> Option<usize> {
         let has =
@@ -141,7 +146,7 @@ impl Spec {
         self.forms.iter().position(|form| !form.without.iter().any(has))
     }
 
-    /// The declaration of calls of that form.
+    /// Returns the declaration that applies to calls of the given form.
     #[must_use]
     pub fn of_form(&self, form: usize) -> Spec {
         Spec { flags: self.forms[form].flags, forms: &[], ..*self }
@@ -153,17 +158,17 @@ impl Spec {
 pub struct Flags(u32);
 
 impl Flags {
-    /// None.
+    /// The empty set.
     pub const NONE: Flags = Flags(0);
-    /// It may change data.
+    /// The command may change data.
     pub const WRITE: Flags = Flags(1);
-    /// It reads data and changes none.
+    /// The command reads data and changes none.
     pub const READONLY: Flags = Flags(1 << 1);
-    /// It may need more memory: refused when `maxmemory` is reached.
+    /// The command may need more memory, so it is refused when `maxmemory` is reached.
     pub const DENYOOM: Flags = Flags(1 << 2);
-    /// It is about the server itself.
+    /// An administrative command.
     pub const ADMIN: Flags = Flags(1 << 3);
-    /// It is about channels.
+    /// A pub/sub command.
     pub const PUBSUB: Flags = Flags(1 << 4);
     /// Not allowed in scripts.
     pub const NOSCRIPT: Flags = Flags(1 << 5);
@@ -179,13 +184,13 @@ impl Flags {
     pub const FAST: Flags = Flags(1 << 10);
     /// Allowed before AUTH.
     pub const NO_AUTH: Flags = Flags(1 << 11);
-    /// It may be refused where writes are refused, though it is none (PUBLISH).
+    /// Not a write, but may be refused where writes are refused (PUBLISH).
     pub const MAY_REPLICATE: Flags = Flags(1 << 12);
     /// Not allowed within MULTI.
     pub const NO_MULTI: Flags = Flags(1 << 13);
-    /// It may park its connection.
+    /// The command may block its connection.
     pub const BLOCKING: Flags = Flags(1 << 14);
-    /// Its keys can't be told from its arguments alone.
+    /// The keys are not at fixed positions among the arguments.
     pub const MOVABLE_KEYS: Flags = Flags(1 << 15);
     /// Allowed while a script runs for too long.
     pub const ALLOW_BUSY: Flags = Flags(1 << 16);
@@ -193,23 +198,27 @@ impl Flags {
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
     /// A call may have no keys at all.
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
-    /// Not shown: its arguments from index 2 on are another command, as in ONCE.
+    /// Not reported: the arguments from index 2 on are another command, as in ONCE.
     pub const WRAPS: Flags = Flags(1 << 22);
-    /// Not shown: the command changes the replicated catalog, so followers forward it.
+    /// Not reported: the command changes the replicated catalog, so followers forward it.
     pub const CATALOG: Flags = Flags(1 << 23);
-    /// Ours, not shown: it walks over keys that it does not name, a stripe at a time.
+    /// Trefoil only, not reported: the command scans keys that it does not name, one stripe at a
+    /// time.
     pub const WALKS: Flags = Flags(1 << 24);
-    /// Ours, not shown: it needs the exclusive gate.
+    /// Trefoil only, not reported: the command needs exclusive access to the keyspace.
     pub const EXCLUSIVE: Flags = Flags(1 << 25);
-    /// Ours: shown in the ACL category `dangerous`.
+    /// Trefoil only: listed in the ACL category `dangerous`.
     pub const DANGEROUS: Flags = Flags(1 << 26);
-    /// Ours: executed at once within MULTI instead of being queued (EXEC, DISCARD, ...).
+    /// Trefoil only: executed immediately within MULTI instead of being queued (EXEC, DISCARD,
+    /// ...).
     pub const NOT_QUEUED: Flags = Flags(1 << 27);
-    /// Ours: shown in the ACL categories `admin` and `dangerous`, though it only tells.
+    /// Trefoil only: listed in the ACL categories `admin` and `dangerous`, although the command
+    /// only reports information.
     pub const REVEALS: Flags = Flags(1 << 28);
-    /// Ours: shown in the ACL category `connection`, whatever its chapter.
+    /// Trefoil only: listed in the ACL category `connection`, regardless of the command's group.
     pub const CONNECTION: Flags = Flags(1 << 29);
-    /// Ours: shown in the ACL categories `list`, `set` and `sortedset` instead of its chapter's.
+    /// Trefoil only: listed in the ACL categories `list`, `set` and `sortedset` instead of the
+    /// category of the command's group.
     pub const ELEMENTS: Flags = Flags(1 << 30);
 
     /// Whether all of `other` are set.
@@ -226,7 +235,7 @@ impl Flags {
         self.0 & other.0 != 0
     }
 
-    /// Both sets together, in constants.
+    /// Returns the union of two sets. Unlike `|`, this works in constants.
     #[must_use]
     pub const fn with(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
@@ -267,22 +276,22 @@ impl BitOr for Flags {
     }
 }
 
-/// The chapter of the manual a command stands in.
+/// A command's group in COMMAND DOCS and in the manual.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Group {
     /// Keys of any type.
     Generic,
     /// Strings and counters.
     String,
-    /// Strings as rows of bits.
+    /// Bit operations on strings.
     Bitmap,
-    /// Values in order.
+    /// Lists.
     List,
-    /// Members, each once.
+    /// Sets.
     Set,
-    /// Fields with values.
+    /// Hashes.
     Hash,
-    /// Members in the order of their scores.
+    /// Sorted sets.
     SortedSet,
     /// Streams and consumer groups.
     Stream,
@@ -294,24 +303,24 @@ pub enum Group {
     HyperLogLog,
     /// Geospatial indexes.
     Geo,
-    /// The connection itself.
+    /// Connection management.
     Connection,
-    /// The server.
+    /// Server management.
     Server,
-    /// Channels.
+    /// Publish and subscribe.
     Pubsub,
-    /// MULTI and what belongs to it.
+    /// MULTI and related commands.
     Transactions,
     /// Scripts and functions.
     Scripting,
-    /// The cluster that a node belongs to.
+    /// Cluster management.
     Cluster,
-    /// What clients of Sentinel ask.
+    /// Commands for Sentinel clients.
     Sentinel,
 }
 
 impl Group {
-    /// As COMMAND DOCS spells it.
+    /// Returns the group's name in COMMAND DOCS.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -338,30 +347,30 @@ impl Group {
     }
 }
 
-/// What a command does with a key.
+/// How a command accesses a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
     /// Reads the value: `RO ACCESS`.
     Read,
-    /// Reads only what is known about the key: `RO`.
+    /// Reads only the key's metadata: `RO`.
     Inspect,
     /// Overwrites without reading: `OW UPDATE`.
     Overwrite,
-    /// Overwrites what may be new: `OW INSERT`.
+    /// Writes a key that may be new, without reading: `OW INSERT`.
     Insert,
     /// Reads and changes: `RW ACCESS UPDATE`.
     ReadUpdate,
-    /// Changes without showing: `RW UPDATE`.
+    /// Changes the value without returning it: `RW UPDATE`.
     Update,
-    /// Adds to what may be there: `RW INSERT`.
+    /// Adds to the value, which may already exist: `RW INSERT`.
     Extend,
-    /// Reads and changes, or less, as the options say: `RW ACCESS UPDATE VARIABLE_FLAGS`.
+    /// May read and change, depending on the options: `RW ACCESS UPDATE VARIABLE_FLAGS`.
     Variable,
-    /// Shows and deletes: `RW ACCESS DELETE`.
+    /// Returns and deletes data: `RW ACCESS DELETE`.
     ReadDelete,
-    /// Takes a part out: `RW DELETE`.
+    /// Removes part of the value: `RW DELETE`.
     Remove,
-    /// Changes one part and takes another out: `RW UPDATE DELETE`.
+    /// Changes one part of the value and removes another: `RW UPDATE DELETE`.
     UpdateRemove,
     /// Deletes, after a comparison if the options say so: `RW DELETE VARIABLE_FLAGS`.
     VariableDelete,
@@ -375,7 +384,7 @@ pub enum Access {
     OptionalOverwrite,
     /// Reads and deletes keys that a keyword search may miss: `RW ACCESS DELETE INCOMPLETE`.
     ReadDeleteListed,
-    /// It is no key but a channel, which has a slot like one: `not_key`.
+    /// The argument is a channel, which maps to a slot like a key: `not_key`.
     Channel,
 }
 
@@ -411,13 +420,13 @@ impl Access {
 pub struct KeySpec {
     /// Index of the first key; the name is 0.
     pub first: u8,
-    /// The argument before the first key says how many there are; `last` means nothing then.
+    /// The argument before the first key gives the number of keys, and `last` is ignored.
     pub counted: bool,
-    /// Index of the last one; negative counts from the end, -1 is the last argument.
+    /// Index of the last key. A negative index counts from the end, so -1 is the last argument.
     pub last: i8,
     /// Distance between keys.
     pub step: u8,
-    /// What is done with them.
+    /// How the command accesses these keys.
     pub access: Access,
     /// For COMMAND INFO: the keys follow this word, which clients search for from this index.
     pub keyword: Option<(&'static str, i8)>,
@@ -449,7 +458,7 @@ impl KeySpec {
         KeySpec { first, counted: false, last: -1, step, access, keyword: None, locate: None }
     }
 
-    /// As many keys as the argument at an index says, right behind it.
+    /// A `numkeys` argument at index `at`, followed by that many keys.
     #[must_use]
     pub const fn counted(at: u8, access: Access) -> KeySpec {
         KeySpec {
@@ -463,13 +472,13 @@ impl KeySpec {
         }
     }
 
-    /// The same where a value follows each key.
+    /// Like `counted`, but a value follows each key.
     #[must_use]
     pub const fn counted_pairs(at: u8, access: Access) -> KeySpec {
         KeySpec { step: 2, ..KeySpec::counted(at, access) }
     }
 
-    /// From an index to so many arguments before the end, 1 for the last one.
+    /// The keys from index `first` to the `from_end`-th argument from the end, where 1 is the last.
     #[must_use]
     pub const fn up_to(first: u8, from_end: i8, access: Access) -> KeySpec {
         KeySpec {
@@ -498,8 +507,8 @@ impl KeySpec {
         }
     }
 
-    /// The indexes of the keys in a call. A number of keys that is none, or more than there are arguments, means none:
-    /// the command will say so.
+    /// Returns the indexes of the keys in a call. If `numkeys` is invalid or exceeds the number of
+    /// arguments, there are no keys, and the handler reports the error.
     pub fn indexes(self, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
         if let Some(locate) = self.locate {
             return locate(args).step_by(usize::from(self.step));
@@ -525,15 +534,15 @@ impl KeySpec {
 /// An argument, for COMMAND DOCS.
 #[derive(Clone, Copy, Debug)]
 pub struct Arg {
-    /// Its name.
+    /// The argument's name.
     pub name: &'static str,
-    /// What it is.
+    /// The argument's type.
     pub kind: ArgKind,
-    /// The word before or instead of the value; empty for none.
+    /// The keyword that precedes or replaces the value, or an empty string.
     pub token: &'static str,
-    /// May be left out.
+    /// Whether the argument may be omitted.
     pub optional: bool,
-    /// May be given several times.
+    /// Whether the argument may be repeated.
     pub multiple: bool,
 }
 
@@ -544,25 +553,25 @@ impl Arg {
         Arg { name, kind, token: "", optional: false, multiple: false }
     }
 
-    /// An optional argument, behind a word (or, with [`ArgKind::PureToken`], the word itself).
+    /// An optional argument after a keyword (or, with [`ArgKind::PureToken`], the keyword itself).
     #[must_use]
     pub const fn optional(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
         Arg { name, kind, token, optional: true, multiple: false }
     }
 
-    /// A required value behind a word, as a choice or within a block.
+    /// A required value after a keyword, as one of several choices or within a block.
     #[must_use]
     pub const fn behind(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
         Arg { name, kind, token, optional: false, multiple: false }
     }
 
-    /// A word that stands for itself, as a choice.
+    /// A keyword without a value, as one of several choices.
     #[must_use]
     pub const fn word(name: &'static str, token: &'static str) -> Arg {
         Arg::behind(name, token, ArgKind::PureToken)
     }
 
-    /// One or more.
+    /// A required argument that may be repeated.
     #[must_use]
     pub const fn several(name: &'static str, kind: ArgKind) -> Arg {
         Arg { name, kind, token: "", optional: false, multiple: true }
@@ -572,7 +581,7 @@ impl Arg {
 /// The kind of an argument.
 #[derive(Clone, Copy, Debug)]
 pub enum ArgKind {
-    /// A key; the index of its key spec.
+    /// A key. Holds the index of its key spec.
     Key(u8),
     /// Any bytes.
     String,
@@ -584,10 +593,10 @@ pub enum ArgKind {
     UnixTime,
     /// A glob pattern.
     Pattern,
-    /// The word alone.
+    /// A keyword without a value.
     PureToken,
-    /// One of these.
+    /// Exactly one of these arguments.
     OneOf(&'static [Arg]),
-    /// All of these, together.
+    /// All of these arguments, in order.
     Block(&'static [Arg]),
 }

@@ -1,4 +1,4 @@
-//! A keyspace and a dispatcher for tests: a line in, the bytes of the reply out.
+//! A keyspace and a dispatcher for unit tests, which run a command line and return its reply.
 
 use trefoil_clock::{Hlc, Lsn, Origin};
 use trefoil_store::record::LogBatch;
@@ -13,10 +13,10 @@ use crate::families;
 use crate::hold::Hold;
 use crate::spec::{Command, Flags};
 
-/// When tests begin, Unix milliseconds.
+/// The time at which tests start, in Unix milliseconds.
 pub(crate) const START_MS: u64 = 1_000_000_000;
 
-/// One client's server.
+/// An in-memory server with a single client.
 pub(crate) struct Server {
     pub(crate) keyspace: Keyspace,
     pub(crate) db: u8,
@@ -66,7 +66,7 @@ impl Server {
         self.protocol = Protocol::Resp3;
     }
 
-    /// Lets the log take no longer records than this.
+    /// Sets the maximum size of a log record.
     pub(crate) fn limit_records(&mut self, bytes: u64) {
         self.writer.record_len_max = bytes;
     }
@@ -75,22 +75,23 @@ impl Server {
         self.writer.now_ms += millis;
     }
 
-    /// Changes values directly, where the commands that would do it are not what is tested.
+    /// Changes values directly, to set up a test without depending on other commands.
     pub(crate) fn write(&mut self, change: impl FnOnce(&mut Txn<'_>)) {
         let mut txn = Txn::exclusive(&self.keyspace, &mut self.writer, self.db);
         change(&mut txn);
         txn.commit();
     }
 
-    /// Runs the commands in order and compares each reply; line ends are written as blanks, control
-    /// characters as `\xHH`.
+    /// Runs the commands in order and compares each reply. In the expected replies, CRLF is written
+    /// as a space and other control characters as `\xHH`.
     pub(crate) fn check(&mut self, cases: &[(&str, &str)]) {
         for (line, expected) in cases {
             assert_eq!(self.run(line), *expected, "{line}");
         }
     }
 
-    /// Runs a line: words between blanks, or between double quotes with the escapes of Rust.
+    /// Runs a command line. Spaces separate the arguments, and an argument in double quotes may
+    /// contain spaces and `\xHH` escapes.
     pub(crate) fn run(&mut self, line: &str) -> String {
         let words = words(line);
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -105,7 +106,7 @@ impl Server {
             .collect()
     }
 
-    /// Runs a command and returns its reply as it is.
+    /// Runs a command and returns its raw reply.
     pub(crate) fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut spans = Vec::new();

@@ -1,7 +1,8 @@
-//! Commands that wait for an element if there is none: BLPOP and its relatives.
+//! Support for blocking commands such as BLPOP, which wait for an element to arrive.
 //!
-//! None of them waits by itself. One that finds nothing says in [`crate::Call::wait`] what it would wait for, and answers
-//! what those hear that can't wait. Whoever runs it may run it again, once one of its keys has such a value.
+//! A handler never blocks. If it finds no data, it records what it would wait for in
+//! [`crate::Call::wait`] and writes the reply for clients that cannot block. The caller may run it
+//! again once one of its keys holds a suitable value.
 
 use trefoil_store::Kind;
 
@@ -14,9 +15,9 @@ const OUT_OF_RANGE: CommandError = CommandError::Other("ERR timeout is out of ra
 /// What a command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wait {
-    /// One of its keys holds this kind of value, ...
+    /// The command can proceed once one of its keys holds a value of this type.
     pub kind: Kind,
-    /// ... or so many milliseconds have passed; None: for ever.
+    /// The timeout in milliseconds, or `None` to wait indefinitely.
     pub timeout_ms: Option<u64>,
 }
 
@@ -51,7 +52,7 @@ impl Wait {
     }
 }
 
-/// Redis takes timeouts as C writes them: `0x10`, too.
+/// Parses a timeout in seconds. Like Redis, this accepts C-style hexadecimal, such as `0x10`.
 fn parse_seconds(text: &[u8]) -> Option<f64> {
     let Some(digits) = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"0X")) else {
         return parse_f64(text);

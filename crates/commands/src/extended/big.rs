@@ -1,8 +1,8 @@
-//! Natural numbers of any size: just enough to read and show numbers exactly.
+//! Arbitrary-precision natural numbers, with just the operations for exact parsing and formatting.
 
 use std::cmp::Ordering;
 
-/// A power of ten that fits 64 bits, and its exponent.
+/// The largest power of ten that fits in 64 bits.
 const TEN_TO_19: u64 = 10_000_000_000_000_000_000;
 
 /// Limbs of 64 bits, the lowest first. The last one is not zero.
@@ -20,7 +20,7 @@ impl Big {
         self.0.is_empty()
     }
 
-    /// How many bits it takes; 0 for zero.
+    /// The number of significant bits, which is 0 for zero.
     pub(super) fn bit_len(&self) -> usize {
         self.0.last().map_or(0, |last| self.0.len() * 64 - last.leading_zeros() as usize)
     }
@@ -79,7 +79,7 @@ impl Big {
         self.trim();
     }
 
-    /// Its decimal digits.
+    /// Formats the number in decimal.
     pub(super) fn into_decimal(mut self) -> String {
         let mut groups = Vec::new();
         while !self.is_zero() {

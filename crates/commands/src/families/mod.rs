@@ -1,4 +1,4 @@
-//! The families, one file or folder each, named with the user's nouns.
+//! The command families. Each has its own file or folder, named as users know it.
 
 mod bitmap;
 mod generic;
@@ -18,7 +18,7 @@ use crate::call::DataHandler;
 use crate::flag_sets::{READS, READS_FAST, STORES, STORES_FAST, WRITES, WRITES_FAST};
 use crate::spec::Command;
 
-/// Every command that works on data.
+/// Returns every command that operates on data.
 pub fn all() -> impl Iterator<Item = &'static Command<DataHandler>> {
     [
         string::COMMANDS,

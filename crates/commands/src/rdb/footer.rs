@@ -1,20 +1,20 @@
-//! The end of a payload: the version of the format, and a checksum.
+//! The footer of a DUMP payload: the RDB version and a checksum.
 
 use super::checksum::crc64;
 
-/// Redis 7.0.
+/// The RDB version of Redis 7.0.
 pub(super) const REDIS_7_0: u16 = 10;
-/// Redis 7.4.
+/// The RDB version of Redis 7.4.
 pub(super) const REDIS_7_4: u16 = 12;
-/// The version of Redis 7.2. Valkey reads nothing newer of Redis's line.
+/// The RDB version of Redis 7.2, which is the newest Redis version that Valkey reads.
 pub const REDIS_7: u16 = 11;
-/// Valkey 9.
+/// The RDB version of Valkey 9.
 pub(super) const VALKEY_9: u16 = 80;
 
-/// The payload without its footer. None: it is damaged, or too new.
+/// Verifies and strips the footer. Returns `None` if the payload is corrupt or too new.
 ///
-/// Versions between those of Redis 7 and Valkey are of later Redis. What they write differently has forms of its
-/// own, so a form that is known means what it says.
+/// The versions between those of Redis 7 and Valkey belong to later Redis releases. They use
+/// separate type bytes for any encoding that they change, so a known type byte keeps its meaning.
 pub(super) fn open(payload: &[u8]) -> Option<&[u8]> {
     let (checked, checksum) = payload.split_last_chunk()?;
     let (body, version) = checked.split_last_chunk()?;
@@ -22,7 +22,7 @@ pub(super) fn open(payload: &[u8]) -> Option<&[u8]> {
     (is_known && crc64(checked) == u64::from_le_bytes(*checksum)).then_some(body)
 }
 
-/// Adds the footer to a value that is written already.
+/// Appends the footer to a serialized value.
 #[must_use]
 pub fn seal(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body.extend_from_slice(&version.to_le_bytes());

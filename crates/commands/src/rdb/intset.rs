@@ -1,4 +1,4 @@
-//! Intsets: sets of integers, all of one width.
+//! Decodes intsets: sets of integers that all have the same width.
 //!
 //! ```text
 //! u32 width, u32 members, members
@@ -7,7 +7,7 @@
 use crate::rdb_format::input::Input;
 use crate::words::Words;
 
-/// Its members. None: it is no intset.
+/// Returns the members of an intset, or `None` if it is malformed.
 pub(super) fn read(packed: &[u8]) -> Option<Words> {
     let mut input = Input::new(packed);
     let width = match u32::from_le_bytes(input.array()?) {

@@ -1,14 +1,14 @@
-//! Values as DUMP writes and RESTORE reads them: Redis's serialization of one value, with its footer.
+//! The payloads of DUMP and RESTORE: Redis's serialization of one value, followed by a footer.
 //!
 //! ```text
-//! u8 form, the value in that form, u16 version, u64 CRC-64 of all before it
+//! u8 form (RDB type byte), the value in that form, u16 version, u64 CRC-64 of all preceding bytes
 //! ```
-//! The older a server, the more forms it has written, because each wrote its values as they lay in its memory.
-//! [`decode`] reads the forms of Valkey and of Redis since version 4. [`encode`] writes the plain form of each
-//! type, element by element, which they all read.
+//! Each type has several forms, because every server release wrote values in its own in-memory
+//! encoding. [`decode`] reads the forms of Valkey and of Redis since version 4. [`encode`] writes
+//! the plain, element-by-element form of each type, which all of them can read.
 //!
-//! Functions of bytes: no store, no key, no clock. Nothing here panics on any input, and no length that a
-//! payload claims is believed before the bytes are there.
+//! These are pure functions of bytes, which use no store, key or clock. They must not panic on any
+//! input, and never trust a declared length until the bytes are known to be present.
 
 mod checksum;
 pub mod file;
@@ -34,13 +34,13 @@ pub use write::{Flavor, encode, encode_portable};
 /// Why a payload is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refused {
-    /// It is damaged, or of a version that nobody knew when this was written.
+    /// The checksum is wrong, or the RDB version is unknown.
     Footer,
-    /// It holds no value that is known here.
+    /// The value is malformed, or its form is unknown.
     Format,
 }
 
-/// The value that a payload holds.
+/// Decodes a DUMP payload.
 pub fn decode(payload: &[u8]) -> Result<Value<'_>, Refused> {
     let body = footer::open(payload).ok_or(Refused::Footer)?;
     read::value(body).ok_or(Refused::Format)

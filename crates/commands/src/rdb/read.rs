@@ -1,4 +1,4 @@
-//! Reading a value in any form.
+//! Decodes a serialized value in any supported form.
 
 use trefoil_store::collection::{Field, Ranked, Score};
 
@@ -8,14 +8,14 @@ use crate::rdb_format::input::Input;
 use crate::types;
 use crate::words::Words;
 
-/// Reads packed elements.
+/// A decoder for a packed encoding, such as a ziplist or a listpack.
 type Unpack = fn(&[u8], &mut Words) -> Option<()>;
 
-/// What stands before an element of a list in [`form::LIST_LISTPACKS`].
+/// The container tags that precede each node of a list in [`form::LIST_LISTPACKS`].
 const PLAIN: usize = 1;
 const PACKED: usize = 2;
 
-/// The value that the bytes are, to the last one. None: they are none that is known here.
+/// Decodes a value that fills all of `body`. Returns `None` if it is malformed or unsupported.
 pub(super) fn value(body: &[u8]) -> Option<Value<'_>> {
     let mut input = Input::new(body);
     let form = input.byte()?;
@@ -51,7 +51,7 @@ fn hash_of_form(form: u8, input: &mut Input<'_>) -> Option<Fields> {
         form::HASH_ZIPLIST => pairs(&packed(input, ziplist::read)?),
         form::HASH_LISTPACK => pairs(&packed(input, listpack::read)?),
         form::HASH_DEADLINES => {
-            // -1 is none.
+            // -1 means that the field does not expire.
             let deadline = |input: &mut Input<'_>| Some(u64::try_from(input.integer(8)?).ok());
             fields(input, |_| Some(None), deadline)
         }
@@ -105,7 +105,7 @@ fn listpacks(input: &mut Input<'_>) -> Option<Words> {
     Some(words)
 }
 
-/// Fields whose deadlines stand before them, or behind their values.
+/// Reads hash fields whose deadlines either precede the name or follow the value.
 fn fields(
     input: &mut Input<'_>,
     before: impl Fn(&mut Input<'_>) -> Option<Option<u64>>,
@@ -166,7 +166,8 @@ fn scored(words: &Words) -> Option<Members> {
     Some(members)
 }
 
-/// Whether a collection has an element, none twice that may be there only once, and none that outlives all time.
+/// Checks that a collection is not empty, that its members or field names are unique, and that its
+/// deadlines fit in an `i64`.
 pub(super) fn is_sound(value: &Value<'_>) -> bool {
     match value {
         Value::String(_) | Value::Other(_) => true,

@@ -1,7 +1,7 @@
-//! Payloads that servers have written, payloads of forms that none writes any more, and bytes that are none.
+//! Tests with payloads from real servers, payloads in obsolete forms, and invalid bytes.
 //!
-//! The files in `tests/golden/dump` have a line for each payload: what it holds, OBJECT ENCODING there, and the
-//! bytes in hexadecimal digits.
+//! The files in `tests/golden/dump` have one line per payload: a name for its contents, its OBJECT
+//! ENCODING on that server, and its bytes in hexadecimal.
 
 use proptest::prelude::*;
 use trefoil_store::collection::{Field, Ranked, Score};
@@ -13,7 +13,7 @@ const VALKEY_9_1: &str = include_str!("../../tests/golden/dump/valkey-9.1.txt");
 const REDIS_7_0: &str = include_str!("../../tests/golden/dump/redis-7.0.txt");
 const REDIS_6_2: &str = include_str!("../../tests/golden/dump/redis-6.2.txt");
 
-/// Strings and integers from the edges of all encodings.
+/// Strings and integers at the boundaries of each encoding.
 fn edges() -> Vec<Vec<u8>> {
     let strings = [&b""[..], b"a", &[b'x'; 70], &[b'y'; 5000], b"\0\xff\r\n", b"007", b"1.5"];
     let integers = [
@@ -70,7 +70,7 @@ fn sorted_set(scores: impl IntoIterator<Item = f64>) -> Value<'static> {
     Value::SortedSet(members)
 }
 
-/// What a line of the golden files says that its payload holds.
+/// Builds the expected value for a name in the golden files.
 fn named(name: &str) -> Value<'static> {
     let (kind, which) = name.split_once('-').expect("a name has two parts");
     let count = which.parse().unwrap_or(0);
@@ -119,7 +119,7 @@ fn named(name: &str) -> Value<'static> {
     }
 }
 
-/// A value whose elements are in an order that only depends on which they are.
+/// Returns a value's elements in a canonical order, for comparison.
 pub(crate) fn in_order(value: &Value<'_>) -> Vec<(Vec<u8>, Vec<u8>, Option<u64>)> {
     let mut elements: Vec<_> = match value {
         Value::Other(_) => unreachable!("registered types have their own tests"),
@@ -170,7 +170,7 @@ fn what_servers_have_dumped_is_read_in_every_encoding() {
     }
 }
 
-/// The payload of a value that is written already.
+/// Appends a footer to a serialized value.
 pub(crate) fn sealed(body: &[u8]) -> Vec<u8> {
     footer::seal(body.to_vec(), footer::REDIS_7)
 }
@@ -179,7 +179,7 @@ pub(crate) fn sealed(body: &[u8]) -> Vec<u8> {
 fn decode_body(body: &[u8]) -> Option<Value<'static>> {
     let payload = sealed(body);
     let value = decode(&payload).ok()?;
-    // Written again it is the same, and no part of the payload any more.
+    // A round trip yields an equal value that does not borrow from `payload`.
     let again = encode(&value).leak();
     Some(decode(again).expect("what was written can be read"))
 }

@@ -1,4 +1,4 @@
-//! Values apart from any store and any encoding.
+//! Values in a representation that is independent of the store and of any encoding.
 
 use std::borrow::Cow;
 
@@ -12,22 +12,22 @@ use crate::words::Words;
 /// A value. A collection has at least one element.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Value<'p> {
-    /// Its bytes.
+    /// A string.
     String(Cow<'p, [u8]>),
-    /// Its values in order.
+    /// The elements of a list, in order.
     List(Words),
-    /// Its members, each once.
+    /// The distinct members of a set.
     Set(Words),
-    /// Its fields, each once.
+    /// The distinct fields of a hash.
     Hash(Fields),
-    /// Its members, each once.
+    /// The distinct members of a sorted set, with their scores.
     SortedSet(Members),
     /// A value of a registered type.
     Other(Box<dyn Elements>),
 }
 
 impl Value<'_> {
-    /// How long its words are, one by one: of a hash names and values.
+    /// Returns the length of each string in the value. A hash has both names and values.
     pub fn lens(&self) -> impl Iterator<Item = usize> {
         let (string, words) = match self {
             Value::String(bytes) => (Some(bytes.len()), None),
@@ -47,7 +47,7 @@ impl Value<'_> {
     /// Checks that a cluster at this feature level can store the value.
     ///
     /// # Errors
-    /// Its type is too new for one of the nodes.
+    /// Fails if the value's type is too new for one of the nodes.
     pub fn check_level(&self, level: FeatureLevel) -> Result<(), CommandError> {
         match self {
             Value::Other(other) if other.data_type().level() > level => {
@@ -64,14 +64,14 @@ impl Value<'_> {
 /// The fields of a hash.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Fields {
-    /// Names and values by turns.
+    /// Alternating names and values.
     words: Words,
-    /// Of the fields up to the last one that expires.
+    /// The deadline of each field, up to the last field that has one.
     deadlines: Vec<Option<u64>>,
 }
 
 impl Fields {
-    /// Adds one.
+    /// Appends a field.
     pub fn push(&mut self, Field { name, value, deadline }: Field<'_>) {
         if deadline.is_some() {
             self.deadlines.resize(self.len(), None);
@@ -81,25 +81,25 @@ impl Fields {
         self.words.push(value);
     }
 
-    /// How many they are.
+    /// The number of fields.
     #[must_use]
     pub fn len(&self) -> usize {
         self.words.len() / 2
     }
 
-    /// Whether there are none.
+    /// Whether there are no fields.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.words.is_empty()
     }
 
-    /// Whether one of them expires.
+    /// Whether any field has a deadline.
     #[must_use]
     pub fn expire(&self) -> bool {
         !self.deadlines.is_empty()
     }
 
-    /// All of them.
+    /// Iterates over the fields in insertion order.
     pub fn iter(&self) -> impl Iterator<Item = Field<'_>> {
         (0..self.len()).map(|at| Field {
             name: self.words.get(2 * at),
@@ -117,25 +117,25 @@ pub struct Members {
 }
 
 impl Members {
-    /// Adds one.
+    /// Appends a member.
     pub fn push(&mut self, Ranked { score, member }: Ranked<'_>) {
         self.words.push(member);
         self.scores.push(score);
     }
 
-    /// How many they are.
+    /// The number of members.
     #[must_use]
     pub fn len(&self) -> usize {
         self.scores.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.scores.is_empty()
     }
 
-    /// All of them.
+    /// Iterates over the members in insertion order.
     pub fn iter(&self) -> impl Iterator<Item = Ranked<'_>> {
         self.words.iter().zip(&self.scores).map(|(member, &score)| Ranked { score, member })
     }

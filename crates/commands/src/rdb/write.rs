@@ -1,4 +1,4 @@
-//! Writing a value, in the form that most servers read.
+//! Serializes a value in the form that most servers can read.
 
 use super::{Fields, Value, footer, form, marked_hash};
 use crate::rdb_format::string::{put_count, put_string};
@@ -13,7 +13,7 @@ pub enum Flavor {
     Valkey,
 }
 
-/// The payload of a value, for Redis 7.2 and Valkey; of a hash whose fields expire, for Valkey 9.
+/// Encodes a DUMP payload for Redis 7.2 and Valkey. A hash with expiring fields needs Valkey 9.
 #[must_use]
 pub fn encode(value: &Value<'_>) -> Vec<u8> {
     let mut out = Vec::new();

@@ -1,18 +1,19 @@
-//! Ziplists: what Redis kept small collections in before version 7.
+//! Decodes ziplists, the encoding of small collections before Redis 7.
 //!
 //! ```text
 //! u32 bytes, u32 offset of the last element, u16 elements, elements, 0xff
 //! ```
-//! Before each element stands the length of the one before it, for walks from the end. It is passed over here.
+//! Each element starts with the length of the previous one, for reverse traversal. The decoder
+//! skips it.
 
 use crate::rdb_format::input::Input;
 use crate::words::Words;
 
 const END: u8 = 0xff;
-/// Begins a length of four more bytes.
+/// Marks a length that is stored in the next four bytes.
 const LONG: u8 = 0xfe;
 
-/// Adds its elements to `out`. None: it is no ziplist.
+/// Appends the elements of a ziplist to `out`. Returns `None` if it is malformed.
 pub(super) fn read(packed: &[u8], out: &mut Words) -> Option<()> {
     let mut input = Input::new(packed);
     if u32::from_le_bytes(input.array()?) as usize != packed.len() {

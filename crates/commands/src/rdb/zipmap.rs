@@ -1,17 +1,18 @@
-//! Zipmaps: what Redis kept small hashes in before version 2.6. Backups outlive servers.
+//! Decodes zipmaps, the encoding of small hashes before Redis 2.6. Old backups may contain them.
 //!
 //! ```text
-//! u8 fields, then for each: length, name, length, u8 of unused bytes, value, the unused bytes; 0xff
+//! u8 field count, fields, 0xff
+//! field: length, name, length, u8 count of unused bytes, value, the unused bytes
 //! ```
 
 use crate::rdb_format::input::Input;
 use crate::words::Words;
 
 const END: u8 = 0xff;
-/// Begins a length of four more bytes.
+/// Marks a length that is stored in the next four bytes.
 const LONG: u8 = 0xfe;
 
-/// Its names and values by turns. None: it is no zipmap.
+/// Returns the alternating names and values of a zipmap, or `None` if it is malformed.
 pub(super) fn read(packed: &[u8]) -> Option<Words> {
     let mut input = Input::new(packed);
     input.byte()?;

@@ -1,11 +1,12 @@
-//! Strings that LZF has compressed: runs of bytes, and repetitions of what came before.
+//! LZF decompression. The input is a sequence of literal runs and back references.
 
 use super::input::Input;
 
-/// Runs of up to this many bytes; a greater first byte begins a repetition.
+/// The maximum length of a literal run. A control byte of this value or more starts a back
+/// reference.
 const RUN_LEN_MAX: u8 = 32;
 
-/// Unpacks a string of `len` bytes. None: it is none, or has another length.
+/// Decompresses a string of `len` bytes. Returns `None` if it is malformed or has another length.
 pub(crate) fn unpack(packed: &[u8], len: usize) -> Option<Vec<u8>> {
     let (mut input, mut out) = (Input::new(packed), Vec::with_capacity(len.min(1_024)));
     while !input.is_empty() {
@@ -28,7 +29,7 @@ pub(crate) fn unpack(packed: &[u8], len: usize) -> Option<Vec<u8>> {
     (out.len() == len).then_some(out)
 }
 
-/// Adds `count` bytes that are those from `from` on, which may be among the added ones.
+/// Appends `count` bytes copied from offset `from`. The source may overlap the appended bytes.
 fn repeat(out: &mut Vec<u8>, from: usize, count: usize) {
     let end = out.len() + count;
     while out.len() < end {

@@ -1,4 +1,4 @@
-//! The first byte of a payload: which type of value follows, and in which form.
+//! RDB type bytes, called forms here. A payload's first byte gives the value's type and encoding.
 
 pub(crate) const STRING: u8 = 0;
 /// A count, then the values.
@@ -38,10 +38,10 @@ pub(crate) const SET_LISTPACK: u8 = 20;
 pub(crate) const STREAM_ACTIVE: u8 = 21;
 /// A count, then the fields, each with its value and its deadline or -1. Valkey 9.
 pub(crate) const HASH_DEADLINES: u8 = 22;
-/// The first deadline and a count, then the fields: 1 more than how long each lives on after that or 0, name,
-/// value. Redis 7.4.
+/// The earliest deadline and a count, then for each field: its deadline's offset from the earliest
+/// plus 1 (or 0 for no deadline), its name and its value. Redis 7.4.
 pub(crate) const HASH_LIFETIMES: u8 = 24;
-/// The first deadline, then a listpack of fields, values, and deadlines or 0. Redis 7.4.
+/// The earliest deadline, then a listpack of fields, values, and deadlines or 0. Redis 7.4.
 pub(crate) const HASH_LISTPACK_DEADLINES: u8 = 25;
 /// A stream followed by the state of its idempotent producers. Redis 8.6.
 pub(crate) const STREAM_PRODUCERS: u8 = 26;

@@ -1,16 +1,16 @@
-//! Bytes from outside, taken off the front. Who asks for more than there is gets none.
+//! A bounds-checked reader of untrusted bytes. A read past the end returns `None`.
 
 #[derive(Clone, Debug)]
 pub struct Input<'p> {
     rest: &'p [u8],
-    /// Bytes that compressed strings may still unpack to.
+    /// The remaining budget for decompressed strings, in bytes.
     pub(crate) room: usize,
     /// The bytes that a failed read lacked; 0 if no read reached the end.
     pub(crate) missing: usize,
 }
 
-/// Bytes that the compressed strings of a payload may unpack to. The log takes no record of 4 GiB, so a value
-/// beyond half of that is of no use.
+/// The total size to which the compressed strings of a payload may expand. A log record must be
+/// smaller than 4 GiB, so there is no use for a value of more than half that size.
 const ROOM: usize = 2 << 30;
 
 impl<'p> Input<'p> {
@@ -35,10 +35,10 @@ impl<'p> Input<'p> {
         self.array().map(|[byte]| byte)
     }
 
-    /// A signed integer of `width` bytes, 1 to 8, the lowest first.
+    /// Reads a little-endian signed integer of `width` bytes (1 to 8).
     pub(crate) fn integer(&mut self, width: usize) -> Option<i64> {
         let mut bytes = [0; 8];
-        // At the upper end, so that shifting it down brings the sign along.
+        // Fill the high bytes, so that the right shift extends the sign.
         bytes[8 - width..].copy_from_slice(self.take(width)?);
         Some(i64::from_le_bytes(bytes) >> (64 - 8 * width))
     }

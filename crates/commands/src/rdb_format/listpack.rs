@@ -1,15 +1,15 @@
-//! Listpacks: small values and integers, packed. What Redis 7 and Valkey keep small collections in.
+//! Listpacks: packed strings and integers, the encoding of small collections in Redis 7 and Valkey.
 //!
 //! ```text
 //! u32 bytes, u16 elements, elements, 0xff
 //! ```
-//! Behind each element stands its length, for walks from the end.
+//! Each element is followed by its length, for reverse traversal.
 
 use super::input::Input;
 use crate::words::Words;
 
 const END: u8 = 0xff;
-/// Bytes of the length of an element.
+/// The maximum size of an element's trailing length, in bytes.
 const LEN_WIDTH_MAX: usize = 5;
 
 /// Writes a listpack.
@@ -66,13 +66,13 @@ impl Builder {
     }
 }
 
-/// Adds its elements to `out`. None: it is no listpack.
+/// Appends the elements of a listpack to `out`. Returns `None` if it is malformed.
 pub(crate) fn read(packed: &[u8], out: &mut Words) -> Option<()> {
     let mut input = Input::new(packed);
     if u32::from_le_bytes(input.array()?) as usize != packed.len() {
         return None;
     }
-    // The number of elements says nothing from 65,535 on: the end does.
+    // The element count saturates at 65,535, so rely on the end marker instead.
     input.array::<2>()?;
     loop {
         let len = input.len();
@@ -93,7 +93,7 @@ fn element(head: u8, input: &mut Input<'_>, out: &mut Words) -> Option<()> {
         0x80..=0xbf => out.push(input.take(low(6))?),
         0xc0..=0xdf => {
             let bits = (low(5) << 8 | usize::from(input.byte()?)) as i16;
-            // 13 bits, the first of which is the sign.
+            // Sign-extend a 13-bit integer.
             out.push_integer((bits << 3 >> 3).into());
         }
         0xe0..=0xef => {
@@ -111,8 +111,9 @@ fn element(head: u8, input: &mut Input<'_>, out: &mut Words) -> Option<()> {
     Some(())
 }
 
-/// Passes over the length behind an element, seven bits a byte and the highest first. How many bytes it takes at
-/// 16,383 and 2,097,151 differs between servers, so it ends where it says what it has to.
+/// Skips the length that follows an element, which has seven bits per byte, most significant first.
+/// Servers disagree on its width for the lengths 16,383 and 2,097,151, so this reads bytes until
+/// they decode to `len`.
 fn pass_len(input: &mut Input<'_>, len: usize) -> Option<()> {
     let mut read = 0;
     for _ in 0..LEN_WIDTH_MAX {

@@ -1,4 +1,5 @@
-//! Finds the end of a value without interpreting it, so that a file can be read past an invalid one.
+//! Finds the end of a value without interpreting it, so that a file can be read past an invalid
+//! one.
 
 use super::input::Input;
 use super::{form, module};
@@ -76,7 +77,8 @@ fn group(form: u8, input: &mut Input<'_>) -> Option<()> {
     Some(())
 }
 
-/// Skips the deduplication state of XADD IDMP: two limits, each producer's recent ids, two counters.
+/// Skips the deduplication state of XADD IDMP: two limits, each producer's recent ids, two
+/// counters.
 pub(crate) fn producers(input: &mut Input<'_>) -> Option<()> {
     input.skip_counts(2)?;
     each(input, |input| {

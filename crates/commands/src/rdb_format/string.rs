@@ -1,4 +1,4 @@
-//! Lengths and strings, from which all forms are built.
+//! The RDB encodings of lengths and strings, from which all forms are built.
 
 use std::borrow::Cow;
 
@@ -8,10 +8,10 @@ use super::input::Input;
 const LEN_32: u8 = 0x80;
 const LEN_64: u8 = 0x81;
 
-/// What a string, or a count, begins with.
+/// The decoded prefix of a string or a count.
 enum Head {
     Len(usize),
-    /// The string is an integer of so many bytes.
+    /// The string is stored as an integer of this many bytes.
     Integer(usize),
     Compressed,
 }
@@ -31,7 +31,7 @@ impl<'p> Input<'p> {
         })
     }
 
-    /// A number of things, or of bytes.
+    /// Reads a length-encoded count of items or bytes.
     pub(crate) fn count(&mut self) -> Option<usize> {
         if let Head::Len(count) = self.head()? { Some(count) } else { None }
     }
@@ -62,7 +62,7 @@ impl<'p> Input<'p> {
     }
 }
 
-/// Appends a number of things, or of bytes.
+/// Appends a length-encoded count of items or bytes.
 pub(crate) fn put_count(out: &mut Vec<u8>, count: usize) {
     if count < 1 << 6 {
         out.push(count as u8);
@@ -77,7 +77,7 @@ pub(crate) fn put_count(out: &mut Vec<u8>, count: usize) {
     }
 }
 
-/// Appends a string as it is.
+/// Appends a string, without compression or integer encoding.
 pub(crate) fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     put_count(out, bytes.len());
     out.extend_from_slice(bytes);

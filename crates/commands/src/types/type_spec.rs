@@ -69,7 +69,8 @@ pub trait TypeSpec: Sync {
         None
     }
 
-    /// Feeds the contents that clients see into DEBUG DIGEST. A copy by DUMP and RESTORE feeds the same.
+    /// Feeds the contents that clients see into DEBUG DIGEST. A copy by DUMP and RESTORE feeds the
+    /// same.
     fn digest(&self, value: &dyn Elements, mix: &mut dyn FnMut(&[u8]));
 
     /// Fills a key that does not exist with a copy of `value`, as if this replica had written it.
@@ -123,8 +124,8 @@ pub trait TypeSpec: Sync {
         out.replace(&[("elements", Detail::List(&words))]);
     }
 
-    /// If `feed_value` emits an empty `replace` and then small operations, returns those in parts of
-    /// bounded size. Each event takes `event_bytes` beside its own fields.
+    /// If `feed_value` emits an empty `replace` and then small operations, returns those in parts
+    /// of bounded size. Each event takes `event_bytes` beside its own fields.
     fn feed_parts(&self, _value: &Kept, _event_bytes: usize) -> Option<Vec<OperationsPart>> {
         None
     }
@@ -143,7 +144,8 @@ pub trait TypeSpec: Sync {
         Described::Fully
     }
 
-    /// The command that `trefoil diverged show` prints before the labels and values of a whole value.
+    /// The command that `trefoil diverged show` prints before the labels and values of a whole
+    /// value.
     fn add_command(&self) -> &'static str;
 
     /// An edit as a command that would make it, for the same tool. `key` is quoted already.

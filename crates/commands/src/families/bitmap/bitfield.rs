@@ -1,4 +1,4 @@
-//! BITFIELD and BITFIELD_RO: several integers in one string.
+//! BITFIELD and BITFIELD_RO: integers of any width within a string.
 
 use trefoil_store::Key;
 use trefoil_store::txn::Deadline;
@@ -92,7 +92,7 @@ pub(super) const BITFIELD_RO: Command<DataHandler> = Command::new(
     |call| bitfield(call, Kind::Reads),
 );
 
-/// Which of the two commands.
+/// Distinguishes BITFIELD_RO from BITFIELD.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Reads,
@@ -176,7 +176,7 @@ fn parse_overflow(call: &Call<'_, '_>, at: usize) -> Result<Overflow, CommandErr
     }
 }
 
-/// Reads a type and an offset; `#` counts in fields of this type.
+/// Parses a type and an offset. An offset that starts with `#` is in multiples of the type's width.
 fn parse_field(call: &Call<'_, '_>, at: usize) -> Result<Field, CommandError> {
     let (signed, width) = Field::parse_type(call.arg(at)).ok_or(CommandError::Other(
         "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but \
@@ -189,7 +189,7 @@ fn parse_field(call: &Call<'_, '_>, at: usize) -> Result<Field, CommandError> {
     Ok(Field { bit, width, signed })
 }
 
-/// Makes the string as long as the fields that may be written need it.
+/// Creates or zero-pads the string so that it has at least `end` bytes.
 fn grow(call: &mut Call<'_, '_>, key: &Key<'_>, len: Option<usize>, end: usize) {
     match len {
         None => store_built(call.txn, key, vec![0; end], Deadline::None),
@@ -198,7 +198,7 @@ fn grow(call: &mut Call<'_, '_>, key: &Key<'_>, len: Option<usize>, end: usize) 
     }
 }
 
-/// Runs an operation. None: the result did not fit and was to fail.
+/// Runs one operation. Returns `None` if the result overflows under OVERFLOW FAIL.
 fn run(
     call: &mut Call<'_, '_>,
     key: &Key<'_>,
@@ -210,7 +210,7 @@ fn run(
     let (result, overflow) = match operation.action {
         Action::Get => return Ok(Some(old)),
         Action::Set(number, overflow) if field.signed => (i128::from(number), overflow),
-        // A negative number for a field without a sign is a huge one.
+        // For an unsigned field, a negative number is reinterpreted as a large `u64`.
         Action::Set(number, overflow) => (i128::from(number as u64), overflow),
         Action::Add(number, overflow) => (i128::from(old) + i128::from(number), overflow),
     };

@@ -1,4 +1,4 @@
-//! BITOP: several strings made into one, bit by bit.
+//! BITOP: bitwise operations on strings.
 
 use trefoil_store::txn::Deadline;
 
@@ -81,8 +81,8 @@ impl Operation {
         }
     }
 
-    /// Adds a string other than the first. `first` is the result so far, and `extra` collects the bits of the
-    /// other strings, or for ONE the bits that were seen twice.
+    /// Adds a string other than the first. `first` is the result so far, and `extra` collects the
+    /// bits of the other strings, or for ONE the bits that were seen twice.
     fn add(self, first: &mut Vec<u8>, extra: &mut Vec<u8>, other: &[u8]) {
         match self {
             Operation::And => join(first, other, |a, b| a & b),

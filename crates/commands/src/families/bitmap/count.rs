@@ -26,7 +26,7 @@ const RANGE: Arg = Arg::optional(
     ]),
 );
 
-/// A range as it was given: in bytes or bits, from the start or, if negative, from the end.
+/// A range as the client gave it, in bytes or bits. Negative positions count from the end.
 struct Range {
     start: i64,
     end: Option<i64>,
@@ -34,7 +34,7 @@ struct Range {
 }
 
 impl Range {
-    /// Reads the range whose start is argument `at`.
+    /// Parses the optional range that starts at argument `at`.
     fn parse(call: &Call<'_, '_>, at: usize) -> Result<Range, CommandError> {
         let mut range = Range { start: 0, end: None, in_bits: false };
         if call.len() > at + 3 {
@@ -55,7 +55,8 @@ impl Range {
         Ok(range)
     }
 
-    /// The first and the last bit of the range within a string of `len` bytes; None if it is empty.
+    /// Returns the first and last bit of the range in a string of `len` bytes, or `None` if the
+    /// range is empty.
     fn bits(&self, len: usize) -> Option<(usize, usize)> {
         let units = if self.in_bits { len as i64 * 8 } else { len as i64 };
         let from_start = |at: i64| if at < 0 { at.saturating_add(units).max(0) } else { at };
@@ -68,7 +69,7 @@ impl Range {
         Some(if self.in_bits { (start, end) } else { (start * 8, end * 8 + 7) })
     }
 
-    /// Both ends count from the end of the string, and they cross.
+    /// Whether both positions are negative and the start is after the end.
     fn is_crossed(&self) -> bool {
         self.start < 0 && self.end.is_some_and(|end| end < 0 && self.start > end)
     }
@@ -102,7 +103,7 @@ fn bitcount(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Counts the set bits from `first` to `last`.
+/// Counts the set bits from `first` to `last`, inclusive.
 fn count_bits(bytes: &[u8], first: usize, last: usize) -> u64 {
     let within = &bytes[first / 8..=last / 8];
     let before = within[0] & !(0xff >> (first % 8));
@@ -113,7 +114,7 @@ fn count_bits(bytes: &[u8], first: usize, last: usize) -> u64 {
     all - u64::from(before.count_ones()) - u64::from(after.count_ones())
 }
 
-/// The bits of a byte up to the bit that is number `last` of the string.
+/// Returns a mask of the bits up to and including bit `last` of the string, within that bit's byte.
 fn head_mask(last: usize) -> u8 {
     !(0x7f_u8.checked_shr((last % 8) as u32).unwrap_or(0))
 }
@@ -143,7 +144,7 @@ fn bitpos(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let range = Range::parse(call, 3)?;
     let key = call.key(1);
     let position = match call.txn.string(&key)?.map(|view| view.bytes()) {
-        // No string is an endless row of clear bits.
+        // A missing key counts as an infinite string of zero bits.
         None => {
             if wanted {
                 -1
@@ -155,7 +156,7 @@ fn bitpos(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             None => -1,
             Some((first, last)) => match find_bit(bytes, wanted, first, last) {
                 Some(position) => position as i64,
-                // Behind the end all bits are clear, unless the caller said where to stop.
+                // Bits past the end of the string count as zero, unless the client gave an end.
                 None if !wanted && range.end.is_none() => bytes.len() as i64 * 8,
                 None => -1,
             },
@@ -165,7 +166,7 @@ fn bitpos(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// The first bit from `first` to `last` that is set, or clear.
+/// Finds the first bit from `first` to `last` whose value equals `set`.
 fn find_bit(bytes: &[u8], set: bool, first: usize, last: usize) -> Option<usize> {
     let flip = if set { 0 } else { 0xff };
     let mut mask = 0xff >> (first % 8);

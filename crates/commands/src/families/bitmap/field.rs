@@ -1,32 +1,32 @@
-//! An integer somewhere in a row of bits.
+//! An integer field at any bit offset in a string, for BITFIELD.
 
-/// What happens to a result that does not fit.
+/// The OVERFLOW mode: how to handle a result that does not fit in the field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Overflow {
     /// The upper bits are dropped.
     Wrap,
-    /// The nearest number that fits.
+    /// The result is clamped to the field's range.
     Saturate,
-    /// Nothing is changed.
+    /// The field is left unchanged.
     Fail,
 }
 
-/// A place and a type.
+/// The position and type of a field.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Field {
-    /// The first bit.
+    /// The offset of the first bit.
     pub(super) bit: u64,
-    /// How many: 1 to 64, at most 63 if it has no sign.
+    /// The number of bits: 1 to 64 if signed, 1 to 63 if unsigned.
     pub(super) width: u32,
-    /// Whether the first bit is a sign.
+    /// Whether the first bit is a sign bit.
     pub(super) signed: bool,
 }
 
-/// Bytes that a field can touch: 64 bits that begin within a byte.
+/// The most bytes that a field can span: 64 bits that start in the middle of a byte.
 const BYTES_MAX: usize = 9;
 
 impl Field {
-    /// Reads a type such as `i16` or `u8`: whether it has a sign, and its width.
+    /// Parses a type such as `i16` or `u8`. Returns whether it is signed, and its width.
     pub(super) fn parse_type(text: &[u8]) -> Option<(bool, u32)> {
         let (signed, width) = match text {
             [b'i', width @ ..] => (true, width),
@@ -38,26 +38,26 @@ impl Field {
         (1..=width_max).contains(&width).then_some((signed, width as u32))
     }
 
-    /// The first byte that the field touches, and how many it touches.
+    /// Returns the index of the field's first byte, and the number of bytes that it spans.
     fn bytes(self) -> (usize, usize) {
         let bits = (self.bit % 8) + u64::from(self.width);
         ((self.bit / 8) as usize, bits.div_ceil(8) as usize)
     }
 
-    /// How long a string must be to hold the field.
+    /// The minimum length of a string that contains the field.
     pub(super) fn end(self) -> usize {
         let (first, len) = self.bytes();
         first + len
     }
 
-    /// The bytes that the field touches, as one number; those behind the end are zero.
+    /// Returns the bytes that the field spans as one big-endian number. Missing bytes are zero.
     fn window(self, string: &[u8]) -> u128 {
         let (first, len) = self.bytes();
         (first..first + len)
             .fold(0, |window, at| window << 8 | u128::from(string.get(at).copied().unwrap_or(0)))
     }
 
-    /// How far the field lies above the lowest bit of its window.
+    /// The number of bits in the window that follow the field.
     fn shift(self) -> u32 {
         self.bytes().1 as u32 * 8 - (self.bit % 8) as u32 - self.width
     }
@@ -66,12 +66,12 @@ impl Field {
         (1 << self.width) - 1
     }
 
-    /// The number in the field.
+    /// Returns the field's value.
     pub(super) fn read(self, string: &[u8]) -> i64 {
         self.truncated((self.window(string) >> self.shift()) as i128)
     }
 
-    /// The field's bytes with another number in it, and where they begin.
+    /// Returns the offset and the contents of the field's bytes, with the field set to `number`.
     pub(super) fn written(self, string: &[u8], number: i64) -> (usize, Vec<u8>) {
         let (first, len) = self.bytes();
         let number = (number as u128 & self.mask()) << self.shift();
@@ -81,14 +81,14 @@ impl Field {
         (first, bytes[16 - len..].to_vec())
     }
 
-    /// The lower bits of a number, read as the field reads them.
+    /// Truncates a number to the field's width, and sign-extends it if the field is signed.
     fn truncated(self, number: i128) -> i64 {
         let bits = number as u128 & self.mask();
         let negative = self.signed && bits >> (self.width - 1) == 1;
         if negative { (bits | !self.mask()) as i64 } else { bits as i64 }
     }
 
-    /// What is stored for a result. None: it does not fit and shall fail.
+    /// Applies the overflow mode to a result. Returns `None` if it overflows under FAIL.
     pub(super) fn fit(self, result: i128, overflow: Overflow) -> Option<i64> {
         let (low, high) = if self.signed {
             (-(1_i128 << (self.width - 1)), (1_i128 << (self.width - 1)) - 1)

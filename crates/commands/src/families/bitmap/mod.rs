@@ -1,4 +1,4 @@
-//! Strings as rows of bits: bit 0 is the highest bit of the first byte.
+//! Bit operations on strings. Bit 0 is the most significant bit of the first byte.
 
 mod bitfield;
 mod bitop;
@@ -26,7 +26,7 @@ const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 const BAD_OFFSET: CommandError =
     CommandError::Other("ERR bit offset is not an integer or out of range");
 
-/// The place of a bit, times `unit`: its byte must lie within the longest string.
+/// Parses a bit offset and multiplies it by `unit`. It must be within the maximum string length.
 fn bit_offset(call: &Call<'_, '_>, number: &[u8], unit: u64) -> Result<u64, CommandError> {
     parse_i64(number)
         .and_then(|number| u64::try_from(number).ok())

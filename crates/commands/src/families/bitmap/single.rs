@@ -77,7 +77,7 @@ fn getbit(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// The byte that a bit is in, and its mask.
+/// Returns the index of the byte that contains a bit, and the bit's mask.
 fn place(bit: u64) -> (usize, u8) {
     ((bit / 8) as usize, 0x80 >> (bit % 8))
 }

@@ -1,4 +1,4 @@
-//! RENAME, COPY, MOVE: values that go to another key or database, with their deadlines.
+//! RENAME, COPY and MOVE: transfer a value and its deadline to another key or database.
 
 use super::{KEY, database};
 use crate::call::{Call, DataHandler};
@@ -25,7 +25,7 @@ pub(super) const RENAME: Command<DataHandler> = Command::new(
 fn rename(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (from, to) = (call.key(1), call.key(2));
     let carried = call.txn.pick_up(&from)?.ok_or(CommandError::NoSuchKey)?;
-    // It is written to the log as a whole.
+    // The cost depends on the value's size, because the whole value is written to the log.
     call.hold.reads(carried.extent())?;
     if from.bytes() != to.bytes() {
         call.txn.reserve_for(&carried)?;

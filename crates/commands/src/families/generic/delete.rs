@@ -1,4 +1,5 @@
-//! DEL and UNLINK. They are the same: a large collection is always freed later, a little at a time.
+//! DEL and UNLINK. They are equivalent, because a large collection is always freed lazily and
+//! incrementally.
 
 use super::KEYS;
 use crate::call::{Call, DataHandler};

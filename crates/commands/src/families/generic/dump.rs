@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: values as payloads that every server of Redis's kind reads.
+//! DUMP and RESTORE, with payloads that Redis-compatible servers can read.
 
 use std::ops::ControlFlow;
 
@@ -43,10 +43,10 @@ fn dump(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// The payload of a key's value, as DUMP shows it. None: there is none.
+/// Returns the DUMP payload of a key's value, or `None` if the key does not exist.
 ///
 /// # Errors
-/// It is too long for a payload.
+/// Propagates any error from reading the value.
 pub fn dumped(txn: &mut Txn<'_>, key: &Key<'_>) -> Result<Option<Vec<u8>>, CommandError> {
     Ok(value_of(txn, key, Hold::Long)?.map(|value| rdb::encode(&value)))
 }
@@ -124,7 +124,7 @@ pub(super) const RESTORE: Command<DataHandler> = Command::new(
 #[derive(Default)]
 struct Options {
     replaces: bool,
-    /// The deadline is a moment, not a time from now on.
+    /// ABSTTL: the TTL argument is a Unix time instead of a duration.
     is_absolute: bool,
     used: Option<PastUse>,
 }
@@ -163,7 +163,7 @@ impl Options {
     }
 }
 
-/// Bytes of an element in a payload, about.
+/// The assumed size of an element in a payload, in bytes, to estimate the cost of RESTORE.
 const ELEMENT_LEN: u64 = 16;
 
 const NEGATIVE_IDLETIME: CommandError =
@@ -208,7 +208,7 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Makes a key that holds nothing hold a value. Fields that have expired are left out.
+/// Stores a value under a key that does not exist. Expired hash fields are skipped.
 pub fn put_value(
     txn: &mut Txn<'_>,
     key: &Key<'_>,
@@ -267,7 +267,7 @@ mod tests {
 
     const WRONG: &str = "-ERR DUMP payload version or checksum are wrong";
 
-    /// What DUMP shows of a key.
+    /// Runs DUMP and returns the payload.
     fn dumped(server: &mut Server, key: &[u8]) -> Option<Vec<u8>> {
         let reply = server.run_words(&[b"DUMP", key]);
         let start = reply.iter().position(|&byte| byte == b'\n')? + 1;

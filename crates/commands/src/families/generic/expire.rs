@@ -1,4 +1,4 @@
-//! EXPIRE and its relatives, and PERSIST.
+//! EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT and PERSIST.
 
 use super::KEY;
 use crate::call::{Call, DataHandler};
@@ -7,7 +7,7 @@ use crate::error::CommandError;
 use crate::families::WRITES_FAST;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
-/// What the four have in common.
+/// The base declaration of the commands in this file.
 const EXPIRES: Spec =
     Spec { arity: -3, flags: WRITES_FAST, keys: &[KeySpec::one(1, Access::Update)], ..Spec::BASE };
 
@@ -68,7 +68,7 @@ fn expire(
     let moment = timing
         .moment(call.integer(2)?, call.txn.now_ms())
         .ok_or(CommandError::InvalidExpire(command))?;
-    // What lies before 1970 has passed, whatever the clock says.
+    // A time before 1970 is in the past, whatever the clock says.
     let moment = u64::try_from(moment).unwrap_or(0);
     let key = call.key(1);
     let allowed = call.txn.peek(&key).is_some_and(|meta| conditions.allow(meta.deadline, moment));

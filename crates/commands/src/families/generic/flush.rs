@@ -1,4 +1,4 @@
-//! FLUSHDB, FLUSHALL, SWAPDB: whole databases.
+//! FLUSHDB, FLUSHALL and SWAPDB: commands on whole databases.
 
 use super::{DATABASES, database_or};
 use crate::call::{Call, DataHandler};
@@ -64,7 +64,7 @@ fn check_flush_type(call: &Call<'_, '_>) -> Result<(), CommandError> {
     }
 }
 
-/// Empties a database; one that is empty is not worth a record.
+/// Empties a database. No record is logged if it is already empty.
 fn flush(call: &mut Call<'_, '_>, db: u8) {
     if !call.txn.keyspace().is_empty(db) {
         call.txn.flush(db);
@@ -91,14 +91,14 @@ pub(super) const SWAPDB: Command<DataHandler> = Command::new(
 fn swapdb(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let first = database_or(call, 1, CommandError::Other("ERR invalid first DB index"));
     let second = database_or(call, 2, CommandError::Other("ERR invalid second DB index"));
-    // Words that are no numbers are told first.
+    // A non-integer argument is reported in preference to an index that is out of range.
     let (a, b) = match (first, second) {
         (Err(CommandError::DbOutOfRange), Err(error)) => return Err(error),
         (first, second) => (first?, second?),
     };
     if a != b {
         call.txn.swap(a, b);
-        // Its selected database has another table now.
+        // Select again, because the selected database may have a different table after the swap.
         call.txn.select(call.db);
     }
     call.out.ok();

@@ -1,4 +1,4 @@
-//! EXISTS, TOUCH, TYPE: what is known of keys without their values.
+//! EXISTS, TOUCH and TYPE: commands that inspect keys without reading their values.
 
 use super::{KEY, KEYS};
 use crate::call::{Call, DataHandler};

@@ -1,4 +1,4 @@
-//! MEMORY: what a key costs.
+//! MEMORY USAGE and MEMORY HELP.
 
 use super::{KEY, reply_help, unknown_subcommand};
 use crate::call::{Call, DataHandler};
@@ -41,7 +41,7 @@ fn usage(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         if !call.is(at, "SAMPLES") || at + 1 >= call.len() {
             return Err(CommandError::Syntax);
         }
-        // A string needs no samples: its bytes are counted.
+        // SAMPLES is validated but ignored, because the size is counted instead of estimated.
         if call.integer(at + 1)? < 0 {
             return Err(CommandError::Syntax);
         }

@@ -1,4 +1,5 @@
-//! MIGRATE: its declaration and arguments. A handler cannot use the network, so the node performs the transfer.
+//! MIGRATE: its declaration and arguments. A handler cannot use the network, so the node performs
+//! the transfer.
 
 use std::ops::Range;
 

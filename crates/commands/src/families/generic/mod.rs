@@ -1,4 +1,4 @@
-//! Keys of any type.
+//! Commands on keys of any type.
 
 mod carry;
 mod delete;
@@ -58,13 +58,13 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &flush::SWAPDB,
 ];
 
-/// How many databases there are.
+/// The maximum number of databases.
 const DATABASES: u8 = 16;
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 const KEYS: Arg = Arg::several("key", ArgKind::Key(0));
 
-/// The argument at `at` as the number of a database.
+/// Parses the argument at `at` as a database index.
 fn database(call: &Call<'_, '_>, at: usize) -> Result<u8, CommandError> {
     database_of(call, call.integer(at)?)
 }
@@ -76,7 +76,7 @@ fn database_of(call: &Call<'_, '_>, number: i64) -> Result<u8, CommandError> {
         .ok_or(CommandError::DbOutOfRange)
 }
 
-/// The same where a number that is none has an error of its own.
+/// Like `database`, but returns `error` if the argument is not an integer.
 fn database_or(call: &Call<'_, '_>, at: usize, error: CommandError) -> Result<u8, CommandError> {
     database_of(call, parse_i64(call.arg(at)).ok_or(error)?)
 }

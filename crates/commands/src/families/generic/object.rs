@@ -1,4 +1,4 @@
-//! OBJECT: how a value is kept, and when it was used.
+//! OBJECT: the encoding and access statistics of a value.
 
 use std::ops::ControlFlow;
 
@@ -15,7 +15,7 @@ use crate::spec::{Access, Command, Flags, KeySpec, Spec};
 
 /// The longest string that Redis 7.2 embeds in its object.
 const EMBSTR_LEN_MAX: usize = 44;
-/// What a value in a listpack costs besides its bytes.
+/// The overhead of one listpack entry, in bytes.
 const LISTPACK_ENTRY_LEN: usize = 2;
 
 pub(super) const OBJECT: Command<DataHandler> = Command {
@@ -31,7 +31,7 @@ pub(super) const OBJECT: Command<DataHandler> = Command {
     subcommands: &[ENCODING, FREQ, HELP, IDLETIME, REFCOUNT],
 };
 
-/// What the subcommands about a key have in common.
+/// The base declaration of the subcommands that take a key.
 const ABOUT_KEY: Spec = Spec {
     arity: 3,
     flags: READS,
@@ -56,7 +56,7 @@ fn encoding(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// How Redis would keep the value of a key. None: there is none.
+/// Returns the encoding that Redis would use for a key's value, or `None` for a missing key.
 pub fn encoding_of(txn: &mut Txn<'_>, key: &Key<'_>) -> Option<&'static str> {
     let meta = txn.meta(key)?;
     let has_grown = meta.marks.has(Marks::RAW);
@@ -76,7 +76,7 @@ pub fn encoding_of(txn: &mut Txn<'_>, key: &Key<'_>) -> Option<&'static str> {
     })
 }
 
-/// Whether Redis would keep a list in one listpack.
+/// Whether Redis would store the list in a single listpack.
 fn is_short_list(txn: &mut Txn<'_>, key: &Key<'_>) -> bool {
     let (len_max, bytes_max) = txn.keyspace().encodings().list();
     let kept = txn.peek_collection(key);

@@ -1,4 +1,4 @@
-//! TTL and its relatives: when a key expires.
+//! TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 
 use super::KEY;
 use crate::call::{Call, DataHandler};
@@ -7,7 +7,7 @@ use crate::error::CommandError;
 use crate::families::READS_FAST;
 use crate::spec::{Access, Command, KeySpec, Spec};
 
-/// What the four have in common.
+/// The base declaration of the commands in this file.
 const SHOWS: Spec = Spec {
     arity: 2,
     flags: READS_FAST,
@@ -57,7 +57,7 @@ pub(super) const PEXPIRETIME: Command<DataHandler> = Command::new(
     |call| show(call, |deadline, _| deadline),
 );
 
-/// Answers what `of` makes of (deadline, now), -1 for a key without a deadline and -2 for no key.
+/// Replies with `of(deadline, now)`, or -1 if the key has no deadline, or -2 if it does not exist.
 fn show(call: &mut Call<'_, '_>, of: fn(u64, u64) -> u64) -> Result<(), CommandError> {
     let key = call.key(1);
     let answer = match call.txn.meta(&key).map(|meta| meta.deadline) {

@@ -1,4 +1,4 @@
-//! SCAN, KEYS, RANDOMKEY, DBSIZE: what looks at a whole database.
+//! SCAN, KEYS, RANDOMKEY and DBSIZE: commands that read across a whole database.
 
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -9,7 +9,7 @@ use crate::scan::wants_names_only;
 use crate::spec::{Arg, ArgKind, Command, Flags, Group, Spec};
 use trefoil_store::Kind;
 
-/// Keys that a step of SCAN looks at unless COUNT says otherwise.
+/// The number of keys that one SCAN call examines if COUNT is not given.
 const COUNT_DEFAULT: usize = 10;
 
 pub(super) const SCAN: Command<DataHandler> = Command::new(

@@ -1,7 +1,7 @@
 //! Search areas, and the ranges of scores that cover them.
 //!
-//! Invariant: every point inside an area has its score in one of the area's ranges, also across the antimeridian and
-//! near the poles.
+//! Invariant: every point inside an area has its score in one of the area's ranges, also across the
+//! antimeridian and near the poles.
 
 use std::f64::consts::PI;
 use std::ops::Range;

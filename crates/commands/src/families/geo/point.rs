@@ -1,6 +1,7 @@
 //! Points on the globe, their geohashes and the distances between them.
 //!
-//! Each axis is divided into 2^26 cells. A geohash interleaves the two cell numbers, with the longitude in the odd bits.
+//! Each axis is divided into 2^26 cells. A geohash interleaves the two cell numbers, with the
+//! longitude in the odd bits.
 
 use trefoil_store::collection::Score;
 
@@ -22,7 +23,8 @@ pub(super) const LATITUDES: Axis = Axis { limit: 85.051_128_78 };
 const STANDARD_LATITUDES: Axis = Axis { limit: 90.0 };
 
 impl Axis {
-    /// The cell of a coordinate, clamped to the axis. As in Redis, the upper limit gets an extra cell, number 2^26.
+    /// The cell of a coordinate, clamped to the axis. As in Redis, the upper limit gets an extra
+    /// cell, number 2^26.
     pub(super) fn cell(self, degrees: f64) -> u32 {
         ((degrees.clamp(-self.limit, self.limit) + self.limit) / (2.0 * self.limit) * CELLS) as u32
     }
@@ -46,7 +48,8 @@ impl Point {
         self.longitude.abs() <= LONGITUDES.limit && self.latitude.abs() <= LATITUDES.limit
     }
 
-    /// The center of the cell that a score names. ZADD can store any score, and each one yields some point.
+    /// The center of the cell that a score names. ZADD can store any score, and each one yields
+    /// some point.
     pub(super) fn from_score(score: Score) -> Point {
         let hash = score.value() as u64;
         Point {

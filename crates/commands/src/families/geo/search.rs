@@ -163,7 +163,8 @@ const fn radius_keys<const OPTIONS_AT: i8>() -> [KeySpec; 3] {
     ]
 }
 
-/// Finds the destination key if it follows `keyword`. The last STORE or STOREDIST wins, and a key may be named like either.
+/// Finds the destination key if it follows `keyword`. The last STORE or STOREDIST wins, and a key
+/// may be named like either.
 fn destination(args: Args<'_>, mut at: usize, keyword: &[u8]) -> Range<usize> {
     let mut found = 0..0;
     while at + 1 < args.len() {

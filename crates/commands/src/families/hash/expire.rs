@@ -1,4 +1,4 @@
-//! Fields that expire: HEXPIRE, HTTL, HPERSIST and their relatives, as Valkey 9 has them.
+//! Hash field expiry: HEXPIRE, HTTL, HPERSIST and their variants, as in Valkey 9.
 
 use std::ops::Range;
 
@@ -11,9 +11,9 @@ use crate::error::CommandError;
 use crate::families::{READS_FAST, WRITES_FAST};
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
-/// No such field.
+/// The reply for a field that does not exist.
 const ABSENT: i64 = -2;
-/// The field does not expire.
+/// The reply for a field that does not expire.
 const LASTING: i64 = -1;
 
 const NUMFIELDS: CommandError = CommandError::Other(
@@ -26,7 +26,8 @@ pub(super) const COUNTED_FIELDS: Arg = Arg::behind(
     ArgKind::Block(&[Arg::required("numfields", ArgKind::Integer), FIELDS]),
 );
 
-/// The arguments behind FIELDS at `at`, which are counted there and come last; `width` words make a field.
+/// Parses `FIELDS numfields` at `at`, and returns the indexes of the remaining arguments. Each
+/// field takes `width` arguments, and the fields must end the command.
 pub(super) fn fields(
     call: &Call<'_, '_>,
     at: usize,
@@ -46,7 +47,7 @@ pub(super) fn fields(
     Ok(at + 2..call.len())
 }
 
-/// The moment that an argument stands for; it may lie in the past.
+/// Parses the argument at `at` as a deadline in Unix milliseconds. It may be in the past.
 pub(super) fn moment(
     call: &Call<'_, '_>,
     at: usize,

@@ -1,4 +1,4 @@
-//! Hashes: fields with values.
+//! Hash commands.
 
 mod count;
 mod expire;
@@ -46,7 +46,7 @@ const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 const FIELD: Arg = Arg::required("field", ArgKind::String);
 const FIELDS: Arg = Arg::several("field", ArgKind::String);
 
-/// What the family's commands have in common.
+/// Returns the base declaration of a hash command.
 const fn about(access: &'static [KeySpec; 1]) -> Spec {
     Spec { keys: access, group: Group::Hash, since: "2.0.0", ..Spec::BASE }
 }

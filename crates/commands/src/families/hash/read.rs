@@ -1,4 +1,4 @@
-//! HGET and its relatives: fields that are asked for by name, or all of them.
+//! HGET and the other commands that read hash fields, by name or all at once.
 
 use trefoil_store::collection::{Field, TableView};
 
@@ -52,7 +52,7 @@ fn hmget(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             Some(field) => call.out.bulk(field.value),
             None => call.out.null(),
         }
-        // A field may be named many times.
+        // A request may repeat a large field many times, so check the reply's size each time.
         call.out.buf.check_len()?;
     }
     Ok(())
@@ -96,7 +96,7 @@ fn hlen(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Fields of a hash, if there is one.
+/// Counts the fields of a hash, which is 0 if it is missing, and declares the cost of counting.
 pub(super) fn len(hold: Hold, hash: Option<TableView<'_>>) -> Result<u64, CommandError> {
     let Some(hash) = hash else { return Ok(0) };
     hold.reads(hash.len_effort())?;
@@ -123,7 +123,7 @@ fn hstrlen(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// A command that shows all fields, in any order.
+/// The base declaration of the commands that return all fields, in no defined order.
 const ALL: Spec = Spec {
     arity: 2,
     flags: READS,

@@ -1,4 +1,4 @@
-//! HGETEX, HSETEX, HGETDEL: fields that are shown or set together with what becomes of them.
+//! HGETEX, HSETEX and HGETDEL: read or set fields, and also change their expiry or delete them.
 
 use std::ops::Range;
 
@@ -20,19 +20,19 @@ const GETS: Spec = Spec {
     ..about(&[KeySpec::one(1, Access::ReadDelete)])
 };
 
-/// What becomes of the deadlines of fields.
+/// The requested change to the fields' deadlines.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Not said.
+    /// No expiry option was given.
     Open,
     Kept,
     Lasting,
-    /// The number at this argument says when they end.
+    /// The argument at this index gives the new expiry.
     Given(Timing, usize),
 }
 
 impl Fate {
-    /// Reads an option about deadlines at `at`, if there is one, and says where the next one is.
+    /// Parses EX, PX, EXAT or PXAT at `at`, if present. Also returns the index of the next option.
     fn parse(call: &Call<'_, '_>, at: usize) -> Result<Option<(Fate, usize)>, CommandError> {
         match Timing::announced_by(call.arg(at)) {
             Some(timing) if at + 1 < call.len() => Ok(Some((Fate::Given(timing, at + 1), at + 2))),
@@ -41,7 +41,7 @@ impl Fate {
         }
     }
 
-    /// The moment that is given.
+    /// Returns the requested deadline in Unix milliseconds, if there is one.
     fn moment(
         self,
         call: &Call<'_, '_>,
@@ -54,7 +54,7 @@ impl Fate {
     }
 }
 
-/// Refuses a key that holds something else than a hash.
+/// Fails with WRONGTYPE if the key exists and is not a hash.
 fn check_kind(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let key = call.key(1);
     match call.txn.peek(&key) {
@@ -145,7 +145,8 @@ fn hgetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             call.out.null();
             continue;
         };
-        // A field may be named many times. The others get their deadlines all the same.
+        // A request may repeat a large field many times. Once the reply is too long, stop writing
+        // it, but still update the deadlines of the remaining fields.
         if call.out.buf.check_len().is_ok() {
             call.out.bulk(&value);
         }
@@ -190,7 +191,7 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
     hsetex,
 );
 
-/// What HSETEX asks of the fields, or of the key, before it sets anything.
+/// The conditions of HSETEX (FNX, FXX, NX and XX), which must hold before it sets any field.
 #[derive(Clone, Copy, Default)]
 struct Demands {
     no_field: bool,

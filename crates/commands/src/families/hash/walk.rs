@@ -72,7 +72,7 @@ pub(super) const HRANDFIELD: Command<DataHandler> = Command::new(
     hrandfield,
 );
 
-/// Fields that are looked for together, if so many are wanted.
+/// The minimum batch size when HRANDFIELD looks up sampled fields.
 const DRAWN_MIN: usize = 1_000;
 
 fn hrandfield(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
@@ -99,8 +99,8 @@ fn hrandfield(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let nests = with_values && call.out.protocol == Protocol::Resp3;
     let words = if with_values && !nests { 2 } else { 1 };
     call.out.array(indexes.count_left().saturating_mul(words));
-    // A client may ask for more than memory holds: as many at a time as there are fields, so that a walk that has to
-    // pass over all of them costs little for each.
+    // A client may request more fields than fit in memory, so look them up in batches. A batch is
+    // at least as large as the hash, which amortizes a lookup that has to scan all fields.
     let at_a_time = usize::try_from(len).unwrap_or(usize::MAX).max(DRAWN_MIN);
     while indexes.count_left() > 0 {
         let drawn: Vec<u64> = indexes.by_ref().take(at_a_time).collect();

@@ -1,4 +1,4 @@
-//! HSET, HSETNX, HDEL: fields that get values, or go.
+//! HSET, HMSET, HSETNX and HDEL.
 
 use super::{FIELD, FIELDS, KEY, about};
 use crate::call::{Call, DataHandler};
@@ -35,7 +35,7 @@ pub(super) const HMSET: Command<DataHandler> = Command::new(
     },
 );
 
-/// How many fields are new.
+/// Sets each field to its value, and returns the number of fields that were added.
 fn set_pairs(call: &mut Call<'_, '_>, name: &'static str) -> Result<i64, CommandError> {
     if !call.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity(name));

@@ -1,4 +1,4 @@
-//! BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH: as their relatives, but they wait if there is nothing.
+//! BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH: the list commands that block on an empty list.
 
 use trefoil_store::Kind;
 

@@ -1,4 +1,4 @@
-//! LMOVE and RPOPLPUSH: a value goes from one list to another.
+//! LMOVE and RPOPLPUSH: move an element from one list to another.
 
 use super::{End, about};
 use crate::call::{Call, DataHandler};
@@ -50,7 +50,7 @@ pub(super) const RPOPLPUSH: Command<DataHandler> = Command::new(
     },
 );
 
-/// Moves a value, and answers it. False: there is none.
+/// Moves an element and replies with it. Returns `false` if the source list does not exist.
 pub(super) fn carry(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool, CommandError> {
     let (source, destination) = (call.key(1), call.key(2));
     let Some(list) = call.txn.list(&source)? else {

@@ -1,4 +1,4 @@
-//! LSET, LINSERT, LTRIM: changes between the ends.
+//! LSET, LINSERT and LTRIM: commands that edit a list by index or pivot.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! What comes in and goes out at the ends: LPUSH, RPUSH, LPOP, RPOP, LMPOP.
+//! LPUSH, RPUSH, LPOP, RPOP and LMPOP: commands that push and pop at the ends of a list.
 
 use std::ops::{ControlFlow, Range};
 
@@ -114,7 +114,7 @@ fn pop(call: &mut Call<'_, '_>, end: End, name: &'static str) -> Result<(), Comm
     pop_one(call.txn, &mut call.out, &key, end)
 }
 
-/// Takes a value out of a list, and answers it.
+/// Pops one element and replies with it.
 pub(super) fn pop_one(
     txn: &mut Txn<'_>,
     out: &mut Reply<'_>,
@@ -134,7 +134,7 @@ pub(super) fn pop_one(
     Ok(())
 }
 
-/// Takes up to `count` values out of a list that is there, and answers them as an array.
+/// Pops up to `count` elements from an existing list, and replies with them as an array.
 fn pop_several(
     txn: &mut Txn<'_>,
     out: &mut Reply<'_>,
@@ -188,7 +188,7 @@ pub(super) const LMPOP: Command<DataHandler> = Command::new(
     },
 );
 
-/// What LMPOP and BLMPOP are asked for.
+/// The parsed arguments of LMPOP and BLMPOP.
 pub(super) struct Several {
     keys: Range<usize>,
     end: End,
@@ -196,7 +196,7 @@ pub(super) struct Several {
 }
 
 impl Several {
-    /// The argument at `at` is the number of keys.
+    /// Parses the arguments, starting with `numkeys` at `at`.
     pub(super) fn parse(call: &Call<'_, '_>, at: usize) -> Result<Several, CommandError> {
         let keys = call.counted_keys(at)?;
         let end = End::parse(call, keys.end)?;
@@ -204,7 +204,7 @@ impl Several {
         Ok(Several { keys, end, count })
     }
 
-    /// Takes values out of the first list that is there, and answers them. False: none is.
+    /// Pops from the first existing list and replies. Returns `false` if none of the lists exists.
     pub(super) fn pop(self, call: &mut Call<'_, '_>) -> Result<bool, CommandError> {
         for at in self.keys {
             let key = call.key(at);

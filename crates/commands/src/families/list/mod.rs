@@ -1,4 +1,4 @@
-//! Lists: values in order, quick at both ends.
+//! List commands.
 
 mod blocking;
 mod carry;
@@ -41,7 +41,7 @@ const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 const ELEMENT: Arg = Arg::required("element", ArgKind::String);
 const INDEX: Arg = Arg::required("index", ArgKind::Integer);
 
-/// What the family's commands have in common.
+/// Returns the base declaration of a list command.
 const fn about(access: &'static [KeySpec; 1]) -> Spec {
     Spec { keys: access, group: Group::List, ..Spec::BASE }
 }
@@ -52,14 +52,14 @@ const UPDATE: Spec = about(&[KeySpec::one(1, Access::Update)]);
 /// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
-    /// Where index 0 is.
+    /// The head, at index 0.
     Left,
-    /// Where index -1 is.
+    /// The tail, at index -1.
     Right,
 }
 
 impl End {
-    /// The index of the value at this end of a list that has `len`.
+    /// Returns the index of the element at this end of a list of `len` elements.
     fn index(self, len: u64) -> u64 {
         match self {
             End::Left => 0,
@@ -67,7 +67,7 @@ impl End {
         }
     }
 
-    /// Where a value comes in at this end of a list.
+    /// Returns the index at which to insert an element at this end.
     fn entrance(self) -> u64 {
         match self {
             End::Left => 0,
@@ -75,12 +75,12 @@ impl End {
         }
     }
 
-    /// What a list is told of that is popped from the end that a word names.
+    /// Returns the keyspace events for a pop from the end that `word` names (LEFT or RIGHT).
     fn popped(word: &[u8]) -> Events {
         Events::removing(if word.eq_ignore_ascii_case(b"LEFT") { "lpop" } else { "rpop" })
     }
 
-    /// LEFT or RIGHT.
+    /// Parses LEFT or RIGHT.
     fn parse(call: &Call<'_, '_>, at: usize) -> Result<End, CommandError> {
         match () {
             () if call.is(at, "LEFT") => Ok(End::Left),

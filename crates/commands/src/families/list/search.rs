@@ -1,4 +1,4 @@
-//! LPOS and LREM: values that are looked for.
+//! LPOS and LREM: commands that search a list by value.
 
 use std::ops::ControlFlow;
 
@@ -12,19 +12,19 @@ use crate::hold::Hold;
 use crate::numbers::parse_i64;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
-/// What is wanted of the places of a value.
+/// The parameters of a search for a value.
 struct Search {
     direction: Direction,
-    /// So many matches are passed over.
+    /// The number of matches to skip.
     skip: u64,
-    /// So many are wanted.
+    /// The maximum number of matches to return.
     matches_max: u64,
-    /// So many values are looked at.
+    /// The maximum number of elements to compare.
     looked_at_max: u64,
 }
 
 impl Search {
-    /// Indexes of matches, in the order of the search.
+    /// Returns the indexes of the matches, in search order.
     fn run(
         &self,
         list: Option<ListView<'_>>,
@@ -76,7 +76,8 @@ pub(super) const LPOS: Command<DataHandler> = Command::new(
     lpos,
 );
 
-/// The options of LPOS, and whether several indexes are wanted.
+/// Parses the options of LPOS. Also returns whether COUNT was given, which makes the reply an
+/// array.
 fn lpos_options(call: &Call<'_, '_>) -> Result<(Search, bool), CommandError> {
     let (mut rank, mut count, mut looked_at_max) = (1, None, 0);
     for at in (3..call.len()).step_by(2) {
@@ -156,7 +157,7 @@ fn lrem(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     };
     let mut found = search.run(call.txn.list(&key)?, wanted, call.hold)?;
     if !found.is_empty() {
-        // From the end, so that the indexes before stay what they are.
+        // Remove from the end first, so that the remaining indexes stay valid.
         found.sort_unstable();
         let mut list = call.txn.edit_list(&key)?;
         found.iter().rev().for_each(|&index| list.remove(index, 1));

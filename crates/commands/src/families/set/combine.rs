@@ -1,4 +1,4 @@
-//! What sets have in common, together, or apart: SINTER, SUNION, SDIFF and those that store it.
+//! Set intersection, union and difference: SINTER, SUNION, SDIFF and their variants.
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -113,7 +113,7 @@ pub(super) const SINTERCARD: Command<DataHandler> = Command::new(
     sintercard,
 );
 
-/// Members that [`combine`] looks at, in one set or another, and members that may come of it.
+/// Estimates the cost of [`combine`]: the number of member lookups, and the maximum result size.
 fn effort(how: How, sets: &[Option<Kept>]) -> (u64, u64) {
     let len = |set: &Option<Kept>| set.as_ref().map_or(0, Kept::len);
     let (walked, looks_each) = match how {
@@ -124,7 +124,7 @@ fn effort(how: How, sets: &[Option<Kept>]) -> (u64, u64) {
     (walked.saturating_mul(looks_each), walked)
 }
 
-/// The sets of these keys; None for one that is not there.
+/// Fetches the sets at these keys, with `None` for a missing key, and declares the read cost.
 fn pick_up(
     call: &mut Call<'_, '_>,
     keys: Range<usize>,
@@ -143,7 +143,7 @@ fn pick_up(
     Ok(sets)
 }
 
-/// Visits the members of the combination, each once.
+/// Visits each member of the result once.
 fn combine<'t>(
     how: How,
     sets: &[Option<TableView<'t>>],
@@ -183,7 +183,7 @@ fn combine<'t>(
     }
 }
 
-/// The members of the combination of the sets of these keys.
+/// Combines the sets at these keys, and returns a copy of the result's members.
 fn members(
     call: &mut Call<'_, '_>,
     keys: Range<usize>,
@@ -252,7 +252,7 @@ fn sintercard(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// How many members of an intersection are enough: SINTERCARD and ZINTERCARD.
+/// Parses the LIMIT option of SINTERCARD and ZINTERCARD. Returns `u64::MAX` if there is no limit.
 pub(in crate::families) fn limit(call: &Call<'_, '_>, mut at: usize) -> Result<u64, CommandError> {
     let mut limit = 0;
     while at < call.len() {

@@ -44,7 +44,7 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         }
         None => Vec::new(),
     };
-    // A set that is emptied is deleted, which takes no room.
+    // Removing all members is logged as a delete, which needs no room for them in the record.
     if (drawn.len() as u64) < len {
         call.txn.check_room(drawn.iter().map(Vec::len))?;
     } else {

@@ -1,4 +1,4 @@
-//! SADD, SREM and what tells of members.
+//! SADD, SREM, SMOVE and the commands that read the members of one set.
 
 use trefoil_store::Kind;
 
@@ -77,7 +77,7 @@ fn smove(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         return Ok(());
     };
     let is_there = set.get(member).is_some();
-    // A destination of another type is a mistake, whether or not there is something to move.
+    // A destination of another type is an error, even if there is no member to move.
     call.txn.set(&destination)?;
     if is_there && source.bytes() != destination.bytes() {
         call.txn.edit_set(&source)?.remove(member);

@@ -1,4 +1,4 @@
-//! Sets: members, each once.
+//! Set commands.
 
 mod combine;
 mod draw;
@@ -37,7 +37,7 @@ const KEYS: Arg = Arg::several("key", ArgKind::Key(0));
 const MEMBER: Arg = Arg::required("member", ArgKind::String);
 const MEMBERS: Arg = Arg::several("member", ArgKind::String);
 
-/// What the family's commands have in common.
+/// Returns the base declaration of a set command.
 const fn about(access: &'static [KeySpec; 1]) -> Spec {
     Spec { keys: access, group: Group::Set, ..Spec::BASE }
 }

@@ -1,7 +1,7 @@
 //! Returns small sets of integers in ascending order.
 //!
-//! Redis promises no order, but it stores such sets sorted, and programs have come to rely on that. Trefoil sorts them
-//! when it replies.
+//! Redis promises no order, but it stores such sets sorted, and programs have come to rely on that.
+//! Trefoil sorts them when it replies.
 
 use std::ops::ControlFlow;
 

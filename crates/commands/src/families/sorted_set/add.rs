@@ -61,7 +61,7 @@ struct Options {
 }
 
 impl Options {
-    /// And where the first score is.
+    /// Parses the options. Also returns the index of the first score.
     fn parse(call: &Call<'_, '_>) -> Result<(Options, usize), CommandError> {
         let (mut options, mut at) = (Options::default(), 2);
         while at < call.len() {
@@ -98,7 +98,7 @@ impl Options {
         Err(CommandError::Other(text))
     }
 
-    /// The score that a member gets. None: it stays as it is.
+    /// Returns a member's new score, or `None` if the options prevent the update.
     fn next(
         &self,
         sorted: &SortedSetEditor<'_, '_>,

@@ -1,4 +1,4 @@
-//! BZPOPMIN, BZPOPMAX, BZMPOP: as their relatives, but they wait if there is nothing.
+//! BZPOPMIN, BZPOPMAX and BZMPOP: the pop commands that block on an empty sorted set.
 
 use trefoil_store::Kind;
 use trefoil_store::collection::Direction;

@@ -1,4 +1,4 @@
-//! Which members are meant: by rank, by score, by their bytes; and where they lie in a sorted set.
+//! Parses rank, score and lexicographic ranges, and resolves them to ranks in a sorted set.
 
 use trefoil_store::collection::{Direction, Score, SortedView};
 
@@ -7,7 +7,7 @@ use crate::error::CommandError;
 use crate::numbers::parse_f64;
 use crate::part::Part;
 
-/// An end of a range of scores.
+/// One bound of a score range.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct ScoreBound {
     score: Score,
@@ -20,13 +20,13 @@ impl ScoreBound {
             [b'(', rest @ ..] => (true, rest),
             _ => (false, bytes),
         };
-        // As in Redis, nothing at all is 0 here.
+        // As in Redis, an empty number means 0.
         let number = if number.is_empty() { 0.0 } else { parse_f64(number)? };
         Some(ScoreBound { score: Score::new(number)?, is_open })
     }
 }
 
-/// An end of a range of members with one score.
+/// One bound of a lexicographic range, which assumes that all members have the same score.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum LexBound<'c> {
     First,
@@ -46,7 +46,7 @@ impl<'c> LexBound<'c> {
         }
     }
 
-    /// Whether a range that begins here leaves the member out.
+    /// Whether this bound, used as the lower bound, excludes `member`.
     fn begins_behind(self, member: &[u8]) -> bool {
         match self {
             LexBound::First => false,
@@ -56,7 +56,7 @@ impl<'c> LexBound<'c> {
         }
     }
 
-    /// Whether one that ends here has it.
+    /// Whether this bound, used as the upper bound, includes `member`.
     fn ends_behind(self, member: &[u8]) -> bool {
         match self {
             LexBound::First => false,
@@ -67,7 +67,7 @@ impl<'c> LexBound<'c> {
     }
 }
 
-/// What a range is of.
+/// The kind of a range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum By {
     Rank,
@@ -75,11 +75,11 @@ pub(super) enum By {
     Lex,
 }
 
-/// A range of members, as a client asks for it.
+/// A range of members, as the client specified it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Range<'c> {
     form: Form<'c>,
-    /// From where a client counts and reads.
+    /// The direction in which ranks are counted and members are returned.
     pub(super) direction: Direction,
 }
 
@@ -91,7 +91,8 @@ enum Form<'c> {
 }
 
 impl<'c> Range<'c> {
-    /// Of the arguments at `at` and behind it. Backward, the first of them is the upper bound.
+    /// Parses the two bounds at `at`. In a reverse score or lexicographic range, the upper bound
+    /// comes first.
     pub(super) fn parse(
         call: &Call<'c, '_>,
         at: usize,
@@ -117,7 +118,7 @@ impl<'c> Range<'c> {
         Ok(Range { form, direction })
     }
 
-    /// Where these members lie, counted from the end that the direction begins at.
+    /// Returns the ranks of the members in the range, counted in the range's direction.
     pub(super) fn find(&self, sorted: SortedView<'_>) -> Part {
         let len = sorted.len();
         let (start, end) = match self.form {
@@ -147,16 +148,16 @@ impl<'c> Range<'c> {
     }
 }
 
-/// LIMIT: how many are passed over, and how many are wanted at most.
+/// LIMIT: the number of members to skip, and the maximum number to return.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Limit {
     pub(super) offset: i64,
-    /// Negative: all.
+    /// A negative count means no limit.
     pub(super) count: i64,
 }
 
 impl Limit {
-    /// What is left of a part.
+    /// Applies the offset and the count to a range of ranks.
     pub(super) fn apply(self, part: Part) -> Part {
         let Ok(offset) = u64::try_from(self.offset) else { return Part::NONE };
         if offset >= part.count {

@@ -1,4 +1,4 @@
-//! ZUNION, ZINTER, ZDIFF, and those that store or count it. Sets take part with scores of 1.
+//! ZUNION, ZINTER, ZDIFF and their STORE and CARD variants. Members of plain sets have score 1.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -25,7 +25,7 @@ enum How {
     Difference,
 }
 
-/// What becomes of the scores of a member that several have.
+/// AGGREGATE: how to combine the scores of a member that occurs in several inputs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
     Sum,
@@ -155,19 +155,19 @@ pub(super) const ZINTERCARD: Command<DataHandler> = Command::new(
 /// The working memory for one candidate of the result.
 const CANDIDATE_BYTES: u64 = 48;
 
-/// What is asked for.
+/// The parsed arguments, with the input collections.
 struct Request {
-    /// Sets and sorted sets; None for one that is not there.
+    /// The input sets and sorted sets, with `None` for a missing key.
     sources: Vec<Option<Kept>>,
     how: How,
-    /// Of each key.
+    /// The weight of each input.
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
 }
 
 impl Request {
-    /// `at`: the number of keys.
+    /// Parses the arguments, starting with `numkeys` at `at`.
     fn parse(
         call: &mut Call<'_, '_>,
         at: usize,
@@ -182,7 +182,7 @@ impl Request {
         Ok(request)
     }
 
-    /// Without options, and where those begin.
+    /// Parses `numkeys` and the keys. Also returns the index of the first option.
     fn plain(
         call: &mut Call<'_, '_>,
         at: usize,
@@ -203,7 +203,7 @@ impl Request {
         Ok((Request { sources, how, weights, aggregate, with_scores: false }, end))
     }
 
-    /// Reads one option, and says where the next one is.
+    /// Parses one option, and returns the index of the next.
     fn option(
         &mut self,
         call: &Call<'_, '_>,
@@ -236,7 +236,7 @@ impl Request {
         Err(CommandError::Syntax)
     }
 
-    /// The members of the result, in order. They are incomplete if they exceed the budget.
+    /// Computes the result, in sorted set order. It is incomplete if it exceeds the budget.
     fn run<'t>(&'t self, txn: &'t Txn<'_>, budget: &mut Budget) -> Vec<(&'t [u8], Score)> {
         let mut scores: BTreeMap<&[u8], f64> = BTreeMap::new();
         for (nth, (source, weight)) in self.sources.iter().zip(&self.weights).enumerate() {
@@ -277,13 +277,13 @@ impl Request {
             .into_iter()
             .map(|(member, score)| (member, Score::new(score).unwrap_or(Score::ZERO)))
             .collect();
-        // They are in the order of their bytes already, and this one is stable.
+        // The members are already in byte order, and the stable sort keeps that for equal scores.
         members.sort_by_key(|(_, score)| *score);
         members
     }
 }
 
-/// The sets and sorted sets of these keys; None for one that is not there.
+/// Fetches the sets and sorted sets at these keys, with `None` for a missing key.
 fn pick_up(call: &mut Call<'_, '_>, keys: Range<usize>) -> Result<Vec<Option<Kept>>, CommandError> {
     let mut sources = Vec::with_capacity(keys.len());
     for at in keys {
@@ -339,7 +339,7 @@ fn store(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandErr
     Ok(())
 }
 
-/// Makes a key hold these members and nothing else, if they were within the budget.
+/// Replaces a key's value with a sorted set of these members. Fails if they exceeded the budget.
 pub(in crate::families) fn keep(
     txn: &mut Txn<'_>,
     key: &Key<'_>,

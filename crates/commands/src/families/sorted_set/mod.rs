@@ -1,4 +1,4 @@
-//! Sorted sets: members in the order of their scores, equal ones in the order of their bytes.
+//! Sorted set commands. Members are ordered by score, then lexicographically.
 
 mod add;
 mod blocking;
@@ -62,14 +62,14 @@ const MEMBER: Arg = Arg::required("member", ArgKind::String);
 const MEMBERS: Arg = Arg::several("member", ArgKind::String);
 const WITHSCORES: Arg = Arg::optional("withscores", "WITHSCORES", ArgKind::PureToken);
 
-/// What the family's commands have in common.
+/// Returns the base declaration of a sorted set command.
 const fn about(access: &'static [KeySpec; 1]) -> Spec {
     Spec { keys: access, group: Group::SortedSet, since: "1.2.0", ..Spec::BASE }
 }
 
 const READ: Spec = about(&[KeySpec::one(1, Access::Read)]);
 
-/// The argument at an index as a score.
+/// Parses the argument at an index as a score.
 fn score(call: &Call<'_, '_>, at: usize) -> Result<Score, CommandError> {
     parse_f64(call.arg(at)).and_then(Score::new).ok_or(CommandError::NotFloat)
 }

@@ -120,7 +120,7 @@ pub(super) const ZRANGESTORE: Command<DataHandler> = Command::new(
     store,
 );
 
-/// What the words behind a range say.
+/// A parsed range with its options.
 struct Options<'c> {
     range: Range<'c>,
     limit: Option<Limit>,
@@ -128,7 +128,8 @@ struct Options<'c> {
 }
 
 impl<'c> Options<'c> {
-    /// `min_at`: where the range begins. `by` and `direction` are None where words may say them.
+    /// Parses the range at `min_at` and its options. `by` and `direction` are `None` if the command
+    /// lets options choose them.
     fn parse(
         call: &Call<'c, '_>,
         min_at: usize,
@@ -155,7 +156,7 @@ impl<'c> Options<'c> {
             at += 1;
         }
         let by = wanted_by.unwrap_or(By::Rank);
-        // As in Redis, all of them is no limit, whatever is to be passed over.
+        // As in Redis, a rank range ignores a LIMIT whose count is -1, whatever its offset.
         limit = limit.filter(|limit| by != By::Rank || limit.count != -1);
         if limit.is_some() && by == By::Rank {
             return Err(CommandError::Other(
@@ -178,7 +179,7 @@ impl<'c> Options<'c> {
     }
 }
 
-/// Visits the members of a part.
+/// Visits the members in a range of ranks.
 pub(super) fn walk_part<'t>(
     sorted: SortedView<'t>,
     direction: Direction,
@@ -195,7 +196,7 @@ pub(super) fn walk_part<'t>(
     }
 }
 
-/// Begins the answer of so many members: nested with their scores in RESP3, else one after the other.
+/// Starts a reply of `count` members. With scores, RESP3 nests each pair and RESP2 is flat.
 pub(super) fn begin_members(out: &mut Reply<'_>, count: u64, with_scores: bool) {
     let words = if with_scores && out.protocol == Protocol::Resp2 { 2 } else { 1 };
     out.array((count as usize).saturating_mul(words));

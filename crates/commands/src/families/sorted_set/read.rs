@@ -1,4 +1,4 @@
-//! What is told of members and of their number: ZCARD, ZSCORE, ZRANK, ZCOUNT and their relatives.
+//! ZCARD, ZSCORE, ZRANK, ZCOUNT and the other commands that report scores, ranks and counts.
 
 use trefoil_store::collection::Direction;
 

@@ -1,4 +1,4 @@
-//! What takes members out: by name, by range, or from an end.
+//! Commands that remove sorted set members: by name, by range, or by popping from an end.
 
 use std::ops::Range as Indexes;
 
@@ -90,7 +90,7 @@ fn remove_range(call: &mut Call<'_, '_>, by: By) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Takes out the members of a part, and returns them in the order of the direction.
+/// Removes the members in the range that `find` selects, and returns them in `direction` order.
 pub(super) fn take_out(
     call: &mut Call<'_, '_>,
     key: &Key<'_>,
@@ -104,7 +104,7 @@ pub(super) fn take_out(
     walk_part(sorted, direction, part, |ranked| {
         gone.push((ranked.member.to_vec(), ranked.score));
     });
-    // A set that is emptied is deleted, which takes no room.
+    // Removing all members is logged as a delete, which needs no room for them in the record.
     if (gone.len() as u64) < len {
         call.txn.check_room(gone.iter().map(|(member, _)| member.len()))?;
     }
@@ -150,7 +150,7 @@ fn pop(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandError
     let key = call.key(1);
     let part = Part { start: 0, count: count.unwrap_or(1) };
     let gone = take_out(call, &key, direction, |_| part)?;
-    // One member alone is not nested in an array of its own.
+    // Without a count, the member and its score are not nested, even in RESP3.
     let nests = count.is_some() && call.out.protocol == Protocol::Resp3;
     call.out.array(if nests { gone.len() } else { gone.len() * 2 });
     for (member, score) in &gone {
@@ -189,12 +189,12 @@ pub(super) const ZMPOP: Command<DataHandler> = Command::new(
     },
 );
 
-/// What a sorted set is told of that is popped from the end that a word names.
+/// Returns the keyspace events for a pop from the end that `word` names (MIN or MAX).
 pub(super) fn popped(word: &[u8]) -> Events {
     Events::removing(if word.eq_ignore_ascii_case(b"MIN") { "zpopmin" } else { "zpopmax" })
 }
 
-/// What ZMPOP and BZMPOP are asked for.
+/// The parsed arguments of ZMPOP and BZMPOP.
 pub(super) struct Several {
     keys: Indexes<usize>,
     direction: Direction,
@@ -202,7 +202,7 @@ pub(super) struct Several {
 }
 
 impl Several {
-    /// The argument at `at` is the number of keys.
+    /// Parses the arguments, starting with `numkeys` at `at`.
     pub(super) fn parse(call: &Call<'_, '_>, at: usize) -> Result<Several, CommandError> {
         let keys = call.counted_keys(at)?;
         let direction = match () {
@@ -214,7 +214,7 @@ impl Several {
         Ok(Several { keys, direction, part })
     }
 
-    /// Takes members out of the first sorted set that is there, and answers them. False: none is.
+    /// Pops from the first existing sorted set and replies. Returns `false` if none of them exists.
     pub(super) fn pop(self, call: &mut Call<'_, '_>) -> Result<bool, CommandError> {
         for at in self.keys {
             let key = call.key(at);

@@ -1,4 +1,4 @@
-//! Strings that are numbers.
+//! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT: strings used as counters.
 
 use trefoil_store::crdt::Amount;
 
@@ -11,7 +11,7 @@ use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 
-/// What the five have in common.
+/// The base declaration of the commands in this file.
 const COUNTER: Spec = Spec {
     flags: STORES_FAST,
     keys: &[KeySpec::one(1, Access::ReadUpdate)],

@@ -1,4 +1,4 @@
-//! GET and its relatives: what is read, and perhaps deleted or given a deadline.
+//! GET, STRLEN, and the commands that read a string and may also delete it or change its expiry.
 
 use super::reply_string;
 use crate::call::{Call, DataHandler};
@@ -129,7 +129,7 @@ pub(super) const GETEX: Command<DataHandler> = Command::new(
 enum NewDeadline {
     Same,
     Removed,
-    /// The number at this argument.
+    /// The argument at this index gives the new expiry.
     Given(Timing, usize),
 }
 

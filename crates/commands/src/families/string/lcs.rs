@@ -1,11 +1,12 @@
-//! LCS: what two strings have in common, in order but not necessarily side by side.
+//! LCS: the longest common subsequence of two strings.
 
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS;
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
-/// Bytes that a cell of the table takes in Redis, whose limit is ours, though our cells take a bit.
+/// The size of a table cell in Redis, in bytes. Trefoil applies the same memory limit, although its
+/// own cells take one bit.
 const CELL_LEN: usize = 4;
 
 pub(super) const LCS: Command<DataHandler> = Command::new(
@@ -113,7 +114,7 @@ fn reply_ranges(call: &mut Call<'_, '_>, options: &Options, ranges: &[Range], le
     out.integer(len as i64);
 }
 
-/// A run of bytes that both strings contribute.
+/// A contiguous part of the subsequence: its offset in each string, and its length.
 #[derive(Clone, Copy)]
 struct Range {
     a: usize,
@@ -121,8 +122,9 @@ struct Range {
     len: usize,
 }
 
-/// For each pair of prefixes, whether the last byte of `a` is the one to give up. The lengths of
-/// the common sequences need only the row before.
+/// The backtracking table. For each pair of prefixes, one bit says whether to drop the last byte of
+/// `a` or that of `b`. Subsequence lengths are not stored, because each row needs only the previous
+/// one.
 struct Table {
     columns: usize,
     gives_up_a: Vec<u64>,
@@ -142,7 +144,7 @@ impl Table {
         Ok(Table { columns: b.len(), gives_up_a: vec![0; words] })
     }
 
-    /// Fills the table and returns the length of the longest common sequence.
+    /// Fills the table and returns the length of the longest common subsequence.
     fn fill(&mut self, a: &[u8], b: &[u8]) -> usize {
         let mut row = vec![0_u32; b.len() + 1];
         for (i, &from_a) in a.iter().enumerate() {
@@ -158,7 +160,7 @@ impl Table {
         row[b.len()] as usize
     }
 
-    /// The runs of one longest common sequence, the last one first.
+    /// Returns the contiguous parts of one longest common subsequence, in reverse order.
     fn ranges(&self, a: &[u8], b: &[u8]) -> Vec<Range> {
         let (mut i, mut j) = (a.len(), b.len());
         let mut ranges = Vec::new();

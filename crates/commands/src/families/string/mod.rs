@@ -1,4 +1,4 @@
-//! Strings.
+//! String commands.
 
 mod compare;
 mod counters;
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &lcs::LCS,
 ];
 
-/// Answers a string; a large one is referenced, not copied.
+/// Replies with a string or null. A large string is referenced instead of copied.
 #[inline]
 fn reply_string(out: &mut Reply<'_>, view: Option<StringView<'_>>) {
     match view {
@@ -61,7 +61,7 @@ fn reply_string(out: &mut Reply<'_>, view: Option<StringView<'_>>) {
     }
 }
 
-/// Makes a key hold a string; one whose deadline has passed already is not stored at all.
+/// Stores a string. If its deadline has already passed, the key is deleted instead.
 #[inline]
 fn store(txn: &mut Txn<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline) {
     match deadline {
@@ -70,7 +70,7 @@ fn store(txn: &mut Txn<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline) {
     };
 }
 
-/// Stores bytes that were put together here, and that count as `raw`.
+/// Stores a string that a command has assembled. OBJECT ENCODING reports it as `raw`.
 pub(super) fn store_built(txn: &mut Txn<'_>, key: &Key<'_>, bytes: Vec<u8>, deadline: Deadline) {
     if bytes.len() < SHARED_LEN_MIN {
         txn.put(key, NewString { value: Value::Inline(&bytes), raw: true }, deadline);

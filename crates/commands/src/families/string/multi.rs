@@ -1,4 +1,4 @@
-//! Several strings at once: MGET, MSET, MSETEX, MSETNX.
+//! MGET, MSET, MSETEX and MSETNX: commands on several strings.
 
 use trefoil_store::txn::Deadline;
 
@@ -39,9 +39,9 @@ fn mget(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     call.out.array(call.len() - 1);
     for at in 1..call.len() {
         let key = call.key(at);
-        // A key that holds something else has no string to show.
+        // A key of another type yields null instead of an error.
         reply_string(&mut call.out, call.txn.string(&key).unwrap_or(None));
-        // A key may be named many times.
+        // A request may repeat a large key many times, so check the reply's size each time.
         call.out.buf.check_len()?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Parts of strings: APPEND, GETRANGE, SETRANGE.
+//! APPEND, GETRANGE and SETRANGE: commands on parts of a string.
 
 use trefoil_store::txn::Deadline;
 

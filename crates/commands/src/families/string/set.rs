@@ -1,4 +1,4 @@
-//! SET and the commands that it replaced.
+//! SET, and the older commands that its options supersede.
 
 use trefoil_store::txn::Deadline;
 
@@ -66,7 +66,7 @@ pub(super) enum Condition<'c> {
 enum Expiration {
     Never,
     Kept,
-    /// The number at this argument.
+    /// The argument at this index gives the expiry.
     Given(Timing, usize),
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Options<'c> {
 }
 
 impl<'c> Options<'c> {
-    /// From the argument at `at` on.
+    /// Parses the options that start at `at`.
     pub(super) fn parse(call: &Call<'c, '_>, mut at: usize) -> Result<Options<'c>, CommandError> {
         let mut options =
             Options { condition: Condition::Always, get: false, expiration: Expiration::Never };
@@ -87,7 +87,7 @@ impl<'c> Options<'c> {
         Ok(options)
     }
 
-    /// What becomes of the deadline by this command.
+    /// Returns the deadline to store with the value. `command` is the name for error messages.
     pub(super) fn deadline(
         &self,
         call: &Call<'_, '_>,
@@ -100,8 +100,8 @@ impl<'c> Options<'c> {
         })
     }
 
-    /// Takes the option at `at` and says how many arguments it has. None: it is unknown or does not
-    /// go with what came before.
+    /// Parses the option at `at`, and returns the number of arguments that it consumed. Returns
+    /// `None` if the option is unknown or conflicts with an earlier one.
     fn accept(&mut self, call: &Call<'c, '_>, at: usize) -> Option<usize> {
         let has_value = at + 1 < call.len();
         if let Some(timing) = Timing::announced_by(call.arg(at)) {
@@ -125,7 +125,8 @@ impl<'c> Options<'c> {
         if let Some(comparison) = Comparison::parse(call, at).filter(|_| has_value) {
             let fits = match self.condition {
                 Condition::Always => true,
-                // Valkey refuses a second IFEQ. The other comparisons follow Redis, where the last one counts.
+                // Valkey refuses a second IFEQ. The other comparisons follow Redis, where the last
+                // one counts.
                 Condition::Compared(before, _) => {
                     before == comparison && comparison != Comparison::Equal
                 }

@@ -60,7 +60,8 @@ fn merged_edits(edits: Edits<'_>, out: &mut Feed<'_>) -> Described {
     if removes_content && !compacts {
         return Described::NeedsValue;
     }
-    // Bases are included, because one from a state transfer has updates that were never logged here.
+    // Bases are included, because one from a state transfer has updates that were never logged
+    // here.
     let updates =
         added.iter().filter_map(|(name, value)| Registered::Document.display(name, value));
     updates.for_each(|update| apply(&update, out));

@@ -95,7 +95,7 @@ fn content<'c>(call: &Call<'c, '_>, at: usize) -> Result<&'c [u8], CommandError>
     Ok(bytes)
 }
 
-/// The elements that take as long to read as this many bytes take to decode.
+/// Converts the cost of decoding this many bytes into element reads.
 fn work(bytes: usize) -> u64 {
     bytes as u64 / 16
 }

@@ -20,9 +20,9 @@ use crate::hold::Hold;
 /// A document whose decoded content takes this much memory is full, whatever its stored size.
 /// Tombstones are left out, because no deletion frees them.
 const DECODED_BYTES_MAX: usize = 256 << 20;
-/// New content is copied about this often until it has been logged and compacted.
+/// The approximate number of copies of new content that are made before it is logged and compacted.
 const EDIT_COPIES: usize = 8;
-/// Stored updates that may fail before a document counts as unreadable.
+/// The number of stored updates that may fail before a document counts as unreadable.
 const FAILURES_MAX: usize = 4;
 /// Deletions of at least this many units, and a quarter of the base, are compacted at once.
 const LARGE_DELETION: u64 = 16 << 10;
@@ -34,9 +34,9 @@ struct Cache {
     client: u32,
     /// The updates that `live` contains.
     cursor: Cursor,
-    /// It got updates in another order than a reload would use. The result differs only if clients
-    /// sent contradictory updates, but then replicas must not disagree forever, so reads do not
-    /// keep such a cache alive.
+    /// The cache applied updates in a different order than a reload would. The result differs only
+    /// if clients sent contradictory updates, but then replicas must not disagree forever, so reads
+    /// do not keep such a cache alive.
     is_reordered: bool,
     /// An update could not be applied. A compaction would lose it.
     is_damaged: bool,
@@ -145,7 +145,8 @@ impl<'o, 't> Open<'o, 't> {
         self.room.claim(live.memory(), live.memory_to_apply(update) + EDIT_COPIES * update.len())
     }
 
-    /// Runs an operation on the decoded document. One that changes it must go through [`Open::edit`].
+    /// Runs an operation on the decoded document. One that changes it must go through
+    /// [`Open::edit`].
     pub(super) fn run<T>(
         &mut self,
         operation: impl FnOnce(&mut LiveDocument) -> Result<T, Error>,
@@ -237,7 +238,7 @@ impl Cache {
         Box::new(Cache { live, client, cursor, is_reordered: false, is_damaged: false, used_ms })
     }
 
-    /// Whether nobody has written under this cache's client id.
+    /// Whether nothing has been written under this cache's client id.
     fn is_unused(&self, cursor: &Cursor) -> bool {
         !cursor.has_author(self.client) && !self.live.has_client(self.client)
     }
@@ -246,7 +247,8 @@ impl Cache {
         document.since(&self.cursor).map(|chunk| self.live.memory_to_load(chunk.update)).sum()
     }
 
-    /// Applies the updates that were replayed or merged since the last command. Returns `None` if one fails.
+    /// Applies the updates that were replayed or merged since the last command. Returns `None` if
+    /// one fails.
     fn catch_up(mut self: Box<Self>, document: &Document, now_ms: u64) -> Option<Box<Cache>> {
         let seen = self.cursor.counter();
         for chunk in document.since(&self.cursor) {
@@ -260,7 +262,8 @@ impl Cache {
         Some(self)
     }
 
-    /// Decodes a document. Without an `author`, it draws a client id that the document does not contain.
+    /// Decodes a document. Without an `author`, it draws a client id that the document does not
+    /// contain.
     fn load(
         document: &Document,
         author: Option<u32>,

@@ -17,7 +17,7 @@ use crate::types::Blocking;
 use crate::wait::Wait;
 use crate::words::Words;
 
-/// An update may take this long, plus a millisecond for each so many bytes.
+/// The base time limit for applying an update. Each `APPLY_BYTES_PER_MS` bytes add a millisecond.
 const APPLY_MS_MIN: u64 = 1_000;
 const APPLY_BYTES_PER_MS: u64 = 4 << 10;
 

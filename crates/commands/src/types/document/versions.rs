@@ -1,6 +1,7 @@
 //! Named versions: copies of a document's state, stored in its key.
 //!
-//! Replicas can save the same name concurrently. Both copies stay, and commands find the later one first.
+//! Replicas can save the same name concurrently. Both copies stay, and commands find the later one
+//! first.
 
 use trefoil_document::LiveDocument;
 use trefoil_store::types::document::{Chunk, Document, Name, Stamp};

@@ -18,7 +18,7 @@ use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 const VALUES: Arg = Arg { multiple: true, ..VALUE };
 const INDEX: Arg = Arg::required("index", ArgKind::Integer);
 const OR_NO_ARRAY: &str = " or not an array";
-/// The units of adding or removing one item.
+/// The work units for adding or removing one item.
 const UNITS_PER_ITEM: usize = 4;
 
 pub(super) const ARRAPPEND: Command<DataHandler> = Command::new(

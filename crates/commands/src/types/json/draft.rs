@@ -44,7 +44,8 @@ enum Base<'a> {
     Written(Span<'a>),
 }
 
-/// Evaluates an expression with the value of either form of a base, and the constructor of that form.
+/// Evaluates an expression with the value of either form of a base, and the constructor of that
+/// form.
 macro_rules! on_base {
     ($base:expr, |$value:ident, $form:pat_param| $body:expr) => {
         match $base {

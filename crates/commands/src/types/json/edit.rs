@@ -9,7 +9,7 @@ use super::work::{NO_KEY, Outcome, PARSED_PER_UNIT, Work};
 use crate::call::Call;
 use crate::error::CommandError;
 
-/// The units of one edit, beside those for its bytes.
+/// The work units for one edit, in addition to those for its bytes.
 const UNITS_PER_EDIT: usize = 8;
 
 /// A change that may own its value.
@@ -67,7 +67,8 @@ pub(super) fn outermost<T>(targets: &mut Vec<(Location, T)>) {
 }
 
 /// Edits each match of type `kind`, and returns a result for each match that has this type. A value
-/// that is matched twice is edited once. `no_match` gives the error for a legacy path without results.
+/// that is matched twice is edited once. `no_match` gives the error for a legacy path without
+/// results.
 pub(super) fn update<'t, R>(
     call: &mut Call<'_, '_>,
     (path, kind): (&Path<'_>, Kind),

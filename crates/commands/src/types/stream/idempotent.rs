@@ -75,7 +75,8 @@ impl<'a> Message<'a> {
     }
 }
 
-/// The id under which a message was added before, unless that was to a stream that has since been deleted.
+/// The id under which a message was added before, unless that was to a stream that has since been
+/// deleted.
 pub fn earlier_entry(txn: &mut Txn<'_>, stream: &Key<'_>, reply_key: &[u8]) -> Option<StreamId> {
     let key = txn.key(reply_key);
     let id = StreamId::from_bytes(txn.peek_string(&key).ok()??.bytes().try_into().ok()?);

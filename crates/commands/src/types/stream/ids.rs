@@ -32,7 +32,8 @@ pub(super) fn all(args: Args<'_>) -> Result<Vec<StreamId>, CommandError> {
     args.iter().map(exact).collect()
 }
 
-/// The indexes of the ids that follow their number, which is at `at`. The last two arguments are error messages.
+/// The indexes of the ids that follow their number, which is at `at`. The last two arguments are
+/// error messages.
 pub(super) fn counted(
     call: &Call<'_, '_>,
     at: usize,

@@ -92,7 +92,8 @@ fn keywords(args: Args<'_>) -> impl Iterator<Item = (Keyword, usize)> {
     })
 }
 
-/// The indexes of a call's keys; empty if the call is malformed. The id of each key is `len()` arguments further on.
+/// The indexes of a call's keys; empty if the call is malformed. The id of each key is `len()`
+/// arguments further on.
 fn key_range(args: Args<'_>) -> Range<usize> {
     let streams = keywords(args).find(|(keyword, _)| *keyword == Keyword::Streams);
     streams.and_then(|(_, at)| keys_after(args, at)).unwrap_or_default()
@@ -224,7 +225,8 @@ fn read(call: &mut Call<'_, '_>, reader: Reader) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Checks the key at `at` and its id. Returns an upper bound for the number of entries that it yields.
+/// Checks the key at `at` and its id. Returns an upper bound for the number of entries that it
+/// yields.
 fn validate(
     call: &mut Call<'_, '_>,
     options: &Options<'_>,
@@ -352,7 +354,8 @@ pub(super) fn stream_read_blocks(args: Args<'_>) -> bool {
     keywords(args).any(|(keyword, _)| keyword == Keyword::Block)
 }
 
-/// The arguments of a read that is about to block, with `$` and `+` replaced by the ids that they mean now.
+/// The arguments of a read that is about to block, with `$` and `+` replaced by the ids that they
+/// mean now.
 pub(super) fn pin_stream_read(txn: &mut Txn<'_>, args: Args<'_>) -> Words {
     let keys = key_range(args);
     let mut pinned: Words = args.iter().take(keys.end).collect();
@@ -366,7 +369,8 @@ pub(super) fn pin_stream_read(txn: &mut Txn<'_>, args: Args<'_>) -> Words {
     pinned
 }
 
-/// Whether a blocked read would now get entries or an error because of `key`, whose stripe the transaction holds.
+/// Whether a blocked read would now get entries or an error because of `key`, whose stripe the
+/// transaction holds.
 pub(super) fn is_stream_read_ready(txn: &mut Txn<'_>, pinned: Args<'_>, key: &[u8]) -> bool {
     let stream = txn.peek_stream(&txn.key(key)).unwrap_or_default();
     if let Some((_, at)) = keywords(pinned).filter(|(keyword, _)| *keyword == Keyword::Group).last()

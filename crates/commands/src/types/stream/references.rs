@@ -160,7 +160,8 @@ fn delete_one(
 mod tests {
     use crate::testing::Server;
 
-    /// Entries 1 to 5. Group `a` has 1 to 4 pending. Group `b` has read as far, and only 2 is pending.
+    /// Entries 1 to 5. Group `a` has 1 to 4 pending. Group `b` has read as far, and only 2 is
+    /// pending.
     fn server() -> Server {
         let mut server = Server::new();
         for id in 1..=5 {

@@ -83,7 +83,8 @@ impl Trim {
         Ok(Some(value + 1))
     }
 
-    /// Refuses an XTRIM without MAXLEN or MINID. With a positive LIMIT, [`Self::validate`] has the message.
+    /// Refuses an XTRIM without MAXLEN or MINID. With a positive LIMIT, [`Self::validate`] has the
+    /// message.
     pub(super) fn require_threshold(&self) -> Result<(), CommandError> {
         if self.threshold.is_none() && self.limit.unwrap_or(0) == 0 {
             return Err(CommandError::Other(
@@ -105,7 +106,8 @@ impl Trim {
         }
     }
 
-    /// Selects the entries to remove, as if the entry `added` had been appended already. It changes nothing.
+    /// Selects the entries to remove, as if the entry `added` had been appended already. It changes
+    /// nothing.
     pub(super) fn plan(
         &self,
         editor: &StreamEditor<'_, '_>,

@@ -1,7 +1,9 @@
-//! SORT and SORT_RO: the elements of a list, a set or a sorted set in an order, or what they stand for.
+//! SORT and SORT_RO: sort the elements of a list, set or sorted set, and optionally look up other
+//! keys for each element.
 //!
-//! Without BY, GET and STORE no other key is touched, and the key's own stripe is enough. With them the keys are
-//! made from the elements, so nobody can tell before which they are: then the command runs alone.
+//! Without BY, GET and STORE, the command touches no other key and needs only the key's own stripe.
+//! With those options, key names can be derived from the elements and are not known in advance, so
+//! the command takes exclusive access to the keyspace.
 
 mod options;
 mod order;
@@ -24,12 +26,12 @@ use crate::words::Words;
 use options::Options;
 use order::in_order;
 
-/// What both commands are shown with.
+/// The flags that both commands report in all forms.
 const SHOWN: Flags = Flags::MOVABLE_KEYS.with(Flags::ELEMENTS).with(Flags::DANGEROUS);
 
-/// Calls that touch the key alone.
+/// The form that accesses only the source key.
 const OF_ONE_KEY: Form = Form { without: &["BY", "GET", "STORE"], flags: READS.with(SHOWN) };
-/// Calls that only read.
+/// The form that may read other keys but writes none.
 const READING: Form = Form { without: &["STORE"], flags: READS.with(SHOWN).with(Flags::EXCLUSIVE) };
 
 const BASE: Spec = Spec {
@@ -92,14 +94,14 @@ pub(super) const SORT_RO: Command<DataHandler> = Command::new(
     |call| sort(call, Storing::Refused),
 );
 
-/// Whether there is an option STORE.
+/// Whether the command accepts the STORE option.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Storing {
     Allowed,
     Refused,
 }
 
-/// The working memory for sorting one element, beside its copy.
+/// The working memory for sorting one element, in addition to its copy.
 const SORT_KEY_BYTES: u64 = 64;
 
 fn sort(call: &mut Call<'_, '_>, storing: Storing) -> Result<(), CommandError> {
@@ -122,7 +124,7 @@ fn sort(call: &mut Call<'_, '_>, storing: Storing) -> Result<(), CommandError> {
     }
 }
 
-/// All elements: of a list and of a sorted set in their order.
+/// Copies all elements. Lists and sorted sets keep their order.
 fn elements(txn: &Txn<'_>, kept: &Kept) -> Words {
     let mut elements = Words::default();
     if let Some(list) = kept.list(txn) {
@@ -156,14 +158,15 @@ fn show(
                 Some(value) => call.out.bulk(&value),
                 None => call.out.null(),
             }
-            // Many patterns may name one key.
+            // Many patterns may resolve to the same large value, so check the reply's size each
+            // time.
             call.out.buf.check_len()?;
         }
     }
     Ok(())
 }
 
-/// Makes the key at an argument's index hold the list of what would be shown; nothing is an empty string there.
+/// Stores the result as a list under the key at argument `at`. A null becomes an empty string.
 fn store(
     call: &mut Call<'_, '_>,
     at: usize,
@@ -181,7 +184,7 @@ fn store(
             budget.add_element(word.len());
             budget.check()?;
             words.push(&word);
-            // Many patterns may name one key.
+            // Many patterns may resolve to the same large value, so check the total size each time.
             call.txn.check_room([words.bytes_len()])?;
         }
     }

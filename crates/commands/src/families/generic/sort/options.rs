@@ -1,4 +1,4 @@
-//! What a call of SORT asks for.
+//! Parses the options of SORT.
 
 use super::Storing;
 use super::pattern::Pattern;
@@ -6,18 +6,19 @@ use crate::call::Call;
 use crate::error::CommandError;
 
 pub(super) struct Options<'c> {
-    /// Where the weights of the elements are. None: they are their own.
+    /// BY: the pattern that yields each element's weight. Without it, elements are their own
+    /// weights.
     pub(super) by: Option<Pattern<'c>>,
-    /// BY named something without a `*`: the elements stay in the order that they have.
+    /// The BY pattern has no `*`, so the elements keep their existing order.
     pub(super) is_unsorted: bool,
     pub(super) is_descending: bool,
-    /// Weights are strings, not numbers.
+    /// ALPHA: weights are compared as strings instead of numbers.
     pub(super) is_alpha: bool,
-    /// How many elements are passed over, and how many are wanted at most.
+    /// LIMIT: the number of elements to skip, and the maximum number to return.
     pub(super) limit: (usize, usize),
-    /// What is shown instead of an element.
+    /// GET: the patterns whose values are returned in place of each element.
     pub(super) gets: Vec<Pattern<'c>>,
-    /// The index of the argument that says where the result goes.
+    /// STORE: the index of the argument that names the destination key.
     pub(super) store: Option<usize>,
 }
 
@@ -42,7 +43,7 @@ impl<'c> Options<'c> {
         Ok(options)
     }
 
-    /// Takes the option at an index, and returns how many arguments it has.
+    /// Parses the option at `at`, and returns the number of arguments that it consumed.
     fn take(
         &mut self,
         call: &Call<'c, '_>,

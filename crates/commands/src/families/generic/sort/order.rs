@@ -1,4 +1,4 @@
-//! The order of the elements: by weights that are numbers, or strings.
+//! Sorts elements by numeric or string weights.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -15,7 +15,7 @@ use crate::words::Words;
 const NO_NUMBER: CommandError =
     CommandError::Other("ERR One or more scores can't be converted into double");
 
-/// The elements that are asked for, in the order that is asked for.
+/// Sorts the elements as the options specify, and applies LIMIT.
 pub(super) fn in_order<'e>(
     txn: &mut Txn<'_>,
     elements: &'e Words,
@@ -23,7 +23,7 @@ pub(super) fn in_order<'e>(
     options: &Options<'_>,
 ) -> Result<Vec<&'e [u8]>, CommandError> {
     let mut sorted: Vec<&[u8]> = elements.iter().collect();
-    // A set has no order that a stored list could keep.
+    // A set has no defined order, so it is sorted lexicographically before it is stored as a list.
     let orders_set = options.is_unsorted && is_set && options.store.is_some();
     let by = if orders_set { None } else { options.by };
     if options.is_unsorted && !orders_set {
@@ -56,7 +56,7 @@ fn weight<'e>(
     by.unwrap_or(Pattern::Itself).look_up(txn, element)
 }
 
-/// Sorts by the weights that `weigh` finds, and where they are equal by the elements as `tie` compares them.
+/// Sorts by the weights that `weigh` returns, and breaks ties by comparing the elements with `tie`.
 fn sort_by<'e, W: Ord>(
     elements: &mut [&'e [u8]],
     options: &Options<'_>,
@@ -75,7 +75,7 @@ fn sort_by<'e, W: Ord>(
     Ok(())
 }
 
-/// A weight as a number. One that is too large for a double is none, but for infinity by its name.
+/// Parses a numeric weight. A number that overflows a double is rejected, but `inf` is accepted.
 fn number(weight: &[u8]) -> Option<Score> {
     let number = parse_f64(weight)?;
     let is_too_large =

@@ -1,17 +1,17 @@
-//! BY and GET: a key that is made from an element, and a field of the hash there.
+//! The patterns of BY and GET, which derive a key name from an element and may name a hash field.
 
 use std::borrow::Cow;
 
 use trefoil_store::txn::Txn;
 
-/// What an element stands for.
+/// A parsed BY or GET pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pattern<'c> {
-    /// `#`: itself.
+    /// `#`: the element itself.
     Itself,
-    /// `before*after->field`: what the key holds, or the field of the hash there.
+    /// `before*after->field`: the string at the derived key, or a field of the hash at that key.
     Key { before: &'c [u8], after: &'c [u8], field: Option<&'c [u8]> },
-    /// Without a `*` there is nothing.
+    /// A pattern without `*`, which never yields a value.
     Nothing,
 }
 
@@ -25,7 +25,7 @@ impl<'c> Pattern<'c> {
         };
         let (before, after) = (&pattern[..star], &pattern[star + 1..]);
         match after.windows(2).position(|pair| pair == b"->") {
-            // An arrow that points to nothing is a part of the key.
+            // An arrow with no field name after it is part of the key name.
             Some(arrow) if arrow + 2 < after.len() => {
                 let (after, field) = (&after[..arrow], Some(&after[arrow + 2..]));
                 Pattern::Key { before, after, field }
@@ -34,7 +34,8 @@ impl<'c> Pattern<'c> {
         }
     }
 
-    /// What an element stands for. None: there is no such key, or it holds something else.
+    /// Resolves the pattern for an element. Returns `None` if the key or field is missing, or if
+    /// the key has the wrong type.
     pub(super) fn look_up<'e>(self, txn: &mut Txn<'_>, element: &'e [u8]) -> Option<Cow<'e, [u8]>> {
         let (before, after, field) = match self {
             Pattern::Itself => return Some(element.into()),

@@ -1,4 +1,4 @@
-//! SORT as Valkey answers it.
+//! Tests that SORT replies as Valkey does.
 
 use trefoil_store::collection::{Field, Score};
 

@@ -1,10 +1,12 @@
 //! Streams in DUMP payloads.
 //!
 //! ```text
-//! stream    count, nodes; length; last id; [first id; largest deleted id; entries added]; count, groups
+//! stream    count, nodes; length; last id; [first id; largest deleted id; entries added];
+//!           count, groups
 //! node      its base id as a string of 16 bytes; a listpack:
 //!           live entries, deleted entries, count, the shared field names, 0, then the entries
-//! entry     flags, ms and seq relative to the base, (values | count, names and values), words in this entry
+//! entry     flags, ms and seq relative to the base, (values | count, names and values),
+//!           words in this entry
 //! group     name; last id; [entries read]; count, pending entries; count, consumers
 //! pending   16 bytes id, u64 delivery time, deliveries
 //! consumer  name, u64 seen time, {u64 active time}, count, ids of 16 bytes

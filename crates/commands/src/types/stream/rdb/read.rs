@@ -1,7 +1,7 @@
 //! Parses and validates the stream formats of Redis 5.0 to 8.8.
 //!
-//! A payload stores field, group and consumer names once, but the log repeats them for each entry. Every repetition is
-//! charged to [`Input::room`], so a small payload cannot expand without limit.
+//! A payload stores field, group and consumer names once, but the log repeats them for each entry.
+//! Every repetition is charged to [`Input::room`], so a small payload cannot expand without limit.
 
 use std::collections::BTreeMap;
 

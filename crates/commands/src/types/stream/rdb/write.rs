@@ -7,7 +7,8 @@ use crate::rdb_format::form;
 use crate::rdb_format::listpack::Builder;
 use crate::rdb_format::string::{put_count, put_string};
 
-/// Redis's default limits for a node. It keeps restored nodes as they are, and trims by whole nodes.
+/// Redis's default limits for a node. It keeps restored nodes as they are, and trims by whole
+/// nodes.
 const NODE_ENTRIES_MAX: i64 = 100;
 const NODE_BYTES_MAX: usize = 4096;
 
