@@ -1,5 +1,6 @@
-//! A batch's records; then the same bytes as a whole control log, as the tail of a good one, and as changes to a
-//! good one. What is opened once must open again and hold the same.
+//! The control log. The input is decoded as the records of a batch, and is then opened as a whole
+//! log, as the tail of a valid log, and as corruptions of a valid log. A log that opens once must
+//! open again with the same contents.
 
 #![cfg_attr(fuzzing, no_main)]
 
@@ -35,7 +36,7 @@ fn as_file(bytes: &[u8]) {
     assert_eq!((last.hard.as_deref(), last.entries), (Some(&b"vote"[..]), first.entries));
 }
 
-/// Applies records as far as they follow; whatever was taken is recovered.
+/// Writes the decoded records, skipping those that are out of order. The log must then reopen.
 fn as_records(bytes: &[u8]) {
     let Some(records) = decode_records(bytes) else { return };
     let mut again = Vec::new();

@@ -1,5 +1,5 @@
-//! Any bytes as a payload of DUMP with a footer that fits: reading never panics, and what is read is written and
-//! read again as the same.
+//! Any bytes as a DUMP payload with a valid footer: decoding never panics, and a decoded value
+//! survives a round trip.
 
 #![cfg_attr(fuzzing, no_main)]
 

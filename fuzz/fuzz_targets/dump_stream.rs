@@ -1,6 +1,7 @@
 //! Stream payloads of DUMP: reading never panics, and an accepted stream survives a round trip.
 //!
-//! The input is wrapped in a well-formed listpack, so that the fuzzer reaches entries and groups without guessing lengths.
+//! The input is wrapped in a well-formed listpack, so that the fuzzer reaches entries and groups
+//! without guessing lengths.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,5 @@
-//! Any bytes as a HyperLogLog: decoding never panics, both encodings round-trip, and exactly one form is canonical.
+//! Any bytes as a HyperLogLog: decoding never panics, both encodings round-trip, and exactly one
+//! form is canonical.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,5 +1,5 @@
-//! A frame and everything in it; then the same bytes as a whole segment, which is verified, repaired and
-//! recovered: what is left after a repair must be readable without complaint.
+//! Log frames. The input is decoded as one frame with its records, and is then verified, repaired
+//! and recovered as a whole segment. A repaired log must recover without errors.
 
 #![cfg_attr(fuzzing, no_main)]
 
@@ -39,7 +39,7 @@ fn as_segment(bytes: &[u8]) {
     write_all_at(&file, &[&header.encode()[..], bytes].concat(), 0).expect("written");
     verify(&disk, Some(IDENTITY)).expect("readable");
     repair(&disk, Some(IDENTITY)).expect("readable");
-    // Streams may start anywhere in what a fuzzer writes; nothing else may be wrong any more.
+    // A stream in fuzzed input may start at any position. No other error may remain after a repair.
     match recover(&disk, IDENTITY, &Positions::new(), |_| Ok(())) {
         Ok(recovered) => assert_eq!(recovered.torn, None),
         Err(trefoil_log::RecoverError::Scan(trefoil_log::ScanError::Missing { .. })) => {}

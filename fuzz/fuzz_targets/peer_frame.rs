@@ -1,5 +1,5 @@
-//! Any bytes as what another node sends: the greeting, then frames. Decoding never panics, the order of
-//! reads does not matter, and what decodes encodes to the same bytes again.
+//! Any bytes from another node, as a handshake and as frames. Decoding never panics, the result
+//! does not depend on how the input is split, and decoded frames encode to the same bytes.
 
 #![cfg_attr(fuzzing, no_main)]
 
@@ -24,7 +24,8 @@ fn greet(bytes: &[u8]) {
     }
 }
 
-/// Reads frames from bytes that come in pieces of this size; gives back those that were well-formed.
+/// Decodes frames from input that arrives in pieces of this size, and returns the valid ones
+/// encoded again.
 fn frames(bytes: &[u8], piece: usize) -> Vec<u8> {
     let mut reader = FrameReader::new();
     let mut again = Vec::new();

@@ -1,5 +1,5 @@
-//! Any bytes as the effects of a record: decoding never panics, and what decodes encodes again to
-//! something that decodes to the same.
+//! Any bytes as the effects of a record: decoding never panics, and a decoded effect survives a
+//! round trip.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! Replies as the client's end reads them: decoding and measuring must agree.
+//! Any bytes as a RESP reply: `decode` and `reply_len` must agree on its length.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,5 +1,5 @@
-//! Requests: the first byte says where the stream is cut; whole, cut and byte by byte, it must give
-//! the same commands and the same error.
+//! RESP requests. The first byte selects where the stream is split. Parsing it whole, split and
+//! byte by byte must give the same commands and the same error.
 
 #![cfg_attr(fuzzing, no_main)]
 

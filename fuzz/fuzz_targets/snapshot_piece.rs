@@ -1,4 +1,4 @@
-//! A snapshot's piece, and the same bytes as a whole snapshot file.
+//! Any bytes as one piece of a snapshot, and as a whole snapshot file.
 
 #![cfg_attr(fuzzing, no_main)]
 

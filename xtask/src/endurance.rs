@@ -1,4 +1,5 @@
-//! `cargo xtask endurance`: starts the Python program in `tests/clients/endurance`, which reads the options.
+//! `cargo xtask endurance`: starts the Python program in `tests/clients/endurance`, which reads the
+//! options.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! `cargo xtask`: everything that contributors and CI run, on a machine with nothing but Rust.
+//! `cargo xtask`: the commands that contributors and CI run. Starting it needs only Rust.
 //!
 //! This file only reads the command line. The program depends on no product crate, so it builds
 //! quickly and runs even when they do not compile. Experiments on real nodes are in `trefoil-lab`.

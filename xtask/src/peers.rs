@@ -1,8 +1,8 @@
 //! `cargo xtask peers`: installs third-party servers, clients and linters for tests and benchmarks.
 //!
 //! Everything but the Debian packages and the examples' npm packages goes into target/peers.
-//! Versions are pinned in tests/requirements*.txt, tests/package-lock.json, tests/conda*.txt and the
-//! examples' own files. A second run with the same pins does nothing.
+//! Versions are pinned in tests/requirements*.txt, tests/package-lock.json, tests/conda*.txt and
+//! the examples' own files. A second run with the same pins does nothing.
 //!
 //! Only the Python packages are essential. Any other failure disables a [`Group`] of tests.
 

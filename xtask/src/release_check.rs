@@ -1,4 +1,5 @@
-//! `cargo xtask release-check`: the checks that need other builds or long runs, and so are not in CI.
+//! `cargo xtask release-check`: the checks that need other builds or long runs, and so are not in
+//! CI.
 //!
 //! Run it before a release, with `--only upgrades` after a change to a file format or protocol, and
 //! with `--only containers` after a change to the image, the Helm chart or membership.
@@ -29,8 +30,8 @@ const CONTAINER_TESTS: [&str; 2] =
 /// A longer chaos run than those of CI, with another size and policy.
 const CHAOS: [&str; 5] = ["chaos", "--seed=2", "--minutes=1", "--nodes=5", "--acks=sync"];
 
-/// A fixed amount of work on small nodes, so that a slow machine also reaches a verdict.
-/// A node that restarts this often keeps its log for forwarded replies, up to `max-retained-log`. The
+/// A fixed amount of work on small nodes, so that a slow machine also reaches a verdict. A node
+/// that restarts this often keeps its log for forwarded replies, up to `max-retained-log`. The
 /// default of that limit is more than the run writes, so the log would seem to grow without bound.
 const ENDURANCE: [&str; 4] =
     ["--cycles=12", "--maxmemory=16mb", "--rate=4mb", "--set=max-retained-log=64mb"];

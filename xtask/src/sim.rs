@@ -78,7 +78,7 @@ fn build(profile: &str, folder: &str) -> Result<PathBuf> {
     Ok(target.join(folder).join("trefoil-sim"))
 }
 
-/// What the simulator is told.
+/// The simulator's command line arguments for these options.
 fn arguments_of(options: &Options) -> Vec<String> {
     let mut arguments = vec!["--mode".to_owned(), options.mode.clone()];
     let mut add = |name: &str, value: Option<u64>| {
@@ -98,7 +98,7 @@ fn arguments_of(options: &Options) -> Vec<String> {
     arguments
 }
 
-/// Seeds of a run that says nothing else.
+/// The number of seeds to run if no option selects any.
 const SEEDS: u64 = 2_000;
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ pub fn heading(text: &str) {
     println!("{}", line.if_supports_color(Stream::Stdout, |t| t.bold()));
 }
 
-/// Prints what must not be overlooked.
+/// Prints a highlighted warning.
 pub fn warn(text: &str) {
     println!("{}", text.if_supports_color(Stream::Stdout, |t| t.yellow()));
 }

@@ -1,4 +1,4 @@
-//! Where the repository is and how a tool is started in it.
+//! Locates the repository, and runs tools in it.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -15,10 +15,10 @@ pub fn root() -> PathBuf {
     root.expect("the running package is inside the repository").to_path_buf()
 }
 
-/// A cargo command in the repository's root.
+/// A cargo command that runs in the repository's root.
 ///
-/// What `cargo run` put into our environment about xtask itself is taken out again: build scripts
-/// that look at it would otherwise rebuild what a plain cargo had built.
+/// It omits the variables with which `cargo run` describes the xtask package. Build scripts that
+/// read them would otherwise rebuild what a plain cargo command has already built.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments).current_dir(root());
@@ -45,7 +45,7 @@ pub fn build_dist() -> Result<PathBuf> {
     Ok(target.join("dist/trefoil"))
 }
 
-/// Runs a command with our terminal; an error names the command.
+/// Runs a command on this process's terminal. An error names the command.
 pub fn run(command: &mut Command) -> Result<()> {
     let shown = show(command);
     let status = command.status().with_context(|| format!("cannot start `{shown}`"))?;
@@ -66,7 +66,7 @@ pub fn output_of(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The command as one would type it.
+/// Formats a command as it would be typed.
 pub fn show(command: &Command) -> String {
     let mut words: Vec<OsString> = vec![command.get_program().to_owned()];
     words.extend(command.get_args().map(ToOwned::to_owned));

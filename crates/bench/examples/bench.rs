@@ -1,4 +1,4 @@
-//! The load generator on its own: `cargo run --release -p trefoil-bench --example bench -- --help`.
+//! A standalone load generator: `cargo run --release -p trefoil-bench --example bench -- --help`.
 
 use std::process::ExitCode;
 

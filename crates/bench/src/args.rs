@@ -1,6 +1,6 @@
-//! The command line of `trefoil bench`: flags, their help, and the small grammars of their values.
+//! The command line of `trefoil bench`: its flags, their help and the parsers of their values.
 //!
-//! Nothing is opened here, and flags are not yet checked against each other; `Plan` does that.
+//! This module does no I/O. `Plan` checks the flags against each other.
 
 use std::fmt;
 use std::str::FromStr;
@@ -197,23 +197,24 @@ pub enum Arrival {
     Constant,
 }
 
-/// Which keys of the key space are asked for.
+/// How requests are distributed over the key space.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Distribution {
-    /// Each key equally often.
+    /// All keys are equally likely.
     Uniform,
-    /// The n-th most popular key with a frequency proportional to 1 / n^theta.
+    /// The frequency of the n-th most popular key is proportional to 1 / n^theta.
     Zipf {
         /// Skew: 0 < theta <= 10.
         theta: f64,
     },
-    /// One after the other, starting again at the end.
+    /// Keys in order, wrapping around at the end.
     Sequential,
-    /// Normal around the middle of the key space, one sixth of it as standard deviation.
+    /// A normal distribution around the middle of the key space. The standard deviation is one
+    /// sixth of the key space.
     Gaussian,
 }
 
-/// Bytes of a value, drawn evenly from `min..=max`.
+/// The size of a value in bytes, drawn uniformly from `min..=max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ValueSize {
     /// Smallest size, at most `max`.
@@ -222,7 +223,7 @@ pub struct ValueSize {
     pub max: u32,
 }
 
-/// Weights of reads and writes; not both zero, each at most 1000.
+/// The weights of reads and writes. Each is at most 1000, and at least one is positive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ratio {
     /// Weight of GET.
@@ -231,7 +232,7 @@ pub struct Ratio {
     pub writes: u16,
 }
 
-/// The largest value that can be asked for, in bytes.
+/// The largest allowed value size, in bytes.
 const VALUE_BYTES_MAX: u32 = 64 << 20;
 
 /// The largest weight of one command in a mix.

@@ -1,7 +1,7 @@
-//! Subscribers of the channel that a load publishes to: connections that read and count.
+//! The subscribers of a PUBLISH benchmark: connections that only read and count messages.
 //!
-//! One thread for all of them, with a loop of its own. It ends when every subscriber has got every
-//! message, or with an error after a while of silence.
+//! One thread serves all of them with its own event loop. It ends when every subscriber has
+//! received every message, or fails if nothing arrives within the timeout.
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,30 +16,30 @@ use crate::plan::{CHANNEL, Target};
 use crate::replies::ReplyCounter;
 use crate::stats::Tally;
 
-/// Bytes read at once.
+/// The size of the read buffer.
 const SCRATCH_BYTES: usize = 64 << 10;
 
-/// How often the end is looked for while nothing comes.
+/// How often an idle loop checks whether publishing has ended.
 const LOOK_AROUND: Duration = Duration::from_millis(10);
 
-/// What the subscribers and those who publish tell each other.
+/// Tells the subscriber thread that publishing has ended, and how many messages to expect.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
-    /// How many messages there are in all, once `ended`.
+    /// The total number of messages. Valid once `ended` is set.
     messages: AtomicU64,
-    /// Nothing more is published.
+    /// Whether publishing has ended.
     ended: AtomicBool,
 }
 
 impl Published {
-    /// So many messages were published, and no more will be.
+    /// Records that publishing has ended after this many messages.
     pub(crate) fn end(&self, messages: u64) {
         self.messages.store(messages, Ordering::Relaxed);
         self.ended.store(true, Ordering::Release);
     }
 }
 
-/// See the module.
+/// All subscriber connections, and the poll that watches them.
 pub(crate) struct Audience {
     poll: Poll,
     subscribers: Vec<Subscriber>,
@@ -68,7 +68,8 @@ impl Audience {
         Ok(Audience { poll, subscribers })
     }
 
-    /// Reads until everybody has everything; fails if nothing comes for `timeout`.
+    /// Reads until every subscriber has every message. Once publishing has ended, it fails if
+    /// nothing arrives for `timeout`.
     pub(crate) fn listen(mut self, published: &Published, timeout: Duration) -> anyhow::Result<()> {
         let mut events = Events::with_capacity(1024);
         let mut scratch = vec![0; SCRATCH_BYTES];
@@ -101,7 +102,7 @@ impl Audience {
 }
 
 impl Subscriber {
-    /// Reads all that is there: the poll tells of it once.
+    /// Drains the socket, because polling is edge-triggered.
     fn read(&mut self, scratch: &mut [u8]) -> anyhow::Result<()> {
         loop {
             match self.stream.read(scratch) {

@@ -1,8 +1,11 @@
-//! One connection under load: what was asked, what is unsent, what has been answered.
+//! One benchmark connection: its requests in flight, its unsent bytes and its replies.
 //!
-//! Invariants: `outstanding` is the sum over `batches`; replies settle batches in order; the requests of
-//! a batch that a closing command ends count when that is answered; bytes wait in `unsent` only after
-//! the socket refused some, and then all later bytes queue behind them.
+//! Invariants:
+//! * `outstanding` is the sum of the replies that `batches` still expect.
+//! * Replies are matched to batches in order.
+//! * If a batch ends with a closing command (`--then`), its requests complete with the reply to
+//!   that command.
+//! * Bytes wait in `unsent` only after the socket was full, and all later bytes queue after them.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -14,7 +17,7 @@ use mio::{Interest, Registry, Token};
 use crate::replies::{ReplyCounter, ReplyFault};
 use crate::stats::Stats;
 
-/// With so many unsent bytes a connection takes no further batch in open loop.
+/// In an open loop, a connection with this many unsent bytes takes no further batch.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 
 /// The run's clock: nanoseconds since the run began.
@@ -31,7 +34,7 @@ impl RunClock {
     }
 }
 
-/// Why a run cannot go on. What was measured so far is lost, the server is not harmed.
+/// An error that aborts a run. The measurements so far are lost, and the server is unaffected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WorkerFault {
     #[error(
@@ -54,38 +57,38 @@ pub(crate) enum WorkerFault {
     Silent { seconds: f64, outstanding: u64 },
 }
 
-/// Requests that count from the same moment.
+/// Requests whose latency is measured from the same instant.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Batch {
     since_ns: u64,
-    /// Replies still due, at least 1.
+    /// The number of replies still expected, at least 1.
     left: u32,
-    /// Requests that count with the last reply; 0: each counts with its own.
+    /// The number of requests that complete with the last reply; 0 if each completes with its own.
     counted_last: u32,
 }
 
 impl Batch {
-    /// `requests` requests, each of which counts with its reply.
+    /// A batch in which each request completes with its own reply.
     pub(crate) fn open(requests: u32, since_ns: u64) -> Self {
         Self { since_ns, left: requests, counted_last: 0 }
     }
 
-    /// `requests` requests and a closing command after them, with whose reply they count.
+    /// A batch followed by a closing command, whose reply completes all of the requests.
     pub(crate) fn closed(requests: u32, since_ns: u64) -> Self {
         Self { since_ns, left: requests + 1, counted_last: requests }
     }
 
-    /// Replies still due.
+    /// The number of replies still expected.
     pub(crate) fn replies(&self) -> u32 {
         self.left
     }
 
-    /// Whether all that is due is the closing command's reply.
+    /// Whether only the closing command's reply is still expected.
     fn waits_for_closing(&self) -> bool {
         self.counted_last > 0 && self.left == 1
     }
 
-    /// Takes `replies` replies off; returns how many requests count now.
+    /// Accounts for `replies` replies, and returns the number of requests that they complete.
     fn settle(&mut self, replies: u32) -> u32 {
         self.left -= replies;
         match self.counted_last {
@@ -96,7 +99,7 @@ impl Batch {
     }
 }
 
-/// A connection of the load, already greeted.
+/// A benchmark connection that has completed its handshake.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: TcpStream,
@@ -108,11 +111,11 @@ pub(crate) struct Connection {
     sent: usize,
 }
 
-/// What a turn needs to settle replies.
+/// The worker's state that a connection needs to read and record replies.
 #[derive(Debug)]
 pub(crate) struct Settling<'a> {
     pub(crate) clock: RunClock,
-    /// Batches from this moment on are measured.
+    /// Only batches that start at this time or later are measured.
     pub(crate) measure_from_ns: u64,
     pub(crate) scratch: &'a mut [u8],
     pub(crate) stats: &'a mut Stats,
@@ -139,7 +142,7 @@ impl Connection {
         self.outstanding == 0
     }
 
-    /// Whether `count` more requests stay within `bound` and the socket keeps up.
+    /// Whether `count` more requests stay within `bound`, and the backlog of unsent bytes is small.
     pub(crate) fn has_room(&self, count: u32, bound: u32) -> bool {
         self.outstanding + count <= bound && self.unsent.len() - self.sent < UNSENT_BYTES_MAX
     }
@@ -151,7 +154,8 @@ impl Connection {
         self.put(bytes)
     }
 
-    /// Sends the closing command of a batch whose requests are all answered. Whether there was one.
+    /// Sends the closing command if all requests of the oldest batch are answered. Returns whether
+    /// it did.
     pub(crate) fn close_batch(&mut self, closing: &[u8]) -> io::Result<bool> {
         let waits = self.batches.front().is_some_and(|batch| batch.waits_for_closing());
         if waits {
@@ -166,7 +170,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The socket may take more.
+    /// Sends queued bytes after the socket has become writable.
     pub(crate) fn on_writable(&mut self) -> io::Result<()> {
         if self.unsent.is_empty() {
             return Ok(());
@@ -182,7 +186,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what has come and settles it; returns the number of replies.
+    /// Reads the available replies, matches them to batches, and returns their number.
     pub(crate) fn on_readable(&mut self, settling: &mut Settling<'_>) -> Result<u32, WorkerFault> {
         let mut answered = 0;
         loop {
@@ -199,7 +203,7 @@ impl Connection {
             let replies = self.replies.feed(&settling.scratch[..len], &mut stats.tally)?;
             self.settle(replies, now_ns, settling.measure_from_ns, stats)?;
             answered += replies;
-            // A short read has emptied the socket: the next bytes are a new event.
+            // A short read has drained the socket. Further bytes raise a new event.
             if len < settling.scratch.len() {
                 break;
             }
@@ -232,7 +236,7 @@ impl Connection {
     }
 }
 
-/// Writes until the socket refuses; returns how many bytes it took.
+/// Writes until the socket would block, and returns the number of bytes written.
 fn write_some(stream: &mut TcpStream, bytes: &[u8]) -> io::Result<usize> {
     let mut taken = 0;
     while taken < bytes.len() {

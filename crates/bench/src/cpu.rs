@@ -1,8 +1,8 @@
-//! CPU time: of this thread, and of a server process on this machine, from /proc.
+//! Measures the CPU time of this thread, and of a local server process through /proc.
 //!
-//! The scheduler's per-thread figures count nanoseconds but forget threads that have ended; the
-//! process's own figure forgets nothing but counts clock ticks of 10 ms. The first is taken unless
-//! the second shows that it missed something.
+//! The scheduler's per-thread counters have nanosecond resolution, but omit threads that have
+//! exited. The process's counter includes those threads, but counts clock ticks of 10 ms. The
+//! per-thread sum is used unless the process's counter shows that it missed some time.
 
 use std::collections::BTreeMap;
 use std::{fs, io};
@@ -17,12 +17,12 @@ pub(crate) fn thread_cpu_ns() -> u64 {
         + u64::try_from(time.tv_nsec).unwrap_or(0)
 }
 
-/// State of a server process at one moment.
+/// A sample of a server process's CPU time and memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerSample {
-    /// Time on CPU of each live thread, in nanoseconds. Empty if the kernel does not tell.
+    /// The CPU time of each live thread, in nanoseconds. Empty if the kernel does not report it.
     threads: BTreeMap<u32, u64>,
-    /// Time on CPU of the whole process, ended threads included, in clock ticks.
+    /// The CPU time of the whole process, including exited threads, in clock ticks.
     ticks: u64,
     pub(crate) rss_bytes: u64,
 }
@@ -57,7 +57,7 @@ fn read_sample(pid: u32) -> anyhow::Result<ServerSample> {
                 let on_cpu = first_number(&text).context("cannot parse schedstat")?;
                 threads.insert(id, on_cpu);
             }
-            // The thread ended meanwhile, or the kernel was built without these figures.
+            // The thread has exited, or the kernel was built without scheduler statistics.
             Err(err) if err.kind() == io::ErrorKind::NotFound => {}
             Err(err) if err.raw_os_error() == Some(ESRCH) => {}
             Err(err) => return Err(err.into()),
@@ -78,7 +78,7 @@ pub(crate) fn spent_ns(from: &ServerSample, to: &ServerSample, tick_ns: u64) -> 
         .iter()
         .map(|(id, end)| end.saturating_sub(from.threads.get(id).copied().unwrap_or(0)))
         .sum();
-    // Both ends of the tick figure are rounded down.
+    // Both tick samples are rounded down, so allow for two ticks of error.
     if by_ticks > by_threads + 2 * tick_ns { by_ticks } else { by_threads }
 }
 
@@ -91,8 +91,8 @@ fn first_number(text: &str) -> Option<u64> {
     text.split_whitespace().next()?.parse().ok()
 }
 
-/// User and system ticks in /proc/PID/stat. The command name may hold blanks and parentheses, so
-/// counting starts after the last one.
+/// The sum of user and system ticks in /proc/PID/stat. The command name may contain spaces and
+/// parentheses, so fields are counted from the last closing parenthesis.
 fn ticks(stat: &str) -> Option<u64> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_whitespace().skip(11);

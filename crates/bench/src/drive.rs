@@ -1,4 +1,5 @@
-//! Puts one load on the server: opens the connections, runs a thread per worker and collects results.
+//! Runs one load against the server: opens the connections, starts a thread for each worker and
+//! collects the results.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,21 +21,21 @@ use crate::template;
 use crate::worker::{Closing, OpenPacing, Pacing, Signals, Window, Worker};
 use crate::workload::{Workload, WorkloadStart};
 
-/// The main thread looks at its workers so often.
+/// How often the main thread checks on the workers.
 const WATCH: Duration = Duration::from_millis(100);
 
-/// What a run measured, before it is put into words.
+/// The raw measurements of a run, from which the report is built.
 pub(crate) struct Outcome {
     pub(crate) stats: Stats,
     /// From the start of measuring to the last reply.
     pub(crate) elapsed_ns: u64,
-    /// Before and after, if a process was named.
+    /// Samples of the server before and after the measurement, with `--server-pid`.
     pub(crate) server: Option<(ServerSample, ServerSample)>,
-    /// Ended by Ctrl-C.
+    /// Whether Ctrl-C ended the run.
     pub(crate) interrupted: bool,
 }
 
-/// Puts one load on the server.
+/// Runs one load against the server, and returns its measurements.
 pub(crate) fn drive(
     title: &'static str,
     target: &Target,
@@ -50,7 +51,7 @@ pub(crate) fn drive(
         .collect::<anyhow::Result<Vec<_>>>()?;
     let audience = match load.subscribers {
         0 => None,
-        // Its counter takes pushes of RESP3 for what nobody asked for.
+        // Subscribers use RESP2, because the reply counter skips RESP3 pushes.
         count => Some(Audience::gather(&Target { resp: 2, ..target.clone() }, count)?),
     };
     let published = Published::default();
@@ -72,7 +73,7 @@ pub(crate) fn drive(
             thread::Builder::new().name(format!("load-{index}")).spawn_scoped(
                 scope,
                 move || {
-                    // Nobody listens any more once another worker has failed.
+                    // The result is not needed once another worker has failed.
                     let _ = sender.send(worker.run());
                 },
             )?;
@@ -80,7 +81,7 @@ pub(crate) fn drive(
         drop(sender);
         let watched =
             watch(&results, &signals, &interrupt, &progress, clock, &mut server, &mut stats);
-        // Whatever happened, the other workers are not to go on.
+        // Stop the remaining workers, whether or not one has failed.
         signals.stop.store(true, Ordering::Relaxed);
         published.end(signals.replies.load(Ordering::Relaxed));
         let heard = audience.map_or(Ok(()), |thread| thread.join().expect("it does not panic"));
@@ -90,7 +91,7 @@ pub(crate) fn drive(
     Ok(Outcome { stats, elapsed_ns, server: server.finish()?, interrupted: interrupt.is_set() })
 }
 
-/// Waits for all workers, drawing progress and passing Ctrl-C on.
+/// Waits for all workers, updates the progress bar, and stops the workers on Ctrl-C.
 fn watch(
     results: &Receiver<Result<Stats, WorkerFault>>,
     signals: &Signals,
@@ -124,7 +125,8 @@ fn worker<'a>(
 ) -> Worker<'a> {
     let (threads, thread) = (u64::from(load.threads), u64::from(index));
     let seed = load.seed.wrapping_add(thread.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    // Threads walk a sequential key space from starting points as far apart as their budgets are.
+    // With sequential keys, the threads start at evenly spaced points of the key space, in
+    // proportion to their shares of the requests.
     let first_key = (u128::from(load.keys) * u128::from(thread) / u128::from(threads)) as u64;
     let (budget, end_ns) = match load.length {
         Length::Requests(n) => (part(n, threads, thread), u64::MAX),
@@ -159,7 +161,7 @@ fn worker<'a>(
     }
 }
 
-/// The part of `whole` that falls to one of `parts`; the parts add up.
+/// The size of share `index` when `whole` is divided into `parts`. The shares add up to `whole`.
 fn part(whole: u64, parts: u64, index: u64) -> u64 {
     let cut = |n: u64| (u128::from(whole) * u128::from(n) / u128::from(parts)) as u64;
     cut(index + 1) - cut(index)
@@ -178,12 +180,12 @@ struct ServerWatch {
 
 impl ServerWatch {
     fn new(pid: Option<u32>, measure_from_ns: u64) -> anyhow::Result<Self> {
-        // Taken even before a warm-up, so that a wrong process id fails at once.
+        // Sample even before a warm-up, so that a wrong process id fails at once.
         let before = pid.map(ServerSample::take).transpose()?;
         Ok(Self { pid, measure_from_ns, before: before.filter(|_| measure_from_ns == 0) })
     }
 
-    /// How long until there is something to do.
+    /// The time until the first sample is due; `Duration::MAX` if none is pending.
     fn wait(&self, clock: RunClock) -> Duration {
         if self.pid.is_none() || self.before.is_some() {
             return Duration::MAX;

@@ -1,6 +1,6 @@
-//! Opening a connection, before it is under load: connect, log in, choose protocol and database.
+//! Opens a connection for the benchmark: connects, logs in, and selects the protocol and database.
 //!
-//! Blocking, one question at a time. Every error says what to do about it.
+//! The calls block, and send one command at a time. Errors suggest what the user can do.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -12,13 +12,13 @@ use crate::plan::Target;
 use crate::replies::ReplyCounter;
 use crate::stats::Tally;
 
-/// How long connecting and each greeting may take.
+/// The timeout for connecting, and for each read or write of the handshake.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The longest reply to a greeting that is kept, in bytes.
+/// The longest accepted reply to a handshake command, in bytes.
 const REPLY_BYTES_MAX: usize = 64 << 10;
 
-/// Connects and greets; the connection is ready for load.
+/// Connects and completes the handshake.
 pub(crate) fn open(target: &Target) -> anyhow::Result<TcpStream> {
     let mut stream = connect(target)?;
     stream.set_nodelay(true)?;
@@ -58,7 +58,8 @@ fn connect(target: &Target) -> anyhow::Result<TcpStream> {
     })
 }
 
-/// What to say on a new connection; at least a PING, so that anything else than RESP shows at once.
+/// The handshake commands. There is at least a PING, so that a server that does not speak RESP is
+/// detected at once.
 fn greetings(target: &Target) -> Vec<Vec<String>> {
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     let mut greetings: Vec<Vec<String>> = Vec::new();
@@ -79,7 +80,7 @@ fn greetings(target: &Target) -> Vec<Vec<String>> {
     greetings
 }
 
-/// Sends one command and returns its whole reply, which must not be an error.
+/// Sends one command and returns its raw reply. Fails if the reply is an error.
 pub(crate) fn ask(stream: &mut TcpStream, words: &[&str]) -> anyhow::Result<Vec<u8>> {
     let mut request = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {

@@ -1,15 +1,15 @@
-//! Which key comes next: the distributions over the key space, and how a key is written.
+//! Key distributions and key formatting.
 //!
 //! A key is always 16 bytes, `key:` and twelve digits, so that every server sees the same sizes.
-//! Popularity is not locality: the ranks of a zipf distribution are scattered over the key space,
-//! else the popular keys of a preloaded server would be neighbours in its memory.
+//! The ranks of a Zipf distribution are scattered over the key space. Otherwise the popular keys of
+//! a preloaded server would be adjacent in its memory.
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::args::Distribution;
 
-/// The largest key space: what twelve digits can name.
+/// The largest key space that twelve digits can number.
 pub(crate) const KEYS_MAX: u64 = 1_000_000_000_000;
 
 /// Bytes in a key.
@@ -69,7 +69,7 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: u64) {
     append_number(out, key);
 }
 
-/// Appends the number `key` alone.
+/// Appends the twelve digits of `key`, without the prefix.
 pub(crate) fn append_number(out: &mut Vec<u8>, key: u64) {
     debug_assert!(key < KEYS_MAX);
     let mut text = [0; NUMBER_BYTES];
@@ -89,8 +89,8 @@ fn six_digits(text: &mut [u8], mut number: u32) {
 /// Zipf ranks without tables, by rejection-inversion: W. Hörmann and G. Derflinger,
 /// "Rejection-inversion to generate variates from monotone discrete distributions", 1996.
 ///
-/// The area under x^-theta is inverted, which yields a candidate; the few that fall between the
-/// curve and the bars of the discrete distribution are drawn again.
+/// Inverting the area under x^-theta yields a candidate. The few candidates that fall between the
+/// curve and the bars of the discrete distribution are rejected and drawn again.
 #[derive(Debug, Clone, Copy)]
 struct Zipf {
     theta: f64,
@@ -99,7 +99,7 @@ struct Zipf {
     area_first: f64,
     /// Area coordinate of the right edge of the last bar.
     area_last: f64,
-    /// A rank at most so far above its candidate is accepted without another look.
+    /// A rank that exceeds its candidate by at most this much is accepted without the full test.
     sure: f64,
 }
 
@@ -113,7 +113,7 @@ impl Zipf {
         zipf
     }
 
-    /// A rank in `0..keys`, 0 the most frequent.
+    /// Draws a rank in `0..keys`. Rank 0 is the most frequent.
     fn rank(&self, rng: &mut SmallRng) -> u64 {
         loop {
             let unit: f64 = rng.random();
@@ -141,12 +141,12 @@ impl Zipf {
         if (power * area).abs() < 1e-9 {
             return area.exp();
         }
-        // Rounding may put the product just below -1, where the logarithm ends.
+        // Rounding may put the product just below -1, outside the domain of `ln_1p`.
         ((power * area).max(-1.0).ln_1p() / power).exp()
     }
 }
 
-/// A fixed permutation of `0..keys`: multiplication by a number without common divisor.
+/// A fixed permutation of `0..keys`: multiplication by a number that is coprime to `keys`.
 #[derive(Debug, Clone, Copy)]
 struct Scatter {
     keys: u64,
@@ -156,7 +156,7 @@ struct Scatter {
 
 impl Scatter {
     fn new(keys: u64) -> Self {
-        // The golden section spreads neighbours evenly.
+        // The golden ratio spreads consecutive ranks evenly.
         let mut step = ((keys.min(1 << 24) as f64 * 0.618_033_988) as u64).max(1);
         while common_divisor(step, keys) != 1 {
             step -= 1;
@@ -176,7 +176,8 @@ fn common_divisor(mut a: u64, mut b: u64) -> u64 {
     a
 }
 
-/// Marsaglia's polar method, which yields two deviates at a time; what lies outside is drawn again.
+/// Draws a key by Marsaglia's polar method, which yields two deviates at a time. A key outside the
+/// key space is drawn again.
 fn gaussian(keys: u64, spare: &mut Option<f64>, rng: &mut SmallRng) -> u64 {
     let (middle, deviation) = (keys as f64 / 2.0, keys as f64 / 6.0);
     loop {

@@ -1,18 +1,19 @@
-//! `trefoil bench`: a load generator for every server that speaks RESP.
+//! `trefoil bench`: a load generator for any server that speaks RESP.
 //!
-//! It is built to disturb what it measures as little as possible: threads with their own epoll
-//! loop, requests encoded straight into one buffer per thread, replies counted and never built.
-//! It is not a correctness checker: it counts replies, errors and misses, it does not compare values.
+//! It keeps its own overhead low, so that it disturbs the measurement as little as possible. Each
+//! thread has its own epoll loop and encodes requests directly into one buffer. Replies are counted
+//! without being decoded. It is not a correctness checker: it counts replies, errors and misses,
+//! but does not compare values.
 //!
 //! Invariants:
-//! * Closed loop: a connection has at most one batch of `--pipeline` requests under way.
-//! * Open loop: a latency starts when the schedule wanted the request sent, not when it was sent.
-//! * Every reply is matched to a request; a reply too many, or none for `--timeout`, ends the run.
-//! * What is held is bounded: outstanding requests, unsent bytes, distinct error messages.
+//! * Closed loop: a connection has at most one batch of `--pipeline` requests in flight.
+//! * Open loop: latency is measured from a request's scheduled time, not from when it was sent.
+//! * Every reply is matched to a request. An extra reply, or none for `--timeout`, ends the run.
+//! * Outstanding requests, unsent bytes and distinct error messages are all bounded.
 //!
-//! The journey of a run: [`BenchArgs`] becomes a `Plan` (everything checked), `drive` opens the
-//! connections and starts a `Worker` per thread, each worker drives its `Connection`s with what its
-//! `Workload` encodes, and the collected `stats` become a [`Report`].
+//! A run first validates [`BenchArgs`] into a `Plan`. `drive` then opens the connections and starts
+//! a `Worker` on each thread. Each worker sends the requests that its `Workload` encodes over its
+//! `Connection`s. Finally, the collected `stats` become a [`Report`].
 
 #![forbid(unsafe_code)]
 

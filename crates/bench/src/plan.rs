@@ -1,4 +1,4 @@
-//! The checked form of the arguments: whoever holds a [`Plan`] need not check anything again.
+//! The validated arguments. Code that receives a [`Plan`] does not need to check them again.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use crate::args::{Arrival, BenchArgs, Distribution, Ratio, ValueSize};
 use crate::workload::Mix;
 
-/// Where the load publishes.
+/// The channel of a PUBLISH benchmark.
 pub(crate) const CHANNEL: &str = "bench:channel";
 
 /// The longest batch that is encoded at once, in bytes.
@@ -34,7 +34,7 @@ impl Target {
     }
 }
 
-/// Requests over connections for some time.
+/// The requests to send, the connections to send them on, and the length of the run.
 #[derive(Debug, Clone)]
 pub(crate) struct Load {
     pub(crate) mix: Mix,
@@ -47,9 +47,9 @@ pub(crate) struct Load {
     pub(crate) threads: u32,
     /// At least 1.
     pub(crate) pipeline: u32,
-    /// Connections that listen to what the others publish.
+    /// The number of connections that subscribe to the benchmark's channel.
     pub(crate) subscribers: u32,
-    /// A command that closes each batch; none in open loop.
+    /// The command that follows each batch (`--then`). `None` in an open loop.
     pub(crate) closing: Option<Closing>,
     pub(crate) warmup_ns: u64,
     pub(crate) length: Length,
@@ -57,7 +57,7 @@ pub(crate) struct Load {
     pub(crate) timeout: Duration,
 }
 
-/// A command behind each batch.
+/// The closing command, which follows each batch (`--then`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Closing {
     pub(crate) words: Vec<String>,
@@ -67,9 +67,9 @@ pub(crate) struct Closing {
 /// When a closing command is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClosingTime {
-    /// With its batch, in one write.
+    /// In the same write as its batch.
     AtOnce,
-    /// When the batch is answered.
+    /// After all replies to its batch have arrived.
     Answered,
 }
 
@@ -86,23 +86,23 @@ pub(crate) struct OpenLoop {
     /// Requests per second over all threads, above 0.
     pub(crate) rate: f64,
     pub(crate) arrival: Arrival,
-    /// Requests that may wait on one connection, at least the pipeline.
+    /// The most requests in flight on one connection. At least the pipeline depth.
     pub(crate) outstanding_max: u32,
     pub(crate) waiting: Waiting,
 }
 
-/// How an open loop passes the time until a request is due.
+/// How an open loop waits until the next request is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Waiting {
     /// Sleeps on a timer; the kernel may wake it tens of microseconds late.
     Sleep,
-    /// Looks at the clock again and again.
+    /// Busy-waits on the clock.
     Spin,
-    /// Sleeps for this long between two looks, whatever happens.
+    /// Polls at this fixed interval, and does not wake for events in between.
     Rest(Duration),
 }
 
-/// Everything a run needs to know.
+/// The complete settings of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) target: Target,

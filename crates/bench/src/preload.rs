@@ -1,6 +1,6 @@
-//! Filling the key space before a measurement: each key once, in order, and proof that it worked.
+//! Fills the key space before a measurement: writes each key once, in order, and checks the result.
 //!
-//! One connection, so that every server gets the keys in the same order.
+//! It uses one connection, so that every server receives the keys in the same order.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use crate::plan::{Length, Load, Plan, Target};
 use crate::report::PreloadReport;
 use crate::workload::Mix;
 
-/// Bytes and requests in one batch: large enough to be fast, small enough for any server's limits.
+/// The bytes and requests in one batch: enough to be fast, but within any server's limits.
 const BATCH_BYTES: usize = 256 << 10;
 const BATCH_REQUESTS: usize = 256;
 

@@ -1,4 +1,4 @@
-//! The progress line on standard error while a run lasts; nothing at all when nobody watches.
+//! The progress bar on standard error. It is hidden unless that is a terminal.
 
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::plan::Length;
 
-/// A bar over requests or over time.
+/// A bar that tracks either requests or time.
 pub(crate) struct Progress {
     bar: ProgressBar,
     length: Length,
@@ -33,7 +33,7 @@ impl Progress {
         Self { bar, length, warmup_ns }
     }
 
-    /// `replies` have come, warm-up included, and `elapsed` has passed.
+    /// Updates the bar with the replies so far, including the warm-up, and the elapsed time.
     pub(crate) fn update(&self, replies: u64, elapsed: Duration) {
         if self.bar.is_hidden() {
             return;

@@ -1,39 +1,41 @@
-//! Counting replies in a byte stream, without building them.
+//! Counts the replies in a byte stream without decoding them.
 //!
-//! One number is enough to know where a reply ends: how many values are still missing. An array of n
-//! takes itself away and adds n; so nesting needs no stack and hostile nesting no memory.
-//! Chunks may end anywhere. Only an unfinished header line is kept, bodies are skipped.
+//! One counter is enough to find the end of a reply: the number of values still missing. An array
+//! header of n elements subtracts one and adds n. Nesting therefore needs no stack, and deep
+//! nesting uses no memory. A chunk of input may end anywhere. Only an incomplete line is buffered,
+//! and bulk bodies are skipped.
 //!
-//! Invariants: `pending` is 0 exactly between replies; `carry` holds no line end and at most
-//! [`LINE_BYTES_MAX`].
+//! Invariants:
+//! * `pending` is 0 between replies, and only then.
+//! * `carry` contains no LF, and has at most [`LINE_BYTES_MAX`] bytes.
 
 use crate::stats::Tally;
 
 /// The longest header, simple string or simple error that is accepted, in bytes.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// The largest length or count that a header may announce.
+/// The largest length or count that a header may declare.
 const ANNOUNCED_MAX: u64 = 1 << 40;
 
-/// The most values that one reply may still miss; nested announcements could overflow otherwise.
+/// The most values that may be missing from one reply. Nested counts could otherwise overflow.
 const PENDING_MAX: u64 = 4 * ANNOUNCED_MAX;
 
 /// Counts complete replies of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyCounter {
-    /// Values missing from the reply under way.
+    /// The number of values missing from the current reply.
     pending: u64,
-    /// The reply under way is a push message, which answers no request.
+    /// The current reply is a push message, which does not answer a request.
     push: bool,
-    /// Bytes of a body still to come, without its line end.
+    /// The remaining bytes of a bulk body, excluding its CRLF.
     body: Option<u64>,
-    /// A body has ended and its line end is awaited.
+    /// A bulk body has ended, and its CRLF is expected next.
     body_ended: bool,
-    /// Start of a line whose end has not come.
+    /// The start of an incomplete line.
     carry: Vec<u8>,
 }
 
-/// What arrived is not RESP. Counting cannot go on.
+/// The input is not valid RESP, so counting cannot continue.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReplyFault {
     #[error("a reply started with byte 0x{0:02x}, which is not a RESP type")]
@@ -47,8 +49,8 @@ pub(crate) enum ReplyFault {
 }
 
 impl ReplyCounter {
-    /// Takes the next bytes and returns how many replies they completed; errors and nulls at any depth go to
-    /// `tally`.
+    /// Consumes the next bytes, and returns the number of replies that they complete. Errors and
+    /// nulls at any depth are added to `tally`.
     pub(crate) fn feed(&mut self, mut bytes: &[u8], tally: &mut Tally) -> Result<u32, ReplyFault> {
         let mut done = 0;
         loop {
@@ -76,8 +78,9 @@ impl ReplyCounter {
         }
     }
 
-    /// Skips what is there of a body. None: more is to come. With its line end in sight the value is
-    /// complete, else `body_ended` asks for an empty line.
+    /// Skips the available part of a bulk body, and returns the input after it, or `None` if the
+    /// body is incomplete. If the CRLF has arrived too, the value is complete. Otherwise this sets
+    /// `body_ended`, and the CRLF is then parsed as an empty line.
     fn skip_body<'a>(
         &mut self,
         bytes: &'a [u8],
@@ -108,7 +111,7 @@ impl ReplyCounter {
         Ok(())
     }
 
-    /// Takes a line without its LF; returns 1 if it completed a reply.
+    /// Processes a line without its LF. Returns 1 if it completes a reply.
     fn on_line(&mut self, line: &[u8], tally: &mut Tally) -> Result<u32, ReplyFault> {
         let Some((b'\r', line)) = line.split_last() else { return Err(ReplyFault::LineEnd) };
         if self.body_ended {
@@ -138,7 +141,7 @@ impl ReplyCounter {
                 self.pending += announced(text)?;
             }
             b'|' => {
-                // Attributes stand before the value that they describe: the line completes nothing.
+                // Attributes precede the value that they describe, so this line completes no value.
                 self.pending += 2 * announced(text)?;
                 return if self.pending > PENDING_MAX { Err(ReplyFault::Length) } else { Ok(0) };
             }
@@ -155,7 +158,7 @@ impl ReplyCounter {
         Ok(0)
     }
 
-    /// One value is complete; returns 1 if it was the last of a reply that answers a request.
+    /// Counts one complete value. Returns 1 if it ends a reply other than a push message.
     fn value_done(&mut self) -> u32 {
         self.pending -= 1;
         u32::from(self.pending == 0 && !self.push)

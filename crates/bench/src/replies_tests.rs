@@ -1,4 +1,4 @@
-//! Tests of the reply counter: examples, and a property over random replies cut at random places.
+//! Tests of the reply counter: examples, and property tests with randomly split random replies.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,6 +1,6 @@
-//! The result of a run as data: what `--json` prints and what the table is made from.
+//! The result of a run, which `--json` prints and the table is rendered from.
 //!
-//! Field names are part of the interface: scripts read them. Latencies are microseconds.
+//! Field names are part of the interface, because scripts read them. Latencies are in microseconds.
 
 use std::collections::BTreeMap;
 
@@ -13,46 +13,46 @@ use crate::drive::Outcome;
 use crate::plan::{ClosingTime, Length, Plan, Waiting};
 use crate::stats::Stats;
 
-/// Above this share of its core the client is what was measured.
+/// A client thread that uses more than this share of its core is the bottleneck.
 const CLIENT_CPU_SHARE_HIGH: f64 = 0.9;
 
 /// The result of one run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// Settings as they were understood.
+    /// The effective settings.
     pub config: ConfigReport,
     /// What `--preload` did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preload: Option<PreloadReport>,
-    /// Requests measured and answered, errors included.
+    /// The number of measured requests that were answered, including those answered with an error.
     pub requests: u64,
     /// From the start of measuring to the last reply.
     pub elapsed_seconds: f64,
     /// `requests` / `elapsed_seconds`.
     pub requests_per_second: f64,
-    /// From sending, or in open loop from being due, to the reply.
+    /// The time to the reply from sending, or in an open loop from the scheduled time.
     pub latency_us: Latency,
     /// Nulls in replies, at any depth: misses of GET and MGET, empty pops.
     pub misses: u64,
     /// Error replies.
     pub errors_total: u64,
-    /// Error replies by message; at most 32 different ones, the rest together.
+    /// Error replies by message. Messages beyond the first 32 distinct ones share one entry.
     pub errors: BTreeMap<String, u64>,
     /// Bytes of requests.
     pub bytes_sent: u64,
     /// Bytes of replies.
     pub bytes_received: u64,
-    /// What the load itself cost.
+    /// The load generator's own CPU usage.
     pub client: ClientCost,
-    /// What the server spent; with `--server-pid`.
+    /// The server's CPU and memory usage, with `--server-pid`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerCost>,
-    /// How well the schedule was kept; with `--rate`.
+    /// How well the schedule was kept, with `--rate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_loop: Option<OpenLoopReport>,
-    /// Ended early by Ctrl-C.
+    /// Whether Ctrl-C ended the run early.
     pub interrupted: bool,
-    /// What makes the figures doubtful, in sentences.
+    /// Reasons why the figures may be unreliable, as sentences.
     pub warnings: Vec<String>,
     /// Why the run counts as failed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,9 +72,9 @@ pub struct ConfigReport {
     pub commands: String,
     /// Size of the key space.
     pub keys: u64,
-    /// As `--distribution` takes it.
+    /// The key distribution, in the syntax of `--distribution`.
     pub distribution: String,
-    /// As `--value-size` takes it.
+    /// The value size, in the syntax of `--value-size`.
     pub value_size: String,
     /// Connections over all threads.
     pub connections: u32,
@@ -82,21 +82,22 @@ pub struct ConfigReport {
     pub threads: u32,
     /// Requests per batch.
     pub pipeline: u32,
-    /// Connections that got every message, besides those that published.
+    /// The number of subscriber connections, in addition to the publishers. Each received every
+    /// message.
     pub subscribers: u32,
     /// The command after each batch, which is not counted as a request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closing: Option<String>,
-    /// It is sent once the batch is answered, not in the same write.
+    /// Whether that command is sent after the batch's replies, instead of in the same write.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub closing_apart: bool,
-    /// Start of the random sequences.
+    /// The random seed.
     pub seed: u64,
-    /// Unmeasured seconds at the start.
+    /// The length of the warm-up, in seconds.
     pub warmup_s: f64,
-    /// Seconds asked for, or none.
+    /// The requested duration, if the run is limited by time.
     pub seconds: Option<f64>,
-    /// Requests asked for, or none.
+    /// The requested number of requests, if the run is limited by count.
     pub requests: Option<u64>,
     /// Whether a miss fails the run.
     pub expect_hits: bool,
@@ -158,17 +159,17 @@ pub struct Latency {
     pub mean: f64,
     /// Median.
     pub p50: f64,
-    /// 90 of 100 were at most this.
+    /// The 90th percentile.
     pub p90: f64,
-    /// 99 of 100.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 999 of 1000.
+    /// The 99.9th percentile.
     pub p99_9: f64,
-    /// 9999 of 10,000.
+    /// The 99.99th percentile.
     pub p99_99: f64,
     /// Largest.
     pub max: f64,
-    /// The whole curve, finer towards its end.
+    /// The whole distribution, with finer steps in the tail.
     pub percentiles: Vec<PercentilePoint>,
 }
 
@@ -177,18 +178,18 @@ pub struct Latency {
 pub struct PercentilePoint {
     /// 0 to 100.
     pub percentile: f64,
-    /// Latency in microseconds that so many percent did not exceed.
+    /// The latency at this percentile, in microseconds.
     pub us: f64,
-    /// Requests up to here.
+    /// The cumulative number of requests up to this latency.
     pub requests: u64,
 }
 
-/// CPU of the load generator.
+/// The CPU usage of the load generator.
 #[derive(Debug, Clone, Serialize)]
 pub struct ClientCost {
     /// CPU time of all client threads while measuring.
     pub cpu_seconds: f64,
-    /// The same per request.
+    /// CPU time per request, in microseconds.
     pub cpu_us_per_request: f64,
     /// The busiest thread's share of one core, 0 to 1.
     pub core_share_max: f64,
@@ -201,7 +202,7 @@ pub struct ServerCost {
     pub pid: u32,
     /// CPU time of all threads.
     pub cpu_seconds: f64,
-    /// The same per request.
+    /// CPU time per request, in microseconds.
     pub cpu_us_per_request: f64,
     /// Cores in use on average.
     pub cores: f64,
@@ -216,28 +217,28 @@ pub struct ServerCost {
 /// How well an open loop kept its schedule.
 #[derive(Debug, Clone, Serialize)]
 pub struct OpenLoopReport {
-    /// Requests per second asked for.
+    /// The target rate, in requests per second.
     pub rate: f64,
     /// `poisson` or `constant`.
     pub arrival: &'static str,
     /// `sleep`, `spin` or `rest`.
     pub waiting: &'static str,
-    /// The bound on requests under way per connection.
+    /// The limit on requests in flight per connection.
     pub outstanding_max: u32,
-    /// How often all connections reached that bound.
+    /// How often all connections were at that limit.
     pub bound_hits: u64,
     /// Requests due before the end that could not be sent.
     pub unsent: u64,
-    /// How late batches were sent. It is part of the latencies above.
+    /// How late batches were sent. The reported latencies include this delay.
     pub send_lag_us: SendLag,
 }
 
-/// Microseconds between being due and being sent.
+/// The delay between a batch's scheduled time and its sending, in microseconds.
 #[derive(Debug, Clone, Serialize)]
 pub struct SendLag {
     /// Median.
     pub p50: f64,
-    /// 99 of 100.
+    /// The 99th percentile.
     pub p99: f64,
     /// Largest.
     pub max: f64,
@@ -278,7 +279,7 @@ impl Report {
         report
     }
 
-    /// Whether there is more to show than settings.
+    /// Whether any request was measured.
     pub(crate) fn has_figures(&self) -> bool {
         self.requests > 0
     }

@@ -11,8 +11,8 @@ use crate::preload::preload;
 use crate::report::Report;
 use crate::table;
 
-/// Runs the benchmark and prints its result. Fails if nothing could be measured, or if the result is
-/// not what `--expect-hits` demands; the result has been printed by then.
+/// Runs the benchmark and prints its result. Fails if nothing could be measured, or if the run
+/// violates `--expect-hits`. A failed run's report is printed before the error is returned.
 pub fn run(args: BenchArgs) -> anyhow::Result<()> {
     let report = measure(&args)?;
     let mut out = stdout().lock();

@@ -1,13 +1,14 @@
-//! Open loop: the times at which batches of requests are due, fixed before anything is sent.
+//! The schedule of an open loop: the times at which batches of requests are due.
 //!
-//! The schedule knows nothing of replies; when sending falls behind, the times stay what they were.
+//! The times are determined in advance and do not depend on replies. They do not shift when sending
+//! falls behind.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::args::Arrival;
 
-/// An endless row of due times, none earlier than the one before.
+/// An endless, nondecreasing sequence of due times.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     arrival: Arrival,
@@ -18,8 +19,8 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// A schedule with `gap_ns` between batches on average; the first one is due at `first_ns` (equal
-    /// gaps) or one random gap after it.
+    /// Creates a schedule with a mean of `gap_ns` between batches. The first batch is due at
+    /// `first_ns` with constant arrivals, and one random gap later with Poisson arrivals.
     pub(crate) fn new(arrival: Arrival, gap_ns: f64, first_ns: f64, seed: u64) -> Self {
         assert!(gap_ns > 0.0 && gap_ns.is_finite(), "the plan checks the rate");
         let rng = SmallRng::seed_from_u64(seed);
@@ -35,16 +36,17 @@ impl Schedule {
         self.next_ns as u64
     }
 
-    /// The next batch has been taken.
+    /// Moves on to the next batch.
     pub(crate) fn advance(&mut self) {
         self.next_ns += match self.arrival {
             Arrival::Constant => self.gap_ns,
-            // Inversion; 1 - u is above 0, so the logarithm is finite.
+            // Inverse transform sampling. 1 - u is above 0, so the logarithm is finite.
             Arrival::Poisson => -(1.0 - self.rng.random::<f64>()).ln() * self.gap_ns,
         };
     }
 
-    /// How many batches are still due before `end_ns`: exact for equal gaps, else the expectation.
+    /// The number of batches still due before `end_ns`. It is exact for constant arrivals, and the
+    /// expected value for Poisson arrivals.
     pub(crate) fn remaining_before(&self, end_ns: u64) -> u64 {
         ((end_ns as f64 - self.next_ns) / self.gap_ns).ceil().max(0.0) as u64
     }

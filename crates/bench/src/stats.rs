@@ -1,21 +1,21 @@
-//! What a worker counts, and how the counts of several workers become one.
+//! The statistics of a worker, and how those of several workers are merged.
 //!
-//! Latencies are nanoseconds in an HDR histogram with three significant digits; errors are counted by
-//! message, a bounded number of them.
+//! Latencies are recorded in nanoseconds, in an HDR histogram with three significant digits. Errors
+//! are counted by message, for a bounded number of messages.
 
 use hdrhistogram::Histogram;
 
-/// The longest latency told apart, in nanoseconds: ten minutes. Longer ones count as this.
+/// The longest recorded latency, in nanoseconds: ten minutes. Longer ones are clamped to it.
 const LATENCY_NS_MAX: u64 = 600_000_000_000;
 
-/// The most error messages told apart, and how much is kept of each, in bytes.
+/// The most distinct error messages that are tracked, and the bytes that are kept of each.
 const MESSAGES_MAX: usize = 32;
 const MESSAGE_BYTES_MAX: usize = 160;
 
-/// Under this name go the errors beyond [`MESSAGES_MAX`] different ones.
+/// The entry for all errors beyond the first [`MESSAGES_MAX`] distinct messages.
 const OTHER: &str = "(other errors)";
 
-/// What the reply counter noticed on the way.
+/// The nulls and errors that the reply counter has seen.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Tally {
     /// Nulls at any depth: misses of GET and MGET, empty pops.
@@ -60,20 +60,20 @@ impl ErrorCounts {
     }
 }
 
-/// Counts of one worker, or of all of them. Times are nanoseconds on the run's clock.
+/// The statistics of one worker or of all workers. Times are in nanoseconds on the run's clock.
 #[derive(Debug, Clone)]
 pub(crate) struct Stats {
     pub(crate) latency: Histogram<u64>,
-    /// Open loop: how long after it was due a batch was sent.
+    /// Open loop: the delay between a batch's due time and its sending.
     pub(crate) send_lag: Histogram<u64>,
-    /// Requests in the measured part that were answered.
+    /// The number of measured requests that were answered.
     pub(crate) completed: u64,
     pub(crate) tally: Tally,
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     /// When the last measured reply came.
     pub(crate) last_reply_ns: u64,
-    /// Open loop: how often all connections were at their bound while a batch was due.
+    /// Open loop: how often a batch was due while all connections were at their limit.
     pub(crate) bound_hits: u64,
     /// Open loop: requests that were due before the end and never sent.
     pub(crate) unsent: u64,
@@ -102,7 +102,7 @@ impl Stats {
         }
     }
 
-    /// Counts `replies` that came at `now_ns` to requests that count from `since_ns`.
+    /// Records `replies` replies that arrived at `now_ns`, with latencies measured from `since_ns`.
     pub(crate) fn on_replies(&mut self, replies: u32, since_ns: u64, now_ns: u64) {
         self.latency.saturating_record_n(now_ns.saturating_sub(since_ns), u64::from(replies));
         self.completed += u64::from(replies);

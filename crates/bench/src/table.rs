@@ -1,4 +1,4 @@
-//! The result of a run for a person: a table, and warnings below it.
+//! Renders the report for a terminal: a table, followed by warnings.
 
 use comfy_table::{Attribute, Cell, CellAlignment, Color, Table, presets};
 use owo_colors::OwoColorize;
@@ -12,7 +12,7 @@ pub(crate) enum Style {
     Plain,
 }
 
-/// The report as text that ends with a line end.
+/// Renders the report as text that ends with a newline.
 pub(crate) fn render(report: &Report, style: Style) -> String {
     let mut rows = Rows { table: Table::new(), style };
     rows.table.load_style(presets::UTF8_BORDERS_ONLY);
@@ -193,7 +193,7 @@ fn mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }
 
-/// Digits in groups of three.
+/// Formats a number with thousands separators.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);

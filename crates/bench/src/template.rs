@@ -1,6 +1,6 @@
-//! A command as pieces: the bytes that never change, and the holes for keys and values.
+//! Command templates: constant bytes, with placeholders for keys and values.
 //!
-//! Compiled once, so that encoding a request copies a few slices and formats one key.
+//! A template is compiled once, so encoding a request only copies a few slices and formats a key.
 
 use rand::rngs::SmallRng;
 
@@ -12,31 +12,32 @@ const KEY_HOLE: &str = "__key__";
 const NUMBER_HOLE: &str = "__number__";
 const VALUE_HOLE: &str = "__value__";
 
-/// A command ready to be encoded again and again.
+/// A compiled command, from which any number of requests can be encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Template {
     pieces: Vec<Piece>,
-    /// The longest that one encoded request can be.
+    /// The maximum length of one encoded request.
     bytes_max: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Piece {
-    /// Bytes as they are: headers of fixed sizes included.
+    /// Constant bytes, including the headers of fixed-size arguments.
     Literal(Vec<u8>),
     Key,
-    /// The number of a key, without its word: a score.
+    /// A key's number without the `key:` prefix, for use as a score.
     Number,
-    /// Header of an argument of `fixed` bytes plus `values` values of a size that is drawn here.
+    /// The header of an argument that has `fixed` bytes plus `values` values. Encoding it draws the
+    /// size of those values.
     Header {
         fixed: usize,
         values: usize,
     },
-    /// A value of the size drawn last.
+    /// A value of the most recently drawn size.
     Value,
 }
 
-/// A command without holes, encoded.
+/// Encodes a command that has no placeholders.
 pub(crate) fn encoded(words: &[String]) -> Vec<u8> {
     let mut text = format!("*{}\r\n", words.len());
     for word in words {
@@ -66,7 +67,7 @@ impl Template {
             let len = fixed + values * size.max as usize;
             self.literal(format!("${len}\r\n").as_bytes());
         } else {
-            // Twenty digits, a dollar sign and a line end are the longest header.
+            // The longest header has a dollar sign, twenty digits and CRLF.
             self.bytes_max += 23;
             self.pieces.push(Piece::Header { fixed, values });
         }
@@ -107,7 +108,7 @@ impl Template {
         }
     }
 
-    /// The longest that one encoded request can be, in bytes.
+    /// The maximum length of one encoded request, in bytes.
     pub(crate) fn bytes_max(&self) -> usize {
         self.bytes_max
     }
@@ -134,7 +135,7 @@ impl Template {
                     out.extend_from_slice(b"\r\n");
                 }
                 Piece::Value => {
-                    // Without a header before it all values have one size.
+                    // If no header has drawn a size, all values have the same fixed size.
                     let len = len.unwrap_or_else(|| values.draw_len(rng));
                     out.extend_from_slice(values.draw(len, rng));
                 }

@@ -1,13 +1,13 @@
-//! Value bytes: slices of one random text, cheap to draw and different from each other.
+//! Generates values as slices of one random text, which is cheap and makes them vary.
 //!
-//! Letters and digits only, so that a dump of a server under test can be read.
+//! The text has only letters and digits, so that a dump of the server under test is readable.
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::args::ValueSize;
 
-/// How many different starting points the text offers.
+/// The number of offsets in the text at which a value can start.
 const STARTS: usize = 4096;
 
 /// Draws sizes and values.
@@ -28,7 +28,7 @@ impl ValueSource {
         Self { size, text }
     }
 
-    /// A size between the two bounds.
+    /// Draws a size within the configured range.
     pub(crate) fn draw_len(&self, rng: &mut SmallRng) -> usize {
         let ValueSize { min, max } = self.size;
         if min == max {
@@ -37,7 +37,7 @@ impl ValueSource {
         rng.random_range(min..=max) as usize
     }
 
-    /// A value of `len` bytes, at most the largest size.
+    /// Draws a value of `len` bytes. `len` must not exceed the largest size.
     pub(crate) fn draw(&self, len: usize, rng: &mut SmallRng) -> &[u8] {
         let start = rng.random_range(0..STARTS);
         &self.text[start..start + len]

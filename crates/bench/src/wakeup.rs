@@ -1,6 +1,6 @@
-//! Waking an epoll loop at a time finer than the millisecond that epoll itself offers: a timerfd.
+//! A timerfd that wakes an epoll loop more precisely than epoll's millisecond timeout can.
 //!
-//! The descriptor is registered edge-triggered, so that an expiry is an event and needs no read.
+//! The descriptor is registered edge-triggered, so each expiry raises an event and needs no read.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,15 +12,15 @@ use rustix::time::{
     timerfd_settime,
 };
 
-/// Deadlines closer than this are moved here: at high rates one wake-up then serves several batches,
-/// and a loop does not spend its time on setting timers.
+/// The shortest timer delay. At high rates, one wake-up then serves several batches, and the loop
+/// does not spend its time setting timers.
 const NEAREST_NS: u64 = 20_000;
 
-/// One timer of one loop.
+/// The timer of one event loop.
 #[derive(Debug)]
 pub(crate) struct Wakeup {
     timer: OwnedFd,
-    /// The time it is set to, on the run's clock; 0 if it is not set.
+    /// The time that the timer is set to, on the run's clock; 0 if it is not set.
     armed_ns: u64,
 }
 
@@ -32,7 +32,7 @@ impl Wakeup {
         Ok(Self { timer, armed_ns: 0 })
     }
 
-    /// Asks for an event at `deadline_ns`, or soon if that is past.
+    /// Requests an event at `deadline_ns`, or shortly if that time has passed.
     pub(crate) fn arm(&mut self, now_ns: u64, deadline_ns: u64) -> io::Result<()> {
         let deadline_ns = deadline_ns.max(now_ns + NEAREST_NS);
         if self.armed_ns > now_ns && self.armed_ns <= deadline_ns {

@@ -1,10 +1,12 @@
-//! One thread of load: an epoll loop over its share of the connections.
+//! A load thread: an epoll loop over its share of the connections.
 //!
-//! A turn first takes all replies that have come, then sends: in closed loop to each connection that
-//! is idle, in open loop what the schedule says is due. One clock reading per write and per read.
+//! Each turn first reads all available replies, and then sends. A closed loop sends a batch on each
+//! idle connection, and an open loop sends the batches that are due. The clock is read once per
+//! write and once per read.
 //!
-//! Invariants: nothing is sent after the stop flag, the last request or the end of time; the worker
-//! ends when every reply has come, or with an error after `timeout` of silence.
+//! Invariants:
+//! * Nothing is sent after the stop flag is set, the request budget is used up or the time is over.
+//! * The worker ends when all replies have arrived, or fails if none arrives for `timeout`.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,27 +22,28 @@ use crate::stats::{Stats, Tally};
 use crate::wakeup::Wakeup;
 use crate::workload::Workload;
 
-/// Bytes read at once.
+/// The size of the read buffer.
 const SCRATCH_BYTES: usize = 128 << 10;
 
-/// Without any event the loop looks at the stop flag and the timeout so often.
+/// How often an idle loop checks the stop flag and the timeout.
 const LOOK_AROUND: Duration = Duration::from_millis(100);
 
-/// Batches sent in one turn of an open loop before replies are looked at again.
+/// The most batches that an open loop sends in one turn before it reads replies again.
 const BATCHES_PER_TURN: usize = 128;
 
-/// What was due before the end and found no connection with room is given up so long after the end.
+/// Batches that were due before the end, but found no connection with room, are abandoned this long
+/// after the end.
 const GRACE_NS: u64 = 100_000_000;
 
-/// The timer's token; connections count from 0.
+/// The timer's token. Connections have tokens from 0.
 const WAKEUP: Token = Token(usize::MAX - 1);
 
-/// What workers and the main thread tell each other.
+/// The state that the workers share with the main thread.
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
-    /// Nothing more is to be sent.
+    /// Tells the workers to stop sending.
     pub(crate) stop: AtomicBool,
-    /// Replies so far, over all workers and from the warm-up on.
+    /// The replies that all workers have received so far, including the warm-up.
     pub(crate) replies: AtomicU64,
 }
 
@@ -48,9 +51,9 @@ pub(crate) struct Signals {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     pub(crate) measure_from_ns: u64,
-    /// No batch counts from this moment or a later one.
+    /// No batch starts at or after this time.
     pub(crate) end_ns: u64,
-    /// Requests that may still be measured.
+    /// The number of measured requests that may still be sent.
     pub(crate) budget: u64,
 }
 
@@ -59,20 +62,20 @@ pub(crate) struct Window {
 pub(crate) enum Pacing {
     /// As soon as the previous batch of the connection is answered.
     Closed,
-    /// When the schedule says so.
+    /// At the times that the schedule sets.
     Open(OpenPacing),
 }
 
-/// An open loop on one thread.
+/// The open loop settings of one thread.
 #[derive(Debug)]
 pub(crate) struct OpenPacing {
     pub(crate) schedule: Schedule,
-    /// At least the pipeline.
+    /// The most requests in flight on one connection. At least the pipeline depth.
     pub(crate) outstanding_max: u32,
     pub(crate) waiting: Waiting,
 }
 
-/// One thread's connections, workload and counts.
+/// One thread's connections, workload and settings.
 #[derive(Debug)]
 pub(crate) struct Worker<'a> {
     pub(crate) clock: RunClock,
@@ -86,10 +89,10 @@ pub(crate) struct Worker<'a> {
     pub(crate) workload: Workload,
 }
 
-/// What is sent behind each batch.
+/// The closing command, which follows each batch (`--then`).
 #[derive(Debug)]
 pub(crate) struct Closing {
-    /// A command, encoded.
+    /// The encoded command.
     pub(crate) bytes: Vec<u8>,
     pub(crate) when: ClosingTime,
 }
@@ -103,24 +106,25 @@ struct Turns<'a> {
     /// The batch being encoded.
     batch: Vec<u8>,
     stats: Stats,
-    /// Replies due over all connections.
+    /// The number of replies still expected, over all connections.
     outstanding: u64,
     /// CPU time of the thread when measuring began.
     cpu_from_ns: Option<u64>,
-    /// When a reply came last, or a request was sent after silence.
+    /// When the last reply arrived, or a request was sent with none in flight. The timeout counts
+    /// from here.
     last_sign_ns: u64,
     /// Where the search for a connection with room starts.
     next_connection: usize,
-    /// All connections are at their bound; counted once until one has room again.
+    /// Whether all connections are at their limit. Each such period counts as one bound hit.
     at_bound: bool,
 }
 
-/// What the schedule says at one moment.
+/// Whether the next batch is due.
 enum Due {
     Now {
         due_ns: u64,
     },
-    /// Events are to be awaited for `patience` at most.
+    /// Not yet. The loop waits for events, for at most this long.
     Later {
         patience: Duration,
     },
@@ -181,7 +185,8 @@ impl<'a> Turns<'a> {
         }
     }
 
-    /// Sleeps if that is asked for and there is time; returns how long to wait for events then.
+    /// With `--rest`, sleeps for the interval unless more work is ready. Returns the timeout for
+    /// the next poll.
     fn rested(&self, patience: Duration) -> Duration {
         match &self.worker.pacing {
             Pacing::Open(OpenPacing { waiting: Waiting::Rest(rest), .. })
@@ -231,7 +236,7 @@ impl<'a> Turns<'a> {
         Ok(())
     }
 
-    /// The measurement begins: forget what the warm-up counted.
+    /// Resets the counters of the warm-up once the measurement begins.
     fn on_time(&mut self, now_ns: u64) {
         if self.cpu_from_ns.is_none() && now_ns >= self.worker.window.measure_from_ns {
             self.cpu_from_ns = Some(thread_cpu_ns());
@@ -246,7 +251,8 @@ impl<'a> Turns<'a> {
         u64::from(self.worker.pipeline).min(self.worker.window.budget) as u32
     }
 
-    /// Whether `count` requests that count from `since_ns` may be sent; they are taken off the budget.
+    /// Returns whether a batch of `count` requests that starts at `since_ns` may be sent. If it is
+    /// a measured batch, its requests are deducted from the budget.
     fn take_off_budget(&mut self, count: u32, since_ns: u64) -> bool {
         let window = &mut self.worker.window;
         let stopped = self.worker.signals.stop.load(Ordering::Relaxed);
@@ -259,7 +265,7 @@ impl<'a> Turns<'a> {
         true
     }
 
-    /// Whether nothing will be sent any more.
+    /// Whether the worker has finished sending.
     fn is_over(&self, now_ns: u64) -> bool {
         let window = &self.worker.window;
         let time_is_up = match &self.worker.pacing {
@@ -273,7 +279,7 @@ impl<'a> Turns<'a> {
 
     fn send_to_idle(&mut self, idle: &mut Vec<usize>) -> Result<Duration, WorkerFault> {
         for index in idle.drain(..) {
-            // Encoding comes before the clock is read: it is our time, not the server's.
+            // Encode before reading the clock, so that encoding does not count as server latency.
             let count = self.batch_size();
             self.encode(count);
             let now_ns = self.worker.clock.now_ns();
@@ -306,7 +312,8 @@ impl<'a> Turns<'a> {
         Ok(())
     }
 
-    /// Sends what is due; returns how long to sleep at most, having set the timer if need be.
+    /// Sends the batches that are due, and sets the timer if needed. Returns the timeout for the
+    /// next poll.
     fn send_due(&mut self, now_ns: u64) -> Result<Duration, WorkerFault> {
         for _ in 0..BATCHES_PER_TURN {
             let due_ns = match self.next_due(now_ns)? {
@@ -338,7 +345,7 @@ impl<'a> Turns<'a> {
         Ok(Duration::ZERO)
     }
 
-    /// Whether the next batch is due; if not, the loop will be woken when it is.
+    /// Checks whether the next batch is due. If it is not, arranges for the loop to wake in time.
     fn next_due(&mut self, now_ns: u64) -> io::Result<Due> {
         let later = Due::Later { patience: LOOK_AROUND };
         let Pacing::Open(open) = &self.worker.pacing else { return Ok(later) };
@@ -361,7 +368,7 @@ impl<'a> Turns<'a> {
         Ok(later)
     }
 
-    /// Connections take turns; one at its bound is passed over.
+    /// Picks the next connection in round-robin order, skipping those at their limit.
     fn connection_with_room(&mut self) -> Option<usize> {
         let Pacing::Open(open) = &self.worker.pacing else { return None };
         let len = self.worker.connections.len();

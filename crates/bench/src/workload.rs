@@ -1,6 +1,6 @@
-//! What is sent: a mix of command templates over keys and values.
+//! The workload: a weighted mix of command templates over keys and values.
 //!
-//! The named commands are templates like any other; a mix draws one per request.
+//! The named commands are ordinary templates. Each request draws one template from the mix.
 
 use anyhow::{Context, bail};
 use rand::rngs::SmallRng;
@@ -30,14 +30,14 @@ const NAMED: &[(&str, &str)] = &[
 /// Keys in one MGET or MSET.
 const KEYS_PER_MULTI: usize = 10;
 
-/// Commands with their weights, each at least 1, before sizes are known.
+/// Uncompiled commands and their weights. Each weight is at least 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mix {
     entries: Vec<(Vec<String>, u16)>,
 }
 
 impl Mix {
-    /// One command of the user's own.
+    /// A mix of one custom command.
     pub(crate) fn single(words: Vec<String>) -> Self {
         Self { entries: vec![(words, 1)] }
     }
@@ -53,7 +53,7 @@ impl Mix {
         Self { entries }
     }
 
-    /// Reads `name[:weight],...`.
+    /// Parses `name[:weight],...`.
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut entries = Vec::new();
         for item in text.split(',') {
@@ -71,7 +71,7 @@ impl Mix {
         Ok(Self { entries })
     }
 
-    /// One line for the report.
+    /// Describes the mix in one line, for the report.
     pub(crate) fn describe(&self) -> String {
         let alone = self.entries.len() == 1;
         let texts = self.entries.iter().map(|(words, weight)| match alone {
@@ -127,14 +127,14 @@ fn named(name: &str, weight: u16, entries: &mut Vec<(Vec<String>, u16)>) -> anyh
 #[derive(Debug)]
 pub(crate) struct Workload {
     templates: Vec<Template>,
-    /// Indices of templates, each as often as its weight says; at most 64 * [`WEIGHT_MAX`].
+    /// Template indices, each repeated by its weight. There are at most 64 * [`WEIGHT_MAX`].
     draws: Vec<u8>,
     keys: KeyPicker,
     values: ValueSource,
     rng: SmallRng,
 }
 
-/// What a thread's workload starts from.
+/// The initial state of one thread's workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WorkloadStart {
     pub(crate) seed: u64,

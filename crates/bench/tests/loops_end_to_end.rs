@@ -1,4 +1,5 @@
-//! Closed and open loop against a tiny server in this process: what is sent, counted and reported.
+//! Runs closed and open loops against a small in-process server, and checks what is sent, counted
+//! and reported.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -15,17 +16,18 @@ struct Cli {
     bench: BenchArgs,
 }
 
-/// What the server was asked, over all connections.
+/// The server's data and the commands that it has received, over all connections.
 #[derive(Default)]
 struct Ledger {
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     commands: BTreeMap<String, u64>,
     subscribers: Vec<TcpStream>,
-    /// Every seventh message goes astray.
+    /// Whether to drop every seventh published message.
     loses_messages: bool,
 }
 
-/// A server that knows GET, SET, PING, HELLO, SELECT, AUTH, DBSIZE and channels. It ends with the process.
+/// Starts a server that supports GET, SET, PING, HELLO, SELECT, AUTH, DBSIZE and pub/sub. It runs
+/// until the process exits.
 fn serve() -> (u16, Arc<Mutex<Ledger>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("bound").port();
@@ -61,7 +63,7 @@ fn talk(mut stream: TcpStream, ledger: &Mutex<Ledger>) {
     }
 }
 
-/// The first whole command in `bytes` and its length.
+/// The first complete command in `bytes`, and its length.
 fn command(bytes: &[u8]) -> Option<(Vec<Vec<u8>>, usize)> {
     let mut at = 0;
     let mut words = Vec::new();
@@ -109,7 +111,7 @@ fn answer(words: &[Vec<u8>], ledger: &mut Ledger, replies: &mut Vec<u8>) -> bool
         "PUBLISH" => {
             let is_lost = ledger.loses_messages && ledger.commands["PUBLISH"].is_multiple_of(7);
             for subscriber in ledger.subscribers.iter_mut().filter(|_| !is_lost) {
-                // Those of an earlier run are gone.
+                // Subscribers from an earlier run have disconnected.
                 let _ = subscriber.write_all(b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n");
             }
             replies.extend_from_slice(b":1\r\n");
@@ -125,7 +127,7 @@ fn answer(words: &[Vec<u8>], ledger: &mut Ledger, replies: &mut Vec<u8>) -> bool
 
 fn bench(port: u16, words: &str) -> anyhow::Result<Report> {
     let line = format!("bench --port {port} {words}");
-    // In the command that closes a batch an underscore stands for a blank.
+    // In the `--then` command, an underscore stands for a space.
     let words = line.split_whitespace().map(|word| match word.strip_prefix("--then=") {
         Some(command) => format!("--then={}", command.replace('_', " ")),
         None => word.to_owned(),
@@ -153,7 +155,7 @@ fn a_closing_command_follows_each_batch_and_is_not_a_request() {
         assert_eq!((report.requests, report.errors_total), (1001, 0));
         assert_eq!(report.latency_us.percentiles.last().expect("a curve").requests, 1001);
         let commands = &ledger.lock().expect("server is idle").commands;
-        // 250 batches of four and one of one; each connection greeted with a PING.
+        // 250 batches of four requests and one of one, plus each connection's initial PING.
         assert_eq!((commands["SET"], commands["PING"]), (times * 1001, times * (251 + 3)));
         assert_eq!(report.config.closing.as_deref(), Some("ping x"));
         assert_eq!(report.config.closing_apart, !apart.is_empty());
@@ -182,7 +184,7 @@ fn open_loop_sends_exactly_the_requests_asked_for() {
         let open = report.open_loop.expect("a rate was given");
         assert_eq!((open.unsent, open.arrival), (0, arrival));
     }
-    // Each of the three connections greets with a PING, in all runs.
+    // In every run, each of the three connections starts with a PING.
     assert_eq!(ledger.lock().expect("server is idle").commands["PING"], 3 * (500 + 3));
 }
 

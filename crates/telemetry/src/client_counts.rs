@@ -14,7 +14,7 @@ pub struct ClientCounts {
 }
 
 impl ClientCounts {
-    /// No clients yet.
+    /// Creates zeroed counts for this many workers.
     #[must_use]
     pub fn new(workers: usize) -> ClientCounts {
         ClientCounts {
@@ -42,8 +42,8 @@ impl ClientCounts {
         self.refused.load(Relaxed)
     }
 
-    /// Assigns a new connection to the worker with the fewest, avoiding those that are stuck. Returns `None` if `max`
-    /// are open. Only one thread may call this.
+    /// Assigns a new connection to the worker with the fewest, avoiding those that are stuck.
+    /// Returns `None` if `max` are open. Only one thread may call this.
     pub fn admit(&self, max: u64, is_stuck: impl Fn(usize) -> bool) -> Option<usize> {
         if self.open() >= max {
             self.refused.fetch_add(1, Relaxed);
@@ -59,7 +59,7 @@ impl ClientCounts {
         Some(worker)
     }
 
-    /// A connection of this worker is closed.
+    /// Records that one of this worker's connections has closed.
     pub fn on_close(&self, worker: usize) {
         self.open[worker].fetch_sub(1, Relaxed);
     }

@@ -13,9 +13,11 @@ use crate::timing::{Distribution, Histogram};
 /// Rates are computed from this many samples, taken at least this far apart.
 const SAMPLES: usize = 16;
 const SAMPLE_EVERY_MS: u64 = 100;
-/// A worker reads the time once per turn, so a sample that is less far back may just be late.
+/// A step back of this size means that the clock was set back. Workers read the time once per turn,
+/// so a smaller step may just be a late sample.
 const MOVED_BACK_MS: u64 = 10_000;
-/// Error codes that are counted, and the longest of them: `DEBUG ERROR` answers with anything.
+/// Limits on the number and length of the error codes that are counted, because `DEBUG ERROR` can
+/// reply with any text.
 const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_LENGTH_MAX: usize = 32;
 
@@ -74,11 +76,12 @@ pub struct Counters {
     samples: Mutex<VecDeque<Sample>>,
     started_ms: AtomicU64,
     memory_peak: AtomicU64,
-    /// Sessions that wait within a command: see `trefoil_node::session::Waiting`.
+    /// The number of sessions that are waiting inside a command. See
+    /// `trefoil_node::session::Waiting`.
     pub waiting: Arc<AtomicU64>,
 }
 
-/// The totals at a moment.
+/// The totals at one point in time.
 #[derive(Clone, Copy, Default, Debug)]
 struct Sample {
     now_ms: u64,
@@ -97,7 +100,7 @@ pub struct Totals {
 }
 
 impl Counters {
-    /// All zero.
+    /// Creates zeroed counters.
     #[must_use]
     pub fn new(workers: usize, commands: usize) -> Counters {
         let calls = || (0..commands).map(|_| Calls::default()).collect();
@@ -112,25 +115,25 @@ impl Counters {
         }
     }
 
-    /// The calls that a worker counts, by `trefoil_node::table::Entry::id`.
+    /// One worker's per-command statistics, indexed by `trefoil_node::table::Entry::id`.
     #[must_use]
     pub fn calls(&self, worker: usize) -> Arc<[Calls]> {
         Arc::clone(&self.calls[worker])
     }
 
-    /// What a worker's event loop counts.
+    /// One worker's event loop statistics.
     #[must_use]
     pub fn traffic(&self, worker: usize) -> &Traffic {
         &self.traffic[worker]
     }
 
-    /// Turns of all event loops.
+    /// The total number of turns of all event loops.
     #[must_use]
     pub fn turns(&self) -> u64 {
         sum(self.traffic.iter().map(|traffic| &traffic.turns))
     }
 
-    /// Calls of a command on all workers.
+    /// Sums one of a command's counters over all workers.
     pub fn sum_calls(&self, id: u16, count: impl Fn(&Calls) -> &Count) -> u64 {
         sum(self.calls.iter().map(|calls| count(&calls[usize::from(id)])))
     }
@@ -142,7 +145,7 @@ impl Counters {
         Distribution::of(calls.map(|histogram| &**histogram))
     }
 
-    /// An error reply, by its code.
+    /// Counts an error reply under its code.
     #[cold]
     pub fn on_error(&self, text: &str) {
         let code = text.split(' ').next().unwrap_or(text);
@@ -179,7 +182,8 @@ impl Counters {
         }
     }
 
-    /// Called by any worker on its tick: remembers the totals and the peak of memory now and then.
+    /// Updates the memory peak, and samples the totals if a sample is due. Any worker may call this
+    /// on its tick.
     pub fn sample(&self, now_ms: u64, memory: u64) {
         self.memory_peak.fetch_max(memory, Relaxed);
         let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
@@ -218,19 +222,19 @@ impl Counters {
         }
     }
 
-    /// When the node began to serve, Unix milliseconds; 0 before its first tick.
+    /// When the node began to serve, in Unix milliseconds; 0 before its first tick.
     #[must_use]
     pub fn started_ms(&self) -> u64 {
         self.started_ms.load(Relaxed)
     }
 
-    /// The most memory for data that was seen on a tick, bytes.
+    /// The highest memory usage for data that was seen on a tick, in bytes.
     #[must_use]
     pub fn memory_peak(&self) -> u64 {
         self.memory_peak.load(Relaxed)
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the statistics, for CONFIG RESETSTAT.
     pub fn reset(&self) {
         for calls in self.calls.iter().flat_map(|calls| calls.iter()) {
             calls.reset();

@@ -2,20 +2,20 @@
 
 use std::fs;
 
-/// Clock ticks of /proc a second: fixed by the kernel's interface.
+/// The clock ticks per second in /proc, which the kernel's ABI fixes.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// Columns of /proc/self/stat behind the name, counted from the state: user and system time of this
-/// process, then of children that it waited for.
+/// The columns of /proc/self/stat with the user and system time of this process, and then of the
+/// children that it has waited for. Column 0 is the state, which follows the name.
 const TIMES: std::ops::Range<usize> = 11..15;
 
-/// Processor time, seconds.
+/// CPU time, in seconds.
 #[derive(Clone, Copy, Default)]
 pub struct Cpu {
-    /// In the kernel, for this process.
+    /// System time of this process.
     pub system: f64,
-    /// In the process itself.
+    /// User time of this process.
     pub user: f64,
-    /// The same of its children.
+    /// System time of child processes.
     pub system_children: f64,
     /// User time of child processes.
     pub user_children: f64,
@@ -24,7 +24,7 @@ pub struct Cpu {
 /// Reads this process's CPU time from `/proc`.
 pub fn cpu() -> Cpu {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name is in parentheses and may hold anything.
+    // The name is in parentheses, and may contain any character.
     let behind_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let columns: Vec<&str> = behind_name.split_whitespace().collect();
     let seconds = |at: usize| {
@@ -36,7 +36,7 @@ pub fn cpu() -> Cpu {
     Cpu { system, user, system_children, user_children }
 }
 
-/// Memory of the process that is in RAM, bytes.
+/// The resident set size of this process, in bytes.
 pub fn resident_bytes() -> u64 {
     kilobytes("/proc/self/status", "VmRSS:")
 }
@@ -46,7 +46,7 @@ pub fn anonymous_bytes() -> u64 {
     kilobytes("/proc/self/status", "RssAnon:")
 }
 
-/// RAM of the host, bytes.
+/// The host's total RAM, in bytes.
 pub fn total_bytes() -> u64 {
     kilobytes("/proc/meminfo", "MemTotal:")
 }

@@ -51,8 +51,8 @@ struct Shared {
 }
 
 impl Connector {
-    /// Creates the connector of a node. `stored_level` is the level that its data directory requires
-    /// of peers, or `None` if the directory is new.
+    /// Creates the connector of a node. `stored_level` is the level that its data directory
+    /// requires of peers, or `None` if the directory is new.
     pub fn new(
         settings: &Settings,
         identity: Identity,

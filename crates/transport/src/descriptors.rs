@@ -35,7 +35,7 @@ pub fn limit() -> u64 {
     })
 }
 
-/// The size of a pool of connections that would like to have `wanted`.
+/// The capacity of a connection pool: `wanted`, scaled down if the open file limit is low.
 #[must_use]
 pub fn share(wanted: usize) -> usize {
     (wanted as u64).min(wanted as u64 * limit().min(1 << 20) / 2_048).max(4) as usize
@@ -49,7 +49,8 @@ pub fn clients_max(workers: usize) -> u64 {
     limit().saturating_sub(OWN_FILES + FILES_PER_WORKER * workers as u64 + pools as u64).max(1)
 }
 
-/// Whether an accepted connection has to be closed, because it got a descriptor that is kept for files.
+/// Whether an accepted connection has to be closed, because it got a descriptor that is kept for
+/// files.
 pub fn is_reserved(socket: &impl AsRawFd) -> bool {
     u64::from(socket.as_raw_fd().unsigned_abs()) + FILES_ONLY.min(limit() / 8) >= limit()
 }

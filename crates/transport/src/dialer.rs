@@ -96,8 +96,8 @@ impl Dialer {
         target.into_iter().flat_map(|it| it.endpoints.values()).filter_map(|it| it.link)
     }
 
-    /// The nodes behind an address, if all its IPv4 or all its IPv6 endpoints have answered.
-    /// One family suffices because the nodes of a dual-stack name may listen on only one.
+    /// The nodes at an address, if all its IPv4 or all its IPv6 endpoints have answered. One family
+    /// suffices because the nodes of a dual-stack name may listen on only one.
     pub(super) fn nodes_at(
         &self,
         address: &PeerAddress,
@@ -163,7 +163,8 @@ impl Dialer {
         }
     }
 
-    /// Whether the latest attempts on all of an address's endpoints have failed, at about `since_ms` or later.
+    /// Whether the latest attempts on all of an address's endpoints have failed, at about
+    /// `since_ms` or later.
     pub(super) fn has_failed_since(&self, address: &PeerAddress, since_ms: u64) -> bool {
         let has_failed = |it: &Endpoint| {
             it.last_error.is_some() && (since_ms + 1..IN_PROGRESS).contains(&it.dial_at_ms)

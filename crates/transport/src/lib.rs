@@ -1,4 +1,5 @@
-//! Authenticated connections between nodes, all on the one TCP peer port, and the TLS layer that clients use too.
+//! Authenticated connections between nodes, all on the one TCP peer port, and the TLS layer that
+//! clients use too.
 //!
 //! [`Connector`] dials and accepts connections of any [`LinkKind`]. [`Network`] builds a
 //! best-effort message service on them, routed by node id. The format is in docs/formats/peer.md.

@@ -292,7 +292,7 @@ impl Links {
         self.active_to(link.node).filter(|it| process(&self.links[it]) != process(link)).collect()
     }
 
-    /// Decides whether the process behind a link may act as its node.
+    /// Decides whether the process at the other end of a link may act as its node.
     fn judge(&mut self, now_ms: u64, token: Token) {
         let Some(Link { node, process: Some((process, _)), state, .. }) = self.links.get(&token)
         else {

@@ -28,7 +28,8 @@ impl PeerListener {
         Ok(PeerListener { tls: PeerTls::configured(settings)?, socket: bind(settings)? })
     }
 
-    /// Gives `spawn` the acceptor, which needs a thread until the process ends. See [`Connector::new`] for `level`.
+    /// Gives `spawn` the acceptor, which needs a thread until the process ends. See
+    /// [`Connector::new`] for `level`.
     pub fn start(
         self,
         settings: &Settings,

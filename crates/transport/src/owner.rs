@@ -36,8 +36,8 @@ impl Ends {
         Some(Ends { local: stream.local_addr().ok()?, remote: stream.peer_addr().ok()? })
     }
 
-    /// Asks the kernel for the one socket (sock_diag(7)). Fails if it is gone, or if the kernel or a
-    /// sandbox does not offer that interface.
+    /// Asks the kernel for the one socket (sock_diag(7)). Fails if it is gone, or if the kernel or
+    /// a sandbox does not offer that interface.
     fn owner_by_netlink(self) -> Option<Option<u32>> {
         let family =
             if self.remote.ip().to_canonical().is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };

@@ -1,4 +1,4 @@
-//! Certificates and keys, from the files that parameters name.
+//! Loads certificates and private keys from the PEM files that parameters name.
 
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
@@ -8,14 +8,14 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// A file, and the parameter that names it, for operators.
+/// A file path, and the name of the parameter that set it, for error messages.
 pub struct NamedFile {
     parameter: &'static str,
     path: PathBuf,
 }
 
 impl NamedFile {
-    /// None: the parameter is empty.
+    /// The file that a parameter names, or `None` if the parameter is empty.
     pub fn given(parameter: &'static str, setting: &RwLock<Vec<u8>>) -> Option<NamedFile> {
         let bytes = setting.read().unwrap_or_else(PoisonError::into_inner);
         let path = PathBuf::from(String::from_utf8_lossy(&bytes).into_owned());
@@ -35,7 +35,7 @@ impl NamedFile {
         format!("{} {}: {what}", self.parameter, self.path.display())
     }
 
-    /// At least one certificate.
+    /// Reads the file's certificates. Fails if there are none.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
         let read: Result<Vec<_>, _> = CertificateDer::pem_file_iter(self.path())
             .and_then(|certificates| certificates.collect());
@@ -50,7 +50,7 @@ impl NamedFile {
             .with_context(|| self.says("contains no readable private key"))
     }
 
-    /// Those that vouch for others.
+    /// Reads the file's certificates as trusted certificate authorities.
     pub fn authorities(&self) -> Result<RootCertStore> {
         let mut roots = RootCertStore::empty();
         for authority in self.certificates()? {

@@ -1,15 +1,17 @@
 //! Protects each control message, so that a cluster with a secret but no TLS still has an encrypted
 //! control plane.
 //!
-//! With a secret: ChaCha20-Poly1305 (RFC 8439) under a key derived with HKDF-SHA256 (RFC 5869).
-//! Without one: only a checksum, since the link is then on loopback or under TLS. Replays are not
-//! detected; the state machines tolerate duplicates.
+//! With a secret, messages are encrypted with ChaCha20-Poly1305 (RFC 8439), under a key derived
+//! with HKDF-SHA256 (RFC 5869). Without one they only get a checksum, since the link is then on
+//! loopback or under TLS. Replays are not detected, because the state machines tolerate duplicates.
 //!
-//! `version u8 | nonce (12 bytes) | ciphertext | tag (16 bytes)`, or `version u8 | plain | crc u32`.
-//! The version is covered by the tag or the checksum.
+//! A sealed message is called a datagram here. Its format is
+//! `version u8 | nonce (12 bytes) | ciphertext | tag (16 bytes)`, or
+//! `version u8 | plain | crc u32`. The tag or the checksum covers the version.
 //!
 //! Invariants:
-//! * A nonce is random, 96 bits, and used once: two of 2^32 datagrams share one with a chance below 2^-32.
+//! * Each datagram has a fresh random 96-bit nonce. Among 2^32 datagrams, the probability of a
+//!   collision is below 2^-32.
 //! * No datagram is longer than [`SEALED_BYTES_MAX`].
 
 use crc_fast::{CrcAlgorithm, Digest};
@@ -19,13 +21,13 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 /// The longest sealed message. It leaves room for a snapshot of the control state.
 pub(crate) const SEALED_BYTES_MAX: usize = 32 << 20;
 
-/// The longest message that fits a datagram, sealed or checked, bytes.
+/// The longest plaintext that fits in a datagram of either format, in bytes.
 pub(crate) const PLAIN_BYTES_MAX: usize = SEALED_BYTES_MAX - SEAL_BYTES;
 
 const SEALED: u8 = 1;
 const CHECKED: u8 = 2;
 
-/// Never changes without a new version: other text, other key.
+/// The HKDF context string. Changing it changes the key, and so requires a new version.
 const KEY_INFO: &[u8] = b"trefoil control datagram 1";
 
 const TAG_BYTES: usize = 16;
@@ -35,22 +37,22 @@ const SEAL_BYTES: usize = 1 + NONCE_LEN + TAG_BYTES;
 /// A message that is too long for a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TooLong {
-    /// The message's bytes; at most [`PLAIN_BYTES_MAX`] fit.
+    /// The message's length. The limit is [`PLAIN_BYTES_MAX`].
     pub bytes: usize,
 }
 
-/// Why a datagram is not taken for a message of this cluster.
+/// Why a datagram is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NotSealed {
-    /// Shorter or longer than any datagram.
+    /// It is too short or too long.
     Length(usize),
-    /// Of a version that is not known.
+    /// Its version is unknown.
     Version(u8),
     /// The sender has a secret and this node has none.
     SecretMissing,
     /// This node has a secret and the sender has none.
     SecretUnused,
-    /// Sealed with another secret, damaged or forged.
+    /// It was sealed with another secret, corrupted or forged.
     Forged,
     /// The checksum does not match.
     Checksum,
@@ -58,17 +60,17 @@ pub(crate) enum NotSealed {
 
 /// Seals and opens datagrams.
 pub(crate) struct Sealer {
-    /// `None`: datagrams only carry a checksum.
+    /// `None` if there is no secret, in which case datagrams only carry a checksum.
     key: Option<LessSafeKey>,
 }
 
 impl Sealer {
-    /// The same secret makes the same key on every node.
+    /// Derives the key from the secret. The same secret gives the same key on every node.
     pub(crate) fn new(secret: Option<&[u8]>) -> Sealer {
         Sealer { key: secret.map(derive_key) }
     }
 
-    /// Replaces `out` by a datagram with this message. On an error `out` is empty.
+    /// Replaces the contents of `out` with the datagram for `plain`. On an error, `out` is empty.
     pub(crate) fn seal(&self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), TooLong> {
         out.clear();
         if plain.len() > PLAIN_BYTES_MAX {
@@ -93,7 +95,8 @@ impl Sealer {
         Ok(())
     }
 
-    /// The message in a datagram, decrypted in its place. On an error the datagram's bytes mean nothing any more.
+    /// Verifies a datagram, decrypts it in place and returns the message. On an error, the contents
+    /// of `datagram` are unspecified.
     pub(crate) fn open<'a>(&self, datagram: &'a mut [u8]) -> Result<&'a [u8], NotSealed> {
         let bytes = datagram.len();
         if bytes > SEALED_BYTES_MAX {
@@ -110,7 +113,7 @@ impl Sealer {
     }
 }
 
-/// `rest` is everything behind the version.
+/// Decrypts a datagram. `rest` is everything after the version byte.
 fn open_sealed<'a>(key: &LessSafeKey, rest: &'a mut [u8]) -> Result<&'a [u8], NotSealed> {
     let bytes = 1 + rest.len();
     let (nonce, ciphertext) =
@@ -255,7 +258,8 @@ mod tests {
 
     #[test]
     fn the_key_is_that_of_the_rfc() {
-        // HMAC-SHA256 by hand: extract with a salt of zeros, expand with the text and the byte 1.
+        // HKDF computed directly with HMAC-SHA256: extract with a salt of zeros, then expand with
+        // the context string and the byte 1.
         let hmac = |key: &[u8], text: &[u8]| {
             let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key);
             ring::hmac::sign(&key, text)

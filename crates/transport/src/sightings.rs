@@ -1,8 +1,9 @@
 //! Finds a node that has moved while DNS caches still have its old address, or none.
 //!
 //! A restarted node dials the others, and is then ready. They must be able to dial it too, so they
-//! remember the IP addresses from which it has authenticated itself under its announced name. They pass
-//! that on to the next node that starts, because two nodes that have both moved cannot find each other.
+//! remember the IP addresses from which it has authenticated itself under its announced name. They
+//! pass that on to the next node that starts, because two nodes that have both moved cannot find
+//! each other.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -53,8 +54,9 @@ impl Sighting {
         true
     }
 
-    /// Adds the process's addresses to a DNS answer that lacks them. They may belong to a NAT gateway,
-    /// so they go first only if they are new and the answer is known to be the previous process's.
+    /// Adds the process's addresses to a DNS answer that lacks them. They may belong to a NAT
+    /// gateway, so they go first only if they are new and the answer is known to be the previous
+    /// process's.
     fn complete(&self, mut answer: Vec<SocketAddr>, port: u16) -> Vec<SocketAddr> {
         let has_any = |ips: &[IpAddr]| answer.iter().any(|at| ips.contains(&at.ip()));
         if has_any(&self.current) {
@@ -91,7 +93,7 @@ pub(super) fn news() -> News {
     news
 }
 
-/// Takes another node's news, where it concerns a later start than this node has seen.
+/// Adopts another node's sightings, if they concern a later start than this node has seen.
 pub(super) fn adopt(news: News) {
     let mut sightings = SIGHTINGS.lock().unwrap_or_else(PoisonError::into_inner);
     for (name, sighting) in news.into_iter().take(NEWS_MAX) {

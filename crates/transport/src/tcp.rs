@@ -7,19 +7,21 @@ use std::time::Duration;
 
 use socket2::SockRef;
 
-/// Of linux/tcp.h: the longest that a lost packet waits to be sent again, milliseconds.
+/// The socket option from linux/tcp.h that caps the retransmission timeout, in milliseconds.
 const TCP_RTO_MAX_MS: c_int = 44;
-/// The least that Linux takes for it.
+/// The lowest cap that Linux accepts.
 const RETRANSMIT_WITHIN_MS: c_int = 1_000;
-/// What is sent without an answer ends the connection after this, as Linux does it if nothing is set. It reckons
-/// from the timer above otherwise, and 15 seconds are less than `repl-timeout` may ask for.
+/// Unacknowledged data ends the connection after this time, as it does by default on Linux. If it
+/// were not set, Linux would derive the limit from the capped retransmission timeout and give up
+/// after 15 seconds, which can be less than `repl-timeout`.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(924);
 
-/// Nothing is held back to be sent with more, and what was lost is sent again every second at least.
+/// Disables Nagle's algorithm, and makes the kernel retransmit lost data at least once a second.
 ///
-/// Else the sender doubles its timer with each loss (RFC 6298, 5.5), and a link that was cut for some
-/// seconds stays silent for as long again once it is mended: writes that need its acknowledgements wait.
-/// Linux before 6.15 can't do that. Failures only cost time.
+/// Without the cap, the sender doubles its retransmission timeout after each loss (RFC 6298, 5.5).
+/// A link that was down for some seconds then stays silent for as long again after it recovers, and
+/// writes that need its acknowledgements wait. Linux before 6.15 does not support the cap. Errors
+/// are ignored, because they only affect latency.
 pub fn tune(stream: &impl AsFd) {
     let socket = SockRef::from(stream);
     let _ = socket.set_tcp_nodelay(true);
@@ -27,7 +29,8 @@ pub fn tune(stream: &impl AsFd) {
     let value: *const c_int = &RETRANSMIT_WITHIN_MS;
     let size = libc::socklen_t::try_from(size_of::<c_int>()).expect("four bytes");
     let socket = stream.as_fd().as_raw_fd();
-    // SAFETY: the socket is open while it is borrowed, and `value` points to `size` bytes that are only read.
+    // SAFETY: the socket is open while it is borrowed, and `value` points to `size` bytes that are
+    // only read.
     let _ =
         unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, value.cast(), size) };
 }

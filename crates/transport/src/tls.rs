@@ -1,7 +1,9 @@
-//! TLS between nodes: both ends show a certificate, and check the other's against the same authorities.
+//! Mutual TLS between nodes: each end presents a certificate, and verifies the other's against the
+//! same certificate authorities.
 //!
-//! Who dials also checks the name: the host that it was told. Links are few and last, so nothing is
-//! resumed: each is checked from the beginning. Nodes speak TLS 1.3 only.
+//! The dialer also verifies that the certificate is valid for the host that it dialed. Links are
+//! few and long-lived, so session resumption is off and every link gets a full handshake. Nodes use
+//! only TLS 1.3.
 
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::socket::Transport;
 
 type TlsStream = rustls::StreamOwned<ClientConnection, std::net::TcpStream>;
 
-/// What all links of a node share.
+/// The TLS configuration that all of a node's peer links share.
 #[derive(Clone)]
 pub struct PeerTls(Reloadable<Configs>);
 
@@ -32,7 +34,8 @@ struct Configs {
 }
 
 impl PeerTls {
-    /// As `peer-tls-*` say. None: none of them is given.
+    /// Loads the files that the `peer-tls-*` parameters name. Returns `None` if none of them is
+    /// set.
     pub fn configured(settings: &Settings) -> Result<Option<PeerTls>> {
         let settings = &settings.replication;
         let cert = NamedFile::given("peer-tls-cert-file", &settings.peer_tls_cert_file);
@@ -88,18 +91,18 @@ impl PeerTls {
         own.valid_dns_names().map(str::to_ascii_lowercase).collect()
     }
 
-    /// For a node that has connected.
+    /// Starts the server side of TLS on an accepted connection.
     pub(super) fn accept(&self, stream: TcpStream) -> Result<Transport, String> {
         let session = ServerConnection::new(Arc::clone(&self.0.current().accepting));
         session.map(|session| Transport::tls(stream, session)).map_err(|error| error.to_string())
     }
 
-    /// For a connection to that host.
+    /// Starts the client side of TLS on a connection to `host`.
     pub(super) fn dial(&self, stream: TcpStream, host: &str) -> Result<Transport, String> {
         Ok(Transport::tls(stream, self.session(host)?))
     }
 
-    /// The same for one that is waited for.
+    /// Starts the client side of TLS on a blocking socket, and waits for the handshake to complete.
     pub fn connect(
         &self,
         stream: std::net::TcpStream,

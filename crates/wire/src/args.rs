@@ -1,12 +1,12 @@
-//! The arguments of one command: a view of the bytes they arrived in.
+//! The arguments of one command, as a view of the buffer they were received in.
 //!
-//! Neutral to the protocol. Nothing is copied: a command is a list of [`Span`]s in a buffer that
-//! outlives it, and [`Args`] pairs the two.
+//! These types do not depend on the protocol. Nothing is copied: a command is a list of [`Span`]s
+//! in a buffer that outlives it, and [`Args`] pairs the two.
 
 use std::fmt;
 use std::iter::FusedIterator;
 
-/// Where one argument stands in its buffer, in bytes.
+/// The byte range of one argument in its buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
     /// Offset of the first byte.
@@ -16,7 +16,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The bytes of `buffer` that this span covers. Panics if it reaches beyond them.
+    /// The bytes of `buffer` that this span covers. Panics if the span is out of bounds.
     #[inline]
     pub fn of(self, buffer: &[u8]) -> &[u8] {
         &buffer[self.start as usize..self.start as usize + self.len as usize]
@@ -37,32 +37,32 @@ impl<'a> Args<'a> {
         Self { bytes, spans }
     }
 
-    /// Number of arguments, the command's name included.
+    /// The number of arguments, including the command's name.
     #[inline]
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether there is no argument at all.
+    /// Whether there are no arguments, not even a name.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// Argument `index`; 0 is the command's name. Panics like a slice if there is no such argument:
-    /// arity is checked before a command looks at its arguments.
+    /// Argument `index`, where 0 is the command's name. Panics if there is no such argument: arity
+    /// is checked before a command reads its arguments.
     #[inline]
     pub fn get(&self, index: usize) -> &'a [u8] {
         self.spans[index].of(self.bytes)
     }
 
-    /// The command's name, in the client's spelling. Panics if there are no arguments.
+    /// The command's name, as the client sent it. Panics if there are no arguments.
     #[inline]
     pub fn name(&self) -> &'a [u8] {
         self.get(0)
     }
 
-    /// The arguments from number `count` on. Panics if there are fewer than `count`.
+    /// The arguments after the first `count`. Panics if there are fewer than `count`.
     #[inline]
     pub fn skip(&self, count: usize) -> Args<'a> {
         Args { bytes: self.bytes, spans: &self.spans[count..] }

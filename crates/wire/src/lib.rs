@@ -1,12 +1,12 @@
-//! Bytes to frames and back: the protocols that clients and other nodes speak.
+//! Encoders and decoders for the protocols that clients and other nodes speak.
 //!
-//! Sans-IO: nothing here reads a socket, a clock or a configuration. Parsers take a slice and say
-//! how much of it they used; writers append to a buffer that the shell sends. What a command means
-//! is not known here either.
+//! The crate is sans-IO: it reads no socket, clock or configuration. Parsers take a slice and
+//! return how much of it they consumed. Writers append to a buffer that the caller sends. The crate
+//! does not interpret commands.
 //!
 //! Invariants:
-//! * No input, however hostile, panics or makes us reserve memory that was only announced.
-//! * In steady state no command costs an allocation.
+//! * No input causes a panic, and a declared length alone never reserves memory for that length.
+//! * In steady state, a command needs no allocation.
 //! * The same bytes give the same frames, however they were split into reads.
 
 #![forbid(unsafe_code)]

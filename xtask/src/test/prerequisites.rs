@@ -1,4 +1,5 @@
-//! Checks for the tools that a test run needs but does not install, and names all missing ones at once.
+//! Checks for the tools that a test run needs but does not install, and names all missing ones at
+//! once.
 
 use std::process::Command;
 

@@ -22,8 +22,8 @@ type Lane = &'static [Step];
 /// The lanes of a stage run at the same time. A stage starts when the previous one has passed.
 ///
 /// Tests on real processes mostly wait for timers, so computation fills the cores meanwhile. All
-/// compiling comes before them, because it holds cargo's lock and its writes delay the nodes' fsyncs.
-/// Missing tools are reported before anything is compiled.
+/// compiling comes before them, because it holds cargo's lock and its writes delay the nodes'
+/// fsyncs. Missing tools are reported before anything is compiled.
 const STAGES: &[&[Lane]] = &[
     &[&[Step::Peers], &[Step::Tidy, Step::Fmt]],
     &[&[Step::Lint], &[Step::Clippy, Step::Docs, Step::Build]],

@@ -276,8 +276,8 @@ pub(super) fn shuttle(env: &[(&str, &str)]) -> Result<Tally> {
     })
 }
 
-/// Builds a crate's tests with shuttle's locks and returns the command that runs them. `cargo rustc`
-/// sets the cfg for that crate alone, where RUSTFLAGS would rebuild every dependency.
+/// Builds a crate's tests with shuttle's locks and returns the command that runs them.
+/// `cargo rustc` sets the cfg for that crate alone, where RUSTFLAGS would rebuild every dependency.
 fn shuttle_tests(package: &str) -> Result<Command> {
     let mut build = cargo(&["rustc", "--locked", "-p", package, "--lib", "--profile=test"]);
     build.args(["--message-format=json-render-diagnostics", "--", "--cfg", "shuttle"]);

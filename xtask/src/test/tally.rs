@@ -11,7 +11,7 @@ use crate::workspace::show;
 /// The exit code of pytest when it selects no test.
 const PYTEST_NO_TESTS: i32 = 5;
 
-/// What a runner counted.
+/// The test counts that a runner has reported.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     passed: u64,
@@ -68,7 +68,7 @@ impl Tally {
 
     fn plus(mut self, line: &str, separator: char) -> Tally {
         for part in line.split(separator) {
-            // "test result: ok. 12 passed" and "12 passed in 0.31s" alike.
+            // Handles both "test result: ok. 12 passed" and "12 passed in 0.31s".
             let words: Vec<&str> = part.split_whitespace().collect();
             for pair in words.windows(2) {
                 let Ok(count) = pair[0].parse::<u64>() else { continue };
@@ -117,7 +117,7 @@ fn run_tests(command: &mut Command, count: fn(&str) -> Tally) -> Result<Tally> {
     Ok(tally)
 }
 
-/// Runs a command, copies its output to ours as it comes, and returns its status and all of it.
+/// Runs a command and streams its output to ours. Returns its exit status and the whole output.
 fn run_and_read(command: &mut Command) -> Result<(ExitStatus, String)> {
     let shown = show(command);
     let mut child = command

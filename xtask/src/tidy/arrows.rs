@@ -1,7 +1,8 @@
-//! Which crate may use which, and what crates below `node` never touch.
+//! Checks the dependencies between crates, and that the crates below `node` use no runtime, thread
+//! or wall clock.
 //!
-//! Arrows point down only: a core that can't name a socket can't open one. Development
-//! dependencies are free, tests may look from above.
+//! A crate may depend only on lower layers, which keeps I/O out of the core crates. Development
+//! dependencies are exempt, so that tests can use higher layers.
 
 use std::path::Path;
 
@@ -10,7 +11,8 @@ use anyhow::{Context, Result};
 use super::Violation;
 use super::source::{Source, has_word};
 
-/// Each crate, and the crates that it may depend on (without `trefoil-`); `*` is any. A new crate needs a row.
+/// Each crate, and the crates that it may depend on, without the `trefoil-` prefix. `*` allows any.
+/// A new crate needs a row.
 const ALLOWED: &[(&str, &str)] = &[
     ("crates/check", ""),
     ("crates/clock", ""),
@@ -56,7 +58,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("xtask", ""),
 ];
 
-/// Crates that are functions of their inputs.
+/// The deterministic crates, whose behavior depends only on their inputs.
 const PURE: [&str; 14] = [
     "crates/json",
     "crates/document",
@@ -74,7 +76,7 @@ const PURE: [&str; 14] = [
     "crates/replication",
 ];
 
-/// Runtimes and wall clocks: passed in from above, never reached for.
+/// Runtimes and wall clocks. A deterministic crate gets time and I/O from its caller instead.
 const EFFECTS: [&str; 4] = ["tokio", "mio", "SystemTime", "Instant"];
 
 /// A crate's Cargo.toml.
@@ -101,7 +103,7 @@ pub(super) fn load(root: &Path) -> Result<Vec<Manifest>> {
     Ok(manifests)
 }
 
-/// Checks the arrows between crates.
+/// Checks each crate's dependencies against the allowed ones.
 pub(super) fn check(manifests: &[Manifest]) -> Vec<Violation> {
     manifests.iter().flat_map(check_manifest).collect()
 }
@@ -158,7 +160,7 @@ fn line_of(text: &str, name: &str) -> usize {
     text.lines().position(|line| line.contains(name)).map_or(1, |at| at + 1)
 }
 
-/// Checks that a file below `node` reaches for no runtime, thread or wall clock.
+/// Checks that a file in a crate below `node` uses no runtime, thread or wall clock.
 pub(super) fn check_effects(source: &Source) -> Vec<Violation> {
     if !PURE.contains(&source.package()) {
         return Vec::new();

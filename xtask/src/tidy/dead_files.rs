@@ -1,9 +1,9 @@
-//! Every `.rs` file is compiled: some other file declares it, or it is the root of a target.
+//! Checks that every `.rs` file is compiled: another file declares it, or it is a target's root.
 
 use super::Violation;
 use super::source::{Source, declared_module, is_root_folder, module_folder};
 
-/// Checks all files together.
+/// Reports the files that are never compiled.
 pub(super) fn check(sources: &[Source]) -> Vec<Violation> {
     let lines =
         sources.iter().flat_map(|source| source.text.lines().map(move |line| (source, line)));

@@ -1,17 +1,17 @@
-//! Files of at most 700 lines, functions of at most 70: what fits a head fits a review.
+//! Limits files to 700 lines and functions to 70, so that they stay easy to read and review.
 
 use super::Violation;
 use super::source::{Source, item_end};
 
-/// Above this a file is listed, without failing.
+/// A longer file gets a warning, which does not fail the check.
 pub(super) const FILE_WARN: usize = 400;
 const FILE_LIMIT: usize = 700;
 const FUNCTION_LIMIT: usize = 70;
 
-/// What may stand before `fn`.
+/// The keywords that may precede `fn`.
 const QUALIFIERS: [&str; 6] = ["pub", "const", "async", "unsafe", "extern", "default"];
 
-/// Files that are legal but long.
+/// The files that exceed the warning threshold but not the limit, with their lengths.
 pub(super) fn long_files(sources: &[Source]) -> Vec<(&str, usize)> {
     sources
         .iter()

@@ -1,13 +1,13 @@
-//! Blanks out what is not code, so that braces and words can be counted without a parser.
+//! Blanks out comments and literals, so that the rules can match braces and words without a parser.
 //!
-//! Not a Rust lexer: it knows comments, strings, raw strings, characters and lifetimes. What it
-//! blanks becomes spaces, so that lines and columns stay where they were.
+//! This is not a full Rust lexer: it recognizes only comments, strings, raw strings, character
+//! literals and lifetimes. Blanked text is replaced by spaces, which preserves lines and columns.
 
-/// The same text twice: once without strings and comments, once without strings only.
+/// Two masked copies of one source text.
 pub(super) struct Masked {
-    /// Code alone.
+    /// The text without literals and comments.
     pub(super) code: String,
-    /// Code and comments.
+    /// The text without literals, but with comments.
     pub(super) prose: String,
 }
 
@@ -37,7 +37,8 @@ pub(super) fn mask(text: &str) -> Masked {
     masked
 }
 
-/// Bytes beyond ASCII become a letter: no rule looks for them, and columns stay columns.
+/// Masks one byte. A non-ASCII byte becomes a letter, because no rule looks for such bytes and
+/// columns must not shift.
 fn shown(byte: u8, keep: bool) -> char {
     match byte {
         b'\n' => '\n',
@@ -47,7 +48,7 @@ fn shown(byte: u8, keep: bool) -> char {
     }
 }
 
-/// What starts at `at`, and where it ends.
+/// The kind and the end offset of the token that starts at `at`.
 fn token(bytes: &[u8], at: usize) -> (Kind, usize) {
     let rest = &bytes[at..];
     match rest[0] {

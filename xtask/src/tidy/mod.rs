@@ -1,8 +1,8 @@
-//! `cargo xtask tidy`: the house style as far as a program can see it.
+//! `cargo xtask tidy`: checks the style rules that can be checked automatically.
 //!
-//! Each rule is a pure function from sources to violations, with a test that plants one. It reads
-//! text, not syntax trees: cheap, without dependencies, and good enough to keep honest people
-//! honest. A violation is printed as `file:line: message`.
+//! Each rule is a function from sources to violations, and has a test with a deliberate violation.
+//! The rules match text instead of syntax trees. That is fast, needs no dependencies, and is
+//! precise enough to catch accidental violations. A violation is printed as `file:line: message`.
 
 mod arrows;
 mod dead_files;
@@ -21,11 +21,11 @@ use anyhow::{Result, bail};
 use crate::workspace;
 use source::Source;
 
-/// One thing to mend.
+/// A violation of a rule, and its location.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Violation {
     path: String,
-    /// Counted from 1.
+    /// The line number, starting at 1.
     line: usize,
     message: String,
 }
@@ -42,7 +42,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Checks the repository; an error when anything is to be mended.
+/// Checks the repository, and fails if there are any violations.
 pub(crate) fn run() -> Result<()> {
     let root = workspace::root();
     let sources = source::load(&root)?;

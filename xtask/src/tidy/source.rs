@@ -1,4 +1,4 @@
-//! The Rust files of the repository, with what the rules need to know about each line.
+//! Loads the repository's Rust files, with the per-line information that the rules need.
 //!
 //! Invariant: `code`, `prose` and `in_test` have one entry per line of the file.
 
@@ -13,7 +13,7 @@ use super::mask::mask;
 pub(super) struct Source {
     /// Relative to the repository, with slashes.
     pub(super) path: String,
-    /// The file as it is.
+    /// The unmodified contents.
     pub(super) text: String,
     /// Each line without strings and comments.
     pub(super) code: Vec<String>,
@@ -24,7 +24,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Reads a file's text.
+    /// Analyzes the text of the file at `path`.
     pub(super) fn new(path: &str, text: &str) -> Source {
         let masked = mask(text);
         let code: Vec<String> = masked.code.lines().map(str::to_owned).collect();
@@ -94,7 +94,7 @@ fn lies_in_test_folder(path: &str) -> bool {
         || path.ends_with("/tests.rs")
 }
 
-/// Marks what stands under `#[cfg(test)]` or `#[cfg(shuttle)]`, up to the end of its item.
+/// Marks the lines of each item that has `#[test]`, `#[cfg(test)]` or `#[cfg(shuttle)]`.
 fn test_lines(code: &[String]) -> Vec<bool> {
     let whole_file = code
         .iter()
@@ -121,8 +121,8 @@ fn is_test_attribute(line: &str) -> bool {
             && has_word(line, &["test", "shuttle"])
 }
 
-/// The last line of the item that starts at `start` (attributes included): where its braces close,
-/// or where a semicolon ends it.
+/// The last line of the item that starts at `start`, which may be one of its attributes. An item
+/// ends with its closing brace or with a semicolon.
 pub(super) fn item_end(code: &[String], start: usize) -> usize {
     let mut depth = 0_i32;
     let mut nested = 0_i32;
@@ -162,7 +162,7 @@ fn mark_test_modules(sources: &mut [Source]) {
     }
 }
 
-/// Where the modules that a file declares lie.
+/// The folder that contains the modules which this file declares.
 pub(super) fn module_folder(path: &str) -> String {
     let (folder, file) = path.rsplit_once('/').unwrap_or(("", path));
     let stem = file.trim_end_matches(".rs");
@@ -173,7 +173,7 @@ pub(super) fn module_folder(path: &str) -> String {
     }
 }
 
-/// Whether each file in this folder is a program of its own.
+/// Whether each file in this folder is the root of its own target.
 pub(super) fn is_root_folder(folder: &str) -> bool {
     ["/tests", "/benches", "/examples", "/src/bin"].iter().any(|end| folder.ends_with(end))
         && !folder.contains("/src/") | folder.ends_with("/src/bin")
@@ -188,7 +188,7 @@ pub(super) fn declared_module(line: &str) -> Option<&str> {
     (fits && plain).then_some(name)
 }
 
-/// Whether a line holds one of the words, whole.
+/// Whether a line contains one of `words` as a whole word.
 pub(super) fn has_word(line: &str, words: &[&str]) -> bool {
     line.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| words.contains(&word))
 }

@@ -1,18 +1,19 @@
-//! Words, names and leftovers that do not belong into a finished file.
+//! Checks for banned words, vague file names and leftovers from development.
 
 use super::Violation;
 use super::source::{Source, has_word};
 
-/// Marks of unfinished work: finish it, or file an issue.
+/// Markers of unfinished work, which should be finished or filed as an issue.
 const UNFINISHED: [&str; 3] = ["TODO", "FIXME", "XXX"];
 
-/// Macros that are for the desk, not for the repository.
+/// Debugging and placeholder macros, which must not be committed.
 const MACROS: [&str; 3] = ["todo!", "unimplemented!", "dbg!"];
 
-/// Names that say nothing about what lies inside.
+/// File and folder names that do not describe their contents.
 const EMPTY_NAMES: [&str; 6] = ["util", "utils", "common", "helpers", "manager", "misc"];
 
-/// Where bytes from network or disk are read: an `unwrap` there is a crash that others can cause.
+/// Code that parses bytes from the network or the disk, where bad input could make an `unwrap`
+/// crash the node.
 const FOREIGN_BYTES: [&str; 3] = ["crates/wire/", "crates/log/", "crates/store/src/record"];
 
 /// Checks one file.
@@ -73,7 +74,7 @@ fn calls(line: &str, name: &str) -> bool {
     })
 }
 
-/// Whether a comment reads like a statement: prose rarely ends with a brace or a semicolon.
+/// Whether a comment looks like code. Prose rarely ends with a brace or a semicolon.
 fn is_commented_out(line: &str) -> bool {
     let Some(comment) = line.trim_start().strip_prefix("// ") else { return false };
     let comment = comment.trim();

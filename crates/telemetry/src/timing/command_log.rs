@@ -1,4 +1,5 @@
-//! The entries of SLOWLOG and COMMANDLOG. Their number and size are bounded, and ids are never reused.
+//! The entries of SLOWLOG and COMMANDLOG. Their number and size are bounded, and ids are never
+//! reused.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,13 +18,13 @@ pub enum LogKind {
 /// An entry of a command log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LoggedCommand {
-    /// When it ended, Unix seconds.
+    /// When the command ended, in Unix seconds.
     pub ended_s: u64,
     /// Its running time in microseconds, without the wait for a commit, or its size in bytes.
     pub cost: u64,
     /// Its arguments, shortened for operators.
     pub args: Vec<Box<[u8]>>,
-    /// Where it came from.
+    /// The client's address.
     pub peer: SocketAddr,
     /// The connection's name.
     pub name: Box<[u8]>,
@@ -39,7 +40,7 @@ pub struct CommandLog {
 }
 
 impl CommandLog {
-    /// Adds a command; the oldest go beyond `len_max`.
+    /// Adds a command, and drops the oldest entries beyond `len_max`.
     pub fn push(&mut self, command: LoggedCommand, len_max: usize) {
         self.commands.push_back(command);
         self.next_id += 1;
@@ -52,13 +53,13 @@ impl CommandLog {
         (0..self.next_id).rev().zip(self.commands.iter().rev())
     }
 
-    /// How many are kept.
+    /// The number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Whether none is.
+    /// Whether the log has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()

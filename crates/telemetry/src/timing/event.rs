@@ -1,28 +1,28 @@
 //! The events that LATENCY monitors.
 
-/// An event. What Redis has as well goes by Redis's name.
+/// A kind of latency event. Events that Redis also has use Redis's names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
     /// A command.
     Command,
-    /// One that is declared to take constant or logarithmic time.
+    /// A command that is declared to take constant or logarithmic time.
     FastCommand,
-    /// A worker held the exclusive gate: no other could run commands.
+    /// A worker held the exclusive gate, so no other worker could run commands.
     Exclusive,
-    /// A turn of a worker's event loop: its clients waited for all of it.
+    /// A turn of a worker's event loop, for all of which its clients had to wait.
     EventLoop,
     /// A search for expired keys, or the freeing of large values.
     ExpireCycle,
     /// Evictions before a command.
     EvictionCycle,
-    /// A snapshot held a stripe.
+    /// A snapshot held a stripe's lock.
     SnapshotPiece,
-    /// The disk synced the log.
+    /// An fsync of the log.
     Fsync,
 }
 
 impl Event {
-    /// All of them, in the order of their declaration.
+    /// All events, in declaration order.
     pub const ALL: [Event; 8] = [
         Event::Command,
         Event::FastCommand,
@@ -34,7 +34,7 @@ impl Event {
         Event::Fsync,
     ];
 
-    /// What LATENCY calls it.
+    /// The event's name in LATENCY.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -4,10 +4,10 @@
 
 use trefoil_store::Count;
 
-/// Steps between a power of two and the next one, as a power of two itself.
+/// The base-2 logarithm of the number of buckets per power of two.
 const STEP_BITS: u32 = 4;
 const STEPS: usize = 1 << STEP_BITS;
-/// The powers of two of the shortest and of the longest time, nanoseconds.
+/// The base-2 exponents of the shortest and the longest duration, in nanoseconds.
 const FIRST_POWER: u32 = 6;
 const LAST_POWER: u32 = 33;
 const LEN: usize = (LAST_POWER - FIRST_POWER + 1) as usize * STEPS;
@@ -22,13 +22,13 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts a time. Only by the owner.
+    /// Records a duration. Only the owning worker may call this.
     #[inline]
     pub fn add(&self, nanos: u64) {
         self.0[index(nanos)].add(1);
     }
 
-    /// Starts again with nothing.
+    /// Clears all buckets.
     pub fn reset(&self) {
         self.0.iter().for_each(Count::reset);
     }
@@ -42,7 +42,7 @@ fn index(nanos: u64) -> usize {
     (power - FIRST_POWER) as usize * STEPS + step
 }
 
-/// The longest time that counts at this index, nanoseconds.
+/// The longest duration in this bucket, in nanoseconds.
 fn upper_bound(index: usize) -> u64 {
     let power = FIRST_POWER + (index / STEPS) as u32;
     let step = (index % STEPS) as u64;
@@ -56,7 +56,7 @@ pub struct Distribution {
 }
 
 impl Distribution {
-    /// Adds them up.
+    /// Merges the histograms.
     pub fn of<'a>(histograms: impl Iterator<Item = &'a Histogram>) -> Distribution {
         let mut counts = vec![0; LEN];
         for histogram in histograms {
@@ -68,7 +68,7 @@ impl Distribution {
         Distribution { counts, total }
     }
 
-    /// How many times were counted.
+    /// The number of samples.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.total

@@ -23,13 +23,15 @@ pub use stopwatch::{Lap, Stopwatch};
 
 /// The command logs and latency history that all workers share.
 pub struct Timing {
-    /// Commands that take at least this many nanoseconds are checked for SLOWLOG, LATENCY and MONITOR.
+    /// Commands that take at least this many nanoseconds are checked for SLOWLOG, LATENCY and
+    /// MONITOR.
     notice_ns: AtomicU64,
-    /// Events that take at least so long are kept, milliseconds; 0: none are.
+    /// The latency monitor's threshold, in milliseconds. Shorter events are not recorded, and 0
+    /// turns the monitor off.
     threshold_ms: AtomicU64,
-    /// By [`LogKind`].
+    /// Indexed by [`LogKind`].
     logs: [Mutex<CommandLog>; 3],
-    /// By the event's number.
+    /// Indexed by the event's discriminant.
     events: [Mutex<Series>; Event::ALL.len()],
 }
 
@@ -57,7 +59,7 @@ impl Timing {
         self.notice_ns.store(nanos, Relaxed);
     }
 
-    /// Events that take at least so long are kept from now on, milliseconds; 0: none are.
+    /// Sets the duration from which events are recorded, in milliseconds. 0 turns the monitor off.
     pub fn set_threshold_ms(&self, millis: u64) {
         self.threshold_ms.store(millis, Relaxed);
     }

@@ -9,9 +9,9 @@ const REDACTED: &[u8] = b"(redacted)";
 /// How much of a call is shown.
 #[derive(Clone, Copy)]
 pub struct Limits {
-    /// Arguments; with more, the last one tells how many are missing.
+    /// The most arguments. If a call has more, the last entry says how many were omitted.
     pub args: usize,
-    /// Bytes of each.
+    /// The most bytes of each argument.
     pub arg_len: usize,
     /// The approximate total in bytes. Later arguments are omitted.
     pub len: usize,

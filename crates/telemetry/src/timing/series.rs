@@ -2,15 +2,15 @@
 
 use std::collections::VecDeque;
 
-/// As many as Redis keeps.
+/// The same number of samples as in Redis.
 const SAMPLES_MAX: usize = 160;
 
-/// The worst of a second.
+/// The highest latency within one second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sample {
     /// Unix seconds.
     pub at_s: u64,
-    /// How long it took.
+    /// The latency, in milliseconds.
     pub millis: u64,
 }
 
@@ -26,15 +26,15 @@ pub struct Series {
 pub struct Summary {
     /// How many samples there are.
     pub samples: u64,
-    /// The best, the mean and the worst of them.
+    /// The lowest latency, in milliseconds.
     pub millis_min: u64,
-    /// See `millis_min`.
+    /// The mean latency, in milliseconds.
     pub millis_mean: u64,
-    /// See `millis_min`.
+    /// The highest latency, in milliseconds.
     pub millis_max: u64,
-    /// How far they are from the mean, on average.
+    /// The mean absolute deviation, in milliseconds.
     pub deviation_millis: u64,
-    /// From the first sample until now, seconds.
+    /// The time since the first sample, in seconds.
     pub span_s: u64,
 }
 
@@ -51,24 +51,24 @@ impl Series {
         }
     }
 
-    /// Oldest first.
+    /// The samples, oldest first.
     pub fn samples(&self) -> impl ExactSizeIterator<Item = Sample> + use<'_> {
         self.samples.iter().copied()
     }
 
-    /// The last one.
+    /// The newest sample.
     #[must_use]
     pub fn latest(&self) -> Option<Sample> {
         self.samples.back().copied()
     }
 
-    /// The longest since it was reset, milliseconds.
+    /// The highest latency since the last reset, in milliseconds.
     #[must_use]
     pub fn millis_max(&self) -> u64 {
         self.millis_max
     }
 
-    /// None: there are no samples.
+    /// Summarizes the samples, or returns `None` if there are none.
     #[must_use]
     pub fn summary(&self, now_s: u64) -> Option<Summary> {
         let first = self.samples.front()?;

@@ -12,7 +12,7 @@ pub struct Stopwatch {
     lap: Lap,
 }
 
-/// A moment, in the clock's own unit.
+/// A point in time, in the clock's raw unit.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Lap(u64);
 
@@ -31,17 +31,17 @@ impl Stopwatch {
         self.lap = self.now();
     }
 
-    /// This moment.
+    /// The current time.
     pub fn now(&self) -> Lap {
         Lap(self.clock.raw())
     }
 
-    /// How long ago that was.
+    /// The time that has elapsed since `lap`.
     pub fn since(&self, lap: Lap) -> Duration {
         Duration::from_nanos(self.clock.delta_as_nanos(lap.0, self.clock.raw()))
     }
 
-    /// When the last command ended: the next one begins there.
+    /// The end of the last command, which is also the start of the next.
     #[inline]
     pub fn last(&self) -> Lap {
         self.lap
@@ -64,7 +64,7 @@ mod tests {
         let mut watch = Stopwatch::default();
         let outer = watch.last();
         let inner = watch.end(watch.last()) + watch.end(watch.last());
-        // Rounded down, each of them.
+        // Each duration is rounded down.
         assert!(watch.end(outer) + 2 >= inner);
     }
 }

@@ -18,12 +18,12 @@ use trefoil_node::event_loop::Socket;
 
 use memcache::Memcache;
 
-/// Plain bytes that TLS may hold back while the socket takes nothing.
+/// The most plaintext that TLS buffers while the socket is full.
 const TLS_BUFFER_BYTES: usize = 64 << 10;
 
 /// A nonblocking connection to a client or another node.
 pub enum Transport {
-    /// The socket as it is.
+    /// A plain TCP socket.
     Plain(TcpStream),
     /// TLS.
     Tls(Box<Tls>),
@@ -59,7 +59,7 @@ impl Transport {
         }
     }
 
-    /// The socket alone, for what is left to do without TLS.
+    /// Unwraps the TCP socket, and drops the layers above it.
     pub fn into_stream(self) -> TcpStream {
         match self {
             Transport::Plain(stream) => stream,
@@ -68,7 +68,7 @@ impl Transport {
         }
     }
 
-    /// Whether the peer has still to prove that it speaks TLS.
+    /// Whether the TLS handshake is still in progress.
     pub fn is_handshaking(&self) -> bool {
         match self {
             Transport::Plain(_) => false,
@@ -77,7 +77,7 @@ impl Transport {
         }
     }
 
-    /// Whether something was written that the socket has not taken.
+    /// Whether written bytes are still buffered because the socket has not accepted them.
     pub fn holds_back(&self) -> bool {
         match self {
             Transport::Plain(_) => false,
@@ -86,7 +86,7 @@ impl Transport {
         }
     }
 
-    /// Hands the socket what is held back, as far as it takes it.
+    /// Sends buffered bytes until the socket is full.
     pub fn push(&mut self) -> io::Result<()> {
         match self {
             Transport::Plain(_) => Ok(()),
@@ -95,18 +95,18 @@ impl Transport {
         }
     }
 
-    /// Says goodbye, if the protocol has a word for it.
+    /// Sends TLS's `close_notify` alert. Does nothing on a connection without TLS.
     pub fn say_goodbye(&mut self) {
         if let Transport::Tls(tls) = self {
             tls.session.send_close_notify();
-            // The peer may be gone: then nobody misses it.
+            // A failure is harmless, because the peer may already have disconnected.
             let _ = tls.push();
         } else if let Transport::Memcache(memcache) = self {
             memcache.inner.say_goodbye();
         }
     }
 
-    /// Reads plain bytes.
+    /// Reads plaintext.
     #[inline]
     pub fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         match self {
@@ -116,7 +116,7 @@ impl Transport {
         }
     }
 
-    /// Writes plain bytes.
+    /// Writes plaintext.
     #[inline]
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
@@ -188,14 +188,14 @@ impl Tls {
         loop {
             match self.session.reader().read(room) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // A peer that hangs up without a goodbye has hung up all the same.
+                // Treat a close without `close_notify` as an ordinary end of the stream.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
                 other => return other,
             }
             let mut stream = &self.stream;
             let received = self.session.read_tls(&mut stream)?;
             let processed = self.session.process_new_packets();
-            // Handshake messages, and alerts that say what is wrong.
+            // Send any handshake messages, and any alert that reports an error.
             let pushed = self.push();
             processed.map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
             pushed?;
@@ -214,7 +214,7 @@ impl Tls {
         }
     }
 
-    /// Moves records to the socket until it takes no more, which is no error.
+    /// Writes TLS records until the socket is full, which is not an error.
     fn push(&mut self) -> io::Result<()> {
         while self.session.wants_write() {
             let mut stream = &self.stream;

@@ -184,7 +184,8 @@ impl Mux {
         self.streams.get(&id).is_some_and(is_quiet)
     }
 
-    /// Sends a few bytes beside a stream's data. They need no credit, and replace the previous mark.
+    /// Sends a few bytes beside a stream's data. They need no credit, and replace the previous
+    /// mark.
     pub fn mark(&mut self, id: StreamId, bytes: &[u8]) {
         encode(&mut self.output, Kind::Mark, id, bytes);
     }

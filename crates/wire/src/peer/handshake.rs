@@ -2,9 +2,10 @@
 //!
 //! The dialer sends its hello first, and the listener sends nothing until it has seen the magic.
 //! The dialer also sends its proofs first, and the listener answers only under keys that the dialer
-//! has proved, so an unauthenticated dialer obtains no proof from a listener. A proof is an HMAC over both hellos and the prover's role. The hellos
-//! bind it to this link's versions, ids and nonces, which prevents downgrades and replay. The role
-//! prevents reflecting a proof back to its sender.
+//! has proved, so an unauthenticated dialer obtains no proof from a listener. A proof is an HMAC
+//! over both hellos and the prover's role. The hellos bind it to this link's versions, ids and
+//! nonces, which prevents downgrades and replay. The role prevents reflecting a proof back to its
+//! sender.
 //!
 //! Invariants:
 //! * The handshake succeeds only with a common version and, if either side has a secret, a valid

@@ -1,6 +1,6 @@
-//! Numbers in the lines of the protocol, as strict as Redis reads them.
+//! Parses the integers in protocol lines, as strictly as Redis does.
 
-/// A decimal number with nothing around it: no plus, no leading zero, no blank, no `-0`.
+/// Parses a decimal integer. A plus sign, leading zeros, whitespace and `-0` are rejected.
 pub(super) fn strict_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -11,7 +11,7 @@ pub(super) fn strict_i64(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
-    // Nineteen digits cannot overflow an u64.
+    // Nineteen digits cannot overflow a u64.
     let mut magnitude = 0_u64;
     for &byte in digits {
         let digit = byte.wrapping_sub(b'0');

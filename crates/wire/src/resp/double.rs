@@ -2,12 +2,12 @@
 
 use std::io::Write;
 
-/// Most digits that tell one double from its neighbours.
+/// The most significant digits that are needed to identify a double.
 const DIGITS_MAX: usize = 17;
 
-/// Appends the shortest text that reads back as `value`, laid out as Redis does: whole numbers
-/// without a point, `inf`, `-inf`, `nan`, `-0`, and an exponent where the digits are far from the
-/// point, as in `1e-7` and `1.5e+300`.
+/// Appends the shortest text that parses back to `value`, formatted as in Redis. Whole numbers have
+/// no decimal point, and the special values are `inf`, `-inf`, `nan` and `-0`. An exponent is used
+/// if the digits are far from the decimal point, as in `1e-7` and `1.5e+300`.
 pub fn format_double(value: f64, out: &mut Vec<u8>) {
     if value.is_nan() {
         out.extend_from_slice(b"nan");
@@ -22,15 +22,15 @@ pub fn format_double(value: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// The integer that `value` is, if it is one of at most half the range of 64 bits: beyond that
-/// Redis prints digits and zeros instead of the exact value.
+/// Returns `value` as an integer if it is whole and within half the range of an `i64`. Beyond that,
+/// Redis prints the shortest digits padded with zeros instead of the exact value.
 fn exact_i64(value: f64) -> Option<i64> {
     let bound = (i64::MAX / 2) as f64;
     let whole = value as i64;
     ((-bound..=bound).contains(&value) && whole as f64 == value).then_some(whole)
 }
 
-/// A finite number with a fraction, or a huge one.
+/// Formats a finite number that has a fraction or is very large.
 fn format_digits(value: f64, out: &mut Vec<u8>) {
     let (digits, len, exponent) = shortest(value.abs());
     let digits = &digits[..len];
@@ -66,7 +66,8 @@ fn format_digits(value: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// The shortest digits of a positive number, how many they are, and the power of ten of the first.
+/// Returns the shortest digits of a positive number, their count, and the decimal exponent of the
+/// first digit.
 fn shortest(value: f64) -> ([u8; DIGITS_MAX], usize, i32) {
     // `d.ddde-308`: 17 digits, a point, an exponent of up to 5 bytes.
     let mut text = [0_u8; 32];

@@ -1,45 +1,45 @@
-//! What can be wrong with a request's framing, in Redis's words.
+//! Framing errors in requests, with the same messages as Redis.
 
 use std::fmt;
 
-/// The stream of requests cannot be understood any more. The shell sends the text behind `ERR ` and
-/// closes the connection: where the next frame begins is unknown.
+/// The request stream cannot be parsed any further. The caller sends the message after `ERR ` and
+/// closes the connection, because the next frame boundary is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The number behind `*` is no number, or beyond the limit.
+    /// The count after `*` is not a number, or exceeds the limit.
     #[error("Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
     /// More arguments than a client may send before it has authenticated.
     #[error("Protocol error: unauthenticated multibulk length")]
     UnauthenticatedMultibulkLength,
-    /// The number behind `$` is no number, negative or beyond the limit.
+    /// The length after `$` is not a number, is negative or exceeds the limit.
     #[error("Protocol error: invalid bulk length")]
     InvalidBulkLength,
     /// A longer argument than a client may send before it has authenticated.
     #[error("Protocol error: unauthenticated bulk length")]
     UnauthenticatedBulkLength,
-    /// An argument does not begin with `$` but with this byte.
+    /// An argument starts with this byte instead of `$`.
     #[error("Protocol error: expected '$', got '{}'", Shown(*.0))]
     ExpectedBulk(u8),
-    /// Behind a length or an argument there is no line end where there must be one.
+    /// A length or an argument is not followed by CRLF.
     #[error("Protocol error: invalid CRLF in request")]
     InvalidLineEnd,
-    /// The line that begins with `*` does not end.
+    /// The line that starts with `*` exceeds the line length limit.
     #[error("Protocol error: too big mbulk count string")]
     TooBigMultibulkCount,
-    /// A line that begins with `$` does not end.
+    /// A line that starts with `$` exceeds the line length limit.
     #[error("Protocol error: too big bulk count string")]
     TooBigBulkCount,
-    /// An inline command does not end.
+    /// An inline command exceeds the line length limit.
     #[error("Protocol error: too big inline request")]
     TooBigInline,
-    /// An inline command has a quote that is not closed, or text right behind a closing one.
+    /// An inline command has an unclosed quote, or text directly after a closing quote.
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
 }
 
-/// A byte as it can stand in an error line: as itself, a line end as a blank (as Redis does), what
-/// cannot be printed as an escape.
+/// Displays a byte in an error message. CR and LF become a space, as in Redis, and other
+/// unprintable bytes are escaped.
 struct Shown(u8);
 
 impl fmt::Display for Shown {

@@ -1,9 +1,10 @@
-//! Inline commands: a line of words, as a person types it into a terminal.
+//! Inline commands: a line of words, as typed into a terminal.
 //!
-//! Words and quotes follow Redis: blanks separate; double quotes know `\xHH`, `\n`, `\r`, `\t`,
-//! `\b`, `\a` and take any other escaped byte as itself; single quotes know `\'` only; a closing
-//! quote ends its word and must be followed by a blank or the end. A NUL byte is a byte like any
-//! other (Redis never sees the end of such a line).
+//! Splitting and quoting follow Redis. Whitespace separates words. Double quotes support the
+//! escapes `\xHH`, `\n`, `\r`, `\t`, `\b` and `\a`, and any other escaped byte stands for itself.
+//! Single quotes support only `\'`. A closing quote ends its word, and must be followed by
+//! whitespace or the end of the line. NUL is an ordinary byte here, whereas Redis never finds the
+//! end of a line that contains one.
 
 use crate::Span;
 
@@ -11,17 +12,17 @@ use crate::Span;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unbalanced;
 
-/// What separates words.
+/// Whether a byte is whitespace between words.
 fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r')
 }
 
-/// What ends a bare word: not all blanks do, as in Redis.
+/// Whether a byte ends an unquoted word. As in Redis, vertical tab and form feed do not.
 fn ends_word(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }
 
-/// Appends the words of a line without quotes as spans of that line.
+/// Splits a line without quotes, and appends the span of each word within that line.
 pub(super) fn split_bare(line: &[u8], spans: &mut Vec<Span>) {
     let mut at = 0;
     loop {
@@ -35,8 +36,8 @@ pub(super) fn split_bare(line: &[u8], spans: &mut Vec<Span>) {
     }
 }
 
-/// Splits a line with quotes. The words are written out one behind the other, the spans that are
-/// appended are relative to that.
+/// Splits a line with quotes. Returns the unquoted words concatenated, and appends spans that are
+/// relative to that buffer.
 pub(super) fn split_quoted(line: &[u8], spans: &mut Vec<Span>) -> Result<Vec<u8>, Unbalanced> {
     let mut words = Vec::with_capacity(line.len());
     let mut rest = line;
@@ -55,7 +56,7 @@ pub(super) fn split_quoted(line: &[u8], spans: &mut Vec<Span>) -> Result<Vec<u8>
     }
 }
 
-/// Writes out the word that `rest` begins with and returns what follows it.
+/// Appends the word at the start of `rest` to `out`, and returns the input after it.
 fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     loop {
         rest = match *rest {
@@ -70,7 +71,7 @@ fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalance
     }
 }
 
-/// The rest of a word behind an opening double quote.
+/// Reads the rest of a word after an opening double quote.
 fn double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     loop {
         let (byte, tail) = match *rest {
@@ -89,7 +90,7 @@ fn double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], 
     }
 }
 
-/// The rest of a word behind an opening single quote.
+/// Reads the rest of a word after an opening single quote.
 fn single_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     loop {
         let (byte, tail) = match *rest {
@@ -103,7 +104,7 @@ fn single_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], 
     }
 }
 
-/// Behind a closing quote the word must be over.
+/// Checks that the word ends after its closing quote.
 fn closed(rest: &[u8]) -> Result<&[u8], Unbalanced> {
     match rest.first() {
         Some(&byte) if !is_blank(byte) => Err(Unbalanced),

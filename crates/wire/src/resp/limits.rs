@@ -1,37 +1,38 @@
-//! How big a request may be.
+//! Size limits for requests.
 
-/// Whether the sender has authenticated; decides the words of a refusal.
+/// Whether the client has authenticated. It selects the error message for an exceeded limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// Authenticated, or no authentication is asked for.
+    /// The client has authenticated, or does not need to.
     Authenticated,
-    /// Has still to authenticate: small requests only.
+    /// The client must still authenticate, and may send only small requests.
     Unauthenticated,
 }
 
-/// Upper bounds for one request. Passed to each call of the parser, so that the first command
-/// after AUTH is already judged by the new bounds; the shell must run AUTH before it parses on.
+/// The limits for one request. They are passed to each call of the parser, so that the first
+/// command after AUTH already gets the higher limits. The caller must therefore run AUTH before it
+/// parses further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one argument (`proto-max-bulk-len`).
+    /// The longest argument, in bytes (`proto-max-bulk-len`).
     pub bulk_len_max: u32,
-    /// Number of arguments of one command.
+    /// The most arguments in one command.
     pub multibulk_len_max: u32,
-    /// Bytes of an inline command, and of a line that announces a count.
+    /// The longest inline command or length line, in bytes.
     pub inline_len_max: u32,
-    /// Which words a refusal uses.
+    /// Selects the error message for an exceeded limit.
     pub trust: Trust,
 }
 
 impl Limits {
     /// Redis's default for `proto-max-bulk-len`: 512 MiB.
     pub const BULK_LEN_MAX: u32 = 512 * 1024 * 1024;
-    /// Redis's bound for the number of arguments.
+    /// Redis's limit on the number of arguments.
     pub const MULTIBULK_LEN_MAX: u32 = i32::MAX as u32;
-    /// Redis's bound for lines: 64 KiB.
+    /// Redis's limit on the length of a line: 64 KiB.
     pub const INLINE_LEN_MAX: u32 = 64 * 1024;
 
-    /// The bounds for clients that have not authenticated but must: 10 arguments of 16 KiB.
+    /// The limits for a client that must still authenticate: 10 arguments of 16 KiB each.
     pub const fn unauthenticated() -> Self {
         Self {
             bulk_len_max: 16 * 1024,

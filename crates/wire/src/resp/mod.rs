@@ -1,7 +1,7 @@
-//! RESP, the protocol of Redis, versions 2 and 3.
+//! RESP, the Redis protocol, versions 2 and 3.
 //!
-//! Requests come in through [`Parser`], replies go out through [`Reply`] into a [`ReplyBuf`].
-//! [`client`] is the other end, for tests and tools.
+//! [`Parser`] parses requests, and [`Reply`] writes replies into a [`ReplyBuf`]. [`client`] is the
+//! client side, for tests and tools.
 
 pub mod client;
 mod count;

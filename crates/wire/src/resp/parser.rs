@@ -1,17 +1,17 @@
-//! The request parser: one per connection, resumable, without a copy of the bytes.
+//! A resumable, zero-copy request parser. Each connection has its own.
 //!
-//! The caller keeps the bytes; the parser is handed what has not been consumed yet and answers with
-//! spans in it. A command that has arrived whole, as nearly all do, is read in one pass that touches
-//! no state. Only a frame that is still incomplete leaves something behind: how far we got.
+//! The caller owns the buffer. It passes in the bytes that have not been consumed yet, and gets
+//! back spans within them. Nearly all commands arrive complete, and are parsed in one stateless
+//! pass. The parser keeps state only to record its progress in an incomplete frame.
 //!
-//! Line ends are checked, as in Valkey 9 and unlike in Redis 7, which skips them unseen: a client that
-//! miscounts is stopped before its data is taken for commands. A frame may not exceed 4 GiB, which
-//! Redis's query buffer limit forbids too.
+//! Line terminators are checked, as in Valkey 9 (Redis 7 skips them unchecked). A client that sends
+//! a wrong length is thus stopped before its data is interpreted as commands. A frame may not
+//! exceed 4 GiB, which Redis's query buffer limit also forbids.
 //!
 //! Invariants:
-//! * Between two calls with an incomplete frame the input only grows at its end.
-//! * The work over all calls is linear in the bytes, however small the pieces.
-//! * Memory follows bytes received, never counts announced.
+//! * While a frame is incomplete, the input only grows at its end between calls.
+//! * The total work is linear in the number of bytes, however small the reads are.
+//! * Memory use depends on the bytes received, never on declared counts.
 
 use memchr::{memchr, memchr2};
 
@@ -20,36 +20,36 @@ use super::inline;
 use super::{Limits, ProtocolError, Trust};
 use crate::Span;
 
-/// A frame is addressed by 32-bit spans.
+/// The longest frame that 32-bit spans can address.
 const FRAME_LEN_MAX: usize = u32::MAX as usize;
-/// `bulk_len` while the next thing is a line that announces a length.
+/// The value of `bulk_len` while the parser expects a length line.
 const NO_BULK: u32 = u32::MAX;
 
-/// What a call of [`Parser::parse`] found at the start of its input.
+/// The frame that [`Parser::parse`] found at the start of its input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Parsed {
-    /// A command; its spans were appended, relative to the start of the input.
+    /// A command. Its spans were appended, and are relative to the start of the input.
     Command {
-        /// Bytes of the input that it took.
+        /// The number of input bytes consumed.
         consumed: usize,
     },
-    /// An inline command with quotes; its spans were appended, relative to `line`.
+    /// An inline command with quotes. Its spans were appended, and are relative to `line`.
     Inline {
-        /// Bytes of the input that it took.
+        /// The number of input bytes consumed.
         consumed: usize,
         /// The words with their quotes and escapes resolved.
         line: Vec<u8>,
     },
-    /// Nothing that asks for a reply: an empty line or a command of no arguments.
+    /// An empty line or a command without arguments. It gets no reply.
     Empty {
-        /// Bytes of the input that it took.
+        /// The number of input bytes consumed.
         consumed: usize,
     },
-    /// The frame has not arrived whole; nothing was consumed or appended.
+    /// The frame is incomplete. Nothing was consumed or appended.
     Incomplete {
-        /// Bytes that the input must have at least before another call is useful. Inside an
-        /// argument this is the argument's end, so buffers can be sized by it; it is as much as
-        /// the client announced, within the limits, and it may never send it.
+        /// The input length at which another call can make progress. Inside an argument, this is
+        /// the argument's end, so it can be used to size buffers. It depends on the length that the
+        /// client declared, within the limits, and the client may never send that much.
         want: usize,
     },
 }
@@ -57,13 +57,13 @@ pub enum Parsed {
 /// Parses the requests of one connection.
 #[derive(Debug)]
 pub struct Parser {
-    /// Arguments of the incomplete frame so far. Holds no memory between frames.
+    /// The arguments parsed so far in the incomplete frame. Holds no memory between frames.
     spans: Vec<Span>,
-    /// First byte of the incomplete frame that has not been understood yet.
+    /// The offset of the first unparsed byte in the incomplete frame.
     at: u32,
-    /// Bytes before this one hold no end of the line that begins at `at`; 0 if unknown.
+    /// The line that starts at `at` does not end before this offset; 0 if it has not been scanned.
     scanned: u32,
-    /// Arguments still to come, 0 before the frame's first line is understood.
+    /// The number of remaining arguments; 0 until the frame's first line is parsed.
     args_left: u32,
     /// Length of the argument at `at`, or [`NO_BULK`].
     bulk_len: u32,
@@ -83,8 +83,8 @@ impl Parser {
         Self { spans: Vec::new(), at: 0, scanned: 0, args_left: 0, bulk_len: NO_BULK }
     }
 
-    /// Reads the frame at the start of `input`. After [`Parsed::Incomplete`] the next call gets the
-    /// same bytes and more behind them. After an error the connection is of no more use.
+    /// Parses the frame at the start of `input`. After [`Parsed::Incomplete`], the next call must
+    /// pass the same bytes followed by more. After an error, the connection must be closed.
     #[inline]
     pub fn parse(
         &mut self,
@@ -102,7 +102,7 @@ impl Parser {
         self.parse_rest(input, limits, spans)
     }
 
-    /// Whether a frame has been begun and not completed.
+    /// Whether a frame is partly parsed.
     pub fn is_midway(&self) -> bool {
         self.args_left > 0 || self.scanned > 0
     }
@@ -112,7 +112,7 @@ impl Parser {
         self.spans.capacity() * size_of::<Span>()
     }
 
-    /// Everything that [`parse_whole`] leaves aside.
+    /// The slow path, for all input that [`parse_whole`] does not handle.
     #[cold]
     #[inline(never)]
     fn parse_rest(
@@ -138,7 +138,7 @@ impl Parser {
         parsed
     }
 
-    /// Goes on with an array of arguments where the last call stopped.
+    /// Parses an array of arguments, resuming where the last call stopped.
     fn multibulk(
         &mut self,
         input: &[u8],
@@ -166,7 +166,7 @@ impl Parser {
         Ok(Parsed::Command { consumed: self.at as usize })
     }
 
-    /// Reads one argument, or says how many bytes the input must have before that is possible.
+    /// Parses one argument. If it is incomplete, returns the input length that is needed.
     fn argument(&mut self, input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
         if self.bulk_len == NO_BULK {
             match input.get(self.at as usize) {
@@ -190,15 +190,15 @@ impl Parser {
             return Err(ProtocolError::InvalidLineEnd);
         }
         self.spans.push(Span { start: self.at, len: self.bulk_len });
-        // The input is cut at what an u32 can address.
+        // The input was truncated to a length that fits in a u32.
         self.at = end as u32;
         self.bulk_len = NO_BULK;
         self.args_left -= 1;
         Ok(None)
     }
 
-    /// The text between the type byte at `at` and the end of that line, and where the next line
-    /// begins. `None` while the end has not arrived.
+    /// Returns the text between the type byte at `at` and the end of that line, and the offset of
+    /// the next line. Returns `None` if the line is incomplete.
     fn count_line<'a>(
         &mut self,
         input: &'a [u8],
@@ -222,7 +222,7 @@ impl Parser {
         Ok(Some((&input[at + 1..end], end as u32 + 2)))
     }
 
-    /// Reads a line of words.
+    /// Parses an inline command.
     fn inline(
         &mut self,
         input: &[u8],
@@ -258,8 +258,8 @@ impl Parser {
     }
 }
 
-/// The pass that matters: a command that is there to its last byte, with lengths of up to five
-/// digits. Returns the bytes it took; 0, with `spans` as they were, for everything else.
+/// The fast path: parses a complete command whose lengths have at most five digits, and returns the
+/// number of bytes consumed. For any other input, it returns 0 and leaves `spans` unchanged.
 #[inline]
 fn parse_whole(input: &[u8], limits: &Limits, spans: &mut Vec<Span>) -> usize {
     let input = &input[..input.len().min(FRAME_LEN_MAX)];
@@ -289,7 +289,8 @@ fn parse_whole(input: &[u8], limits: &Limits, spans: &mut Vec<Span>) -> usize {
     if args == 0 { 0 } else { input.len() - rest.len() }
 }
 
-/// A type byte, a number of one to five digits and the end of its line; and what follows.
+/// Parses the type byte `kind`, one to five digits and CRLF. Returns the number and the remaining
+/// input.
 #[inline(always)]
 fn short_count(kind: u8, line: &[u8]) -> Option<(u32, &[u8])> {
     let (&first, line) = line.split_first()?;
@@ -322,7 +323,7 @@ fn digit(byte: u8) -> Option<u32> {
     (value <= 9).then_some(u32::from(value))
 }
 
-/// The number of arguments that a line announces; a negative one is none, as in Redis.
+/// Parses a declared argument count. A negative count means no arguments, as in Redis.
 fn multibulk_len(text: &[u8], limits: &Limits) -> Result<u32, ProtocolError> {
     let announced = strict_i64(text)
         .filter(|&len| len <= i64::from(Limits::MULTIBULK_LEN_MAX))
@@ -337,7 +338,7 @@ fn multibulk_len(text: &[u8], limits: &Limits) -> Result<u32, ProtocolError> {
     }
 }
 
-/// The length of an argument that a line announces.
+/// Parses the declared length of an argument.
 fn bulk_len(text: &[u8], limits: &Limits) -> Result<u32, ProtocolError> {
     let len = strict_i64(text)
         .and_then(|len| u32::try_from(len).ok())

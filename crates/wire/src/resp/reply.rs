@@ -1,21 +1,21 @@
-//! Writes replies in the version of the protocol that the client chose.
+//! Writes replies in the protocol version that the client has chosen.
 //!
-//! A command says what it answers ("a map of three pairs"), this file knows how RESP2 and RESP3
-//! spell it. Nothing here can fail. That as many elements follow as an aggregate announced is the
-//! caller's duty.
+//! A command describes its reply, such as "a map of three pairs", and this module encodes it in
+//! RESP2 or RESP3. Writing cannot fail. The caller must write exactly as many elements as it has
+//! declared for an aggregate.
 
 use super::double::format_double;
 use super::piece::SharedBytes;
 use super::reply_buf::ReplyBuf;
 
-/// Shared values below this length are copied: an entry of a gathering write costs more.
+/// Shorter shared values are copied, which is cheaper than another slice in a vectored write.
 const SHARED_LEN_MIN: usize = 4096;
-/// Longest line made of a type byte and a number: `:-9223372036854775808\r\n`.
+/// The longest line that consists of a type byte and a number: `:-9223372036854775808\r\n`.
 const NUMBER_LINE_LEN_MAX: usize = 23;
-/// Lengths whose `$N\r\n` line is kept ready.
+/// The `$N\r\n` line is precomputed for lengths below this.
 const READY_LINES: usize = 256;
 
-/// Ready `$N\r\n` lines; the last byte is the line's length.
+/// The precomputed `$N\r\n` lines. The last byte of each entry is the line's length.
 static BULK_LINES: [[u8; 8]; READY_LINES] = bulk_lines();
 
 const fn bulk_lines() -> [[u8; 8]; READY_LINES] {
@@ -46,35 +46,35 @@ const fn bulk_lines() -> [[u8; 8]; READY_LINES] {
 /// The version of RESP that a connection speaks, chosen by HELLO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// RESP2, where every connection starts.
+    /// RESP2, the default for a new connection.
     #[default]
     Resp2,
     /// RESP3: null, doubles, booleans, maps, sets and pushes have types of their own.
     Resp3,
 }
 
-/// An aggregate whose number of elements is not known yet; goes to one of `Reply::end_*`.
+/// An aggregate whose length is not known yet. Pass it to one of `Reply::end_*`.
 #[derive(Debug)]
 #[must_use = "an aggregate that was begun must be ended"]
 pub struct Aggregate {
-    /// Number of the own byte of the buffer at which the header stands.
+    /// The header's offset among the buffer's own (copied) bytes.
     own: u64,
 }
 
-/// Stands for a header that is set later; long enough for numbers of one digit.
+/// A placeholder for a header that is written later. It fits a one-digit count.
 const PLACEHOLDER: &[u8] = b"*0\r\n";
 
-/// Where a command writes its reply.
+/// The writer through which a command sends its reply.
 #[derive(Debug)]
 pub struct Reply<'a> {
     /// The connection's output.
     pub buf: &'a mut ReplyBuf,
-    /// How to spell it.
+    /// The protocol version to encode in.
     pub protocol: Protocol,
 }
 
 impl<'a> Reply<'a> {
-    /// Replies into `buf`.
+    /// Creates a writer that appends to `buf`.
     #[inline]
     pub fn new(buf: &'a mut ReplyBuf, protocol: Protocol) -> Self {
         Self { buf, protocol }
@@ -86,13 +86,14 @@ impl<'a> Reply<'a> {
         self.buf.extend(b"+OK\r\n");
     }
 
-    /// A status such as `QUEUED`. Line ends in it become blanks.
+    /// A status such as `QUEUED`. CR and LF are replaced by spaces.
     #[inline]
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
 
-    /// An error; `text` begins with its code, as in `WRONGTYPE ...`. Line ends in it become blanks.
+    /// An error. `text` starts with its code, as in `WRONGTYPE ...`. Trailing CR and LF are
+    /// dropped, and others are replaced by spaces.
     pub fn error(&mut self, text: &str) {
         self.line(b'-', text.trim_end_matches(['\r', '\n']).as_bytes());
     }
@@ -107,7 +108,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A string of any bytes.
+    /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, value: &[u8]) {
         self.buf.bytes.reserve(value.len() + NUMBER_LINE_LEN_MAX + 2);
@@ -116,7 +117,7 @@ impl<'a> Reply<'a> {
         self.buf.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// A string that the store goes on holding; a long one is referenced, not copied.
+    /// A bulk string that is shared with the store. A long one is referenced instead of copied.
     pub fn bulk_shared(&mut self, value: &SharedBytes) {
         if value.len() < SHARED_LEN_MIN {
             return self.bulk(value);
@@ -126,14 +127,14 @@ impl<'a> Reply<'a> {
         self.buf.extend(b"\r\n");
     }
 
-    /// An integer as a string, as GET answers for a counter.
+    /// An integer as a bulk string, as GET returns for a counter.
     #[inline]
     pub fn bulk_integer(&mut self, value: i64) {
         let mut digits = itoa::Buffer::new();
         self.bulk(digits.format(value).as_bytes());
     }
 
-    /// No value where a string could be.
+    /// A null in place of a bulk string.
     #[inline]
     pub fn null(&mut self) {
         self.buf.extend(match self.protocol {
@@ -142,7 +143,7 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// No value where an array could be.
+    /// A null in place of an array.
     #[inline]
     pub fn null_array(&mut self) {
         self.buf.extend(match self.protocol {
@@ -151,19 +152,20 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// An array; its `count` elements follow.
+    /// The header of an array, which `count` elements must follow.
     #[inline]
     pub fn array(&mut self, count: usize) {
         self.count_line(b'*', count);
     }
 
-    /// An array without elements.
+    /// An empty array.
     #[inline]
     pub fn empty_array(&mut self) {
         self.buf.extend(b"*0\r\n");
     }
 
-    /// A map; its `pairs` keys and values follow in turn. RESP2: an array of them.
+    /// The header of a map, which `pairs` keys and values must follow, alternating. RESP2: a flat
+    /// array.
     #[inline]
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
@@ -172,19 +174,19 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A set; its `count` elements follow. RESP2: an array.
+    /// The header of a set, which `count` elements must follow. RESP2: an array.
     #[inline]
     pub fn set(&mut self, count: usize) {
         self.count_line(self.kind(b'~'), count);
     }
 
-    /// A message that answers no command; its `count` elements follow. RESP2: an array.
+    /// The header of an out-of-band message, which `count` elements must follow. RESP2: an array.
     #[inline]
     pub fn push(&mut self, count: usize) {
         self.count_line(self.kind(b'>'), count);
     }
 
-    /// A floating point number, spelled by [`format_double`]. RESP2: a string.
+    /// A floating point number, formatted by [`format_double`]. RESP2: a string.
     pub fn double(&mut self, value: f64) {
         if self.protocol == Protocol::Resp3 {
             self.buf.extend(b",");
@@ -194,7 +196,7 @@ impl<'a> Reply<'a> {
             self.buf.extend(PLACEHOLDER);
             let start = self.buf.bytes.len();
             format_double(value, &mut self.buf.bytes);
-            // Never longer than 25 bytes, so its line is among the ready ones.
+            // The text has at most 25 bytes, so its length line is precomputed.
             let line = &BULK_LINES[self.buf.bytes.len() - start];
             self.buf.replace_header(own, PLACEHOLDER.len(), &line[..usize::from(line[7])]);
         }
@@ -220,7 +222,7 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// Attributes of the reply that follows, as pairs. RESP2 has none.
+    /// The header of `pairs` attributes that describe the next reply. RESP3 only.
     pub fn attributes(&mut self, pairs: usize) {
         debug_assert_eq!(self.protocol, Protocol::Resp3, "RESP2 has no attributes");
         self.number_line(b'|', pairs as i64);
@@ -248,8 +250,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Begins an aggregate whose length is known only once its elements are written. It costs
-    /// nothing if fewer than ten elements come, and one move of the elements otherwise.
+    /// Begins an aggregate whose length is known only after its elements are written. With fewer
+    /// than ten elements this costs nothing extra. Otherwise the elements are moved once.
     #[inline]
     pub fn begin_aggregate(&mut self) -> Aggregate {
         let own = self.buf.own_end();
@@ -257,12 +259,13 @@ impl<'a> Reply<'a> {
         Aggregate { own }
     }
 
-    /// `at` is an array, and `count` elements were written since.
+    /// Completes `at` as an array of the `count` elements written since it began.
     pub fn end_array(&mut self, at: Aggregate, count: usize) {
         self.end(at, b'*', count);
     }
 
-    /// `at` is a map, and `pairs` keys and values were written since. RESP2: an array of them.
+    /// Completes `at` as a map of the `pairs` keys and values written since it began. RESP2: a flat
+    /// array.
     pub fn end_map(&mut self, at: Aggregate, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.end(at, b'*', pairs * 2),
@@ -270,7 +273,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// `at` is a set, and `count` elements were written since. RESP2: an array.
+    /// Completes `at` as a set of the `count` elements written since it began. RESP2: an array.
     pub fn end_set(&mut self, at: Aggregate, count: usize) {
         self.end(at, self.kind(b'~'), count);
     }
@@ -295,7 +298,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A line of text.
+    /// Writes a line of text, replacing CR and LF by spaces.
     #[inline]
     fn line(&mut self, kind: u8, text: &[u8]) {
         let out = &mut self.buf.bytes;
@@ -313,11 +316,11 @@ impl<'a> Reply<'a> {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// The line in front of a string of `len` bytes.
+    /// Writes the header of a bulk string of `len` bytes.
     #[inline]
     fn bulk_line(&mut self, len: usize) {
         if let Some(line) = BULK_LINES.get(len) {
-            // Eight bytes at once are cheaper than the exact few.
+            // Copying a fixed eight bytes is cheaper than a variable-length copy.
             let end = self.buf.bytes.len() + usize::from(line[7]);
             self.buf.bytes.extend_from_slice(line);
             self.buf.bytes.truncate(end);
@@ -326,7 +329,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The line in front of an aggregate.
+    /// Writes the header of an aggregate.
     #[inline]
     fn count_line(&mut self, kind: u8, count: usize) {
         if count < 10 {
@@ -336,7 +339,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A type byte and a number.
+    /// Writes a line with a type byte and a number.
     fn number_line(&mut self, kind: u8, value: i64) {
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(value).as_bytes();

@@ -1,13 +1,14 @@
-//! The output of one connection: bytes, and big values that are referenced instead of copied.
+//! The output buffer of one connection. Large values are referenced instead of copied.
 //!
-//! The stream is what was appended, in order. Its bytes have absolute positions that count from the
-//! connection's first byte, so that a reply gate can remember "up to here" as one number. Which part
-//! may be sent, and when, is the caller's affair.
+//! The output stream consists of everything that was appended, in order: the buffer's own bytes,
+//! which were copied into it, interleaved with referenced values. A position is an offset from the
+//! connection's first byte, so a reply gate can record how much may be sent as one number. An own
+//! offset is the same, but counts only own bytes. The caller decides what to send and when.
 //!
 //! Invariants:
-//! * `sent <= position`; nothing below `sent` is ever looked at again.
-//! * Values in `shared` stand in the order of their positions, and none is empty when appended.
-//! * An empty buffer that was shrunk holds no heap memory.
+//! * `sent <= position`, and nothing below `sent` is read again.
+//! * The values in `shared` are ordered by position, and none is empty when it is appended.
+//! * An empty buffer holds no heap memory after it is shrunk.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -15,41 +16,42 @@ use std::sync::Arc;
 
 use super::piece::{Piece, SharedBytes};
 
-/// The bytes that one round sends of a reply with lazy pieces.
+/// The bytes to send in one round from a reply with lazy pieces.
 const LAZY_ROUND_BYTES: u64 = 256 << 10;
 
-/// Sent bytes are moved out of the way once they are this many and at least half of the buffer.
+/// Sent bytes are dropped once there are this many and they make up at least half of the buffer.
 const COMPACT_LEN_MIN: usize = 4096;
 
 /// Replies that have not been written to the socket yet.
 #[derive(Debug, Default)]
 pub struct ReplyBuf {
-    /// Own bytes from number `own_base` on. Replies append here and touch nothing else.
+    /// The own bytes, starting at own offset `own_base`. Replies append here without updating any
+    /// other field.
     pub(super) bytes: Vec<u8>,
     /// How many of `bytes` have been sent.
     head: usize,
-    /// Own bytes that were sent and dropped from `bytes`.
+    /// The number of own bytes that were sent and dropped from `bytes`.
     own_base: u64,
     /// Referenced values that have not been sent entirely.
     shared: VecDeque<Shared>,
     /// How many bytes of the first referenced value have been sent.
     shared_sent: usize,
-    /// Length of all referenced values ever appended, the sent ones included.
+    /// The total length of all referenced values ever appended, including those that were sent.
     shared_total: u64,
     /// Position up to which everything was sent.
     sent: u64,
-    /// Own bytes, counted from the connection's start, that the next reply may reach; none: any number.
+    /// The own offset that the next reply must not exceed; `None` if there is no limit.
     own_max: Option<u64>,
 }
 
-/// A reply copies more than its client may leave unread.
+/// A reply has copied more bytes than its client's output limit allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplyTooLong;
 
-/// A referenced value and where it stands.
+/// A referenced value and its place in the stream.
 #[derive(Debug)]
 struct Shared {
-    /// Own bytes that come before it, counted from the connection's start.
+    /// The number of own bytes before it, since the start of the connection.
     own: u64,
     /// Position of its first byte.
     start: u64,
@@ -62,29 +64,31 @@ impl ReplyBuf {
         Self::default()
     }
 
-    /// Position behind the last byte appended.
+    /// The position after the last appended byte.
     #[inline]
     pub fn position(&self) -> u64 {
         self.own_end() + self.shared_total
     }
 
-    /// Position behind the last byte sent.
+    /// The position after the last sent byte.
     #[inline]
     pub fn sent(&self) -> u64 {
         self.sent
     }
 
-    /// The next reply may copy so many bytes; referenced values take no memory and don't count.
+    /// Limits the next reply to `len` copied bytes. Referenced values need no extra memory, and do
+    /// not count.
     #[inline]
     pub fn allow(&mut self, len: u64) {
         self.own_max = Some(self.own_end().saturating_add(len));
     }
 
-    /// Whether the reply keeps to what [`ReplyBuf::allow`] has said. Nothing is cut off here: whoever can make a long
-    /// reply of little data asks as it goes, and gives up.
+    /// Checks the reply against the limit set by [`ReplyBuf::allow`]. The buffer never truncates a
+    /// reply by itself. A command that can generate a long reply from little data must call this as
+    /// it writes, and stop on an error.
     ///
     /// # Errors
-    /// It does not.
+    /// The reply exceeds the limit.
     #[inline]
     pub fn check_len(&self) -> Result<(), ReplyTooLong> {
         match self.own_max {
@@ -93,7 +97,7 @@ impl ReplyBuf {
         }
     }
 
-    /// Bytes appended and not sent.
+    /// The number of bytes that were appended but not sent.
     #[inline]
     pub fn len(&self) -> usize {
         (self.position() - self.sent) as usize
@@ -122,13 +126,13 @@ impl ReplyBuf {
         self.bytes.reserve(len);
     }
 
-    /// Appends bytes as they are.
+    /// Appends raw bytes.
     #[inline]
     pub fn extend(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Appends a value by reference. Worth it from a few KiB on.
+    /// Appends a value by reference. This pays off for values of a few KiB or more.
     pub fn extend_shared(&mut self, value: &SharedBytes) {
         self.extend_piece(Piece::shared(Arc::clone(value)));
     }
@@ -153,15 +157,14 @@ impl ReplyBuf {
         stop.map_or(upto, |(_, it)| upto.min(it.start.max(self.sent) + LAZY_ROUND_BYTES))
     }
 
-    /// The next bytes to send below position `upto`, as far as they lie together; empty if there
-    /// are none.
+    /// The next contiguous run of unsent bytes below position `upto`; empty if there are none.
     #[inline]
     pub fn next_slice(&self, upto: u64) -> &[u8] {
         self.pieces(upto).next().unwrap_or_default()
     }
 
-    /// Fills `out` with the next bytes to send below position `upto` and returns how many entries
-    /// were filled. With more pieces than entries the rest waits for the next call.
+    /// Fills `out` with the unsent bytes below position `upto`, and returns the number of entries
+    /// filled. Slices that do not fit are left for the next call.
     pub fn io_slices<'a>(&'a self, upto: u64, out: &mut [IoSlice<'a>]) -> usize {
         let mut filled = 0;
         for (entry, piece) in out.iter_mut().zip(self.pieces(upto)) {
@@ -171,7 +174,7 @@ impl ReplyBuf {
         filled
     }
 
-    /// The next `count` bytes were sent. Panics if that is more than there are.
+    /// Marks the next `count` bytes as sent. Panics if fewer bytes are unsent.
     pub fn advance(&mut self, count: usize) {
         assert!(count <= self.len(), "only what was appended can have been sent");
         self.sent += count as u64;
@@ -206,7 +209,7 @@ impl ReplyBuf {
         out.extend_from_slice(&self.bytes[from..]);
     }
 
-    /// All that was not sent, in one piece.
+    /// Returns all unsent bytes in one vector.
     #[must_use]
     pub fn into_bytes(mut self) -> Vec<u8> {
         if self.shared.is_empty() && self.head == 0 {
@@ -222,14 +225,14 @@ impl ReplyBuf {
         bytes
     }
 
-    /// Drops everything that was not sent.
+    /// Discards all unsent bytes.
     pub fn clear(&mut self) {
         self.truncate_to(self.sent);
         self.forget_sent();
     }
 
-    /// Drops what was appended behind `position`, so that another reply can take its place. Panics
-    /// if bytes behind it were sent or if it was never reached.
+    /// Discards everything after `position`, so that another reply can take its place. Panics if
+    /// bytes after `position` were already sent, or if it is beyond the end.
     pub fn truncate_to(&mut self, position: u64) {
         assert!(self.sent <= position && position <= self.position(), "cut among unsent bytes");
         while let Some(last) = self.shared.back_mut() {
@@ -248,7 +251,7 @@ impl ReplyBuf {
         }
     }
 
-    /// Gives back memory that the bytes still to send do not need.
+    /// Frees the memory that the unsent bytes do not need.
     pub fn shrink(&mut self) {
         self.drop_head();
         self.bytes.shrink_to_fit();
@@ -261,8 +264,8 @@ impl ReplyBuf {
         self.own_base + self.bytes.len() as u64
     }
 
-    /// Replaces the `old_len` own bytes from number `own` on by a longer or equally long `header`;
-    /// everything behind moves.
+    /// Replaces the `old_len` bytes at own offset `own` with `header`, which must be at least as
+    /// long. Everything after it is shifted.
     pub(super) fn replace_header(&mut self, own: u64, old_len: usize, header: &[u8]) {
         let at = self.index_of(own);
         assert!(at >= self.head && header.len() >= old_len, "a header is set once, before sending");
@@ -279,13 +282,13 @@ impl ReplyBuf {
         self.bytes[at..at + header.len()].copy_from_slice(header);
     }
 
-    /// Where own byte number `own` stands in `bytes`.
+    /// Converts an own offset to an index into `bytes`.
     #[inline]
     fn index_of(&self, own: u64) -> usize {
         (own - self.own_base) as usize
     }
 
-    /// Up to `count` bytes of the first referenced value were sent; returns how many.
+    /// Marks up to `count` bytes of the first referenced value as sent, and returns how many.
     fn advance_shared(&mut self, count: usize) -> usize {
         let Some(first) = self.shared.front() else {
             return 0;
@@ -300,7 +303,7 @@ impl ReplyBuf {
         left
     }
 
-    /// Everything was sent: start over in the memory at hand.
+    /// Resets the buffer after everything was sent, and keeps its capacity.
     fn forget_sent(&mut self) {
         self.own_base = self.own_end();
         self.bytes.clear();
@@ -324,7 +327,7 @@ impl ReplyBuf {
         self.head = 0;
     }
 
-    /// The unsent bytes below `upto`, piece by piece.
+    /// Iterates over the unsent bytes below `upto`, in contiguous slices.
     #[inline]
     fn pieces(&self, upto: u64) -> Pieces<'_> {
         let left = upto.min(self.position()).saturating_sub(self.sent) as usize;
@@ -332,16 +335,16 @@ impl ReplyBuf {
     }
 }
 
-/// Walks over the unsent bytes.
+/// An iterator over the unsent bytes.
 struct Pieces<'a> {
     buf: &'a ReplyBuf,
     /// Index of the next own byte.
     own: usize,
     /// Index of the next referenced value.
     next: usize,
-    /// Bytes of that value to leave out.
+    /// The number of bytes to skip at the start of that value.
     skip: usize,
-    /// Bytes still to hand out.
+    /// The number of bytes that remain to be returned.
     left: usize,
 }
 

@@ -40,7 +40,7 @@ fn sealed(mut frame: Vec<u8>) -> Vec<u8> {
     frame
 }
 
-/// Decodes one frame.
+/// Decodes the input, and returns the number of complete frames.
 fn read(frame: &[u8]) -> Result<usize, FrameError> {
     let mut reader = FrameReader::new();
     reader.feed(frame);

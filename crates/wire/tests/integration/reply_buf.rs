@@ -1,4 +1,4 @@
-//! The output buffer against a plain list of bytes.
+//! Tests of the output buffer, with a plain byte vector as the model.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use trefoil_wire::resp::ReplyBuf;
 
-/// What waits below `upto`, gathered `at_once` pieces at a time.
+/// Concatenates up to `at_once` slices of the unsent bytes below `upto`.
 fn gathered(buf: &ReplyBuf, upto: u64, at_once: usize) -> Vec<u8> {
     let mut slices = vec![IoSlice::new(&[]); at_once];
     let filled = buf.io_slices(upto, &mut slices);

@@ -1,4 +1,4 @@
-//! The client's end: replies are decoded, measured and refused alike.
+//! Tests of the RESP client: `decode` and `reply_len` agree on valid and invalid replies.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use trefoil_wire::resp::client::{
 };
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
-/// Decodes one whole reply and checks that measuring it agrees.
+/// Decodes one complete reply, and checks that `reply_len` agrees.
 fn decoded(input: &[u8]) -> Value {
     let (value, len) = decode(input).unwrap().expect("the reply is whole");
     assert_eq!(len, input.len());
@@ -103,7 +103,7 @@ fn nesting_is_bounded_where_a_tree_is_built() {
     assert_eq!(reply_len(&deep), Ok(Some((deep.len(), ReplyKind::Array))));
 }
 
-/// Values as the server can write them.
+/// Generates values that the server can write.
 fn value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         "[a-z ]{0,9}".prop_map(|text| Value::Simple(text.into_bytes())),
@@ -124,7 +124,7 @@ fn value() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Writes a value with the server's end; lengths of arrays are told last.
+/// Writes a value with the server's encoder. Array lengths are set after their elements.
 fn write(reply: &mut Reply<'_>, value: &Value) {
     match value {
         Value::Simple(text) => reply.simple(str::from_utf8(text).unwrap()),

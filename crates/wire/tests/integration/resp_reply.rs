@@ -1,11 +1,11 @@
-//! Replies: golden bytes of every type in both versions of the protocol.
+//! Tests of replies: the exact bytes of every type in both protocol versions.
 
 use std::io::IoSlice;
 use std::sync::Arc;
 
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf, format_double};
 
-/// Everything that waits in `buf`.
+/// All unsent bytes in `buf`.
 fn pending(buf: &ReplyBuf) -> Vec<u8> {
     let mut slices = [IoSlice::new(&[]); 64];
     let filled = buf.io_slices(u64::MAX, &mut slices);

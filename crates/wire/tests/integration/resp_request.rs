@@ -1,4 +1,4 @@
-//! Requests: each edge and each error of the framing, in Redis's words.
+//! Tests of request framing: edge cases, and error messages that match Redis's.
 
 use trefoil_wire::resp::{Limits, Parsed, Parser, ProtocolError};
 use trefoil_wire::{Args, Span};
@@ -10,7 +10,7 @@ fn parse(input: &[u8], limits: &Limits) -> Result<(Parsed, Vec<Span>), ProtocolE
     Ok((parsed, spans))
 }
 
-/// The arguments of the command that is all of `input`.
+/// Parses `input` as exactly one command, and returns its arguments.
 fn command(input: &[u8]) -> Vec<Vec<u8>> {
     let (parsed, spans) = parse(input, &Limits::default()).unwrap();
     let (consumed, bytes) = match parsed {

@@ -1,4 +1,5 @@
-//! Requests: the same bytes give the same frames however they are split, and no bytes do harm.
+//! Property tests of requests: the frames do not depend on how the input is split, and no input
+//! causes a panic.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -41,7 +42,7 @@ fn frames(stream: &[u8], cuts: &[usize], limits: &Limits) -> Frames {
     (commands, None)
 }
 
-/// One frame: a command, an inline command, nothing, or something broken.
+/// Generates one frame: a command, an inline command, an empty frame or a malformed one.
 fn frame() -> impl Strategy<Value = Vec<u8>> {
     let args = vec(vec(any::<u8>(), 0..40), 1..6);
     let multibulk = args.prop_map(|args| {
@@ -67,7 +68,7 @@ fn stream() -> impl Strategy<Value = Vec<u8>> {
     vec(frame(), 0..12).prop_map(|frames| frames.concat())
 }
 
-/// A stream in which some bytes were overwritten with bytes that mean something.
+/// Generates a stream with some bytes overwritten, often by RESP metacharacters.
 fn mutated() -> impl Strategy<Value = Vec<u8>> {
     let byte = prop_oneof![prop::sample::select(b"*$\r\n0159-\"'\\x ".to_vec()), any::<u8>()];
     (stream(), vec((any::<prop::sample::Index>(), byte), 0..8)).prop_map(|(mut bytes, changes)| {

@@ -1,25 +1,25 @@
-//! The first line of a reply: its type, and a text, a length or a count.
+//! Parses the first line of a reply: its type, followed by a text, a length or a count.
 
 use memchr::memchr;
 
 use crate::resp::count::strict_i64;
 
-/// The server sent something that is no reply.
+/// The server sent something that is not a valid reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// No type begins with this byte.
+    /// The first byte is not a RESP type.
     #[error("invalid reply type byte {0:#04x}")]
     UnknownType(u8),
-    /// A length or count is no number or out of range.
+    /// A length or count is not a number, or is out of range.
     #[error("a reply's length is not a number or out of range")]
     InvalidLength,
-    /// An integer, double or boolean cannot be read.
+    /// An integer, double or boolean cannot be parsed.
     #[error("a reply's number cannot be read")]
     InvalidNumber,
-    /// A line or a string does not end where it should.
+    /// A line or a string is not terminated by CRLF.
     #[error("a reply's line end is missing")]
     MissingLineEnd,
-    /// Aggregates are nested deeper than the decoder follows.
+    /// Aggregates are nested more deeply than the decoder allows.
     #[error("a reply is nested too deeply")]
     TooDeep,
 }
@@ -55,20 +55,20 @@ pub enum ReplyKind {
     Verbatim,
 }
 
-/// What a first line says.
+/// The parsed first line of a reply.
 pub enum Head<'a> {
-    /// The whole reply is this text.
+    /// The reply consists of this one line.
     Line(ReplyKind, &'a [u8]),
-    /// A string of so many bytes and a line end follow.
+    /// A string of this many bytes follows, terminated by CRLF.
     Text(ReplyKind, usize),
-    /// So many replies follow; for a map keys and values are counted.
+    /// This many elements follow. In a map, keys and values count separately.
     Aggregate(ReplyKind, u64),
-    /// So many replies follow that are about the one behind them.
+    /// This many attribute keys and values follow. They describe the reply that comes after them.
     Attribute(u64),
 }
 
-/// Reads the line that begins at `at`; also returns where the next one begins. `None` while its
-/// end has not arrived.
+/// Parses the line at offset `at`, and returns it with the offset of the next line. Returns `None`
+/// if the line is incomplete.
 pub fn read_head(input: &[u8], at: usize) -> Result<Option<(Head<'_>, usize)>, ReplyError> {
     let Some(&type_byte) = input.get(at) else {
         return Ok(None);
@@ -110,8 +110,8 @@ pub fn read_head(input: &[u8], at: usize) -> Result<Option<(Head<'_>, usize)>, R
     Ok(Some((head, end + 2)))
 }
 
-/// A string of `len` bytes that begins at `at`, and where the next line begins. `None` while its
-/// end has not arrived.
+/// Returns the string of `len` bytes at offset `at`, and the offset of the next line. Returns
+/// `None` if the string is incomplete.
 pub(super) fn read_text(
     input: &[u8],
     at: usize,
@@ -125,7 +125,7 @@ pub(super) fn read_text(
     }
 }
 
-/// A length or count, which no server makes longer than 32 bits say.
+/// Parses a length or count. No server sends one that exceeds 32 bits.
 fn length(line: &[u8]) -> Result<u64, ReplyError> {
     let len = strict_i64(line).and_then(|len| u32::try_from(len).ok());
     len.map(u64::from).ok_or(ReplyError::InvalidLength)

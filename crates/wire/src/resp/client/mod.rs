@@ -1,7 +1,8 @@
-//! The client's end of RESP: encodes commands, decodes replies.
+//! The client side of RESP: encodes commands and decodes replies.
 //!
-//! For scripts, tests, the load generator and tools. Commands are always arrays
-//! of bulk strings. Replies may be RESP2 or RESP3, streamed types (`$?`) excepted: Redis sends none.
+//! Scripts, tests, the load generator and tools use it. Commands are always arrays of bulk strings.
+//! Replies may be RESP2 or RESP3. Streamed types (`$?`) are not supported, because Redis never
+//! sends them.
 
 mod encode;
 mod head;

@@ -1,9 +1,9 @@
-//! Finds where a reply ends without building anything.
+//! Finds the end of a reply without decoding it.
 
 use super::head::{Head, ReplyError, ReplyKind, read_head, read_text};
 
-/// Length and type of the reply at the start of `input`; `None` while it has not arrived whole.
-/// One pass, whatever the nesting. An attribute in front counts into the length.
+/// Returns the length and type of the reply at the start of `input`, or `None` if it is incomplete.
+/// It makes one pass at any nesting depth. The length includes a leading attribute.
 pub fn reply_len(input: &[u8]) -> Result<Option<(usize, ReplyKind)>, ReplyError> {
     let mut at = 0;
     loop {
@@ -25,8 +25,8 @@ pub fn reply_len(input: &[u8]) -> Result<Option<(usize, ReplyKind)>, ReplyError>
     }
 }
 
-/// Where the `left` replies that begin at `at` end. What is nested is just more replies to come,
-/// so no stack is needed.
+/// Returns the offset after the `left` replies that start at `at`. Nested elements only add to the
+/// number of remaining replies, so no stack is needed.
 fn skip(input: &[u8], mut at: usize, mut left: u64) -> Result<Option<usize>, ReplyError> {
     while left > 0 {
         let Some((head, next)) = read_head(input, at)? else {

@@ -1,23 +1,23 @@
-//! A reply as a tree, for tests and tools.
+//! Decodes a reply into a tree of values, for tests and tools.
 
 use super::head::{Head, ReplyError, ReplyKind, read_head, read_text};
 use crate::resp::count::strict_i64;
 
-/// How deep [`decode`] follows aggregates in aggregates.
+/// The deepest nesting of aggregates that [`decode`] accepts.
 pub const DEPTH_MAX: usize = 128;
-/// Elements reserved for an aggregate before any has arrived.
+/// The most elements that are preallocated for an aggregate, whatever count it declares.
 const RESERVED_MAX: u64 = 1024;
 
-/// A decoded reply. Attributes are left out; both nulls of RESP2 are [`Value::Null`].
+/// A decoded reply. Attributes are dropped, and both RESP2 nulls become [`Value::Null`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// A status line.
     Simple(Vec<u8>),
-    /// An error, its code first.
+    /// An error message, starting with its code.
     Error(Vec<u8>),
     /// An integer.
     Integer(i64),
-    /// A string of any bytes.
+    /// A binary-safe string.
     Bulk(Vec<u8>),
     /// No value.
     Null,
@@ -27,7 +27,7 @@ pub enum Value {
     Map(Vec<(Value, Value)>),
     /// A set, in the order it was sent.
     Set(Vec<Value>),
-    /// A message that answers no command.
+    /// An out-of-band message, which is not the reply to a command.
     Push(Vec<Value>),
     /// A floating point number.
     Double(f64),
@@ -35,17 +35,17 @@ pub enum Value {
     Boolean(bool),
     /// An integer of any size, in digits.
     BigNumber(Vec<u8>),
-    /// A text and its format.
+    /// A verbatim string: its format and its text.
     Verbatim([u8; 3], Vec<u8>),
 }
 
 impl Value {
-    /// A string reply of these bytes.
+    /// A bulk string with these bytes.
     pub fn bulk(bytes: impl AsRef<[u8]>) -> Self {
         Value::Bulk(bytes.as_ref().to_vec())
     }
 
-    /// The text of a status, an error, a string, a big number or a verbatim text.
+    /// The bytes of a status, error, bulk string, big number or verbatim string.
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Value::Simple(text)
@@ -57,7 +57,7 @@ impl Value {
         }
     }
 
-    /// The number of an integer reply.
+    /// The value of an integer reply.
     pub fn as_integer(&self) -> Option<i64> {
         match *self {
             Value::Integer(value) => Some(value),
@@ -79,7 +79,8 @@ impl Value {
     }
 }
 
-/// The reply at the start of `input` and its length; `None` while it has not arrived whole.
+/// Decodes the reply at the start of `input`, and returns it with its length. Returns `None` if it
+/// is incomplete.
 pub fn decode(input: &[u8]) -> Result<Option<(Value, usize)>, ReplyError> {
     let mut decoder = Decoder { input, at: 0 };
     Ok(decoder.value(0)?.map(|value| (value, decoder.at)))
@@ -87,7 +88,7 @@ pub fn decode(input: &[u8]) -> Result<Option<(Value, usize)>, ReplyError> {
 
 struct Decoder<'a> {
     input: &'a [u8],
-    /// First byte that was not decoded yet.
+    /// The offset of the first byte that has not been decoded.
     at: usize,
 }
 
@@ -133,7 +134,7 @@ impl Decoder<'_> {
     }
 }
 
-/// A reply of one line.
+/// Decodes a single-line reply.
 fn scalar(kind: ReplyKind, text: &[u8]) -> Result<Value, ReplyError> {
     Ok(match kind {
         ReplyKind::Error => Value::Error(text.to_vec()),
@@ -153,7 +154,7 @@ fn scalar(kind: ReplyKind, text: &[u8]) -> Result<Value, ReplyError> {
     })
 }
 
-/// A reply whose length was announced.
+/// Decodes a length-prefixed reply.
 fn string(kind: ReplyKind, text: &[u8]) -> Result<Value, ReplyError> {
     Ok(match kind {
         ReplyKind::Error => Value::Error(text.to_vec()),
@@ -165,7 +166,7 @@ fn string(kind: ReplyKind, text: &[u8]) -> Result<Value, ReplyError> {
     })
 }
 
-/// A reply made of replies.
+/// Builds an array, map, set or push from its elements.
 fn aggregate(kind: ReplyKind, values: Vec<Value>) -> Value {
     match kind {
         ReplyKind::Map => {
