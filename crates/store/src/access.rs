@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_use_elsewhere_counts_if_the_mode_can_tell() {
+    fn imported_access_history_applies_only_in_the_matching_mode() {
         let mode = AccessMode::default();
         let now_ms = 100_000_000;
         let idle = mode.past(PastUse::SecondsAgo(30), now_ms).expect("entries remember when");

@@ -21,12 +21,12 @@ impl Amount {
             None => (false, text),
         };
         let point = digits.iter().position(|&byte| byte == b'.').unwrap_or(digits.len());
-        let (whole, behind) = (&digits[..point], digits.get(point + 1..).unwrap_or_default());
-        if whole.is_empty() || behind.len() > DIGITS || point + 1 == digits.len() {
+        let (whole, fraction) = (&digits[..point], digits.get(point + 1..).unwrap_or_default());
+        if whole.is_empty() || fraction.len() > DIGITS || point + 1 == digits.len() {
             return None;
         }
-        let unit = 10i128.pow((DIGITS - behind.len()) as u32);
-        let steps = number(whole)?.checked_mul(STEPS)?.checked_add(number(behind)? * unit)?;
+        let unit = 10i128.pow((DIGITS - fraction.len()) as u32);
+        let steps = number(whole)?.checked_mul(STEPS)?.checked_add(number(fraction)? * unit)?;
         Some(Amount(if is_negative { -steps } else { steps }))
     }
 
@@ -44,11 +44,11 @@ impl Amount {
     pub fn to_text(self) -> String {
         let sign = if self.0 < 0 { "-" } else { "" };
         let steps = self.0.unsigned_abs();
-        let (whole, behind) = (steps / STEPS as u128, steps % STEPS as u128);
-        if behind == 0 {
+        let (whole, fraction) = (steps / STEPS as u128, steps % STEPS as u128);
+        if fraction == 0 {
             return format!("{sign}{whole}");
         }
-        let text = format!("{sign}{whole}.{behind:0DIGITS$}");
+        let text = format!("{sign}{whole}.{fraction:0DIGITS$}");
         text.trim_end_matches('0').to_owned()
     }
 
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_numbers_or_nothing() {
+    fn only_plain_decimals_parse() {
         for text in ["0", "-1", "3.5", "0.1", "-0.00000000000000001", "9223372036854775808"] {
             let amount = Amount::of_text(text.as_bytes()).expect("a number");
             assert_eq!(amount.to_text(), text);
@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn integers_are_what_they_were(a in any::<i64>(), b in any::<i64>()) {
+        fn integer_arithmetic_and_encoding_are_exact(a in any::<i64>(), b in any::<i64>()) {
             let sum = Amount::from(a).plus(b.into());
             prop_assert_eq!(sum.to_text(), (i128::from(a) + i128::from(b)).to_string());
             prop_assert_eq!(sum.minus(b.into()), Amount::from(a));

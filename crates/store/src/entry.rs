@@ -371,7 +371,7 @@ impl Entry {
         match self.payload() {
             Payload::Inline(bytes) => Value::Inline(bytes),
             Payload::Shared(shared) => Value::Shared(shared),
-            Payload::Large(_) => unreachable!("a string is no collection"),
+            Payload::Large(_) => unreachable!("a string is not a collection"),
         }
     }
 
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn content_survives_a_round_trip() {
         for (key_len, value_len) in [(0, 0), (1, 127), (127, 128), (128, 20_000), (300, 5)] {
             for (deadline, soonest) in
                 [(None, None), (Some(u64::MAX), None), (None, Some(5)), (Some(1), Some(2))]

@@ -121,20 +121,20 @@ impl Pool {
             _ if self.candidates.is_empty() => (RUN, samples.max(POOL_LEN_MAX * RUN)),
             _ => (RUN, samples),
         };
-        let (mut met, now_ms) = (0, writer.now_ms);
+        let (mut evictable, now_ms) = (0, writer.now_ms);
         for draw in 0..DRAWS_MAX {
-            let run = if met == 0 && draw >= SHORT_DRAWS { LONG_RUN } else { run };
+            let run = if evictable == 0 && draw >= SHORT_DRAWS { LONG_RUN } else { run };
             let consider = |table, _, entry: Entry| {
                 let is_exempt =
                     policy.population != Population::AllKeys && entry.deadline().is_none();
                 if !is_exempt && !is_internal_key(entry.key()) {
-                    met += 1;
+                    evictable += 1;
                     let score = score(keyspace, policy.ranking, entry, now_ms);
                     offer(&mut self.candidates, score, table, entry.key());
                 }
             };
             if !self.sampler.draw(keyspace, writer, (policy.population, run), consider)
-                || met >= wanted
+                || evictable >= wanted
             {
                 break;
             }

@@ -369,7 +369,7 @@ impl Keyspace {
         }
         self.restore_names(std::array::from_fn(|db| db as u8), 0);
         for tally in &self.tallies {
-            tally.forget_data();
+            tally.reset_data_counts();
         }
         self.sequencer.reset(Lsn::ZERO, Hlc::default());
     }
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_keyspace_is_as_a_new_one_and_can_be_filled_again() {
+    fn a_reset_keyspace_is_empty_and_can_be_refilled() {
         let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
         let keyspace = Keyspace::new(KeyHasher::new(42), sequencer, 2);
         for round in 0..2 {

@@ -15,7 +15,7 @@
 
 use trefoil_clock::{Dot, Hlc, ShardId};
 
-const BEHIND: u64 = 1 << 63;
+const AFTER_BIT: u64 = 1 << 63;
 /// The length of a step's timestamp, in bytes.
 const STAMP: usize = 8;
 /// A first byte of at least this value encodes a length.
@@ -45,9 +45,9 @@ fn try_between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Opti
     let starts = depths(left).map(|len| &left[..len]).chain(depths(right).map(|len| &right[..len]));
     let mut starts: Vec<&[u8]> = starts.collect();
     starts.sort_by_key(|start| start.len());
-    let behind = step(new);
-    let before = behind.iter().map(|byte| !byte).collect();
-    let steps = [behind, before];
+    let after = step(new);
+    let before = after.iter().map(|byte| !byte).collect();
+    let steps = [after, before];
     let mut positions =
         starts.iter().flat_map(|start| steps.each_ref().map(|step| [*start, step].concat()));
     positions.find(|position| fits(position))
@@ -65,7 +65,7 @@ pub fn between_any(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> 
 /// The timestamps of the steps.
 fn stamps(position: &[u8]) -> impl Iterator<Item = Hlc> {
     let stamps = depths(position).filter_map(|at| position[at..].first_chunk().copied());
-    stamps.map(u64::from_be_bytes).map(|it| Hlc(if it < BEHIND { !it } else { it } & !BEHIND))
+    stamps.map(u64::from_be_bytes).map(|it| Hlc(if it < AFTER_BIT { !it } else { it } & !AFTER_BIT))
 }
 
 /// The lengths of the prefixes that consist of whole steps, starting with 0.
@@ -91,8 +91,8 @@ pub(crate) fn is_valid(position: &[u8], latest: Hlc) -> bool {
 
 /// Encodes a step that sorts after all earlier ones.
 fn step(Inserted { dot, index }: Inserted) -> Vec<u8> {
-    assert!(dot.stamp.0 < BEHIND, "stamps are below 2^63 until the year 6400");
-    let mut step = (dot.stamp.0 | BEHIND).to_be_bytes().to_vec();
+    assert!(dot.stamp.0 < AFTER_BIT, "stamps are below 2^63 until the year 6400");
+    let mut step = (dot.stamp.0 | AFTER_BIT).to_be_bytes().to_vec();
     for number in [dot.origin.in_shard(ShardId(0)).0, index] {
         let bytes = number.to_be_bytes();
         let bytes = &bytes[number.leading_zeros() as usize / 8..];
@@ -115,8 +115,8 @@ mod tests {
     fn build(places: impl Iterator<Item = (usize, u32, bool)>) -> Vec<Vec<u8>> {
         let mut list: Vec<Vec<u8>> = Vec::new();
         let mut new = Inserted { dot: Dot { stamp: Hlc(1 << 40), origin: Origin(0) }, index: 0 };
-        for (place, origin, goes_on) in places {
-            new = match goes_on {
+        for (place, origin, same_record) in places {
+            new = match same_record {
                 true => Inserted { index: new.index + 1, ..new },
                 false => {
                     let dot = Dot { stamp: Hlc(new.dot.stamp.0 + 1), origin: Origin(origin) };
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_position_is_found() {
+    fn invalid_positions_are_rejected() {
         let new =
             |stamp| Inserted { dot: Dot { stamp: Hlc(stamp), origin: Origin(300) }, index: 7 };
         let first = between(None, None, new(5));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn who_pushes_takes_one_step_whoever_pushed_before() {
+    fn a_push_takes_one_step_from_any_origin() {
         let ends = (0..10_000).map(|i| (if i % 3 == 0 { 0 } else { usize::MAX }, i % 5, false));
         assert_eq!(longest(&build(ends)), 10);
         let one_record = (0..10_000).map(|i| (usize::MAX, 7, i > 0));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn who_writes_on_in_the_middle_stays_at_one_depth() {
+    fn consecutive_inserts_in_the_middle_stay_at_one_depth() {
         let middle = (0..2).map(|_| (usize::MAX, 1, false));
         let forward = middle.chain((1..5_000).map(|at| (at, 2, false)));
         assert!(longest(&build(forward)) <= 20);
@@ -180,7 +180,7 @@ mod tests {
 
         /// Concurrent inserts between the same neighbours get distinct positions.
         #[test]
-        fn elements_of_several_regions_never_meet(
+        fn concurrent_inserts_get_distinct_positions(
             origins in prop::collection::vec(0u32..300, 2..9),
             stamp in 5u64..1 << 62,
         ) {

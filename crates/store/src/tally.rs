@@ -112,7 +112,7 @@ impl Count {
 impl Tally {
     /// Resets the counters of stored data and keeps the event counters. The owner must not update
     /// them meanwhile.
-    pub(crate) fn forget_data(&self) {
+    pub(crate) fn reset_data_counts(&self) {
         let counts = self.keys.iter().chain(&self.deadlines).chain(&self.timed);
         let data = counts.chain([&self.bytes]);
         data.for_each(Count::reset);

@@ -300,7 +300,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_passes_as_whole_can_be_read(row in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn validated_rows_can_be_decoded(row in prop::collection::vec(any::<u8>(), 0..60)) {
             for kind in [Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet] {
                 let Some(count) = whole(kind, &row) else { continue };
                 let mut input = &row[..];

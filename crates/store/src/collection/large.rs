@@ -119,7 +119,7 @@ impl LargeCollection {
     /// If `kind` is a string, or a registered type with a row that is not empty.
     pub(crate) fn of_row(kind: Kind, row: &[u8]) -> LargeCollection {
         LargeCollection(match kind {
-            Kind::String => panic!("a string is no collection"),
+            Kind::String => panic!("a string is not a collection"),
             Kind::List => Form::List(Tree::of_row::<InOrder>(row)),
             Kind::Set => Form::Set(Tree::of_row::<ByHash<'_>>(row)),
             Kind::Hash => Form::Hash(Tree::of_row::<ByHash<'_>>(row)),
@@ -182,7 +182,7 @@ impl LargeCollection {
     }
 
     /// Moves the collection's parts to `nodes`, so that they can be freed incrementally.
-    pub(super) fn fell(self, nodes: &mut Nodes) {
+    pub(super) fn dismantle(self, nodes: &mut Nodes) {
         match self.0 {
             Form::List(tree) => nodes.lists.push(tree.into_root()),
             Form::Set(tree) | Form::Hash(tree) => nodes.tables.push(tree.into_root()),
@@ -348,7 +348,7 @@ impl LargeCollection {
     /// lazy freeing.
     pub(crate) fn remove_range(&mut self, start: u64, count: u64) -> Option<LargeCollection> {
         let Form::List(tree) = &mut self.0 else { return None };
-        tree.remove(start, count).map(|gone| LargeCollection(Form::List(gone)))
+        tree.remove(start, count).map(|detached| LargeCollection(Form::List(detached)))
     }
 
     /// Adds or replaces a hash field or a set member. Returns whether it is new.
@@ -389,8 +389,8 @@ fn for_each_chunk<O: Order>(mut rest: &[u8], mut visit: impl FnMut(&[u8], u64)) 
             len += O::element_len(&rest[len..]);
             count += 1;
         }
-        let (row, behind) = rest.split_at(len);
+        let (row, after) = rest.split_at(len);
         visit(row, count);
-        rest = behind;
+        rest = after;
     }
 }

@@ -53,7 +53,7 @@ pub(super) struct Nodes {
     flushed: Option<Box<dyn FlushedKeys>>,
     pub(super) lists: Vec<Node<()>>,
     pub(super) tables: Vec<Node<u64>>,
-    pub(super) sorted: Vec<Node<super::sorted::From>>,
+    pub(super) sorted: Vec<Node<super::sorted::ScoreBound>>,
     pub(super) others: Vec<crate::types::Garbage>,
 }
 
@@ -111,7 +111,7 @@ impl LazyFreeQueue {
                 Waiting::Collection(large) => {
                     nodes.is_freeing = true;
                     if let Some(large) = SharedCollection::into_inner(large) {
-                        large.fell(&mut nodes);
+                        large.dismantle(&mut nodes);
                     }
                 }
             }
@@ -129,11 +129,11 @@ impl Nodes {
     /// Frees one node. Returns false if none is left.
     fn free_one(&mut self) -> bool {
         if let Some(node) = self.lists.pop() {
-            node.fell(&mut self.lists);
+            node.free_shallow(&mut self.lists);
         } else if let Some(node) = self.tables.pop() {
-            node.fell(&mut self.tables);
+            node.free_shallow(&mut self.tables);
         } else if let Some(node) = self.sorted.pop() {
-            node.fell(&mut self.sorted);
+            node.free_shallow(&mut self.sorted);
         } else {
             return self.others.pop().is_some();
         }
@@ -148,7 +148,7 @@ mod tests {
     use crate::{KeyHasher, Kind};
 
     #[test]
-    fn what_is_left_is_freed_little_by_little_and_what_is_shared_by_others_is_not() {
+    fn queued_collections_are_freed_incrementally_unless_shared() {
         let (queue, hasher) = (LazyFreeQueue::default(), KeyHasher::new(1));
         let mut sets = [LargeCollection::empty(Kind::Set), LargeCollection::empty(Kind::Set)];
         for set in &mut sets {

@@ -11,7 +11,7 @@ use super::element::{put_bytes, split_placed, take_bytes};
 use super::tree::{Cut, Order, Splice, Tree, by_index, count, cut_in_order, walk_row};
 
 /// Removing at least this many values detaches whole subtrees instead of editing row by row.
-const MANY: u64 = 64;
+const DETACH_COUNT_MIN: u64 = 64;
 
 /// The order of a list. Leaves need no bounds, because elements are found by index.
 pub(super) struct InOrder;
@@ -179,8 +179,8 @@ impl Tree<()> {
         if count == self.len() {
             return Some(std::mem::replace(self, Tree::of_row::<InOrder>(&[])));
         }
-        let many = if count >= MANY { self.cut_out(start, count) } else { None };
-        count -= many.as_ref().map_or(0, Tree::len);
+        let detached = if count >= DETACH_COUNT_MIN { self.detach_range(start, count) } else { None };
+        count -= detached.as_ref().map_or(0, Tree::len);
         while count > 0 && start < self.len() {
             let at = self.offset(start);
             let mut index = start;
@@ -195,7 +195,7 @@ impl Tree<()> {
             self.splice(&InOrder, by_index(&mut index), |_| splice);
             count -= taken;
         }
-        many
+        detached
     }
 
     /// The byte offset of the element at `index` within its row.

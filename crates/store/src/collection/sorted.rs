@@ -12,12 +12,12 @@ use crate::key::KeyHasher;
 
 /// The lower bound of the members in a subtree.
 #[derive(Clone, Default, Debug)]
-pub(super) struct From {
+pub(super) struct ScoreBound {
     score: Score,
     member: Box<[u8]>,
 }
 
-impl From {
+impl ScoreBound {
     fn element(&self) -> ScoredElement<'_> {
         ScoredElement { score: self.score, member: &self.member }
     }
@@ -26,7 +26,7 @@ impl From {
 pub(super) struct ByScore;
 
 impl Order for ByScore {
-    type Bound = From;
+    type Bound = ScoreBound;
 
     const IS_STRICT: bool = true;
 
@@ -37,17 +37,17 @@ impl Order for ByScore {
         row.len() - rest.len()
     }
 
-    fn bound(&self, mut left: &[u8], mut right: &[u8]) -> From {
+    fn bound(&self, mut left: &[u8], mut right: &[u8]) -> ScoreBound {
         let ScoredElement { score, member } = ScoredElement::take(&mut right);
         let mut last = score;
         while !left.is_empty() {
             last = ScoredElement::take(&mut left).score;
         }
         // If the scores differ, the score alone separates the rows.
-        From { score, member: if last == score { member.into() } else { Box::default() } }
+        ScoreBound { score, member: if last == score { member.into() } else { Box::default() } }
     }
 
-    fn cut(&self, row: &[u8]) -> Option<Cut<From>> {
+    fn cut(&self, row: &[u8]) -> Option<Cut<ScoreBound>> {
         cut_in_order(self, row)
     }
 }
@@ -75,7 +75,7 @@ pub enum Placed {
 /// A sorted set that is stored outside its entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Sorted {
-    pub(super) members: Tree<From>,
+    pub(super) members: Tree<ScoreBound>,
     /// Maps members to their scores. It is `None` until `members` outgrows one row.
     pub(super) scores: Option<Tree<u64>>,
 }
@@ -215,7 +215,7 @@ fn count_in_row(mut row: &[u8], is_before: &mut impl FnMut(Ranked<'_>) -> bool) 
 }
 
 /// Picks the child that an element belongs to.
-fn by_place<'e>(element: &'e ScoredElement<'e>) -> impl FnMut(&[Child<From>]) -> usize + 'e {
+fn by_place<'e>(element: &'e ScoredElement<'e>) -> impl FnMut(&[Child<ScoreBound>]) -> usize + 'e {
     |children| by_bound(children, |from| from.element() <= *element)
 }
 
@@ -233,11 +233,11 @@ impl Sorted {
         self.members.memory() + self.scores.as_ref().map_or(0, Tree::memory)
     }
 
-    pub(super) fn members(&self) -> &Tree<From> {
+    pub(super) fn members(&self) -> &Tree<ScoreBound> {
         &self.members
     }
 
-    pub(super) fn into_trees(self) -> (Tree<From>, Option<Tree<u64>>) {
+    pub(super) fn into_trees(self) -> (Tree<ScoreBound>, Option<Tree<u64>>) {
         (self.members, self.scores)
     }
 

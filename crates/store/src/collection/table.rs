@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use super::Direction;
 use super::element::FieldElement;
-use super::timed::Picking;
+use super::timed::FieldPicker;
 use super::tree::{Child, Cut, NEVER, Order, Splice, Tree, count, walk_row};
 use crate::key::KeyHasher;
 
@@ -49,9 +49,9 @@ impl Order for ByHash<'_> {
     fn cut(&self, row: &[u8]) -> Option<Cut<u64>> {
         let (mut elements, mut rest) = (Vec::new(), row);
         while !rest.is_empty() {
-            let (element, behind) = rest.split_at(Self::element_len(rest));
+            let (element, after) = rest.split_at(Self::element_len(rest));
             elements.push((self.bound(&[], element), element));
-            rest = behind;
+            rest = after;
         }
         elements.sort_unstable_by_key(|(hash, _)| *hash);
         // Elements with equal hashes must stay together, so split at the change of hash that is
@@ -59,11 +59,11 @@ impl Order for ByHash<'_> {
         let half = elements.len() / 2;
         let changes = |&at: &usize| elements[at - 1].0 != elements[at].0;
         let at = (1..elements.len()).filter(changes).min_by_key(|at| at.abs_diff(half))?;
-        let united = |part: &[(u64, &[u8])]| {
+        let concatenate = |part: &[(u64, &[u8])]| {
             part.iter().flat_map(|(_, element)| *element).copied().collect::<Vec<u8>>().into()
         };
         let (left, right) = elements.split_at(at);
-        Some(Cut { left: united(left), right: united(right), from: right[0].0 })
+        Some(Cut { left: concatenate(left), right: concatenate(right), from: right[0].0 })
     }
 }
 
@@ -189,7 +189,7 @@ impl<'t> TableView<'t> {
         let mut expired = 0;
         let mut count = |_: FieldElement<'_>| {
             expired += 1;
-            if expired > FEW { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if expired > FEW_EXPIRED { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         let has_many =
             self.now_ms > 0 && tree.root.walk_expired(self.now_ms, &mut count).is_break();
@@ -234,10 +234,10 @@ impl<'t> TableView<'t> {
     /// Visits the fields at ascending indexes.
     fn pick(self, indexes: impl Iterator<Item = u64>, visit: impl FnMut(Field<'t>)) {
         let (now_ms, indexes) = (self.now_ms, indexes.peekable());
-        let mut picking = Picking { now_ms, indexes, visit, passed: 0 };
+        let mut picker = FieldPicker { now_ms, indexes, visit, passed: 0 };
         match self.form {
-            Form::Row(row) => picking.in_row(row),
-            Form::Tree(tree) => picking.in_node(&tree.root),
+            Form::Row(row) => picker.in_row(row),
+            Form::Tree(tree) => picker.in_node(&tree.root),
         }
     }
 
@@ -274,7 +274,7 @@ impl<'t> TableView<'t> {
             self.for_each(visit);
             return 0;
         };
-        let (mut cursor, mut met) = (cursor, 0);
+        let (mut cursor, mut scanned) = (cursor, 0);
         loop {
             let (mut row, next) = tree.row_and_next(by_hash(cursor));
             while !row.is_empty() {
@@ -282,11 +282,11 @@ impl<'t> TableView<'t> {
                 if !element.has_expired(self.now_ms) {
                     visit(element.into());
                 }
-                met += 1;
+                scanned += 1;
             }
             match next {
                 None => return 0,
-                Some(next) if met >= count => return next,
+                Some(next) if scanned >= count => return next,
                 Some(next) => cursor = next,
             }
         }
@@ -294,7 +294,7 @@ impl<'t> TableView<'t> {
 }
 
 /// Counting up to this many expired fields takes negligible time.
-const FEW: u64 = 50;
+const FEW_EXPIRED: u64 = 50;
 
 /// A field and its byte range in a row.
 struct Found<'t> {

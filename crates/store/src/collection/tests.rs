@@ -207,7 +207,7 @@ proptest! {
     /// Long members get one row each, so a few of them produce three levels. Branches are emptied,
     /// merged and refilled, and the members at their boundaries must still be found.
     #[test]
-    fn members_are_found_where_branches_were_united(
+    fn members_are_found_after_branches_merge(
         waves in prop::collection::vec((0u32..900, 0u32..400), 2..30),
     ) {
         let hasher = KeyHasher::new(5);
@@ -249,18 +249,18 @@ fn rows_of_short_members_are_short() {
 }
 
 #[test]
-fn a_scan_meets_all_that_stays_while_the_hash_grows_and_shrinks() {
+fn a_scan_returns_every_stable_member_while_the_set_grows_and_shrinks() {
     let hasher = KeyHasher::new(4);
     let mut set = LargeCollection::empty(Kind::Set);
     let put = |set: &mut LargeCollection, name: &[u8]| {
         set.put_field(&hasher, Field { name, value: b"", deadline: None });
     };
     (0..5_000).for_each(|i| put(&mut set, &text(i, 8)));
-    let (mut met, mut cursor, mut round) = (BTreeSet::new(), 0, 0);
+    let (mut seen, mut cursor, mut round) = (BTreeSet::new(), 0, 0);
     loop {
         let view = set.as_table(&hasher, 0).expect("a set");
         cursor = view.scan(cursor, 10, |field| {
-            met.insert(field.name.to_vec());
+            seen.insert(field.name.to_vec());
         });
         if cursor == 0 {
             break;
@@ -275,5 +275,5 @@ fn a_scan_meets_all_that_stays_while_the_hash_grows_and_shrinks() {
         }
         round += 1;
     }
-    assert!((0..5_000).all(|i| met.contains(&text(i, 8))));
+    assert!((0..5_000).all(|i| seen.contains(&text(i, 8))));
 }

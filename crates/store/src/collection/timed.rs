@@ -39,7 +39,7 @@ impl Node<u64> {
 }
 
 /// Finds fields by their indexes among the unexpired fields, in one pass.
-pub(super) struct Picking<I: Iterator<Item = u64>, V> {
+pub(super) struct FieldPicker<I: Iterator<Item = u64>, V> {
     pub(super) now_ms: u64,
     /// The wanted indexes in ascending order, possibly with duplicates.
     pub(super) indexes: Peekable<I>,
@@ -49,7 +49,7 @@ pub(super) struct Picking<I: Iterator<Item = u64>, V> {
     pub(super) passed: u64,
 }
 
-impl<'t, I: Iterator<Item = u64>, V: FnMut(Field<'t>)> Picking<I, V> {
+impl<'t, I: Iterator<Item = u64>, V: FnMut(Field<'t>)> FieldPicker<I, V> {
     pub(super) fn in_node(&mut self, node: &'t Node<u64>) {
         let children = match node {
             Node::Leaf(row) => return self.in_row(row),

@@ -26,7 +26,7 @@ const FANOUT_MAX: usize = 64;
 
 /// A full branch grows its capacity by this many children. The step is small because trees live
 /// long and grow slowly.
-const ROOM_FOR: usize = 8;
+const CAPACITY_STEP: usize = 8;
 
 /// The deadline of an element that never expires.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -211,7 +211,7 @@ impl<B: Clone + Default> Tree<B> {
             let first = Child { from: B::default(), len, soonest, node: old };
             self.root = Node::Branch(Arc::new(vec![first, new]));
         }
-        self.lower();
+        self.reduce_height();
         if expires {
             self.soonest = self.root.soonest::<O>();
         }
@@ -220,11 +220,11 @@ impl<B: Clone + Default> Tree<B> {
     /// Detaches the rows that are entirely within the `count` elements from `start` on. The range
     /// must not cover the whole tree, and no element may have a deadline. Subtrees are detached as
     /// a unit, whatever their size. The returned tree is valid only for freeing.
-    pub(super) fn cut_out(&mut self, start: u64, count: u64) -> Option<Tree<B>> {
-        debug_assert!(count < self.len, "an empty tree is another one");
-        debug_assert!(self.soonest == NEVER, "what is cut out is not looked at");
-        let mut gone = Vec::new();
-        let len = self.root.cut_out(start, start + count, &mut gone);
+    pub(super) fn detach_range(&mut self, start: u64, count: u64) -> Option<Tree<B>> {
+        debug_assert!(count < self.len, "the range must not cover the whole tree");
+        debug_assert!(self.soonest == NEVER, "detached elements must not have deadlines");
+        let mut detached = Vec::new();
+        let len = self.root.detach_range(start, start + count, &mut detached);
         if len == 0 {
             return None;
         }
@@ -233,12 +233,12 @@ impl<B: Clone + Default> Tree<B> {
         let memory = usize::try_from(share).unwrap_or(0);
         self.memory -= memory;
         self.len -= len;
-        self.lower();
-        Some(Tree { root: Node::Branch(Arc::new(gone)), len, memory, soonest: NEVER })
+        self.reduce_height();
+        Some(Tree { root: Node::Branch(Arc::new(detached)), len, memory, soonest: NEVER })
     }
 
     /// Reduces the height while the root has only one child.
-    fn lower(&mut self) {
+    fn reduce_height(&mut self) {
         while let Node::Branch(children) = &self.root
             && let [only] = &children[..]
         {
@@ -263,9 +263,9 @@ impl<B: Clone + Default> Tree<B> {
 }
 
 impl<B: Clone> Node<B> {
-    /// Moves the subtrees that are entirely within `start..end` to `gone`, and returns their number
-    /// of elements. The range must not cover this whole node.
-    fn cut_out(&mut self, start: u64, end: u64, gone: &mut Vec<Child<B>>) -> u64 {
+    /// Moves the subtrees that are entirely within `start..end` to `detached`, and returns their
+    /// number of elements. The range must not cover this whole node.
+    fn detach_range(&mut self, start: u64, end: u64, detached: &mut Vec<Child<B>>) -> u64 {
         let Node::Branch(children) = self else { return 0 };
         let children = Arc::make_mut(children);
         let (mut from, mut len, mut whole) = (0, 0, 0..0);
@@ -276,20 +276,20 @@ impl<B: Clone> Node<B> {
                 len += child.len;
             } else if start < to && from < end {
                 let within = (start.saturating_sub(from), end.min(to) - from);
-                let cut = child.node.cut_out(within.0, within.1, gone);
+                let cut = child.node.detach_range(within.0, within.1, detached);
                 child.len -= cut;
                 len += cut;
             }
             from = to;
         }
-        gone.extend(children.drain(whole));
+        detached.extend(children.drain(whole));
         len
     }
 }
 
 impl<B> Node<B> {
     /// Frees this node unless it is shared, and moves its children to `orphans`.
-    pub(super) fn fell(self, orphans: &mut Vec<Node<B>>) {
+    pub(super) fn free_shallow(self, orphans: &mut Vec<Node<B>>) {
         if let Node::Branch(children) = self
             && let Ok(children) = Arc::try_unwrap(children)
         {
@@ -474,11 +474,11 @@ where
         if let Some(new) = new {
             child.len -= new.len;
             if children.len() == children.capacity() {
-                children.reserve_exact(ROOM_FOR);
+                children.reserve_exact(CAPACITY_STEP);
             }
             children.insert(at + 1, new);
         } else if self.splice.removed > 0 {
-            self.tidy(children, at);
+            self.merge_if_underfull(children, at);
         }
         if children.len() <= FANOUT_MAX {
             return None;
@@ -492,7 +492,7 @@ where
     }
 
     /// Removes a child that has become empty, or merges an underfull one with a sibling.
-    fn tidy(&mut self, children: &mut Vec<Child<O::Bound>>, at: usize) {
+    fn merge_if_underfull(&mut self, children: &mut Vec<Child<O::Bound>>, at: usize) {
         if children.len() == 1 || (children[at].len > 0 && children[at].fill::<O>() > 25) {
             return;
         }
@@ -511,10 +511,10 @@ where
         into.soonest = into.soonest.min(right.soonest);
         match (&mut into.node, right.node) {
             (Node::Leaf(row), Node::Leaf(more)) => {
-                let united: Arc<[u8]> = [&row[..], &more[..]].concat().into();
-                self.count_memory(united.len(), row.len());
+                let merged: Arc<[u8]> = [&row[..], &more[..]].concat().into();
+                self.count_memory(merged.len(), row.len());
                 self.memory -= row_memory::<O::Bound>(more.len()) as isize;
-                *row = united;
+                *row = merged;
             }
             (Node::Branch(nodes), Node::Branch(more)) => {
                 let mut more = Arc::unwrap_or_clone(more);
@@ -534,7 +534,7 @@ fn row_memory<B>(len: usize) -> usize {
 /// Returns a copy of the row with the edit applied. `len` is the resulting length in bytes.
 fn spliced(row: &[u8], &Splice { at, removed, added, .. }: &Splice<'_>, len: usize) -> Arc<[u8]> {
     let mut new: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
-    let bytes = Arc::get_mut(&mut new).expect("nobody else knows it yet");
+    let bytes = Arc::get_mut(&mut new).expect("the row is not shared yet");
     bytes[..at].copy_from_slice(&row[..at]);
     bytes[at..at + added.len()].copy_from_slice(added);
     bytes[at + added.len()..].copy_from_slice(&row[at + removed..]);
@@ -611,8 +611,8 @@ pub(super) fn walk_row<'t, O: Order>(
     let mut rest = row;
     let mut next = || {
         let len = (!rest.is_empty()).then(|| O::element_len(rest))?;
-        let (element, behind) = rest.split_at(len);
-        rest = behind;
+        let (element, after) = rest.split_at(len);
+        rest = after;
         Some(element)
     };
     match direction {

@@ -139,7 +139,7 @@ impl Bucket {
     /// Reverts one [`Bucket::pass`].
     pub(super) fn unpass(&self) {
         let passed = self.passed();
-        debug_assert!(passed > 0, "an entry lies past a bucket that counts none");
+        debug_assert!(passed > 0, "the overflow count must not underflow");
         if passed < PASSED_MAX {
             self.set_passed(passed - 1);
         }

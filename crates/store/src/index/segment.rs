@@ -44,7 +44,7 @@ struct Header {
 }
 
 const ALIGN: usize = 16;
-const _: () = assert!(size_of::<Header>() <= ALIGN, "the least that is left behind the buckets");
+const _: () = assert!(size_of::<Header>() <= ALIGN, "the header must fit after the buckets");
 
 /// A handle to a segment. Copies alias the same memory, so each unsafe access states its
 /// conditions.
@@ -278,5 +278,5 @@ fn limit(buckets: u32) -> u32 {
 
 fn layout(buckets: u32) -> Layout {
     Layout::from_size_align((buckets as usize + 1) * LINE, ALIGN)
-        .expect("a segment is at most 64 lines long")
+        .expect("a segment is at most 20 lines long")
 }
