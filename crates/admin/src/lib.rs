@@ -1,4 +1,5 @@
-//! Commands about connections, the server and the cluster, including INFO, Sentinel and the metrics.
+//! Commands about connections, the server and the cluster, including INFO, Sentinel and the
+//! metrics.
 
 #![forbid(unsafe_code)]
 

@@ -27,13 +27,13 @@ const SILENT_MS: u64 = 2_000;
 pub(crate) struct Seat {
     /// The member's id.
     pub(crate) node: NodeId,
-    /// Where its clients connect.
+    /// The host that its clients connect to.
     pub(crate) host: String,
     /// The client port.
     pub(crate) port: u16,
-    /// The port for other nodes; 0: not known.
+    /// The peer port; 0 if unknown.
     pub(crate) peer_port: u16,
-    /// It does not answer, as far as this node knows.
+    /// It is unreachable, as far as this node knows.
     pub(crate) is_down: bool,
     /// Milliseconds since the last contact; 0 if unknown.
     pub(crate) silent_ms: u64,
@@ -97,12 +97,12 @@ impl Topology {
         self.seats.iter().find(|seat| seat.node == node)
     }
 
-    /// All but the leader.
+    /// All nodes except the leader.
     pub(crate) fn followers(&self) -> impl Iterator<Item = &Seat> {
         self.seats.iter().filter(|seat| Some(seat.node) != self.leader)
     }
 
-    /// All but this node.
+    /// All nodes except this one.
     pub(crate) fn others(&self) -> impl Iterator<Item = &Seat> {
         self.seats.iter().filter(|seat| seat.node != self.own)
     }
@@ -112,7 +112,7 @@ impl Topology {
         self.voters / 2 + 1
     }
 
-    /// Whether commands are served, as far as this node knows.
+    /// Whether the shard has a working leader, as far as this node knows.
     pub(crate) fn is_well(&self) -> bool {
         self.is_granted && self.leader().is_some_and(|leader| !leader.is_down)
     }
@@ -157,7 +157,8 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
     }
 }
 
-/// Builds the topology from REPLICAOF links: a leader knows its followers, and a follower its leader.
+/// Builds the topology from REPLICAOF links: a leader knows its followers, and a follower its
+/// leader.
 fn by_hand(node: &Node, local: SocketAddr) -> Topology {
     let (replication, settings) = (&node.replication, &node.settings.replication);
     let own = replication.identity().node;
@@ -213,12 +214,12 @@ fn told(node: NodeId, rows: &[FollowerRow], gossiped: Option<&MemberStatus>) -> 
     row.map(|row| row.applied).or(said).unwrap_or_default()
 }
 
-/// A node's name where 40 hexadecimal digits are expected.
+/// Pads a node id to the 40 hexadecimal digits that Redis clients expect.
 pub(crate) fn long_id(node: NodeId) -> String {
     format!("{node}00000000")
 }
 
-/// A node by its name, of 32 digits or of 40.
+/// Parses a node id of 32 hexadecimal digits, or its padded form of 40.
 pub(crate) fn parse_id(text: &[u8]) -> Option<NodeId> {
     let digits = match text.len() {
         32 => text,
@@ -231,7 +232,7 @@ pub(crate) fn parse_id(text: &[u8]) -> Option<NodeId> {
     u128::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok().map(NodeId)
 }
 
-/// A member by its id, or by the address for clients or for nodes.
+/// Finds a member by its id, its client address or its peer address.
 pub(crate) fn find_member(view: &ControlView, text: &[u8]) -> Option<NodeId> {
     let members = view.state.members.values();
     if let Some(node) = parse_id(text) {
@@ -249,7 +250,7 @@ pub(crate) fn find_member(view: &ControlView, text: &[u8]) -> Option<NodeId> {
     if found.len() == 1 { found.first().copied() } else { None }
 }
 
-/// Where a member's clients connect; empty: it has none.
+/// A member's client address, or an empty string if it has none.
 pub(crate) fn client_address(member: &Member) -> String {
     let addresses = &member.addresses;
     match addresses.client_port {

@@ -2,7 +2,7 @@
 
 use trefoil_store::Kind;
 
-/// Bits of `notify-keyspace-events`, with their letters, in the order in which Redis shows them.
+/// The letters of `notify-keyspace-events` and their bits, in the order that Redis shows them.
 const LETTERS: [(u8, u64); 13] = [
     (b'g', GENERIC),
     (b'$', 1 << 3),
@@ -30,10 +30,10 @@ pub const EXPIRED: u64 = 1 << 8;
 pub const EVICTED: u64 = 1 << 9;
 /// `n`: new keys.
 pub const NEW: u64 = 1 << 12;
-/// What `A` stands for.
+/// The classes that the letter `A` stands for.
 pub const ALL: u64 = (1 << 12) - 1 - BY_KEY - BY_EVENT;
 
-/// The classes that a text names. None: a letter means nothing.
+/// Parses class letters into bits. Returns `None` if a letter is unknown.
 pub fn classes(text: &[u8]) -> Option<u64> {
     text.iter().try_fold(0, |classes, letter| {
         let known = LETTERS.iter().find(|(known, _)| known == letter);
@@ -41,7 +41,7 @@ pub fn classes(text: &[u8]) -> Option<u64> {
     })
 }
 
-/// A text as CONFIG GET shows it.
+/// Validates class letters, and returns them in the form that CONFIG GET shows.
 pub fn spell(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     if text.contains(&b'm') {
         return Err("Key-miss events ('m') are not supported.");

@@ -13,18 +13,18 @@ use crate::registry::{Parameter, all, find};
 use crate::settings::Settings;
 use crate::syntax::{lines, parse_line, quote};
 
-/// Why the file was not rewritten; the old one is untouched.
+/// Why CONFIG REWRITE failed. The old file is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
-    /// The server was started without one.
+    /// The server was started without a configuration file.
     #[error("The server is running without a config file")]
     NoFile,
-    /// It can't be read or written.
+    /// The file cannot be read or written.
     #[error("Rewriting config file: {0}: {1}")]
     Io(PathBuf, #[source] std::io::Error),
 }
 
-/// Writes the configuration in force into the file that the server was started with.
+/// Writes the current configuration to the file that the server was started with.
 pub fn rewrite(
     settings: &Settings,
     before_commit: &dyn Fn() -> io::Result<()>,

@@ -1,7 +1,7 @@
-//! The configuration: every parameter by name, read and changed as text.
+//! The configuration: reads and changes parameters by name, as text.
 //!
-//! The values are in [`Settings`]; the registry says how they are spelled and where they are. A
-//! change of several parameters is made whole or not at all.
+//! [`Settings`] holds the values. The registry defines each parameter's name, syntax and storage. A
+//! change of several parameters is atomic: either all are set or none is.
 
 #![forbid(unsafe_code)]
 
@@ -31,30 +31,30 @@ pub use registry::{Change, FSYNC, POLICIES, PROXY, Parameter, SECTIONS, all, fin
 pub use registry::{Uniformity, uniform};
 pub use shape::{OUTPUT_CLASSES, OutputLimit, SavePoint, Shape, Value};
 
-/// Why nothing was changed.
+/// Why a change was rejected. No parameter was changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigError {
     /// There is no such parameter.
     #[error("Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
-    /// This one does not take this value, or not now.
+    /// The value is invalid, or the parameter cannot be changed at this time.
     #[error("CONFIG SET failed (possibly related to argument '{name}') - {reason}")]
     Refused {
-        /// As it was given.
+        /// The parameter's name, as the caller gave it.
         name: String,
-        /// In Redis's words where it has some.
+        /// The reason, in Redis's wording if Redis has the same error.
         reason: String,
     },
 }
 
 impl Parameter {
-    /// The value in force.
+    /// The current value.
     #[must_use]
     pub fn value(&self, settings: &Settings) -> Value {
         self.place.load(self.name, settings).unwrap_or_else(|| self.default_value())
     }
 
-    /// The value in force, as text.
+    /// The current value, as text.
     #[must_use]
     pub fn text(&self, settings: &Settings) -> Vec<u8> {
         self.shape.show(&self.value(settings))
@@ -72,7 +72,7 @@ impl Parameter {
         found.map_or(value, |it| it.before.clone())
     }
 
-    /// The default as a value.
+    /// The default value, parsed.
     #[must_use]
     pub fn default_value(&self) -> Value {
         let nothing = Value::OutputLimits(Default::default());
@@ -88,7 +88,8 @@ impl Parameter {
     }
 }
 
-/// Parameters whose names match a glob, with their values; each name once.
+/// Returns the parameters whose names match a glob pattern, with their values. Each name appears
+/// once.
 #[must_use]
 pub fn get(settings: &Settings, pattern: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let pattern = pattern.to_ascii_lowercase();
@@ -99,12 +100,13 @@ pub fn get(settings: &Settings, pattern: &[u8]) -> Vec<(&'static str, Vec<u8>)> 
         .collect()
 }
 
-/// Changes parameters of a running node: all of them, or none.
+/// Changes parameters of a running node. Either all are set or none is.
 pub fn set(settings: &Settings, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
     change(settings, pairs, Change::AtRuntime)
 }
 
-/// Changes parameters before the node runs (configuration file, command line): all, or none.
+/// Changes parameters before the node starts, from the configuration file or the command line.
+/// Either all are set or none is.
 pub fn put(settings: &Settings, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
     change(settings, pairs, Change::AtStart)
 }

@@ -10,17 +10,17 @@ use crate::shape::{OutputLimit, Value};
 /// An accessor for the field that stores a parameter.
 #[derive(Clone, Copy)]
 pub enum Place {
-    /// A switch.
+    /// A boolean.
     Flag(fn(&Settings) -> &AtomicBool),
     /// A number.
     Number(fn(&Settings) -> &AtomicU64),
-    /// The index of a word.
+    /// An index into the parameter's list of allowed words.
     Word(fn(&Settings) -> &AtomicU8),
-    /// A text.
+    /// A byte string.
     Text(fn(&Settings) -> &RwLock<Vec<u8>>),
     /// [`Settings::save_points`].
     SavePoints,
-    /// The output limits.
+    /// The limits of `client-output-buffer-limit`.
     OutputLimits,
     /// A shorthand for other parameters, without storage of its own.
     Shorthand {
@@ -29,15 +29,15 @@ pub enum Place {
         /// Sets the other parameters from a value that its shape has accepted.
         store: fn(&Settings, &[u8]),
     },
-    /// Kept for CONFIG GET and the file; nothing reads it yet, and its line of documentation says
-    /// so.
+    /// Stored only for CONFIG GET and the configuration file. The parameter has no effect, as its
+    /// description says.
     Remembered,
-    /// There is only this one value; another is refused, for this reason.
+    /// Only the default value is accepted. Any other is refused with this reason.
     Fixed(&'static str),
 }
 
 impl Place {
-    /// The value in force; None: never set, so the default holds.
+    /// Returns the current value, or `None` if it was never set and the default applies.
     #[must_use]
     pub fn load(self, name: &'static str, settings: &Settings) -> Option<Value> {
         Some(match self {

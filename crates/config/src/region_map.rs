@@ -1,5 +1,5 @@
-//! The members of a multi-leader or leaderless cluster, from the parameters `region` and `regions` or from live
-//! membership.
+//! The members of a multi-leader or leaderless cluster, from the parameters `region` and `regions`
+//! or from live membership.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,16 @@ const N_MAX: usize = 8;
 /// A node's host and peer port.
 pub type Address = (String, u16);
 
-/// The cluster's members and their addresses. A member's id is its position in the list, so a retired member keeps its
-/// name, without nodes.
+/// The cluster's members and their addresses. A member's id is its position in the list, so a
+/// retired member keeps its name, without nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegionMap {
     names: Vec<String>,
     /// The nodes of each member; empty for a retired one.
     nodes: Vec<Vec<Address>>,
     members: Membership,
-    /// The shards that this member stores until its log says otherwise, unless the placement decides.
+    /// The shards that this member stores until its log says otherwise, unless the placement
+    /// decides.
     initial_shards: Option<Shards>,
     live: Option<LiveMap>,
 }
@@ -37,7 +38,7 @@ pub struct LiveMap {
     pub participation: Participation,
 }
 
-/// How far a member takes part in its cluster.
+/// The state of a member's participation in its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Participation {
     /// It is copying data.
@@ -145,22 +146,24 @@ impl RegionMap {
         names.filter(|(_, name)| name.ends_with(b"=")).map(|(id, _)| id).collect()
     }
 
-    /// Regions with these names, the first one its own.
+    /// Creates a map of regions with these names and placeholder addresses. This node is in the
+    /// first.
     pub fn named(names: &[&str]) -> RegionMap {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let nodes = vec![vec![("127.0.0.1".to_owned(), 1)]; names.len()];
         RegionMap::new((names, nodes), RegionId(0), None)
     }
 
-    /// An empty keyspace that these regions write, this node for its own.
+    /// Configures an empty keyspace for writes from these regions, with this node's region as the
+    /// local origin.
     #[must_use]
     pub fn prepare(&self, keyspace: Keyspace) -> Keyspace {
         let origin = Origin::of_region(self.own(), Epoch::default());
         match self.copies() {
             None => keyspace.written_by_regions(origin),
             Some(_) => {
-                // The shards stored here from the start. A new member, or one that replaces a retired member, copies
-                // its shards from the others.
+                // The shards stored here from the start. A new member, or one that replaces a
+                // retired member, copies its shards from the others.
                 let begins =
                     self.placement().map_or(Shards::DATA, |it| it.of(self.own(), |_| true));
                 let serves = self.initial_shards.unwrap_or(begins);
@@ -177,8 +180,8 @@ impl RegionMap {
         self.names.len()
     }
 
-    /// The replication factors under which `member` stores exactly `shards`, in this member list or in
-    /// an earlier one of at least `members_min` names.
+    /// The replication factors under which `member` stores exactly `shards`, in this member list or
+    /// in an earlier one of at least `members_min` names.
     pub fn factors_placing(
         &self,
         member: RegionId,
@@ -217,8 +220,8 @@ impl RegionMap {
         })
     }
 
-    /// Whether another list agrees with this one on the members that both know. Either may be longer, because new
-    /// members are appended one node at a time.
+    /// Whether another list agrees with this one on the members that both know. Either may be
+    /// longer, because new members are appended one node at a time.
     pub fn agrees_with(&self, names: &[u8]) -> bool {
         let others = names.split(|byte| *byte == b',');
         let is_same =
@@ -226,15 +229,16 @@ impl RegionMap {
         self.names.iter().zip(others).all(|(own, other)| is_same(own, other))
     }
 
-    /// Nodes of a region; one of them leads it.
+    /// The addresses of a region's nodes, one of which is its leader.
     #[must_use]
     pub fn nodes(&self, region: RegionId) -> &[Address] {
         self.nodes.get(region.0 as usize).map_or(&[], Vec::as_slice)
     }
 }
 
-/// Whether member list `new` may replace `old`. A member's position is part of every write's identity,
-/// so names keep their order. A retired member stays retired: the metadata that it needs is gone.
+/// Whether member list `new` may replace `old`. A member's position is part of every write's
+/// identity, so names keep their order. A retired member stays retired: the metadata that it needs
+/// is gone.
 pub fn is_valid_successor(old: &str, new: &str) -> bool {
     let (Some((old_names, old_nodes)), Some((names, nodes))) = (parse(old), parse(new)) else {
         return false;
@@ -279,7 +283,8 @@ fn parse(text: &str) -> Option<(Vec<String>, Vec<Vec<Address>>)> {
     (2..=MEMBERS_MAX).contains(&names.len()).then_some((names, nodes))
 }
 
-/// Whether a text is a valid host: it has no characters that would break INFO or the configuration file.
+/// Whether a text is a valid host: it has no characters that would break INFO or the configuration
+/// file.
 pub fn is_host(text: &str) -> bool {
     (1..=255).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

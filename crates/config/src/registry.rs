@@ -1,5 +1,5 @@
-//! Every parameter, declared once: CONFIG, the configuration file, the command line and the
-//! documentation read this.
+//! The single declaration of every parameter. CONFIG, the configuration file, the command line and
+//! the documentation are all driven by it.
 
 mod backup;
 mod foreign;
@@ -41,17 +41,17 @@ pub use uniform::{Uniformity, uniform};
 pub struct Parameter {
     /// Its name.
     pub name: &'static str,
-    /// Other names for the same; CONFIG GET shows each that it is asked for.
+    /// Alternative names. CONFIG GET returns each one that matches its pattern.
     pub aliases: &'static [&'static str],
     /// Its type and valid range.
     pub shape: Shape,
-    /// Where its value is.
+    /// Where its value is stored.
     pub place: Place,
     /// Its default, as text.
     pub default: &'static str,
     /// When it can be changed.
     pub change: Change,
-    /// One line for users.
+    /// A one-line description for users.
     pub doc: &'static str,
 }
 
@@ -60,7 +60,7 @@ pub struct Parameter {
 pub enum Change {
     /// At any time.
     AtRuntime,
-    /// Only by the configuration file and the command line.
+    /// Only at startup, in the configuration file or on the command line.
     AtStart,
 }
 
@@ -70,14 +70,14 @@ impl Parameter {
         std::iter::once(self.name).chain(self.aliases.iter().copied())
     }
 
-    /// Whether it goes by this name, in any case.
+    /// Whether this is its name or one of its aliases, ignoring case.
     #[must_use]
     pub fn is_called(&self, name: &[u8]) -> bool {
         self.names().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
     }
 }
 
-/// The parameter with this name, in any case.
+/// Finds a parameter by name or alias, ignoring case.
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Parameter> {
     all().find(|parameter| parameter.is_called(name))
@@ -348,7 +348,7 @@ const CLIENTS: &[Parameter] = &[
     ),
     parameter(
         "proto-max-bulk-len",
-        // A transaction of the log ends at 4 GiB.
+        // A transaction in the log is limited to 4 GiB.
         Shape::Memory(1 << 20, 1 << 30),
         Place::Number(|s| &s.proto_max_bulk_len),
         "536870912",

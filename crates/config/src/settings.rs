@@ -54,37 +54,39 @@ pub use sharding::ShardingSettings;
 pub use timing::TimingSettings;
 pub use websocket::WebSocketSettings;
 
-/// Values in force.
+/// The current values of all parameters.
 pub struct Settings {
     /// The memory limit in bytes, above which keys are evicted or writes refused; 0 for none.
     pub maxmemory: AtomicU64,
     /// The eviction policy: an index into the registry's list.
     pub maxmemory_policy: AtomicU8,
-    /// Keys looked at for each eviction.
+    /// The number of keys sampled for each eviction.
     pub maxmemory_samples: AtomicU64,
     /// The maximum length of a string or a request argument, in bytes.
     pub proto_max_bulk_len: AtomicU64,
-    /// Bytes of requests that a connection may have waiting.
+    /// The most bytes of unprocessed requests that a connection may have.
     pub client_query_buffer_limit: AtomicU64,
     /// See [`Settings::clients_memory_max`].
     pub(crate) maxmemory_clients: RwLock<Vec<u8>>,
-    /// Bytes of replies at which a connection is closed at once; 0: never. Normal, replica, pubsub.
+    /// The unsent output, in bytes, at which a connection is closed at once; 0 for no limit. The
+    /// classes are normal, replica and pubsub, in that order.
     pub output_hard_bytes: [AtomicU64; 3],
-    /// Bytes at which it is closed after a while; 0: never.
+    /// The unsent output, in bytes, that a connection may exceed only for `output_soft_seconds`; 0
+    /// for no limit.
     pub output_soft_bytes: [AtomicU64; 3],
     /// How long the soft limit may be exceeded, in seconds.
     pub output_soft_seconds: [AtomicU64; 3],
-    /// Connections at most.
+    /// The maximum number of client connections.
     pub maxclients: AtomicU64,
     /// The highest `maxclients` that the open file limit allows; 0 if it is not known.
     pub maxclients_ceiling: AtomicU64,
-    /// Seconds without a command after which a connection is closed; 0: never.
+    /// The idle time in seconds after which a connection is closed; 0 for never.
     pub timeout_seconds: AtomicU64,
-    /// Seconds between probes of a silent peer; 0: none.
+    /// The idle time in seconds after which TCP keepalive probes start; 0 turns them off.
     pub tcp_keepalive_seconds: AtomicU64,
-    /// Without a password only loopback may connect.
+    /// If no password is set, accept only clients that connect over loopback.
     pub protected_mode: AtomicBool,
-    /// The password of the user `default`; empty: none.
+    /// The password of the user `default`; empty for none.
     pub requirepass: RwLock<Vec<u8>>,
     /// The path of the ACL file, or empty.
     pub aclfile: RwLock<Vec<u8>>,
@@ -94,13 +96,13 @@ pub struct Settings {
     pub acl_pubsub_default: AtomicU8,
     /// Whether snapshots are taken automatically.
     pub snapshots: AtomicBool,
-    /// Shown only: the timers run ten times a second.
+    /// Reported but without effect: the timers always run ten times a second.
     pub hz: AtomicU64,
-    /// How hard active expiry tries, 1 to 10.
+    /// The effort spent on active expiry, from 1 to 10.
     pub active_expire_effort: AtomicU64,
     /// `activedefrag`.
     pub active_defrag: AtomicBool,
-    /// DEBUG SET-ACTIVE-EXPIRE.
+    /// Whether active expiry runs. DEBUG SET-ACTIVE-EXPIRE changes it.
     pub active_expire: AtomicBool,
     /// The logarithmic factor of the LFU counters.
     pub lfu_log_factor: AtomicU64,
@@ -108,27 +110,28 @@ pub struct Settings {
     pub lfu_decay_minutes: AtomicU64,
     /// When the log is synced: an index into [`crate::FSYNC`].
     pub fsync: AtomicU8,
-    /// Addresses to listen on, separated by blanks.
+    /// The addresses to listen on, separated by spaces.
     pub bind: RwLock<Vec<u8>>,
-    /// Port for Redis clients; 0: none.
+    /// The port for Redis clients. 0 means none if there is a TLS port or a Unix socket, and
+    /// otherwise any free port.
     pub port: AtomicU64,
-    /// Connections that may wait to be accepted.
+    /// The length of the queue of connections that wait to be accepted.
     pub tcp_backlog: AtomicU64,
-    /// Port for TLS; 0: none.
+    /// The port for TLS clients; 0 for none.
     pub tls_port: AtomicU64,
-    /// Path of the server's certificate; empty: none.
+    /// The path of the server's certificate; empty for none.
     pub tls_cert_file: RwLock<Vec<u8>>,
-    /// Path of its key.
+    /// The path of the certificate's private key.
     pub tls_key_file: RwLock<Vec<u8>>,
-    /// Path of the authorities that clients' certificates are checked against.
+    /// The path of the CA certificates that verify client certificates.
     pub tls_ca_cert_file: RwLock<Vec<u8>>,
     /// Whether clients must present a certificate: 0 no, 1 yes, 2 optional.
     pub tls_auth_clients: AtomicU8,
     /// The HTTP listener's `host:port`, or `off`.
     pub http: RwLock<Vec<u8>>,
-    /// Worker threads; 0: one per core.
+    /// The number of worker threads; 0 for one per core.
     pub threads: AtomicU64,
-    /// Where the log, snapshots and the node's identity are kept.
+    /// The directory that holds the log, the snapshots and the node's identity.
     pub data_dir: RwLock<Vec<u8>>,
     /// Replication and cluster settings.
     pub replication: ReplicationSettings,
@@ -138,7 +141,7 @@ pub struct Settings {
     pub notify_text: RwLock<Vec<u8>>,
     /// The same as bits, see [`crate::event_classes`]; 0: none.
     pub notify: AtomicU64,
-    /// Which collections OBJECT ENCODING calls compact.
+    /// The limits up to which OBJECT ENCODING reports a compact encoding.
     pub encodings: EncodingSettings,
     /// SLOWLOG and latency settings.
     pub timing: TimingSettings,
@@ -192,7 +195,7 @@ pub struct EncodingSettings {
     pub set: [AtomicU64; 2],
     /// The limits for sorted sets.
     pub sorted_set: [AtomicU64; 2],
-    /// Members of a set of integers.
+    /// The most members of a set that is reported as `intset`.
     pub intset_entries: AtomicU64,
     /// The granularity of approximate stream trimming, in entries.
     pub stream_node_entries: AtomicU64,
@@ -262,7 +265,7 @@ impl Settings {
         self.save_points.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces them.
+    /// Replaces the conditions for automatic snapshots.
     pub fn set_save_points(&self, points: Vec<SavePoint>) {
         *self.save_points.write().unwrap_or_else(PoisonError::into_inner) = points;
     }
@@ -278,7 +281,7 @@ impl Settings {
         let _already_told = self.config_file.set(path);
     }
 
-    /// When a write is acknowledged.
+    /// The acknowledgement policy for writes.
     #[must_use]
     pub fn policy(&self) -> AckPolicy {
         self.replication.policy()
@@ -388,10 +391,10 @@ pub enum Fsync {
     No = 2,
 }
 
-/// The lag that raises an alert; 0: none does.
+/// The replication lag that raises an alert. A limit of 0 is turned off.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LagLimits {
-    /// Records that are not applied.
+    /// The number of records that have not been applied.
     pub records: u64,
     /// The size of those records, in bytes.
     pub bytes: u64,

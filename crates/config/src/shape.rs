@@ -5,15 +5,15 @@ use trefoil_commands::parse_i64;
 /// A value of a parameter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Value {
-    /// A switch.
+    /// A boolean.
     Flag(bool),
-    /// A number, or bytes of memory, or the index of a word.
+    /// An integer, a size in bytes, or an index into a list of words.
     Number(i64),
-    /// A text.
+    /// A byte string.
     Text(Vec<u8>),
-    /// When snapshots are taken by themselves.
+    /// The conditions for automatic snapshots.
     SavePoints(Vec<SavePoint>),
-    /// Limits of what waits to be sent: normal, replica, pubsub.
+    /// The output buffer limits for normal, replica and pubsub clients.
     OutputLimits([OutputLimit; 3]),
 }
 
@@ -22,29 +22,30 @@ pub enum Value {
 pub struct SavePoint {
     /// Seconds since the last snapshot.
     pub seconds: u64,
-    /// Changes since then.
+    /// Changes since the last snapshot.
     pub changes: u64,
 }
 
-/// When a connection is closed that does not read its replies; 0: never.
+/// The limits on unsent output at which a connection is closed. 0 means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct OutputLimit {
-    /// At once from this many bytes.
+    /// The connection is closed at once at this many bytes.
     pub hard_bytes: u64,
-    /// From this many bytes ...
+    /// The connection is closed if it stays above this many bytes for `soft_seconds`.
     pub soft_bytes: u64,
-    /// ... for this long.
+    /// How long the soft limit may be exceeded.
     pub soft_seconds: u64,
 }
 
 /// A parameter's type and valid range.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
-    /// Two words: the one for false, the one for true.
+    /// A boolean, with the word for false and the word for true.
     Switch(&'static str, &'static str),
-    /// An integer from the first to the second.
+    /// An integer, with its minimum and maximum.
     Integer(i64, i64),
-    /// Bytes, with a unit if one is given: `100mb`, `1g`; from the first to the second.
+    /// A size in bytes with an optional unit, such as `100mb` or `1g`, with its minimum and
+    /// maximum.
     Memory(i64, i64),
     /// One of these words; the value is its index.
     Word(&'static [&'static str]),
@@ -56,18 +57,20 @@ pub enum Shape {
     Checked(fn(&[u8]) -> Result<Vec<u8>, &'static str>),
     /// Pairs of seconds and changes; empty for none.
     SavePoints,
-    /// `class hard soft seconds`, one or several; classes that are not named stay as they are.
+    /// One or more groups of `class hard soft seconds`. Classes that are not named keep their
+    /// limits.
     OutputLimits,
 }
 
-/// The classes of `client-output-buffer-limit`, as Redis shows them; `replica` is the same as `slave`.
+/// The classes of `client-output-buffer-limit`, as Redis shows them; `replica` is the same as
+/// `slave`.
 pub const OUTPUT_CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 
-/// The words of RESP's own switches.
+/// Redis's usual boolean syntax.
 pub(super) const YES_NO: Shape = Shape::Switch("no", "yes");
 
 impl Shape {
-    /// Reads a text; `current` is the value in force, which some texts change only in part.
+    /// Parses a value. `current` is needed because some texts change only a part of it.
     pub fn parse(self, text: &[u8], current: &Value) -> Result<Value, String> {
         match self {
             Shape::Switch(no, yes) => match text {
@@ -102,7 +105,7 @@ impl Shape {
         }
     }
 
-    /// The text that CONFIG GET shows.
+    /// Formats a value as CONFIG GET shows it.
     #[must_use]
     pub fn show(self, value: &Value) -> Vec<u8> {
         match (self, value) {
@@ -143,7 +146,7 @@ fn within(number: i64, min: i64, max: i64) -> Result<Value, String> {
     }
 }
 
-/// Bytes: digits, then nothing or one of Redis's units in any case.
+/// Parses a size in bytes: digits, optionally followed by one of Redis's units, ignoring case.
 #[must_use]
 pub(super) fn parse_memory(text: &[u8]) -> Option<i64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();

@@ -13,10 +13,10 @@ pub struct Line {
     pub words: Vec<Vec<u8>>,
 }
 
-/// What is wrong with a line.
+/// A syntax error in a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LineError {
-    /// A quote that is not closed, or followed by something else than a blank.
+    /// A quote is not closed, or the closing quote is not followed by white space.
     #[error("unbalanced quotes")]
     Quotes,
     /// A name without a value.
@@ -53,7 +53,7 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Line>, LineError> {
     if words.is_empty() { Err(LineError::NoValue) } else { Ok(Some(Line { name, words })) }
 }
 
-/// Words separated by blanks; `"..."` with escapes, `'...'` without.
+/// Splits a line at white space. Words may be quoted: `"..."` with escapes, or `'...'` without.
 fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, LineError> {
     let mut words: Vec<Vec<u8>> = Vec::new();
     loop {
@@ -77,7 +77,7 @@ fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, LineError> {
     }
 }
 
-/// A word in quotes, and what comes behind its closing quote.
+/// Reads a quoted word, and returns it with the text after the closing quote.
 fn quoted(quote: u8, mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), LineError> {
     let mut word = Vec::new();
     loop {
@@ -114,7 +114,7 @@ fn quoted(quote: u8, mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), LineError> {
     }
 }
 
-/// The value as [`parse_line`] reads it back.
+/// Quotes a value, if necessary, so that [`parse_line`] reads it back unchanged.
 pub(crate) fn quote(value: &[u8], several_words: bool) -> String {
     let plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b'#');
     let words = value.split(|&byte| several_words && byte == b' ');

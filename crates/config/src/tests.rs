@@ -1,4 +1,4 @@
-//! The registry as a whole, and changes of several parameters.
+//! Tests of the registry as a whole, and of changes to several parameters at once.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;

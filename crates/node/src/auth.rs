@@ -20,7 +20,7 @@ use crate::session::{Login, Restrictions, Session};
 use crate::table::{OwnedArgs, TABLE};
 use crate::worker::{NodeCall, Worker};
 
-/// Refusal of a user or a password, without a hint which.
+/// The error for a failed login. It does not reveal whether the user or the password was wrong.
 const WRONGPASS: CommandError =
     CommandError::Other("WRONGPASS invalid username-password pair or user is disabled.");
 
@@ -48,7 +48,8 @@ pub enum Trust {
 pub enum Credential {
     /// The link is authenticated, and the node has authenticated its client.
     Link,
-    /// Derived from a stored user's forwarding key. It also tells a recreated user from the old one.
+    /// Derived from a stored user's forwarding key. It also tells a recreated user from the old
+    /// one.
     Proof(Vec<u8>),
     /// The user's password, or nothing.
     Password(Vec<u8>),
@@ -97,7 +98,8 @@ pub fn may_run(account: &Account, name: &str) -> bool {
     entry.is_some_and(|entry| account.user.check(entry, words.args()).is_ok())
 }
 
-/// Whether a stream may count subscribers. A password alone does not show that it comes from a node.
+/// Whether a stream may count subscribers. A password alone does not show that it comes from a
+/// node.
 pub(crate) fn may_take_census(login: &Login) -> bool {
     login.is_delegated || login.account.as_ref().is_some_and(|it| may_run(it, "pubsub|channels"))
 }

@@ -1,7 +1,8 @@
-//! The registry of connections, for CLIENT LIST and CLIENT KILL. Any worker can read it without locking out the worker
-//! that serves a connection.
+//! The registry of connections, for CLIENT LIST and CLIENT KILL. Any worker can read it without
+//! locking out the worker that serves a connection.
 //!
-//! Only its own worker writes a record, with relaxed stores, so other workers may see values that are one turn old.
+//! Only its own worker writes a record, with relaxed stores, so other workers may see values that
+//! are one turn old.
 //!
 //! Invariant: ids increase in order of arrival and are never reused.
 
@@ -25,7 +26,7 @@ pub use detached::{Detached, Registration};
 pub use eviction::Evictor;
 pub use line::printable;
 
-/// Stands for "no command yet".
+/// The command id of a connection that has not sent a command yet.
 pub const NO_COMMAND: u16 = u16::MAX;
 
 /// All connections of the node.
@@ -52,7 +53,8 @@ impl Default for Clients {
 }
 
 impl Clients {
-    /// Registers a new connection. `slot` is its index in the worker's list, and `now_ms` is Unix time.
+    /// Registers a new connection. `slot` is its index in the worker's list, and `now_ms` is Unix
+    /// time.
     pub fn register(
         &self,
         (worker, slot): (u32, u32),
@@ -115,15 +117,15 @@ pub struct ClientRecord {
     pub local: SocketAddr,
     /// When it was accepted, in Unix milliseconds.
     pub created_ms: u64,
-    /// Channels it is subscribed to.
+    /// The number of channels that it subscribes to.
     pub channels: AtomicU32,
-    /// Patterns it is subscribed to.
+    /// The number of patterns that it subscribes to.
     pub patterns: AtomicU32,
-    /// Shard channels it is subscribed to.
+    /// The number of shard channels that it subscribes to.
     pub shard_channels: AtomicU32,
-    /// Commands queued since MULTI; -1: no transaction.
+    /// The number of commands queued since MULTI, or -1 outside a transaction.
     pub queued: AtomicI32,
-    /// Keys that it watches.
+    /// The number of keys that it watches.
     pub watched: AtomicU32,
     /// The client that receives its invalidations; 0: itself, -1: tracking is off.
     pub redirect: AtomicI64,
@@ -131,7 +133,7 @@ pub struct ClientRecord {
     pub output_bytes: AtomicU64,
     /// All memory that the connection holds, in bytes, as of the last second.
     pub memory_bytes: AtomicU64,
-    /// When it last sent something, Unix seconds.
+    /// When it last sent a command, in Unix seconds.
     last_seen_s: AtomicU32,
     /// The id of its last command in the table, or [`NO_COMMAND`].
     last_command: AtomicU16,
@@ -150,7 +152,7 @@ pub struct ClientRecord {
 pub struct Labels {
     /// The ACL user, once the connection has logged in.
     pub user: Option<Arc<[u8]>>,
-    /// CLIENT SETNAME; empty: none.
+    /// Set by CLIENT SETNAME; empty for none.
     pub name: Box<[u8]>,
     /// CLIENT SETINFO LIB-NAME.
     pub lib_name: Box<[u8]>,
@@ -175,26 +177,26 @@ pub enum Wait {
     Waits = 1,
     /// Ended by CLIENT UNBLOCK, as if it had timed out.
     TimedOut = 2,
-    /// CLIENT UNBLOCK with an error.
+    /// Ended by CLIENT UNBLOCK with an error.
     Refused = 3,
 }
 
-/// A property that CLIENT LIST shows as a letter.
+/// A connection flag. CLIENT LIST shows most of them as letters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mark(u16);
 
 impl Mark {
-    /// Subscribed to something.
+    /// It has at least one subscription.
     pub const PUBSUB: Mark = Mark(1);
     /// Between MULTI and EXEC.
     pub const IN_MULTI: Mark = Mark(1 << 1);
-    /// Closed once its replies are sent.
+    /// It will be closed once its replies are sent.
     pub const CLOSING: Mark = Mark(1 << 2);
     /// CLIENT NO-EVICT.
     pub const NO_EVICT: Mark = Mark(1 << 3);
     /// CLIENT NO-TOUCH.
     pub const NO_TOUCH: Mark = Mark(1 << 4);
-    /// Waits for data.
+    /// It is waiting in a blocking command.
     pub const BLOCKED: Mark = Mark(1 << 5);
     /// MONITOR.
     pub const MONITOR: Mark = Mark(1 << 6);
@@ -217,7 +219,7 @@ impl Mark {
     /// Connected through the Unix socket.
     pub const UNIX: Mark = Mark(1 << 15);
 
-    /// The letters, in Redis's order.
+    /// The flag letters of CLIENT LIST, in Redis's order.
     const LETTERS: [(Mark, u8); 12] = [
         (Mark::MONITOR, b'O'),
         (Mark::REPLICA, b'S'),
@@ -271,7 +273,7 @@ impl ClientRecord {
         self.last_seen_s.store(now_s, Relaxed);
     }
 
-    /// Seconds since it last sent something.
+    /// The seconds since its last command.
     #[must_use]
     pub fn idle_s(&self, now_ms: u64) -> u64 {
         (now_ms / 1_000).saturating_sub(u64::from(self.last_seen_s.load(Relaxed)))

@@ -25,11 +25,12 @@ pub struct Part {
     pub home: Arc<Home>,
     /// Restricts a keyspace scan to these shards.
     pub within: Shards,
-    /// The command, encoded.
+    /// The command, encoded in RESP.
     pub command: Vec<u8>,
     /// The indexes of the original command's keys that this part covers.
     pub keys: Vec<usize>,
-    /// The target is this follower's leader, whose position advances the session. Such a part comes first.
+    /// The target is this follower's leader, whose position advances the session. Such a part comes
+    /// first.
     pub is_for_leader: bool,
     /// For a write without keys in a sharded cluster: the shard that must run this part.
     pub shard: Option<ShardId>,
@@ -85,13 +86,13 @@ pub struct ScatterGather {
 /// How the replies to the parts are combined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Merge {
-    /// Their sum.
+    /// The sum of the replies.
     Sum,
-    /// Their minimum, element by element.
+    /// The minimum of the replies, element by element.
     Min,
     /// Success if all parts succeeded.
     Succeeded,
-    /// All elements, in the order of the keys if there are any.
+    /// The elements of all replies, in the order of the keys if the command has keys.
     All,
     /// Any non-nil reply.
     Any,

@@ -1,7 +1,8 @@
-//! The protocols between workers under many interleavings: run by `cargo xtask test --only shuttle`.
+//! Tests the synchronization between workers under many thread interleavings. Run them with
+//! `cargo xtask test --only shuttle`.
 //!
-//! A lost wake-up shows as a deadlock, which shuttle reports. Each test says which line was broken to
-//! see it fail.
+//! A lost wake-up appears as a deadlock, which shuttle reports. Each test's comment names a change
+//! to the code that makes it fail.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ fn last_line(body: &SharedBytes) -> String {
     String::from_utf8_lossy(body).trim_end().rsplit('\n').next().unwrap_or_default().to_string()
 }
 
-/// Fails if `Hub::publish` drops the shard's lock before it has sent to all.
+/// Fails if `Hub::publish` releases the shard's lock before it has sent to all subscribers.
 #[test]
 fn shuttle_all_subscribers_see_one_order() {
     let check = || {
@@ -95,7 +96,7 @@ fn shuttle_all_subscribers_see_one_order() {
     shuttle::check_random(check, interleavings());
 }
 
-/// Two keys with their stripes' locks, and clients that wait for either.
+/// Models two keys with their stripe locks, and clients that block on both.
 #[derive(Default)]
 struct Stock {
     keys: [Mutex<Vec<u8>>; 2],
@@ -155,8 +156,8 @@ impl Stock {
     }
 }
 
-/// Fails if `Waiter::claim` loads and stores in two steps (a value is lost, or popped for a client that has left), or
-/// if a client is registered after its keys are unlocked (it never wakes).
+/// Fails if `Waiter::claim` loads and stores in two steps (a value is lost, or popped for a client
+/// that has left), or if a client is registered after its keys are unlocked (it never wakes).
 #[test]
 fn shuttle_who_waits_is_served_once_and_nothing_is_lost() {
     let check = || {

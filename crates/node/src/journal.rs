@@ -1,8 +1,9 @@
-//! The leader's side of exactly-once forwarding: it logs a stream's replies together with their writes (ADR 50).
+//! The leader's side of exactly-once forwarding: it logs a stream's replies together with their
+//! writes (ADR 50).
 //!
 //! Invariants:
-//! * The record of a forwarded write holds its command's number and reply. So the last such record in a log splits the
-//!   stream into commands that have run and commands that have left no trace.
+//! * The record of a forwarded write holds its command's number and reply. So the last such record
+//!   in a log splits the stream into commands that have run and commands that have left no trace.
 //! * A stream stays in [`Streams`] for as long as anything can still log a record for it.
 
 use std::collections::BTreeMap;
@@ -19,7 +20,8 @@ use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use crate::mail::Address;
 
-/// The longest reply that is logged, and the most bytes that are kept of replies that wait for a record.
+/// The longest reply that is logged, and the most bytes that are kept of replies that wait for a
+/// record.
 pub(crate) const REPLY_BYTES_MAX: usize = 512 << 10;
 /// A larger buffer is freed once its replies are logged or have arrived.
 const KEPT_CAPACITY: usize = 1 << 10;
@@ -41,7 +43,8 @@ struct Registration {
     registry: Arc<Mutex<Registry>>,
 }
 
-/// The numbering and the unlogged replies of one stream. A blocked command has a copy, for the worker that serves it.
+/// The numbering and the unlogged replies of one stream. A blocked command has a copy, for the
+/// worker that serves it.
 #[derive(Clone)]
 pub(crate) struct Journal {
     registration: Arc<Registration>,
@@ -49,7 +52,8 @@ pub(crate) struct Journal {
     number: u64,
     /// The forwarding node has the replies to the commands before this one.
     settled: u64,
-    /// Replies of commands that logged nothing. They cannot run again after a later write, so its record holds them.
+    /// Replies of commands that logged nothing. They cannot run again after a later write, so its
+    /// record holds them.
     carried: Vec<u8>,
     /// The current command's reply is in the log.
     is_logged: bool,
@@ -57,7 +61,8 @@ pub(crate) struct Journal {
     marked: Option<Lsn>,
 }
 
-/// Tells the forwarding node where a search for its commands can start. A stream without one is not recorded.
+/// Tells the forwarding node where a search for its commands can start. A stream without one is not
+/// recorded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Mark {
     pub(crate) stream: u64,
@@ -68,7 +73,7 @@ pub(crate) struct Mark {
     pub(crate) slot_map: u64,
 }
 
-/// A reply on its way into the log.
+/// A reply that is about to be logged.
 #[derive(Clone, Copy)]
 pub(crate) enum Recorded<'a> {
     /// The output from this position on.
@@ -78,7 +83,8 @@ pub(crate) enum Recorded<'a> {
 }
 
 impl Streams {
-    /// Starts the journal of a new stream. Ids begin at the time, so that no restart or other leader repeats one.
+    /// Starts the journal of a new stream. Ids begin at the time, so that no restart or other
+    /// leader repeats one.
     pub(crate) fn open(
         &self,
         (address, user): (Address, &[u8]),
@@ -106,7 +112,8 @@ impl Streams {
     }
 }
 
-/// A stream's id in the log. It depends on the user, so that no other user can ask for the stream's replies.
+/// A stream's id in the log. It depends on the user, so that no other user can ask for the stream's
+/// replies.
 pub(crate) fn logged_id(public_id: u64, user: &[u8]) -> u64 {
     let digest =
         ring::digest::digest(&ring::digest::SHA256, &[&public_id.to_le_bytes(), user].concat());
@@ -120,7 +127,8 @@ impl Drop for Registration {
 }
 
 impl Journal {
-    /// Whether replies are logged. That begins with the first mark, which waits for the feature level.
+    /// Whether replies are logged. That begins with the first mark, which waits for the feature
+    /// level.
     pub(crate) fn is_active(&self) -> bool {
         self.marked.is_some()
     }
@@ -154,8 +162,8 @@ impl Journal {
         self.clear();
     }
 
-    /// The mark for a log that has reached `appended`, unless the last one still does. The current command must not
-    /// have a record.
+    /// The mark for a log that has reached `appended`, unless the last one still does. The current
+    /// command must not have a record.
     pub(crate) fn mark(
         &mut self,
         appended: Lsn,

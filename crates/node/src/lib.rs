@@ -1,6 +1,7 @@
 //! Serves clients from a replica: workers, sessions, routing, pub/sub and blocked clients.
 //!
-//! The server owns the sockets and threads, and drives one [`event_loop::EventLoop`] on each worker thread.
+//! The server owns the sockets and threads, and drives one [`event_loop::EventLoop`] on each worker
+//! thread.
 
 pub mod acl;
 pub mod auth;

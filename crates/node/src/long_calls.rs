@@ -70,7 +70,7 @@ pub(crate) struct Finished {
     /// The newest record that the command read.
     pub(crate) depends_on: Lsn,
     pub(crate) effort: Effort,
-    /// How long it ran, nanoseconds.
+    /// How long the command ran, in nanoseconds.
     pub(crate) took_ns: u64,
 }
 
@@ -146,7 +146,8 @@ impl LongCalls {
     pub fn run(&self, post: &dyn Post) {
         while let Some((call, promised)) = self.wait() {
             let finished = call.run();
-            // Before the client can get its reply: its next long command must not find the thread busy.
+            // Before the client can get its reply: its next long command must not find the thread
+            // busy.
             lock(&self.state).is_idle = true;
             *lock(&promised.finished) = Some(finished);
             post.post(promised.address.worker, Mail::Resume(promised.address));

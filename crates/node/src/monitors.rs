@@ -1,10 +1,10 @@
 //! MONITOR: connections that receive every command.
 //!
-//! A worker collects its lines during a turn and sends them at the end. One worker's commands are therefore in order,
-//! and different workers' commands are in approximate time order.
+//! A worker collects its lines during a turn and sends them at the end. One worker's commands are
+//! therefore in order, and different workers' commands are in approximate time order.
 //!
-//! Invariant: nothing waits for a monitor. It is closed when more than 32 MiB are queued for its worker, and its unread
-//! output has the same limit as a subscriber's.
+//! Invariant: nothing waits for a monitor. It is closed when more than 32 MiB are queued for its
+//! worker, and its unread output has the same limit as a subscriber's.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,8 +32,8 @@ impl Monitors {
         self.lock().is_empty()
     }
 
-    /// Calls `run` with whether the list is empty, while holding its lock. The last caller therefore sees the last
-    /// change.
+    /// Calls `run` with whether the list is empty, while holding its lock. The last caller
+    /// therefore sees the last change.
     pub(crate) fn while_none_comes(&self, run: impl FnOnce(bool)) {
         let monitors = self.lock();
         run(monitors.is_empty());

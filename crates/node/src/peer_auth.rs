@@ -59,8 +59,9 @@ pub struct LocalAuth {
     /// Identifies the certificates or the Unix socket, if clients have no other way in.
     restriction: Option<Vec<u8>>,
     clusters: Vec<ClusterId>,
-    /// The first name of the static member list, which no edit of the list changes. It stands in for
-    /// an id that all regions share, once the node has that cluster's data and not only its flags.
+    /// The first name of the static member list, which no edit of the list changes. It stands in
+    /// for an id that all regions share, once the node has that cluster's data and not only its
+    /// flags.
     first_region: Option<Vec<u8>>,
     /// The node takes writes from the nodes that it dials.
     merges: bool,
@@ -195,7 +196,8 @@ impl LocalAuth {
         };
         keys.extend(self.users.from_file.iter().any(is_in_force).then(|| self.file_key()));
         for account in self.users.accounts.values().filter(|it| it.user.is_on) {
-            // A follower of REPLICAOF logs in as `masteruser`, and others have the default password.
+            // A follower of REPLICAOF logs in as `masteruser`, and others have the default
+            // password.
             let is_enough = kind == LinkKind::Replication || *account.name == *DEFAULT_USER;
             let may_follow = is_enough && account.user.may_run("replication|peer");
             if may_follow || account.user.is_administrator() {

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! * A publisher holds the channel's lock while it posts to all mailboxes, so all subscribers, including pattern
-//!   subscribers, see a channel's messages in the same order.
+//! * A publisher holds the channel's lock while it posts to all mailboxes, so all subscribers,
+//!   including pattern subscribers, see a channel's messages in the same order.
 //! * Lock order: shard, patterns, mailbox.
 //! * A name without subscribers is removed.
 
@@ -28,7 +28,7 @@ const SHARDS: usize = 64;
 pub struct Hub {
     plain: Channels,
     shard: Channels,
-    /// In the order of their first subscription.
+    /// The subscribed patterns, in the order of their first subscription.
     patterns: RwLock<Vec<(Arc<[u8]>, Subscribers)>>,
 }
 
@@ -39,7 +39,8 @@ struct Channels {
 
 type Shard = CachePadded<Mutex<HashMap<Arc<[u8]>, Subscribers>>>;
 
-/// The subscribers of one name, grouped by worker so that a publisher can share each list without copying it.
+/// The subscribers of one name, grouped by worker so that a publisher can share each list without
+/// copying it.
 #[derive(Default)]
 struct Subscribers(Vec<(u32, Arc<Vec<Address>>)>);
 
@@ -145,8 +146,8 @@ impl Hub {
         }
     }
 
-    /// Adds a subscriber, which must not be one of this channel yet. Returns the channel's name as
-    /// the hub keeps it.
+    /// Adds a subscriber, which must not already subscribe to this channel. Returns the hub's
+    /// shared copy of the channel's name.
     pub fn subscribe(&self, kind: Kind, channel: &[u8], address: Address) -> Arc<[u8]> {
         self.of(kind).subscribe(channel, address)
     }
@@ -156,7 +157,7 @@ impl Hub {
         self.of(kind).unsubscribe(channel, address);
     }
 
-    /// Adds a subscriber of a pattern, which must not be one yet.
+    /// Adds a subscriber, which must not already subscribe to this pattern.
     pub fn subscribe_pattern(&self, pattern: &[u8], address: Address) -> Arc<[u8]> {
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
         if let Some((known, subscribers)) = patterns.iter_mut().find(|(p, _)| **p == *pattern) {
@@ -283,7 +284,7 @@ impl Hub {
         }
     }
 
-    /// How many patterns have subscribers.
+    /// The number of patterns that have subscribers.
     #[must_use]
     pub fn patterns(&self) -> usize {
         self.patterns.read().unwrap_or_else(PoisonError::into_inner).len()

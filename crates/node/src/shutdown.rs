@@ -21,7 +21,8 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Requests a failover if this node leads a cluster. Otherwise the first step reports completion.
+    /// Requests a failover if this node leads a cluster. Otherwise the first step reports
+    /// completion.
     #[must_use]
     pub fn new(node: &Node, now_ms: u64) -> Handover {
         if !node.control_plane.is_managed() || !node.replication.is_leading() {
@@ -78,8 +79,8 @@ fn request_failover(node: &Node) -> Option<u64> {
     id
 }
 
-/// Waits until the connected followers have received the leader's whole log, because one of them may
-/// lead next.
+/// Waits until the connected followers have received the leader's whole log, because one of them
+/// may lead next.
 pub struct FollowerDrain {
     end: Lsn,
     give_up_at_ms: u64,

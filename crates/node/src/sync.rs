@@ -1,5 +1,5 @@
-//! The locks and atomics of the protocols between workers: the standard ones, or shuttle's when a
-//! test explores their interleavings (`--cfg shuttle`, see `cargo xtask test`).
+//! The locks and atomics that synchronize workers. They are the standard library's, or shuttle's
+//! when a test explores interleavings (`--cfg shuttle`; see `cargo xtask test`).
 
 #[cfg(not(shuttle))]
 pub(crate) use std::sync::{

@@ -1,7 +1,7 @@
-//! The command table: every command of every family, found by name.
+//! The command table, in which all commands are looked up by name.
 //!
-//! Built once. A name of up to 16 bytes is looked up as one integer; case is folded while it is
-//! loaded.
+//! It is built once. A name of up to 16 bytes is loaded into one integer, case-folded on the way,
+//! and looked up as that integer.
 
 mod equivalents;
 mod rename;
@@ -20,13 +20,13 @@ pub const WRAPPED_AT: usize = 2;
 /// A command's handler and its locking.
 #[derive(Clone, Copy)]
 pub enum Run {
-    /// Works on data: the handler, and which locks it needs.
+    /// A data command: its handler, and the locks that it needs.
     Data(DataHandler, Locking),
     /// A connection or server command: an index into the installed handlers.
     Node(usize),
 }
 
-/// Which locks a command on data needs.
+/// The locks that a data command needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Locking {
     /// The stripe of its only key, at index 1.
@@ -47,7 +47,7 @@ pub struct Entry {
     pub spec: Spec,
     /// Its handler.
     pub run: Run,
-    /// `config|get` for subcommands, else the name.
+    /// The name, in the form `config|get` for a subcommand.
     pub full_name: String,
     /// The subcommands, selected by the first argument.
     pub subcommands: Vec<Entry>,
@@ -62,7 +62,7 @@ impl Entry {
         self.subcommands.iter().find(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// Whether its arguments decide which entry a call means, see [`Entry::within`].
+    /// Whether it has subcommands or forms, which a call's arguments select; see [`Entry::within`].
     #[inline]
     #[must_use]
     pub fn is_several(&self) -> bool {
@@ -79,7 +79,8 @@ impl Entry {
         }
     }
 
-    /// The command that a call of ONCE runs. Any other call, or an invalid one, is returned unchanged.
+    /// The command that a call of ONCE runs. Any other call, or an invalid one, is returned
+    /// unchanged.
     #[must_use]
     pub fn unwrapped<'a>(&self, args: Args<'a>) -> (&Entry, Args<'a>) {
         let inner = if self.spec.flags.has(Flags::WRAPS) { TABLE.wrapped(args) } else { None };
@@ -110,7 +111,7 @@ const EMPTY: u16 = u16::MAX;
 const HIDDEN: u16 = EMPTY - 1;
 const NAME_LEN_MAX: usize = 16;
 
-/// A folded name of up to 16 bytes.
+/// A case-folded name of up to 16 bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Name {
     bytes: u128,
@@ -202,7 +203,7 @@ impl Table {
         (table, handlers.into_inner())
     }
 
-    /// The command with this name, in any case.
+    /// Finds a command by name, ignoring case.
     #[inline]
     #[must_use]
     pub fn find(&self, name: &[u8]) -> Option<&Entry> {
@@ -226,8 +227,8 @@ impl Table {
         if entry.is_several() { entry.within(args) } else { Some(entry) }
     }
 
-    /// The command within a call of ONCE, if it exists, has the right number of arguments and is not ONCE itself.
-    /// Its name means what it would in a script.
+    /// The command within a call of ONCE, if it exists, has the right number of arguments and is
+    /// not ONCE itself. Its name means what it would in a script.
     #[must_use]
     pub fn wrapped<'a>(&self, args: Args<'a>) -> Option<(&Entry, Args<'a>)> {
         let inner = (args.len() > WRAPPED_AT).then(|| args.skip(WRAPPED_AT))?;
@@ -257,7 +258,8 @@ impl Table {
         self.entries.iter().flat_map(|entry| std::iter::once(entry).chain(&entry.subcommands))
     }
 
-    /// How many entries there are, subcommands included: the number of counters.
+    /// The number of entries including subcommands, which is also the number of per-command
+    /// counters.
     pub fn len(&self) -> usize {
         self.entries_total
     }

@@ -1,7 +1,8 @@
-//! A node for tests that runs command lines and returns replies, without sockets, threads or a disk.
+//! A node for tests that runs command lines and returns replies, without sockets, threads or a
+//! disk.
 //!
-//! The log queue is never written out, and mail between workers is kept for inspection. Each command runs in its own
-//! turn.
+//! The log queue is never written out, and mail between workers is kept for inspection. Each
+//! command runs in its own turn.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,7 +19,7 @@ use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use trefoil_wire::resp::ReplyBuf;
 use trefoil_wire::{Args, Span};
 
-/// When tests begin, Unix milliseconds.
+/// The time at which tests start, in Unix milliseconds.
 pub const START_MS: u64 = 1_700_000_000_000;
 
 /// A node for unit tests, without sockets.
@@ -33,7 +34,7 @@ pub struct TestNode {
     next_slot: u32,
 }
 
-/// A connection to it.
+/// A client connection to a test node.
 pub struct TestClient {
     /// The connection's state.
     pub session: Session,
@@ -69,7 +70,7 @@ impl TestNode {
         TestNode { node, workers, outbox, now_ms: START_MS, next_slot: 0 }
     }
 
-    /// A new connection, to the first worker.
+    /// Connects a client to the first worker.
     pub fn client(&mut self) -> TestClient {
         self.client_on(0)
     }
@@ -97,20 +98,20 @@ impl TestNode {
         self.now_ms += millis;
     }
 
-    /// The mail posted since this was last asked.
+    /// Takes the mail that was posted since the last call.
     pub fn mail(&self) -> Vec<(u32, Mail)> {
         std::mem::take(&mut *self.outbox.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Runs the lines in order and compares each reply, see [`TestNode::run`].
+    /// Runs the lines in order and checks each reply; see [`TestNode::run`].
     pub fn check(&mut self, client: &mut TestClient, cases: &[(&str, &str)]) {
         for (line, expected) in cases {
             assert_eq!(self.run(client, line), *expected, "{line}");
         }
     }
 
-    /// Runs a line of space-separated or double-quoted words. Returns the reply with spaces for line endings, or an
-    /// empty string.
+    /// Runs a line of space-separated or double-quoted words. Returns the reply with spaces for
+    /// line endings, or an empty string.
     pub fn run(&mut self, client: &mut TestClient, line: &str) -> String {
         let words = words(line);
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
@@ -118,7 +119,7 @@ impl TestNode {
         String::from_utf8_lossy(&reply).replace("\r\n", " ").trim_end().to_string()
     }
 
-    /// Runs a command and returns its reply as it is.
+    /// Runs a command and returns its raw reply.
     pub fn run_words(&mut self, client: &mut TestClient, words: &[&[u8]]) -> Vec<u8> {
         let worker = &mut self.workers[client.session.address.worker as usize];
         // The result of a long command is installed in the worker's next turn.

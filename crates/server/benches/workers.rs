@@ -1,7 +1,8 @@
 //! Measures how throughput grows with the number of workers: `cargo bench -p trefoil-server`.
 //!
-//! A real node runs with its log, but its clients are in-memory sockets. No core is spent on a load generator or on
-//! the network, so even two cores show what the workers lose to the memory that they share.
+//! A real node runs with its log, but its clients are in-memory sockets. No core is spent on a load
+//! generator or on the network, so even two cores show what the workers lose to the memory that
+//! they share.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -130,7 +131,8 @@ impl Bench<'_> {
         replies.iter().sum::<usize>() as f64 / began.elapsed().as_secs_f64()
     }
 
-    /// Prints the median and range of each worker count's rate, and of its ratio to one worker in the same round.
+    /// Prints the median and range of each worker count's rate, and of its ratio to one worker in
+    /// the same round.
     fn compare(&self, request: &Request) {
         let counts: Vec<usize> = (0..=self.node.workers.ilog2()).map(|bits| 1 << bits).collect();
         let round = |_| counts.iter().map(|workers| self.sample(request, *workers)).collect();

@@ -80,8 +80,9 @@ pub(crate) struct Slabs {
 }
 
 impl Slabs {
-    /// Turns the calling thread's cache off, so that a moved block does not land in the place that the
-    /// previous one left. jemalloc then fills its oldest slabs first, and the newest become empty.
+    /// Turns the calling thread's cache off, so that a moved block does not land in the place that
+    /// the previous one left. jemalloc then fills its oldest slabs first, and the newest become
+    /// empty.
     pub(crate) fn for_this_thread() -> Slabs {
         let (mut query, mut len) = ([0; 3], 3);
         let name = c"experimental.utilization.batch_query";

@@ -1,17 +1,19 @@
-//! Threads that work beside those that serve clients.
+//! Lowers the scheduling priority of background threads below that of threads that serve clients.
 
 use std::time::Duration;
 
-/// How much less such a thread gets of a busy core. Not much: it may hold what others wait for.
+/// The nice value of a background thread. It is moderate, because the thread may hold a lock that
+/// other threads wait for.
 const NICE: i32 = 5;
-/// The slices of processor time that it asks for.
+/// The scheduler time slice that a background thread requests.
 const SLICE: Duration = Duration::from_millis(50);
 
-/// The calling thread makes room for others: whoever wakes up gets its core at once.
+/// Lowers the calling thread's priority, so that a thread that wakes up preempts it at once.
 ///
-/// Linux lets a thread wait the longer the longer slices it asks for, and promises it no less time for that (EEVDF,
-/// since 6.12; Stoica and Abdel-Wahab, "Earliest Eligible Virtual Deadline First", 1995). Before, only the nice value counts.
-/// Without this, requests wait until a thread in the background has done a piece of work.
+/// Since Linux 6.12, a thread that requests longer time slices waits longer for a core, but gets no
+/// less CPU time overall (EEVDF; Stoica and Abdel-Wahab, "Earliest Eligible Virtual Deadline
+/// First", 1995). Earlier kernels use only the nice value. Without this call, client requests would
+/// wait for a background thread to finish its current piece of work.
 pub(crate) fn make_room_for_others() {
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
@@ -24,7 +26,7 @@ pub(crate) fn make_room_for_others() {
         sched_period: 0,
     };
     let (this_thread, no_flags) = (0, 0);
-    // SAFETY: the attributes are of the size that they say, and only read.
+    // SAFETY: `attributes.size` is the size of the struct, and the kernel only reads it.
     let refused = unsafe {
         libc::syscall(libc::SYS_sched_setattr, this_thread, &raw const attributes, no_flags)
     } != 0;

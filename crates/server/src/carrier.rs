@@ -1,7 +1,7 @@
 //! Runs a [`LinkDriver`] on the calling thread, over a blocking socket.
 //!
-//! A driver that waits for its peer costs one system call for each message. Its deadline may then be
-//! missed by up to [`SOCKET_TIMEOUT`], unless it sets [`Link::has_work`].
+//! A driver that waits for its peer costs one system call for each message. Its deadline may then
+//! be missed by up to [`SOCKET_TIMEOUT`], unless it sets [`Link::has_work`].
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

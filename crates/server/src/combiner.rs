@@ -1,11 +1,13 @@
-//! Flat combining: a thread that would hand off a few microseconds of work does that work itself, because waking another
-//! thread takes longer (docs/adr/0030).
+//! Flat combining: a thread that would hand off a few microseconds of work does that work itself,
+//! because waking another thread takes longer (docs/adr/0030).
 //!
-//! The log thread and the peer thread keep their state under locks that they release while they sleep. A thread that
-//! finds such a lock free takes the owner's turn (Hendler, Incze, Shavit, Tzafrir: Flat Combining, 2010).
+//! The log thread and the peer thread keep their state under locks that they release while they
+//! sleep. A thread that finds such a lock free takes the owner's turn (Hendler, Incze, Shavit,
+//! Tzafrir: Flat Combining, 2010).
 //!
-//! Invariants: only its owner waits for one of these locks; a turn is taken with no other lock held; a thread that
-//! releases the log's lock then checks the queue again, so no batch is left behind.
+//! Invariants: only its owner waits for one of these locks; a turn is taken with no other lock
+//! held; a thread that releases the log's lock then checks the queue again, so no batch is left
+//! behind.
 
 use std::sync::{Arc, Mutex};
 
@@ -16,7 +18,8 @@ use trefoil_replica::wal::{LogDriver, LogQueue};
 use crate::peers::SharedLinks;
 use crate::spawn::give_up;
 
-/// After this many consecutive writes, a thread leaves the batches that keep arriving to the log thread.
+/// After this many consecutive writes, a thread leaves the batches that keep arriving to the log
+/// thread.
 const WRITES_MAX: usize = 3;
 
 /// The state of the log thread.
@@ -31,7 +34,8 @@ pub(crate) struct Combiner {
 }
 
 impl Combiner {
-    /// Runs `work`, which must be short, writes the queued batches, and sends the results of both to other nodes.
+    /// Runs `work`, which must be short, writes the queued batches, and sends the results of both
+    /// to other nodes.
     pub(crate) fn run(&self, work: impl FnOnce()) {
         self.links.tell_after(|| {
             work();

@@ -1,4 +1,5 @@
-//! Runs a node: its threads, sockets, files and HTTP endpoints. The crates below make the decisions.
+//! Runs a node: its threads, sockets, files and HTTP endpoints. The crates below make the
+//! decisions.
 
 mod allocator;
 mod background;

@@ -1,4 +1,5 @@
-//! Runs each MIGRATE transfer on its own thread, so that a slow target delays only the client that asked.
+//! Runs each MIGRATE transfer on its own thread, so that a slow target delays only the client that
+//! asked.
 
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};

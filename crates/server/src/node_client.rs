@@ -56,7 +56,7 @@ impl NodeClient {
         NodeClient::connect_as(node, &Login::default(), to, timeout)
     }
 
-    /// Like [`NodeClient::connect`], for another than the default user.
+    /// Like [`NodeClient::connect`], for a user other than `default`.
     pub(crate) fn connect_as(
         node: &Node,
         login: &Login,

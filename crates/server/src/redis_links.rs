@@ -1,4 +1,5 @@
-//! Connects the `migrate` crate to the process: the first start, TLS, and connections that sent PSYNC.
+//! Connects the `migrate` crate to the process: the first start, TLS, and connections that sent
+//! PSYNC.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -1,4 +1,5 @@
-//! Pid files and socket files. A clean stop removes them, and the start after a crash replaces them.
+//! Pid files and socket files. A clean stop removes them, and the start after a crash replaces
+//! them.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;

@@ -1,6 +1,7 @@
 //! Runs a node: binds its listeners, starts its threads, and stops them on a signal.
 //!
-//! The decisions of start-up and shutdown are in `trefoil_node::startup` and `trefoil_node::shutdown`.
+//! The decisions of start-up and shutdown are in `trefoil_node::startup` and
+//! `trefoil_node::shutdown`.
 
 mod cache;
 mod diskless;
@@ -71,7 +72,8 @@ fn start(settings: Settings, bind: fn(&Settings) -> Result<Vec<Listener>>) -> Re
     recover_and_run(settings, listeners, |_, _| stop::wait())
 }
 
-/// Runs a node without listeners until `load` returns, so that a benchmark can reach the workers' mailboxes.
+/// Runs a node without listeners until `load` returns, so that a benchmark can reach the workers'
+/// mailboxes.
 ///
 /// # Errors
 /// As for [`serve`].
@@ -79,7 +81,8 @@ pub fn serve_in_process(settings: Settings, load: impl FnOnce(&Node, &Mailboxes)
     recover_and_run(settings, Vec::new(), load)
 }
 
-/// Sets up signals, logging and limits. Returns false in the parent of a daemon, which has nothing more to do.
+/// Sets up signals, logging and limits. Returns false in the parent of a daemon, which has nothing
+/// more to do.
 fn prepare_process(settings: &Settings) -> Result<bool> {
     if !systemd::attach(&settings.process) && supervision::daemonize(&settings.process)? {
         return Ok(false);
@@ -332,7 +335,7 @@ fn open(
     tracing::info!("accepting connections on{}", ready.trim_start_matches("ready"));
     systemd::notify("READY=1");
     let mut stdout = std::io::stdout();
-    // Nobody may be there to read it.
+    // A failed write is ignored, because standard output may have no reader.
     let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
     Ok(Accepting { acceptor, stop, sql })
 }

@@ -1,5 +1,5 @@
-//! The snapshot thread. It works without a pause until the [`Pacer`] finds that the rest of the node needs the core or the
-//! disk. It rests only between steps, when it holds no lock.
+//! The snapshot thread. It works without a pause until the [`Pacer`] finds that the rest of the
+//! node needs the core or the disk. It rests only between steps, when it holds no lock.
 
 mod meter;
 mod pacer;

@@ -5,7 +5,7 @@ use std::thread::{self, JoinHandle};
 use anyhow::{Result, anyhow};
 use trefoil_replica::wal::LogFailure;
 
-/// A log that can't be written any more ends the process.
+/// Ends the process, because the write-ahead log can no longer be written.
 pub(crate) fn give_up(error: &LogFailure) -> ! {
     tracing::error!("{error}");
     std::process::exit(1);

@@ -1,4 +1,5 @@
-//! Start-up steps: checking the configuration, logging what recovery found, and raising the open file limit.
+//! Start-up steps: checking the configuration, logging what recovery found, and raising the open
+//! file limit.
 
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,8 +1,8 @@
 //! SIGTERM and SIGINT, from the first step of start-up to the last step of shutdown.
 //!
 //! Until [`defer`] is called, a signal ends the process at once. That needs no help from the step
-//! that is running, and is safe because every step can be repeated after a crash. The log still ends
-//! as the previous process left it, so a clean-stop marker is neither lost nor added.
+//! that is running, and is safe because every step can be repeated after a crash. The log still
+//! ends as the previous process left it, so a clean-stop marker is neither lost nor added.
 //!
 //! After [`defer`], a signal is only recorded, and the main thread shuts the node down in order.
 //! A second signal always ends the process.

@@ -48,7 +48,8 @@ pub(crate) fn daemonize(settings: &ProcessSettings) -> Result<bool> {
     bail!("the background process ended during startup ({})", daemon.wait()?)
 }
 
-/// Writes `pidfile`. Failure is only a warning, as in Redis: stock files name a path that needs root.
+/// Writes `pidfile`. Failure is only a warning, as in Redis: stock files name a path that needs
+/// root.
 pub(crate) fn pidfile(settings: &ProcessSettings) -> Option<RuntimeFile> {
     let name = settings.pidfile.read().unwrap_or_else(PoisonError::into_inner);
     let path = (!name.is_empty()).then(|| String::from_utf8_lossy(&name).into_owned())?;

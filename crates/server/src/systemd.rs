@@ -25,7 +25,8 @@ const WAITING_TICKS_MAX: u32 = 10;
 static SOCKET: OnceLock<String> = OnceLock::new();
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
-/// Enables the reports if `supervised` is set and systemd has passed its socket. Returns whether so.
+/// Enables the reports if `supervised` is set and systemd has passed its socket. Returns whether
+/// they are enabled.
 pub(crate) fn attach(settings: &ProcessSettings) -> bool {
     let socket = std::env::var("NOTIFY_SOCKET").ok();
     let socket = socket.filter(|_| settings.supervised.load(Relaxed) != 0);

@@ -1,6 +1,8 @@
-//! The threads of a node: workers, peers, applier, snapshots, long commands, log, and the one that syncs.
+//! The threads of a node: workers, peers, control, applier, snapshots, long commands, log writer
+//! and log sync.
 //!
-//! They end in the order of who gives work to whom, so that nothing that was begun is left undone.
+//! A thread is stopped before the threads that it gives work to, so that all work in progress is
+//! completed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -30,7 +32,8 @@ use crate::spawn::{give_up, join, or_exit, spawn};
 use crate::wal_receiver::WalReceivers;
 use crate::worker_thread::{Poller, WorkerThread, accept_links};
 
-/// How threads are woken. There before the node is, which wakes them.
+/// The threads' polls and mailboxes. They are created before the node, which needs them to wake the
+/// threads.
 pub(crate) struct Wiring {
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) polls: Vec<Poller>,
@@ -39,7 +42,7 @@ pub(crate) struct Wiring {
 }
 
 impl Wiring {
-    /// For so many workers.
+    /// Creates the polls and mailboxes for a node with this many workers.
     pub(crate) fn new(workers: usize) -> Result<Wiring> {
         let (peers_poll, peers_mailbox) = PeersThread::poll()?;
         let peers_mailbox = Arc::new(peers_mailbox);
@@ -85,7 +88,7 @@ impl ProcessHooks for Hooks {
     }
 }
 
-/// See the module.
+/// The running threads of a node, and the mailboxes through which they are stopped.
 pub(crate) struct Threads {
     mailboxes: Arc<Mailboxes>,
     peers_mailbox: Arc<PeersMailbox>,
@@ -102,7 +105,7 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
-    /// Starts all.
+    /// Starts all threads.
     pub(crate) fn start(
         started: Started<FsDisk>,
         wiring: Wiring,
@@ -172,7 +175,7 @@ impl Threads {
         })
     }
 
-    /// Ends all, once nobody is let in any more.
+    /// Stops and joins all threads. Call it after the node has stopped accepting clients.
     pub(crate) fn stop(self, node: &Node) -> Result<()> {
         self.mailboxes.stop_all();
         for worker in self.workers {
@@ -230,7 +233,7 @@ fn new_applier(node: &Arc<Node>, mailboxes: &Arc<Mailboxes>) -> Applier {
     Applier::new(Arc::clone(&node.replica), Box::new(on_applied))
 }
 
-/// Others come first: who sent such a command knows that it takes its time.
+/// The thread for long commands. It has a low priority, because their clients expect to wait.
 pub(crate) fn run_long_calls(node: &Node) {
     make_room_for_others();
     node.long_calls.run(&*node.post);
@@ -264,7 +267,7 @@ fn log_driver(
     Ok((Arc::new(Mutex::new(driver.with_syncer(syncer))), sync))
 }
 
-/// The log thread.
+/// The main loop of the log thread.
 fn run_log(mut tasks: LogTasks<FsDisk>, combiner: &Combiner) {
     loop {
         let mut driver = combiner.driver.lock().unwrap_or_else(PoisonError::into_inner);

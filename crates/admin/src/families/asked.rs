@@ -34,7 +34,7 @@ pub(super) fn view(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError
     call.worker.node.control_plane.view().ok_or(UNKNOWN_YET)
 }
 
-/// The same, on a node that belongs to a cluster.
+/// Like `view`, but fails unless the node is a cluster member.
 pub(super) fn view_of_cluster(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError> {
     if !call.worker.node.control_plane.is_managed() {
         return Err(ALONE);

@@ -8,7 +8,7 @@ use trefoil_telemetry::timing::LogKind;
 
 use super::help::{container, help, reply_help};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "commandlog",

@@ -10,7 +10,7 @@ use super::help::{container, help, reply_help};
 use super::keyspace;
 use super::ordered::configure;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "config",

@@ -18,7 +18,7 @@ use super::fields::{Fields, write_all};
 use super::help::{container, help, reply_help};
 use super::slowlog::shown;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "conflict",

@@ -1,4 +1,4 @@
-//! The connection itself: PING, ECHO, SELECT, RESET, QUIT.
+//! Basic connection commands: PING, ECHO, SELECT, RESET and QUIT.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
 use trefoil_node::auth;
@@ -7,7 +7,7 @@ use trefoil_node::session::{Restrictions, Session, Silence};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Protocol;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[ECHO, PING, QUIT, RESET, SELECT];
 
 const PING: Command<NodeHandler> = Command::new(
@@ -28,7 +28,7 @@ fn ping(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let subscribed = call.session.restrictions.has(Restrictions::SUBSCRIBED);
     match call.args.len() {
         1 | 2 if subscribed && call.session.protocol == Protocol::Resp2 => {
-            // In the shape of a message.
+            // A subscribed RESP2 client gets the reply in the form of a pub/sub message.
             let message = if call.args.len() == 2 { call.args.get(1) } else { b"" };
             let mut reply = call.reply();
             reply.array(2);
@@ -92,7 +92,7 @@ fn select(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Allowed before AUTH, and never queued.
+/// The flags of commands that are allowed before AUTH and are never queued by MULTI.
 const ALWAYS: Flags = Flags::NOSCRIPT
     .with(Flags::LOADING)
     .with(Flags::STALE)

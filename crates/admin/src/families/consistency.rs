@@ -15,7 +15,7 @@ use trefoil_replica::replication::FollowerRow;
 use super::help::{container, help, reply_help};
 use token::{RESUME, TOKEN};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
     ASKING,
     level::CONSISTENCY,
@@ -159,8 +159,8 @@ fn route(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// A node's rendezvous hash for a user, so that losing a node moves only its own users. It is FNV-1a with a final mix,
-/// and must be the same on every node and in every release.
+/// A node's rendezvous hash for a user, so that losing a node moves only its own users. It is
+/// FNV-1a with a final mix, and must be the same on every node and in every release.
 fn weight(node: NodeId, user: &[u8]) -> u64 {
     let bytes = node.0.to_le_bytes().into_iter().chain(user.iter().copied());
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

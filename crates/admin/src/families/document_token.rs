@@ -16,7 +16,7 @@ const NOT_ADDRESSABLE: CommandError = CommandError::Other(
     "ERR editors can open only keys of database 0 that are 1 to 1024 bytes of UTF-8",
 );
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "doc.token",

@@ -17,7 +17,7 @@ use super::asked;
 pub(super) use begin::begin;
 pub(super) use plan::said;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "failover",

@@ -25,7 +25,7 @@ impl Fields {
         self.0.push((name, Value::Number(number)));
     }
 
-    /// Nil if it is not known.
+    /// Adds a number, or nil if it is unknown.
     pub(super) fn optional(&mut self, name: &'static str, number: Option<u64>) {
         self.0.push((name, number.map_or(Value::Unknown, Value::Number)));
     }
@@ -43,7 +43,7 @@ impl Fields {
         self.0.push((name, map.map_or(Value::Unknown, Value::Map)));
     }
 
-    /// An array of maps.
+    /// Adds an array of maps.
     pub(super) fn maps(&mut self, name: &'static str, maps: Vec<Fields>) {
         self.0.push((name, Value::Maps(maps)));
     }

@@ -12,7 +12,7 @@ use trefoil_wire::resp::Protocol;
 
 use super::client;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[AUTH, HELLO];
 
 const FLAGS: Flags = Flags::NOSCRIPT

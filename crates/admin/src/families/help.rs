@@ -3,7 +3,7 @@
 use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-/// Lines of help, as statuses.
+/// Replies with the help text as an array of simple strings.
 pub(super) fn reply_help(call: &mut NodeCall<'_>, lines: &[&str]) -> Result<Flow, CommandError> {
     let mut reply = call.reply();
     reply.array(lines.len());
@@ -13,7 +13,7 @@ pub(super) fn reply_help(call: &mut NodeCall<'_>, lines: &[&str]) -> Result<Flow
     Ok(Flow::Continue)
 }
 
-/// A HELP subcommand.
+/// Declares a HELP subcommand.
 pub(super) const fn help(run: NodeHandler) -> Command<NodeHandler> {
     let spec = Spec {
         name: "help",
@@ -27,7 +27,7 @@ pub(super) const fn help(run: NodeHandler) -> Command<NodeHandler> {
     Command::new(spec, run)
 }
 
-/// A container is never run by itself: its arity asks for a subcommand.
+/// The handler of a container command. It never runs, because the arity requires a subcommand.
 pub(super) fn container(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Err(CommandError::Syntax)
 }

@@ -8,7 +8,7 @@ use trefoil_replica::regions::Regions;
 
 use super::fields::{Fields, write_all};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "hints",

@@ -16,7 +16,7 @@ use super::ordered::configure;
 
 pub(super) use policy::is_cluster_wide;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "keyspace",
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
 /// The keyspace of databases 0 to 15.
 pub(super) const DEFAULT: &str = "default";
 
-/// The name of a keyspace; `default` without.
+/// The optional keyspace argument, which defaults to `default`.
 pub(super) const NAME: Arg = Arg::optional("keyspace", "", ArgKind::String);
 
 const ABOUT: Spec = Spec {
@@ -44,7 +44,7 @@ const ABOUT: Spec = Spec {
     ..Spec::BASE
 };
 
-/// Refuses a name that is no keyspace's, and more than one.
+/// Checks the optional keyspace argument. Refuses an unknown name, or any further argument.
 pub(super) fn check_name(call: &NodeCall<'_>, at: usize) -> Result<(), CommandError> {
     match call.args.len() {
         len if len <= at => Ok(()),

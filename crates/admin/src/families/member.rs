@@ -21,7 +21,7 @@ use super::fields::Fields;
 use super::help::{container, help, reply_help};
 use crate::names;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "member",

@@ -1,4 +1,4 @@
-//! Commands about connections and the node, one file per theme.
+//! Commands about connections and the node, with one module per family of commands.
 
 mod acl;
 mod asked;
@@ -46,7 +46,8 @@ mod wait;
 use trefoil_commands::Command;
 use trefoil_node::worker::NodeHandler;
 
-/// Subcommands that need the node although their container is a data command, with that container's name.
+/// Subcommands that need the node although their container is a data command, with that container's
+/// name.
 pub(crate) const DATA_SUBCOMMANDS: &[(&str, Command<NodeHandler>)] = &[
     ("memory", info::MEMORY_STATS),
     ("memory", memory::DOCTOR),

@@ -1,5 +1,5 @@
-//! MODULE. No module can be loaded. Clients look for RedisJSON in the list of modules before they use
-//! the JSON commands, so it is listed, as in Redis 8.
+//! MODULE. No module can be loaded. Clients look for RedisJSON in the list of modules before they
+//! use the JSON commands, so it is listed, as in Redis 8.
 
 use trefoil_commands::{Command, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeHandler};
@@ -11,7 +11,7 @@ use super::help::{container, help, reply_help};
 pub(super) const JSON_NAME: &str = "ReJSON";
 pub(super) const JSON_VERSION: i64 = 80_000;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[MODULE];
 
 const MODULE: Command<NodeHandler> = Command {

@@ -1,10 +1,10 @@
-//! MONITOR: a connection is shown every command that runs on the node.
+//! MONITOR: streams every command that the node runs to a connection.
 
 use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
 use trefoil_node::clients::Mark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "monitor",
@@ -41,7 +41,7 @@ mod tests {
 
     use crate::test_node;
 
-    /// What monitors were shown, without times.
+    /// The lines that were sent to monitors, without their timestamps.
     fn shown(node: &TestNode) -> Vec<(u64, String)> {
         let mut shown = Vec::new();
         for (_, mail) in node.mail() {

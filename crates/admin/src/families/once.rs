@@ -8,7 +8,7 @@ use trefoil_node::table::{Entry, TABLE, WRAPPED_AT};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::Args;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "once",

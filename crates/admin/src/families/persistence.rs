@@ -7,7 +7,7 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::snapshot_status::Busy;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] =
     &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF, SHUTDOWN];
 
@@ -170,8 +170,8 @@ impl ShutdownOptions {
     }
 }
 
-/// Stops at once, or after a snapshot with SAVE. It never waits for followers, so NOW has no effect, and ABORT can only
-/// end the wait for SAVE.
+/// Stops at once, or after a snapshot with SAVE. It never waits for followers, so NOW has no
+/// effect, and ABORT can only end the wait for SAVE.
 fn shutdown(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let options = ShutdownOptions::parse(call)?;
     let snapshots = call.worker.node.saves();

@@ -1,4 +1,5 @@
-//! REPLCONF, SYNC and PSYNC. They record the request; the `migrate` crate then takes the connection over.
+//! REPLCONF, SYNC and PSYNC. They record the request; the `migrate` crate then takes the connection
+//! over.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

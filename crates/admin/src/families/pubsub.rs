@@ -1,4 +1,4 @@
-//! SUBSCRIBE and its like, PUBLISH, PUBSUB.
+//! Pub/sub: the subscribe, unsubscribe and publish commands, and PUBSUB.
 
 use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
 use trefoil_node::mail::census::{Query, Tally};
@@ -9,7 +9,7 @@ use trefoil_wire::resp::Reply;
 
 use super::help::{container, help, reply_help};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
     PSUBSCRIBE,
     PUBLISH,
@@ -29,7 +29,8 @@ const BASE: Spec = Spec {
     ..Spec::BASE
 };
 
-/// Shard channels belong to slots, as keys do: clients of a cluster look for them here.
+/// Shard channels map to slots as keys do. Cluster clients find them through this key
+/// specification.
 const CHANNELS_TO_END: &[KeySpec] = &[KeySpec::to_end(1, 1, Access::Channel)];
 
 const SUBSCRIBE: Command<NodeHandler> = Command::new(

@@ -1,7 +1,8 @@
 //! The part of REPLICAOF that concerns a Redis or Valkey source.
 //!
-//! A standalone node first treats its target as a Trefoil leader, and switches once the target turns
-//! out to be Redis. Other nodes must keep their role, so they probe the target before they reply.
+//! A standalone node first treats its target as a Trefoil leader, and switches once the target
+//! turns out to be Redis. Other nodes must keep their role, so they probe the target before they
+//! reply.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -16,7 +16,7 @@ use trefoil_status::is_master;
 use super::ordered::carry_out;
 use super::{redis_sentinel, redis_source};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[REPLICAOF, SLAVEOF, ROLE];
 
 const FOLLOWS: Spec = Spec {
@@ -160,8 +160,8 @@ fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// The Redis server whose replica this node reports to be. A cluster's leader stays `master`, because
-/// clients find it by that role.
+/// The Redis server whose replica this node reports to be. A cluster's leader stays `master`,
+/// because clients find it by that role.
 pub(super) fn shown_source(node: &Node) -> Option<Source> {
     node.own_redis_source().filter(|_| !node.control_plane.is_managed() && node.regions.is_none())
 }
@@ -226,7 +226,7 @@ fn slave(call: &mut NodeCall<'_>) {
     reply.integer(applied);
 }
 
-/// The address of a follower; empty: not known.
+/// Formats a follower's IP address, or returns an empty string if it is unknown.
 pub(super) fn ip(ip: Option<IpAddr>) -> String {
     ip.map_or(String::new(), |ip| ip.to_string())
 }

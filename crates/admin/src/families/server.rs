@@ -5,7 +5,7 @@ use std::time::Duration;
 use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[TIME];
 
 const TIME: Command<NodeHandler> = Command::new(

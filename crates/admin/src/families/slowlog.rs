@@ -1,4 +1,4 @@
-//! SLOWLOG: the last commands that ran for long. It is one of the logs of COMMANDLOG.
+//! SLOWLOG: the most recent slow commands. It is one of the logs of COMMANDLOG.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{NodeCall, NodeHandler};
@@ -7,7 +7,7 @@ use trefoil_telemetry::timing::LogKind;
 use super::commandlog;
 use super::help::{container, help, reply_help};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "slowlog",
@@ -46,7 +46,7 @@ const GET: Command<NodeHandler> = Command::new(
     |call| commandlog::get(call, LogKind::Slow, shown(call)?),
 );
 
-/// How many entries `GET [<count>]` asks for, -1 being all.
+/// The number of entries that `GET [<count>]` requests. A count of -1 means all.
 pub(super) fn shown(call: &NodeCall<'_>) -> Result<usize, CommandError> {
     match call.args.len() {
         2 => Ok(SHOWN),
@@ -100,7 +100,7 @@ mod tests {
 
     use crate::test_node;
 
-    /// The microseconds that an entry took, as `T`.
+    /// Replaces each entry's duration with `T`.
     fn without_time(reply: &str) -> String {
         let mut words: Vec<&str> = reply.split(' ').collect();
         let entries: Vec<usize> =

@@ -6,7 +6,7 @@ use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::txn::{StripeId, Txn};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
 const FLAGS: Flags = Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE).with(Flags::FAST);

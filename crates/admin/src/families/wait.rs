@@ -11,7 +11,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler, UNBLOCKED, UNBLOCKED_BY_
 use trefoil_replica::replication::FollowerRow;
 use trefoil_status::is_master;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[WAIT, WAITAOF];
 
 const WAITS: Spec = Spec {
@@ -115,7 +115,8 @@ fn refuse_on_follower(call: &mut NodeCall<'_>, text: &'static str) -> Result<(),
     Err(CommandError::Other(if was_waiting { UNBLOCKED } else { text }))
 }
 
-/// Fails if the session's writes were lost in a failover, which makes counting their replicas meaningless.
+/// Fails if the session's writes were lost in a failover, which makes counting their replicas
+/// meaningless.
 fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     let (worker, session) = (&mut *call.worker, &mut *call.session);
     let role_generation = worker.node.replication.role_generation();
@@ -159,7 +160,8 @@ fn target(call: &NodeCall<'_>) -> Lsn {
     }
 }
 
-/// Whether the timeout has passed. The first call starts the wait. Inside a transaction it never waits.
+/// Whether the timeout has passed. The first call starts the wait. Inside a transaction it never
+/// waits.
 fn is_over(call: &mut NodeCall<'_>, timeout_ms: u64) -> bool {
     if call.worker.is_in_exec() {
         return true;

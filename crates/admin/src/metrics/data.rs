@@ -1,4 +1,4 @@
-//! The keyspace, its memory, the log and snapshots.
+//! Metrics of the keyspace, its memory, the log and snapshots.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;

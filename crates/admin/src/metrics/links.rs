@@ -164,7 +164,7 @@ fn labels(row: &FollowerRow) -> (String, String) {
     (row.node.to_string(), format!("{ip}:{}", row.port))
 }
 
-/// One sample per follower for which there is a value.
+/// Writes one sample for each follower that has a value.
 fn each(
     seen: &Seen<'_>,
     out: &mut Samples<'_>,

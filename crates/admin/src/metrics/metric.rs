@@ -40,9 +40,9 @@ impl Seen<'_> {
 /// The metric's type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// Only rises; its name ends in `_total`.
+    /// A value that only increases. Its name ends in `_total`.
     Counter,
-    /// A value at a moment.
+    /// A value that can rise and fall.
     Gauge,
     /// Always 1, with the information in its labels. Its name ends in `_info`.
     Info,
@@ -66,7 +66,7 @@ pub(super) enum Source {
     Node(fn(&Seen<'_>, &mut Samples<'_>) -> fmt::Result),
 }
 
-/// A metric, declared once.
+/// The declaration of a metric.
 #[derive(Clone, Copy)]
 pub(super) struct Metric {
     /// The name without the suffixes for unit and type.
@@ -126,7 +126,7 @@ impl Metric {
         format!("{}{measure}{kind}", self.name)
     }
 
-    /// Writes it with its values, if it has any now.
+    /// Writes the metric with its current samples, if it has any.
     pub(super) fn encode(
         &self,
         seen: Option<&Seen<'_>>,
@@ -193,24 +193,25 @@ impl From<i64> for Number {
     }
 }
 
-/// Milliseconds as seconds.
+/// Converts milliseconds to seconds.
 pub(super) fn seconds(millis: u64) -> f64 {
     millis as f64 / 1_000.0
 }
 
-/// Takes the values of one metric.
+/// Receives the samples of one metric.
 pub(super) struct Samples<'a> {
     encoder: MetricEncoder<'a>,
     metric: Metric,
 }
 
 impl Samples<'_> {
-    /// The value of a metric without labels.
+    /// Writes the sample of a metric without labels.
     pub(super) fn put(&mut self, value: impl Into<Number>) -> fmt::Result {
         put(&mut self.encoder, self.metric.kind, value.into())
     }
 
-    /// A value for these labels' values, which are in the order of the declaration.
+    /// Writes a sample. `values` are the label values, in the order in which the labels are
+    /// declared.
     pub(super) fn put_for(&mut self, values: &[&str], value: impl Into<Number>) -> fmt::Result {
         debug_assert_eq!(values.len(), self.metric.labels.len(), "{}", self.metric.name);
         let labels: Vec<(&str, &str)> =

@@ -31,7 +31,7 @@ use metric::{Metric, Seen};
 
 pub use format::Format;
 
-/// The chapters of the documentation, in its order.
+/// The metrics, grouped and ordered as in the documentation.
 const CHAPTERS: &[(&str, &[Metric])] = &[
     ("The process", process::METRICS),
     ("The clock", clock::METRICS),
@@ -59,7 +59,7 @@ pub fn exposition(node: Option<&Arc<Node>>, now_ms: u64, format: Format) -> Stri
     format.convert(out)
 }
 
-/// One answer.
+/// The inputs of one scrape.
 struct Scrape {
     node: Option<Arc<Node>>,
     now_ms: u64,

@@ -1,4 +1,4 @@
-//! Clients, commands and what went over the network.
+//! Metrics of clients, commands and network traffic.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -95,12 +95,12 @@ pub(super) const METRICS: &[Metric] = &[
     }),
 ];
 
-/// One sample per command that was counted.
+/// Writes one sample for each command with a nonzero count.
 fn by_command(seen: &Seen<'_>, out: &mut Samples<'_>, count: fn(&Calls) -> &Count) -> fmt::Result {
     for_commands(seen, count, |name, calls| out.put_for(&[name], calls))
 }
 
-/// Commands that were counted, subcommands by their full names.
+/// Calls `put` for each command with a nonzero count. Subcommands appear under their full names.
 fn for_commands(
     seen: &Seen<'_>,
     count: fn(&Calls) -> &Count,

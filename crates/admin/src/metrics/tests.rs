@@ -1,4 +1,4 @@
-//! The text of a scrape, and the documentation that has to say the same.
+//! Tests of the scrape output, and that docs/METRICS.md matches it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,13 +10,14 @@ use super::metric::Kind;
 use super::{CHAPTERS, Format, exposition};
 use crate::test_node;
 
-/// Where docs/METRICS.md is; asked at run time, because a build may be used from another folder.
+/// The path of docs/METRICS.md, resolved at run time because a build may be used from another
+/// checkout.
 fn document_path() -> String {
     let package = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the test");
     format!("{package}/../../docs/METRICS.md")
 }
 
-/// What docs/METRICS.md has to be.
+/// The expected contents of docs/METRICS.md.
 fn document() -> String {
     let mut text = String::from(
         "# Metrics\n\n\
@@ -63,7 +64,7 @@ fn names_are_well_formed_and_nobody_else_s() {
     }
 }
 
-/// The value of a sample as the text has it.
+/// Finds a sample's value in the text of a scrape.
 fn value<'a>(text: &'a str, sample: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' '))
 }

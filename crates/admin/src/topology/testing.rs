@@ -1,4 +1,4 @@
-//! A view of a cluster for tests: two nodes with data, the first of which leads, and a witness.
+//! A cluster view for tests: two data nodes, of which the first is the leader, and a witness.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +63,7 @@ pub(crate) fn view_of_three() -> ControlView {
     }
 }
 
-/// A node that belongs to them, and a client of it.
+/// Creates a node of that cluster, and a client connected to it.
 pub(crate) fn node_of_three() -> (TestNode, TestClient) {
     let mut node = test_node(1);
     node.node.control_plane.set_managed(true);

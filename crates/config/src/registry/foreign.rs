@@ -17,7 +17,7 @@ const fn number(name: &'static str, default: &'static str, doc: &'static str) ->
     parameter(name, Shape::Memory(0, ANY), Place::Remembered, default, doc)
 }
 
-/// `reason` completes "refused, because ...".
+/// Declares a parameter that accepts only `value`. `reason` explains why other values are refused.
 const fn only(name: &'static str, value: &'static str, reason: &'static str) -> Parameter {
     parameter(name, Shape::Text, Place::Fixed(reason), value, "Only the default value is accepted.")
 }

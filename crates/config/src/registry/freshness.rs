@@ -5,7 +5,7 @@ use crate::place::Place;
 use crate::settings::{FollowerWrites, FreshnessSettings};
 use crate::shape::Shape;
 
-/// In this order everywhere.
+/// The parameters, in the order in which they are listed everywhere.
 pub(super) const FRESHNESS: &[Parameter] = &[
     parameter(
         "ack-timeout",

@@ -1,4 +1,4 @@
-//! The parameters of replication.
+//! Parameters for replication.
 
 use crate::region_map::{self, is_host};
 use trefoil_replication::single_leader::{AckLevel, Acks, OnLost};
@@ -8,7 +8,7 @@ use crate::place::Place;
 use crate::settings::{COPIES, MEMBER_KINDS, QUORUMS};
 use crate::shape::{Shape, YES_NO};
 
-/// In this order everywhere.
+/// The parameters, in the order in which they are listed everywhere.
 pub(super) const REPLICATION: &[Parameter] = &[
     parameter(
         "acks",
@@ -457,7 +457,7 @@ pub(super) fn address_or_off(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     if is_address { Ok(text.to_vec()) } else { Err("argument must be host:port or off") }
 }
 
-/// As in Redis: a host and a port, or `no one`.
+/// Validates `replicaof`: a host and a port, or `no one`, as in Redis.
 fn leader(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     const WRONG: &str = "argument must be a host and a port, or 'no one'";
     let text = std::str::from_utf8(text).map_err(|_| WRONG)?;

@@ -1,4 +1,5 @@
-//! The parameters that should have the same value on several nodes. The cluster status compares them.
+//! The parameters that should have the same value on several nodes. The cluster status compares
+//! them.
 //!
 //! Anyone who may read the status sees their values, so no secret or path belongs here.
 
@@ -12,8 +13,8 @@ pub enum Uniformity {
     Quorum,
     /// All nodes that store data. Otherwise a command's result depends on the node that runs it.
     Cluster,
-    /// The nodes that can take over from each other, so that a failover changes nothing for clients.
-    /// Other regions and read replicas may have their own value.
+    /// The nodes that can take over from each other, so that a failover changes nothing for
+    /// clients. Other regions and read replicas may have their own value.
     Region,
 }
 

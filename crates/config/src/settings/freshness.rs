@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use trefoil_replication::single_leader::Consistency;
 
-/// Values in force.
+/// The current values of the consistency, forwarding and reply timeout parameters.
 pub struct FreshnessSettings {
-    /// How fresh reads are to be without CONSISTENCY: an index into
+    /// The read consistency of connections that have not sent CONSISTENCY: an index into
     /// [`FreshnessSettings::CONSISTENCIES`].
     pub default_consistency: AtomicU8,
-    /// The bound that goes with `bounded`, milliseconds.
+    /// The default staleness bound for `bounded`, in milliseconds.
     pub default_bound_ms: AtomicU64,
     /// How long a read waits for the session's writes before it is forwarded to the leader.
     pub session_wait_ms: AtomicU64,
-    /// How long SESSION RESUME waits for what a session has seen in another region.
+    /// How long SESSION RESUME waits for the writes that a session has observed in another region.
     pub region_wait_ms: AtomicU64,
     /// How unnamed connections share sessions: an index into [`Self::SCOPES`].
     pub session_scope: AtomicU8,
@@ -24,33 +24,33 @@ pub struct FreshnessSettings {
     pub forward_timeout_ms: AtomicU64,
     /// How long commands wait for an election, in milliseconds.
     pub leader_wait_ms: AtomicU64,
-    /// How long a reply waits for acknowledgements, milliseconds; 0: for ever.
+    /// How long a reply waits for acknowledgements, in milliseconds; 0 for no limit.
     pub ack_timeout_ms: AtomicU64,
     /// The most keys tracked for client-side caching; 0: no limit.
     pub tracking_keys_max: AtomicU64,
 }
 
-/// What a follower does with a write.
+/// How a follower handles a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum FollowerWrites {
-    /// The leader gets it, and the client the leader's reply.
+    /// Forwards it to the leader, and relays the leader's reply.
     Forward = 0,
-    /// It is refused.
+    /// Refuses it.
     Readonly = 1,
-    /// It is refused with the leader's address.
+    /// Redirects the client to the leader's address.
     Moved = 2,
 }
 
 impl FollowerWrites {
-    /// Their names; the index is the value.
+    /// The values of `follower-writes`, indexed by discriminant.
     pub const NAMES: &[&str] = &["forward", "readonly", "moved"];
 }
 
 impl FreshnessSettings {
-    /// Names of `default-consistency`.
+    /// The values of `default-consistency`.
     pub const CONSISTENCIES: &[&str] = &["eventual", "session", "bounded", "linearizable"];
-    /// Names of `session-scope`.
+    /// The values of `session-scope`.
     pub const SCOPES: &[&str] = &["host", "connection"];
 
     /// The default read consistency.
@@ -64,13 +64,13 @@ impl FreshnessSettings {
         }
     }
 
-    /// Whether each connection is a session of its own.
+    /// Whether each connection has its own session.
     #[must_use]
     pub fn is_scope_connection(&self) -> bool {
         self.session_scope.load(Relaxed) == 1
     }
 
-    /// What a follower does with a write.
+    /// How a follower handles a write.
     #[must_use]
     pub fn follower_writes(&self) -> FollowerWrites {
         match self.follower_writes.load(Relaxed) {

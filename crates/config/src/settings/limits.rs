@@ -39,7 +39,8 @@ impl LimitSettings {
 }
 
 impl Settings {
-    /// The limit on used memory: `maxmemory`, or less while the process is near its ceiling. 0 for none.
+    /// The limit on used memory: `maxmemory`, or less while the process is near its ceiling. 0 for
+    /// none.
     #[inline]
     #[must_use]
     pub fn data_limit(&self) -> u64 {

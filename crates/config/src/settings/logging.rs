@@ -5,7 +5,8 @@ use std::sync::{Arc, RwLock};
 
 /// The values of `loglevel`, `logfile` and `log-format`.
 pub struct LoggingSettings {
-    /// Index into [`LoggingSettings::LEVELS`]. Shared with the logger, which starts before the node.
+    /// Index into [`LoggingSettings::LEVELS`]. Shared with the logger, which starts before the
+    /// node.
     pub level: Arc<AtomicU8>,
     /// Path of the log file; empty for standard error.
     pub file: RwLock<Vec<u8>>,

@@ -24,7 +24,8 @@ impl PresentationSettings {
         self.is_load_balanced.load(Relaxed) && library != Self::REVEAL_ROLE[3].as_bytes()
     }
 
-    /// Whether the node answers Cluster and Sentinel discovery. `None` if that depends on the client.
+    /// Whether the node answers Cluster and Sentinel discovery. `None` if that depends on the
+    /// client.
     #[must_use]
     pub fn emulates_topology(&self) -> Option<bool> {
         match self.emulation.load(Relaxed) {

@@ -12,65 +12,66 @@ use crate::settings::LagLimits;
 use crate::map_history::MapHistory;
 use crate::region_map::RegionMap;
 
-/// Values in force.
+/// The current values of the replication parameters.
 pub struct ReplicationSettings {
     /// The acknowledgement policy, in the syntax of [`Acks::parse`].
     pub acks: RwLock<Vec<u8>>,
-    /// What is acknowledged: an [`AckLevel`].
+    /// How far a follower must have processed a write to acknowledge it: an [`AckLevel`].
     pub ack_level: AtomicU8,
     /// What happens while too few followers are connected: an [`OnLost`].
     pub on_lost_acks: AtomicU8,
     /// How long too few followers must have been connected before the policy degrades.
     pub degrade_after_ms: AtomicU64,
-    /// Lag that raises an alert, records; 0: none.
+    /// The lag that raises an alert, in records; 0 for no limit.
     pub max_lag_records: AtomicU64,
-    /// The same, bytes of log.
+    /// The lag that raises an alert, in bytes of log.
     pub max_lag_bytes: AtomicU64,
-    /// The same, milliseconds.
+    /// The lag that raises an alert, in milliseconds.
     pub max_lag_ms: AtomicU64,
-    /// Log that is kept for followers, bytes.
+    /// The most log that is retained for followers, in bytes.
     pub max_retained_log: AtomicU64,
-    /// Log that is kept for the changes feed, bytes.
+    /// The most log that is retained for the changes feed, in bytes.
     pub changes_max_retained_log: AtomicU64,
     /// A silent link is closed after this many seconds.
     pub repl_timeout_seconds: AtomicU64,
-    /// Where other nodes connect, `host:port`; empty: nowhere.
+    /// The `host:port` on which this node listens for other nodes; empty for none.
     pub peer: RwLock<Vec<u8>>,
-    /// Where other nodes are told to connect, `host:port`; empty: `peer`.
+    /// The `host:port` that is announced to other nodes; empty to use `peer`.
     pub peer_announce: RwLock<Vec<u8>>,
     /// The shared secret that authenticates peers; empty for none.
     pub peer_secret: RwLock<Vec<u8>>,
     /// A second secret that authenticates peers during a rotation; empty for none.
     pub peer_secret_alternate: RwLock<Vec<u8>>,
-    /// Path of this node's certificate for its links; empty: links are not encrypted.
+    /// The path of this node's certificate for peer links; empty leaves them unencrypted.
     pub peer_tls_cert_file: RwLock<Vec<u8>>,
-    /// Path of its key.
+    /// The path of the certificate's private key.
     pub peer_tls_key_file: RwLock<Vec<u8>>,
-    /// Path of the authorities that other nodes' certificates are checked against.
+    /// The path of the CA certificates that verify other nodes' certificates.
     pub peer_tls_ca_cert_file: RwLock<Vec<u8>>,
-    /// Peer addresses of the cluster to join at the start, separated by blanks; empty: none.
+    /// The peer addresses of the cluster to join at startup, separated by spaces; empty for none.
     pub join: RwLock<Vec<u8>>,
-    /// The leader to follow, `host port` as clients reach it; empty: none.
+    /// The leader to follow, as the `host port` that its clients use; empty for none.
     pub replicaof: RwLock<Vec<u8>>,
     /// The password for this node's leader; empty for none.
     pub masterauth: RwLock<Vec<u8>>,
-    /// The user that goes with it; empty: `default`.
+    /// The user to log in to the leader as; empty for `default`.
     pub masteruser: RwLock<Vec<u8>>,
-    /// Writes are refused with fewer followers than this; 0: never.
+    /// The leader refuses writes while it has fewer followers than this; 0 turns the check off.
     pub min_replicas_to_write: AtomicU64,
     /// A follower counts if it has responded within this many seconds; 0 turns the check off.
     pub min_replicas_max_lag_seconds: AtomicU64,
-    /// Whether a follower answers reads while it has no link to its leader.
+    /// Whether a follower serves reads while it is disconnected from its leader.
     pub serve_stale_data: AtomicBool,
-    /// Shown in INFO.
+    /// A failover prefers the follower with the lowest value, and never chooses one with 0.
     pub replica_priority: AtomicU64,
-    /// The port that a follower's clients use; 0: the one that it listens on.
+    /// The client port that a follower advertises; 0 for the port that it listens on.
     pub announce_port: AtomicU64,
     /// This node's region.
     pub region: RwLock<Vec<u8>>,
-    /// All regions that write the keyspace, as [`crate::region_map::RegionMap`] reads them; empty: this one alone.
+    /// All regions that write to the keyspace, in the syntax of [`crate::region_map::RegionMap`];
+    /// empty if this is the only one.
     pub regions: RwLock<Vec<u8>>,
-    /// This region is new, and waits for the data of the others.
+    /// This region is new, and must first copy the data of the existing ones.
     pub region_joins: AtomicBool,
     /// The replication mode: an index into [`ReplicationSettings::MODES`].
     pub mode: AtomicU8,
@@ -92,13 +93,13 @@ pub struct ReplicationSettings {
     pub zone: RwLock<Vec<u8>>,
     /// Automatic failovers per minute before the next one is delayed; 0 for no limit.
     pub failover_per_minute_max: AtomicU64,
-    /// What the node does for its cluster: [`MEMBER_KINDS`].
+    /// The node's function in its cluster: an index into [`MEMBER_KINDS`].
     pub member_kind: AtomicU8,
     /// The Sentinel service names, separated by spaces.
     pub sentinel_name: RwLock<Vec<u8>>,
 }
 
-/// The words of `n`.
+/// The values of `n`.
 pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
 
 /// The values of `member-kind`. A witness votes but holds no data.
@@ -108,7 +109,7 @@ impl ReplicationSettings {
     /// The values of `mode`.
     pub const MODES: &[&str] = &["single-leader", "multi-leader", "leaderless"];
 
-    /// When a write is acknowledged.
+    /// The acknowledgement policy for writes.
     #[must_use]
     pub fn policy(&self) -> AckPolicy {
         let acks = text(&self.acks);
@@ -156,7 +157,7 @@ impl ReplicationSettings {
         usize::try_from(self.failover_per_minute_max.load(Relaxed)).unwrap_or(usize::MAX)
     }
 
-    /// The leader that the configuration names: its host, and its port for clients.
+    /// The host and client port of the leader in `replicaof`, if one is configured.
     #[must_use]
     pub fn replicaof(&self) -> Option<(String, u16)> {
         let text = text(&self.replicaof);
@@ -164,7 +165,7 @@ impl ReplicationSettings {
         Some((host.to_string(), port.parse().ok()?))
     }
 
-    /// Whether this node votes only, and holds no data.
+    /// Whether this node only votes, and holds no data.
     #[must_use]
     pub fn is_witness(&self) -> bool {
         self.member_kind.load(Relaxed) == 1
@@ -176,7 +177,8 @@ impl ReplicationSettings {
         self.member_kind.load(Relaxed) == 2
     }
 
-    /// Shown by CONFIG GET and kept by CONFIG REWRITE once REPLICAOF was given. None: NO ONE.
+    /// Records the target of a REPLICAOF command, for CONFIG GET and CONFIG REWRITE. `None` stands
+    /// for NO ONE.
     pub fn set_replicaof(&self, leader: Option<(&str, u16)>) {
         let text = leader.map_or(String::new(), |(host, port)| format!("{host} {port}"));
         *self.replicaof.write().unwrap_or_else(PoisonError::into_inner) = text.into_bytes();

@@ -4,21 +4,22 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{PoisonError, RwLock};
 
-/// Values in force.
+/// The current values of the SLOWLOG, COMMANDLOG and LATENCY parameters.
 pub struct TimingSettings {
-    /// Commands that run at least so long are kept by SLOWLOG, microseconds; -1 as bits: none.
+    /// SLOWLOG records commands that take at least this many microseconds. -1, stored as its bit
+    /// pattern, turns it off.
     pub slow_log_from_micros: AtomicU64,
-    /// How many of them.
+    /// The maximum number of SLOWLOG entries.
     pub slow_log_len_max: AtomicU64,
     /// COMMANDLOG's log of large requests.
     pub large_requests: SizeLogSettings,
     /// COMMANDLOG's log of large replies.
     pub large_replies: SizeLogSettings,
-    /// Events that take at least so long are kept by LATENCY, milliseconds; 0: none.
+    /// LATENCY records events that take at least this many milliseconds; 0 turns it off.
     pub latency_from_ms: AtomicU64,
-    /// Whether times of commands are counted one by one.
+    /// Whether the latency of each command is recorded.
     pub tracks_latency: AtomicBool,
-    /// The percentiles that INFO shows of them, as text.
+    /// The latency percentiles that INFO shows, as text.
     pub percentiles: RwLock<Vec<u8>>,
 }
 
@@ -51,13 +52,13 @@ impl Default for TimingSettings {
 }
 
 impl TimingSettings {
-    /// From how many microseconds on SLOWLOG keeps a command. None: it keeps none.
+    /// The SLOWLOG threshold in microseconds, or `None` if SLOWLOG is off.
     #[must_use]
     pub fn slower_than_micros(&self) -> Option<u64> {
         u64::try_from(self.slow_log_from_micros.load(Relaxed).cast_signed()).ok()
     }
 
-    /// Commands that are shorter are neither kept by SLOWLOG nor by LATENCY, nanoseconds.
+    /// The duration in nanoseconds below which neither SLOWLOG nor LATENCY records a command.
     #[must_use]
     pub fn limit_ns(&self) -> u64 {
         let of_slow_log = self.slower_than_micros().map(|micros| micros.saturating_mul(1_000));
@@ -68,7 +69,7 @@ impl TimingSettings {
         of_slow_log.unwrap_or(u64::MAX).min(of_latency.unwrap_or(u64::MAX))
     }
 
-    /// The percentiles that INFO shows, as they are spelled and as numbers.
+    /// The percentiles that INFO shows, each as configured and as a number.
     #[must_use]
     pub fn percentiles(&self) -> Vec<(String, f64)> {
         let text = self.percentiles.read().unwrap_or_else(PoisonError::into_inner);

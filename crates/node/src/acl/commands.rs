@@ -34,7 +34,8 @@ pub const CATEGORIES: [&str; 22] = [
     "json",
 ];
 
-/// The names that release 0.2.0 cannot read in a rule, with all that continue them after `.` or `|`.
+/// The names that release 0.2.0 cannot read in a rule, with all that continue them after `.` or
+/// `|`.
 const SINCE_LEVEL_3: &str = "@json changes client|capa cluster|replace-shard commandlog \
     debug|type-sample debug|types delex digest doc json once replication|accept-clock replication|clock \
     replication|drain session|outcome xackdel xdelex xnack";
@@ -148,7 +149,7 @@ fn parse_first_arg(name: &[u8]) -> Result<(u16, Vec<u8>), Reason> {
     Ok((entry.id, first.to_vec()))
 }
 
-/// The categories of access control, in Redis's order.
+/// A command's ACL categories, in Redis's order.
 pub fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + use<> {
     let (spec, flags) = (&entry.spec, entry.spec.flags);
     // A container command that cannot be called without a subcommand has no group category.
@@ -186,7 +187,7 @@ pub fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + use<> {
     .filter_map(|(name, is_in)| is_in.then_some(name))
 }
 
-/// COMMAND, WAIT and WAITAOF.
+/// Whether a command belongs to `@connection`, as COMMAND, WAIT and WAITAOF do.
 fn is_about_connections(spec: &Spec) -> bool {
     let waits = spec.group == Group::Generic && spec.flags.has(Flags::BLOCKING);
     spec.flags.has(Flags::CONNECTION) || waits && spec.keys.is_empty()

@@ -13,7 +13,8 @@ use crate::clients::DEFAULT_USER;
 /// A node's access control state.
 pub struct Acl {
     users: Mutex<Arc<Users>>,
-    /// The leader's LSN after the last ACL change that this follower forwarded. On a proxy, the time.
+    /// The leader's LSN after the last ACL change that this follower forwarded. On a proxy, the
+    /// time.
     pub(crate) awaited_mark: AtomicU64,
     /// When to stop waiting for it, on the lease clock. 0 if nothing is awaited.
     pub(crate) awaited_until_ms: AtomicU64,

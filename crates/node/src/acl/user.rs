@@ -125,8 +125,8 @@ impl User {
         self.is_on && self.selectors.iter().any(Selector::has_all_commands_and_keys)
     }
 
-    /// Whether the rules allow a command that has no keys, whatever `rename-command` has done to it.
-    /// `name` is spelled as in the rules.
+    /// Whether the rules allow a command that has no keys, whatever `rename-command` has done to
+    /// it. `name` is spelled as in the rules.
     pub(crate) fn may_run(&self, name: &str) -> bool {
         !self.selectors_for(name).is_empty()
     }
@@ -187,7 +187,7 @@ fn parse_hash(text: &[u8]) -> Result<Vec<u8>, Reason> {
     if text.len() == 64 && is_hex { Ok(text.to_vec()) } else { Err(Reason::BadHash) }
 }
 
-/// Compares in a time that depends on the secret's length only.
+/// A constant-time comparison: its duration depends only on the length of the secret.
 pub(crate) fn is_same(secret: &[u8], offered: &[u8]) -> bool {
     let mut difference = u8::from(secret.len() != offered.len());
     for (at, &byte) in secret.iter().enumerate() {

@@ -1,5 +1,6 @@
-//! Chooses a connection to close when `maxclients` is reached, so that unused connections do not shut
-//! out new ones. A connection that waits for the server, or holds a transaction, is never chosen.
+//! Chooses a connection to close when `maxclients` is reached, so that unused connections do not
+//! shut out new ones. A connection that waits for the server, or holds a transaction, is never
+//! chosen.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

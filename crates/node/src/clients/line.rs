@@ -1,4 +1,4 @@
-//! A line of CLIENT LIST.
+//! Formats a connection's line in CLIENT LIST.
 
 use std::io::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,8 +7,8 @@ use super::{ClientRecord, Mark};
 use crate::table::TABLE;
 
 impl ClientRecord {
-    /// Appends the line without a line ending. Fields that have no equivalent here, such as query buffers and the file
-    /// descriptor, are 0.
+    /// Appends the line without a line ending. Fields that have no equivalent here, such as query
+    /// buffers and the file descriptor, are 0.
     pub fn describe(&self, now_ms: u64, line: &mut Vec<u8>) {
         let labels = self.labels();
         let (id, slot) = (self.address.id, self.address.slot);
@@ -42,7 +42,7 @@ impl ClientRecord {
         line.extend_from_slice(&labels.lib_version);
     }
 
-    /// A letter for each of its marks, or `N`.
+    /// The `flags` field: one letter for each mark, or `N` if there are none.
     pub fn letters(&self) -> Vec<u8> {
         let letters = Mark::LETTERS.iter().filter(|(mark, _)| self.is_marked(*mark));
         let letters: Vec<u8> = letters.map(|(_, letter)| *letter).collect();

@@ -27,7 +27,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         actions.into_iter().try_for_each(|action| self.execute_one(action))
     }
 
-    /// A new leader must know the outcome of its predecessor's migration, so this precedes directives.
+    /// A new leader must know the outcome of its predecessor's migration, so this precedes
+    /// directives.
     fn publish_slot_map(&mut self) {
         let (state, shard) = (self.control.state(), self.control.shard());
         let seen = Some((state.cluster, self.control.applied()));

@@ -13,7 +13,8 @@ use super::{ControlDriver, ControlError};
 
 /// The shortest time between two samples.
 const SAMPLE_MS: u64 = 50;
-/// A sync of the control log that takes this long, under the default `failover-timeout`, is stalled.
+/// A sync of the control log that takes this long, under the default `failover-timeout`, is
+/// stalled.
 const CONTROL_LOG_MS: u64 = 3_000;
 /// The shortest time between two warnings that the timers do not fit.
 const WARNING_MS: u64 = 600_000;
@@ -64,8 +65,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
             .then(|| Cause::ControlLogStalled.because(text()))
     }
 
-    /// Gives up the lease, if a follower can take over. That needs no help from the threads that may
-    /// be stuck, because no reply leaves without the lease.
+    /// Gives up the lease, if a follower can take over. That needs no help from the threads that
+    /// may be stuck, because no reply leaves without the lease.
     fn resign_if_unfit(&mut self) -> Result<(), ControlError> {
         let (node, status) = (&self.node, self.node.control_plane.proposals.standing());
         let has_lease = self.lease_until_ms.is_some_and(|until_ms| until_ms > 0);
@@ -88,8 +89,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         self.execute(out)
     }
 
-    /// Whether an election would succeed. Otherwise an unfit leader stays, because it may still serve
-    /// some clients.
+    /// Whether an election would succeed. Otherwise an unfit leader stays, because it may still
+    /// serve some clients.
     fn may_fail_over(&self) -> bool {
         let state = self.control.state();
         let policy = state.keyspaces.get(DEFAULT_KEYSPACE);

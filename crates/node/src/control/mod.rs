@@ -185,8 +185,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// input, after `Post::wake_control`, and at the [`Self::deadline`].
     ///
     /// Read `now_ms` after collecting `input`. A voter's promise then runs from no earlier than the
-    /// arrival of the lease request. A leader's lease runs from `now_ms`, which is before its request
-    /// is sent, so a slow step can only shorten it.
+    /// arrival of the lease request. A leader's lease runs from `now_ms`, which is before its
+    /// request is sent, so a slow step can only shorten it.
     ///
     /// # Errors
     /// The node must stop.

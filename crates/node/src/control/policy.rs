@@ -13,7 +13,7 @@ use trefoil_replica::manifest::{ManifestFile, ack_values};
 
 use super::ControlDriver;
 
-/// The policy that a node founds a cluster with.
+/// The initial policy of a cluster that this node founds.
 pub(super) fn founding_policy(settings: &Settings) -> KeyspacePolicy {
     let acks = settings.policy();
     let alone = KeyspacePolicy::alone();
@@ -32,7 +32,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// Puts the committed policy in force on a cluster member.
     pub(super) fn adopt_policy(&mut self, state: &ControlState) {
         let Some(&policy) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
-        // Until this start is committed, the state may be an old one from replaying the control log.
+        // Until this start is committed, the state may be an old one from replaying the control
+        // log.
         if !self.control.is_start_agreed() || !self.is_member() {
             return;
         }
@@ -55,8 +56,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
     }
 
-    /// A client's proposal already carries a lone node's configuration. A second proposal, built from
-    /// the committed policy, would undo the client's other changes.
+    /// A client's proposal already carries a lone node's configuration. A second proposal, built
+    /// from the committed policy, would undo the client's other changes.
     pub(super) fn note_requested_policy(&mut self, request: &Request) {
         if let Request::SetPolicy { policy, .. } = request
             && !self.is_member()
@@ -65,7 +66,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
     }
 
-    /// Proposes this node's `replica-priority`, drain or name, if the cluster has another value for it.
+    /// Proposes this node's `replica-priority`, drain or name, if the cluster has another value for
+    /// it.
     pub(super) fn propose_own_record(&mut self, out: &mut Vec<Action>) {
         if self.record_request.is_some()
             || !self.node.feature_level.allows(trefoil_clock::FeatureLevel::V0_3)

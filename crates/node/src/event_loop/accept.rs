@@ -34,7 +34,8 @@ impl EventLoop {
         self.connections.insert(Connection::new(socket, session, self.timers.now_s));
     }
 
-    /// Takes a client of the WebSocket listener. The caller serves it, and reports its end to `client_counts`.
+    /// Takes a client of the WebSocket listener. The caller serves it, and reports its end to
+    /// `client_counts`.
     pub fn take_websocket(&mut self) -> Option<(Box<dyn Socket>, Box<Endpoints>)> {
         self.websockets.pop()
     }
@@ -62,8 +63,9 @@ impl EventLoop {
         token
     }
 
-    /// Adds the connection of a changes slot. It does not count toward `maxclients`. Its thread checks
-    /// the user's permissions, and after that user's deletion only removes the slot's checkpoint.
+    /// Adds the connection of a changes slot. It does not count toward `maxclients`. Its thread
+    /// checks the user's permissions, and after that user's deletion only removes the slot's
+    /// checkpoint.
     pub(super) fn accept_slot(&mut self, mut socket: Box<dyn Socket>, id: u64, target: &Target) {
         let token = Token(self.connections.vacant_key());
         if self.environment.register(token, &mut *socket).is_err() {

@@ -1,7 +1,7 @@
 //! Backpressure and output limits for peers that read slowly.
 //!
-//! Once a peer has 1 MiB of unread replies, its requests are neither read nor run. Some clients send
-//! a whole pipeline before they read the first reply and would deadlock, so this bound doubles
+//! Once a peer has 1 MiB of unread replies, its requests are neither read nor run. Some clients
+//! send a whole pipeline before they read the first reply and would deadlock, so this bound doubles
 //! whenever a peer has read nothing for a tick. A peer that exceeds `client-output-buffer-limit` is
 //! disconnected.
 
@@ -20,7 +20,7 @@ const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
 pub(super) struct Backlog {
     /// The output position that had been sent at the last tick.
     taken: u64,
-    /// Since when it has been above the soft limit, seconds of the worker's clock.
+    /// When the output rose above the soft limit, in seconds of the worker's clock.
     soft_since_s: Option<u32>,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Backlog {
 pub(super) enum Overrun {
     /// The hard limit.
     Hard,
-    /// It was above the soft limit for too long.
+    /// The soft limit, for longer than allowed.
     Soft,
 }
 

@@ -1,5 +1,5 @@
-//! Connections whose command is blocked on data. Parked connections are retried in every turn, but these only
-//! after mail, a timeout, the end of their input or a role change.
+//! Connections whose command is blocked on data. Parked connections are retried in every turn, but
+//! these only after mail, a timeout, the end of their input or a role change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

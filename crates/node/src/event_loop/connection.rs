@@ -1,7 +1,9 @@
-//! A connection: a socket, a session, and the bytes in between.
+//! A connection: a socket, a session, and their input and output buffers.
 //!
-//! Invariants: `input` begins at the start of a frame; replies leave in order, and none before the
-//! record it depends on is durable; an idle connection holds no buffers.
+//! Invariants:
+//! * `input` begins at the start of a frame.
+//! * Replies are sent in order, and none before the record that it depends on is durable.
+//! * An idle connection holds no buffers.
 
 use std::cell::OnceCell;
 use std::collections::VecDeque;
@@ -21,7 +23,7 @@ use crate::session::{Restrictions, Session};
 /// The most slices in one vectored write.
 const SLICES_MAX: usize = 32;
 
-/// Replies that a peer may leave unread before its requests wait too, bytes.
+/// The bytes of unread replies above which a peer's requests are no longer processed.
 pub(super) const CONGESTED_BYTES: u32 = 1 << 20;
 
 /// A client, or a stream that another node has forwarded.
@@ -33,7 +35,7 @@ pub(super) struct Connection {
     pub(super) is_attached: bool,
     pub(super) session: Session,
     pub(super) parser: Parser,
-    /// Bytes of a frame that is not complete, or that has to be run again.
+    /// An incomplete frame, or requests that must be run again.
     pub(super) input: Vec<u8>,
     pub(super) out: ReplyBuf,
     /// The parts of `out` that wait for records, in order.
@@ -44,25 +46,25 @@ pub(super) struct Connection {
     pub(super) backlog: Option<Box<Backlog>>,
     /// The known minimum length of the frame at the start of `input`, in bytes.
     pub(super) want: u32,
-    /// From this many bytes of replies on, requests wait.
+    /// The bytes of unsent output above which its requests are no longer processed.
     pub(super) congested_from: u32,
     /// When input last arrived, in seconds of the worker's clock.
     pub(super) active_s: u32,
-    /// In the list of connections to be written to.
+    /// In the event loop's `flush` list.
     pub(super) in_flush_list: bool,
     /// In the queue of subscribers with pending messages, which also continues [`Sent::Yielded`].
     pub(super) in_subscriber_list: bool,
-    /// In the list of connections to be read from.
+    /// In the event loop's `ready` list.
     pub(super) in_ready_list: bool,
-    /// In the list of connections whose replies wait for the log.
+    /// In the event loop's `waiting` list, because replies wait for the log.
     pub(super) in_waiting_list: bool,
-    /// A command has to be run again; nothing is read until it was.
+    /// A command must be retried. No input is read until it has run.
     pub(super) parked: bool,
-    /// Nothing is read or run until the peer has read more of its replies.
+    /// Backpressure: no input is read or run until the peer has read more of its replies.
     pub(super) congested: bool,
     /// The peer has closed its sending side, so its commands must not block.
     pub(super) peer_ended: bool,
-    /// A short read does not mean that nothing is left.
+    /// More input may be available after a short read, so reading continues until `WouldBlock`.
     pub(super) reads_until_blocked: bool,
     /// The send buffer is full. An event will report when it has room.
     write_blocked: bool,
@@ -85,7 +87,8 @@ pub(super) struct Released<'n> {
     by_shard: Option<&'n ShardPositions>,
 }
 
-/// The release positions of single shards under the default write quorum, each computed when it is first needed.
+/// The release positions of single shards under the default write quorum, each computed when it is
+/// first needed.
 pub(super) struct ShardPositions([OnceCell<Lsn>; SHARDS as usize + 1]);
 
 impl Default for ShardPositions {
@@ -112,13 +115,13 @@ impl<'n> Released<'n> {
         Released { usual, has_lease, node: Some((node, role_generation)), by_shard: None }
     }
 
-    /// Reuses the positions in `by_shard`. No command may run while they are in use, because a read lease that was
-    /// granted meanwhile would have to hold its reply back.
+    /// Reuses the positions in `by_shard`. No command may run while they are in use, because a read
+    /// lease that was granted meanwhile would have to hold its reply back.
     pub(super) fn cached(self, by_shard: &'n ShardPositions) -> Released<'n> {
         Released { by_shard: Some(by_shard), ..self }
     }
 
-    /// Whether more replies may leave by now.
+    /// Whether more replies can be released than when this value was computed.
     pub(super) fn is_outdated(self, node: &Node) -> bool {
         node.released() > self.usual || (!self.has_lease && node.control_plane.lease.holds())
     }
@@ -150,7 +153,7 @@ struct Wait {
     lsn: Lsn,
     /// The value of [`Session::write_quorum`] when the command ran.
     holders: Option<WriteQuorum>,
-    /// Replies until the next wait begins.
+    /// The number of replies from here to the next wait.
     replies: u32,
     /// The first timer tick that found it waiting. The time that a slow command ran does not count.
     since_ms: Option<u64>,
@@ -163,8 +166,9 @@ pub(super) const UNKNOWN: &str =
 const UNWRITTEN: &str = "UNKNOWN the reply depends on a write that cannot be logged, because the disk is full or \
                          failing: the write may or may not take effect";
 
-/// The record that a reply waits for, given the one that it depends on. Under a lease every reply depends on record 1
-/// at least. An empty log has no such record, so the reply then waits for the lease alone.
+/// The record that a reply waits for, given the one that it depends on. Under a lease every reply
+/// depends on record 1 at least. An empty log has no such record, so the reply then waits for the
+/// lease alone.
 #[inline]
 pub(super) fn awaited_record(lsn: Lsn, node: &Node) -> Lsn {
     if lsn == Lsn(1) { lsn.min(node.keyspace.sequencer().last_lsn()) } else { lsn }
@@ -173,7 +177,7 @@ pub(super) fn awaited_record(lsn: Lsn, node: &Node) -> Lsn {
 /// The outcome of writing a connection's output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Sent {
-    /// Everything has left.
+    /// All output has been sent.
     All,
     /// Output remains, which waits for the peer or for the log.
     Pending,
@@ -231,19 +235,20 @@ impl Connection {
         }
     }
 
-    /// Whether its commands are not run now.
+    /// Whether its commands are currently held back.
     #[inline]
     pub(super) fn is_held(&self) -> bool {
         self.parked | self.closing | self.congested
     }
 
-    /// Whether the peer has left so many replies unread that its requests wait.
+    /// Whether its unsent output exceeds the congestion bound.
     #[inline]
     pub(super) fn is_behind(&self) -> bool {
         self.out.len() > self.congested_from as usize
     }
 
-    /// Whether a reply may have to wait for record `lsn`. `released` holds for the default write quorum.
+    /// Whether a reply may have to wait for record `lsn`. `released` holds for the default write
+    /// quorum.
     pub(super) fn waits(&self, lsn: Lsn, released: Lsn) -> bool {
         let has_own = self.session.write_quorum().is_some();
         lsn > if has_own { Lsn::ZERO } else { released }
@@ -263,13 +268,13 @@ impl Connection {
         }
     }
 
-    /// Whether replies wait for a record.
+    /// Whether any reply waits for a log record.
     pub(super) fn is_waiting(&self) -> bool {
         !self.waits.is_empty()
     }
 
-    /// Replaces the first reply that has timed out or cannot be released, and all later ones, with -UNKNOWN. Returns
-    /// their number.
+    /// Replaces the first reply that has timed out or cannot be released, and all later ones,
+    /// with -UNKNOWN. Returns their number.
     pub(super) fn fail_overdue_replies(
         &mut self,
         released: Released<'_>,
@@ -299,8 +304,8 @@ impl Connection {
         self.give_up_replies(first, error)
     }
 
-    /// Replaces the replies from wait number `first` on with an error, and returns their number. A recorded stream
-    /// ends instead, so that its node asks for their outcome.
+    /// Replaces the replies from wait number `first` on with an error, and returns their number. A
+    /// recorded stream ends instead, so that its node asks for their outcome.
     fn give_up_replies(&mut self, first: usize, error: &str) -> u64 {
         self.discard_output(self.waits[first].position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();
@@ -316,8 +321,8 @@ impl Connection {
         unknown
     }
 
-    /// Replaces the waiting replies with -UNKNOWN, unless their records were committed before the role
-    /// changed. Returns their number.
+    /// Replaces the waiting replies with -UNKNOWN, unless their records were committed before the
+    /// role changed. Returns their number.
     pub(super) fn fail_uncommitted_replies(&mut self, committed: Lsn) -> u64 {
         let has_lease = committed > Lsn::ZERO;
         self.forget_released(Released { usual: committed, has_lease, node: None, by_shard: None });
@@ -345,7 +350,8 @@ impl Connection {
         self.session.restrictions.has(Restrictions::IN_FLIGHT)
     }
 
-    /// Whether it has commands that will finish soon: forwarded ones, or parked ones that don't block.
+    /// Whether it has commands that will finish soon: forwarded ones, or parked ones that don't
+    /// block.
     pub(super) fn has_commands_in_progress(&self) -> bool {
         self.is_forwarding() || (self.parked && self.session.waiting.is_none())
     }
@@ -355,7 +361,7 @@ impl Connection {
         std::mem::take(&mut self.write_blocked) || self.socket.has_unsent()
     }
 
-    /// Whether the peer's buffer is full.
+    /// Whether the socket's send buffer is full.
     pub(super) fn is_write_blocked(&self) -> bool {
         self.write_blocked
     }

@@ -40,7 +40,8 @@ pub enum Event {
     Ready(Token, Readiness),
 }
 
-/// The clocks, the network and the process, for one event loop. Only `exit` and `write_log` may block.
+/// The clocks, the network and the process, for one event loop. Only `exit` and `write_log` may
+/// block.
 pub trait Environment {
     /// The node's time, in Unix milliseconds.
     fn wall_ms(&self) -> u64;
@@ -60,7 +61,8 @@ pub trait Environment {
         Trust::Member
     }
 
-    /// Whether [`Environment::write_log`] is implemented. Otherwise the loop wakes the log's writer.
+    /// Whether [`Environment::write_log`] is implemented. Otherwise the loop wakes the log's
+    /// writer.
     fn can_write_log(&self) -> bool {
         false
     }

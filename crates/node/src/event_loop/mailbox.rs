@@ -1,7 +1,8 @@
 //! The mailboxes through which other threads, and a loop's own commands, reach an event loop.
 //!
-//! A loop that is awake checks its mailbox at the end of each turn, so only a sleeping loop is woken.
-//! This saves a system call per message, and mail to a turn's own connections leaves with its replies.
+//! A loop that is awake checks its mailbox at the end of each turn, so only a sleeping loop is
+//! woken. This saves a system call per message, and mail to a turn's own connections leaves with
+//! its replies.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +14,8 @@ use super::message::Message;
 use crate::mail::transfer::Transfer;
 use crate::mail::{Mail, NO_NETWORK, Post};
 
-/// Causes an [`Event::Wake`](super::Event::Wake) and another turn, even if it is called during a turn.
+/// Causes an [`Event::Wake`](super::Event::Wake) and another turn, even if it is called during a
+/// turn.
 pub type Waker = Box<dyn Fn() + Send + Sync>;
 
 /// The parts of the process, other than event loops, that a node wakes or starts.
@@ -40,9 +42,10 @@ pub trait ProcessHooks: Send + Sync {
 pub struct Mailbox {
     messages: Mutex<Vec<Message>>,
     waker: Waker,
-    /// The loop won't check for messages until it is woken. It is set while `messages` is locked and empty.
+    /// The loop won't check for messages until it is woken. It is set while `messages` is locked
+    /// and empty.
     asleep: AtomicBool,
-    /// Replies wait until more of the log is durable.
+    /// The loop has replies that wait for more of the log to become durable.
     expects_durable: AtomicBool,
 }
 
@@ -56,7 +59,7 @@ impl Mailbox {
         }
     }
 
-    /// Puts a message in, and wakes the loop if it sleeps.
+    /// Queues a message, and wakes the loop if it is asleep.
     pub fn send(&self, message: Message) {
         let mut messages = self.lock();
         messages.push(message);
@@ -100,7 +103,8 @@ impl Mailbox {
 
     pub(super) fn expect_durable(&self) {
         self.expects_durable.store(true, Ordering::Relaxed);
-        // Pairs with the fence in `wake_waiting`: either the loop sees the log's progress, or the log sees this flag.
+        // Pairs with the fence in `wake_waiting`: either the loop sees the log's progress, or the
+        // log sees this flag.
         fence(Ordering::SeqCst);
     }
 }
@@ -134,8 +138,8 @@ impl Mailboxes {
         }
     }
 
-    /// Reports the log's progress. If replies wait for followers, a mere write wakes no worker, because
-    /// the replication driver will when the followers have acknowledged it.
+    /// Reports the log's progress. If replies wait for followers, a mere write wakes no worker,
+    /// because the replication driver will when the followers have acknowledged it.
     pub fn on_log(&self, progress: Progress, waits_for_followers: bool) {
         if progress != Progress::Written || !waits_for_followers {
             self.wake_waiting();

@@ -1,8 +1,8 @@
 //! A worker's event loop, without I/O of its own. The server and the simulator both run it.
 //!
 //! A turn has phases: read every ready connection, parse, prefetch, run, write the log once, take
-//! the mail, and write the replies. Reads go into one scratch buffer, and a connection keeps only an
-//! incomplete frame. This order saves a quarter of the time at deep pipelines (docs/adr/0002).
+//! the mail, and write the replies. Reads go into one scratch buffer, and a connection keeps only
+//! an incomplete frame. This order saves a quarter of the time at deep pipelines (docs/adr/0002).
 //!
 //! The caller supplies an [`Environment`] and drives the loop:
 //!
@@ -74,16 +74,16 @@ pub struct EventLoop {
     connections: Slab<Connection>,
     turn: Turn,
     scripts: scripts::Scripts,
-    /// Connections to be read from in the next turn.
+    /// Connections to read in the next turn.
     ready: Vec<usize>,
-    /// Connections to be written to at the end of the turn.
+    /// Connections to write at the end of the turn.
     flush: Vec<usize>,
-    /// Subscribers with pending messages. Only some are written in each turn, so that replies don't wait for all of
-    /// them, and messages that are published meanwhile leave in the same write.
+    /// Subscribers with pending messages. Only some are written in each turn, so that replies don't
+    /// wait for all of them, and messages that are published meanwhile leave in the same write.
     subscribers: VecDeque<usize>,
-    /// Connections whose next command could not run.
+    /// Connections whose next command must be retried.
     parked: Vec<usize>,
-    /// Connections whose command waits for data.
+    /// Connections that wait in a blocking command.
     blocked: BlockedClients,
     /// Connections whose replies wait for the log.
     waiting: Vec<usize>,
@@ -104,7 +104,7 @@ pub struct EventLoop {
     users_version: u64,
     /// The version of the routing table that all subscriptions were last checked against.
     slots_version: u64,
-    /// Slots were freed that may still be in lists.
+    /// Connections have been closed, and their slots may still be in the lists.
     freed: bool,
     /// The mailbox is marked as asleep.
     is_asleep: bool,
@@ -114,7 +114,8 @@ pub struct EventLoop {
 }
 
 impl EventLoop {
-    /// Creates the loop of a worker. `mailboxes` must be the [`Post`](crate::mail::Post) of its node.
+    /// Creates the loop of a worker. `mailboxes` must be the [`Post`](crate::mail::Post) of its
+    /// node.
     #[must_use]
     pub fn new(
         mut worker: Worker,
@@ -206,7 +207,7 @@ impl EventLoop {
         }
     }
 
-    /// Spares senders the call of the waker until the loop sleeps again.
+    /// Marks the loop as awake, so that senders need not call its waker until it sleeps again.
     fn wake_up(&mut self) {
         if std::mem::take(&mut self.is_asleep) {
             self.mailboxes.of(self.worker.index).stay_awake();
@@ -274,7 +275,8 @@ impl EventLoop {
                 self.worker.node.applier.wake();
                 self.worker.node.post.wake_peers();
                 self.mailboxes.wake_all_but(self.worker.index);
-                // Connections that were parked while another held the exclusive gate can continue too.
+                // Connections that were parked while another held the exclusive gate can continue
+                // too.
                 self.needs_turn |= !self.parked.is_empty();
             }
         }
@@ -298,7 +300,7 @@ impl EventLoop {
         }
     }
 
-    /// Reads, parses and runs, a scratch buffer's worth of connections at a time.
+    /// Reads, parses and runs the input of the ready connections, one scratch buffer at a time.
     fn run_ready(&mut self) {
         if self.is_stopping() {
             return;
@@ -402,7 +404,7 @@ impl EventLoop {
         }
     }
 
-    /// Takes freed slots out of every list, before a new connection can take them.
+    /// Removes freed slots from every list, before a new connection can reuse them.
     fn forget_freed(&mut self) {
         self.freed = false;
         for list in [&mut self.ready, &mut self.parked, &mut self.waiting, &mut self.slow] {
@@ -411,8 +413,8 @@ impl EventLoop {
         self.subscribers.retain(|&key| self.connections.contains(key));
     }
 
-    /// Handles the messages in the mailbox. Deliveries to subscribers start to leave with this turn's replies; any
-    /// other message may need another turn.
+    /// Handles the messages in the mailbox. Deliveries to subscribers start to leave with this
+    /// turn's replies; any other message may need another turn.
     fn receive(&mut self) {
         for message in self.mailboxes.of(self.worker.index).take() {
             self.needs_turn |= !matches!(message, Message::Mail(Mail::Deliver(_)));

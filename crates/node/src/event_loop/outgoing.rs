@@ -1,4 +1,5 @@
-//! The end of a turn: writes the log, released replies and pub/sub messages, and applies the output limits.
+//! The end of a turn: writes the log, released replies and pub/sub messages, and applies the output
+//! limits.
 
 use std::sync::Arc;
 
@@ -26,8 +27,8 @@ impl EventLoop {
         }
     }
 
-    /// Gets the turn's records written. If its replies need nothing else, this thread writes them itself, and the replies
-    /// leave in the same turn.
+    /// Gets the turn's records written. If its replies need nothing else, this thread writes them
+    /// itself, and the replies leave in the same turn.
     pub(super) fn write_log(&mut self) {
         if !self.worker.take_queued() {
             return;
@@ -37,7 +38,8 @@ impl EventLoop {
             return node.log.pass_on();
         }
         if self.parked.is_empty() {
-            // The flush looks at all waiting replies anyway, so the write need not wake this thread.
+            // The flush looks at all waiting replies anyway, so the write need not wake this
+            // thread.
             self.mailboxes.of(self.worker.index).expect_nothing();
         }
         self.environment.write_log();
@@ -91,7 +93,8 @@ impl EventLoop {
                 || self.worker.has_seen_less_than_applied()
                 || self.worker.has_missed_a_change()
             {
-                // The change happened before the mailbox was marked, so no other thread will wake this loop.
+                // The change happened before the mailbox was marked, so no other thread will wake
+                // this loop.
                 mailbox.wake();
             }
         }
@@ -183,7 +186,7 @@ impl EventLoop {
         }
     }
 
-    /// The log may have become durable: replies that waited for it leave at the end of this turn.
+    /// More of the log may be durable. Lists the waiting connections for this turn's flush.
     pub(super) fn on_durable(&mut self) {
         for &key in &self.waiting {
             if let Some(connection) = self.connections.get_mut(key) {

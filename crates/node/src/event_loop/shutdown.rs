@@ -29,7 +29,8 @@ pub(super) enum Phase {
 }
 
 impl EventLoop {
-    /// Whether the loop has finished after [`Message::Stop`](super::Message::Stop), and can be dropped.
+    /// Whether the loop has finished after [`Message::Stop`](super::Message::Stop), and can be
+    /// dropped.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.phase == Phase::Stopped

@@ -18,9 +18,9 @@ const LINGER_MAX_S: u32 = 60;
 
 /// The worker's clock and the state of its ticks.
 pub(super) struct Timers {
-    /// Unix time of its first turn, seconds: the worker's clock starts there.
+    /// The origin of the worker's clock: the time of its first turn, in Unix seconds.
     origin_s: u64,
-    /// Seconds since, as of the last turn.
+    /// The seconds since the origin, as of the last turn.
     pub(super) now_s: u32,
     is_tick_due: bool,
     phase: usize,
@@ -36,7 +36,7 @@ impl Timers {
         self.is_tick_due = true;
     }
 
-    /// Seconds of the worker's clock. It does not go back when the system's clock does.
+    /// Returns the worker's clock in seconds. It never goes back, even if the system clock does.
     pub(super) fn now_s(&mut self, now_ms: u64) -> u32 {
         if self.origin_s == 0 {
             self.origin_s = now_ms / 1_000;
@@ -149,7 +149,7 @@ impl EventLoop {
     }
 }
 
-/// Whether a connection has been silent for too long.
+/// Whether a connection has been idle for too long.
 fn has_timed_out(connection: &Connection, idle_s: u32, timeout_s: u64) -> bool {
     if connection.closing {
         return idle_s > LINGER_MAX_S;

@@ -1,4 +1,4 @@
-//! The phases of a turn up to running: read, parse, prefetch, run.
+//! The first phases of a turn: read, parse, prefetch and run.
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,20 +16,21 @@ use super::forward;
 use crate::session::Restrictions;
 use crate::worker::{Flow, Prepared, Worker};
 
-/// The approximate input that is read before it runs: enough for deep pipelines, and within the CPU cache.
+/// The approximate input that is read before it runs: enough for deep pipelines, and within the CPU
+/// cache.
 const SCRATCH_BYTES: usize = 128 << 10;
-/// Bytes read from one connection at once.
+/// The most bytes that one read puts into the scratch buffer.
 const READ_BYTES: usize = 32 << 10;
-/// Commands whose keys are brought into the cache together.
+/// The number of commands whose keys are prefetched into the CPU cache together.
 const PREFETCH: usize = 32;
 /// An incomplete frame is allocated in full once one part in this many has arrived.
 const TRUSTED_PART: usize = 8;
 /// The argument slots that are kept between turns. One request may have had millions.
 const SPANS_KEPT: usize = 128 << 10;
-/// Requests are small until a client has authenticated.
+/// The tighter request size limits for a client that has not authenticated.
 const UNAUTHENTICATED_LIMITS: Limits = Limits::unauthenticated();
 
-/// Buffers of a turn, reused.
+/// The buffers of a turn, which are reused for the next one.
 #[derive(Default)]
 pub(super) struct Turn {
     scratch: Vec<u8>,
@@ -39,15 +40,15 @@ pub(super) struct Turn {
     spans: Vec<Span>,
     lines: Vec<Vec<u8>>,
     pub(super) limits: Limits,
-    /// Bytes of requests that a connection may have waiting.
+    /// The most bytes of unprocessed requests that a connection may have.
     input_max: usize,
-    /// Seconds of the worker's clock.
+    /// The worker's clock, in seconds.
     now_s: u32,
-    /// Bytes read since this was last taken.
+    /// The bytes read since this count was last taken for the statistics.
     pub(super) received: usize,
 }
 
-/// Bytes of one connection that are being run.
+/// The input of one connection that is being run in this turn.
 struct Source {
     connection: usize,
     /// Their offset in the scratch buffer, or `None` if they are in the connection's input.
@@ -63,9 +64,9 @@ struct Command {
     source: u32,
     /// Offset of the frame in its source.
     frame: u32,
-    /// Arguments: a range of `spans`.
+    /// The command's arguments, as a range of `spans`.
     spans: (u32, u32),
-    /// The argument bytes are in this element of `lines`, not in the source.
+    /// If set, the argument bytes are in this element of `lines` instead of in the source.
     line: Option<u32>,
 }
 
@@ -131,8 +132,8 @@ impl Turn {
         self.now_s = now_s;
     }
 
-    /// Reads connections until the scratch buffer is full, and returns how many it handled. Those that
-    /// may have more input go into `again`, and those that have ended into `flush`.
+    /// Reads connections until the scratch buffer is full, and returns how many it handled. Those
+    /// that may have more input go into `again`, and those that have ended into `flush`.
     pub(super) fn read(
         &mut self,
         connections: &mut Slab<Connection>,
@@ -182,7 +183,7 @@ impl Turn {
         false
     }
 
-    /// Reads the rest of a frame that has begun.
+    /// Reads more of an incomplete frame.
     fn read_more(&mut self, key: usize, connection: &mut Connection) -> bool {
         let Connection { socket, input, want, .. } = connection;
         let read = if input.len() >= READ_BYTES && socket.can_read_into_spare() {
@@ -211,7 +212,7 @@ impl Turn {
         false
     }
 
-    /// Parses what a connection kept because a command could not run.
+    /// Parses the input that a connection kept because a command had to be retried.
     pub(super) fn parse_again(&mut self, key: usize, connection: &mut Connection) {
         connection.session.protocol_error = None;
         let len = connection.input.len();
@@ -275,8 +276,8 @@ impl Turn {
         mut lists: Lists<'_>,
     ) {
         let mut prepared = [Prepared::default(); PREFETCH];
-        // A reply does not wait for a record that is already released. A lease must be checked after
-        // the command has run, so under a lease every reply waits.
+        // A reply does not wait for a record that is already released. A lease must be checked
+        // after the command has run, so under a lease every reply waits.
         let asks = worker.gated && !worker.is_leased();
         let released = if asks { worker.node.released() } else { Lsn::ZERO };
         let mut start = 0;
@@ -456,7 +457,7 @@ fn hang_up(connection: &mut Connection) {
     connection.closing = true;
 }
 
-/// Whether the read is to be tried again.
+/// Handles a read error, and returns whether to retry the read.
 fn on_read_error(connection: &mut Connection, error: &std::io::Error) -> bool {
     match error.kind() {
         ErrorKind::WouldBlock => false,

@@ -1,7 +1,7 @@
-//! A published message on its way to one worker.
+//! A published message that is sent to one worker for its subscribers.
 //!
-//! It is encoded once: RESP2 and RESP3 differ in the first byte only, and all subscribers share the
-//! rest.
+//! The message is encoded once. RESP2 and RESP3 differ only in the first byte, so all subscribers
+//! share the rest.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use trefoil_wire::resp::{Protocol, ReplyBuf, SharedBytes};
 
 use crate::mail::Address;
 
-/// Shorter messages are copied into each connection's output, longer ones referenced.
+/// Messages shorter than this are copied into each connection's output. Longer ones are shared.
 const SHARED_LEN_MIN: usize = 4_096;
 
 /// The subscription that a message matched. The name is shared with the hub.
@@ -19,7 +19,7 @@ const SHARED_LEN_MIN: usize = 4_096;
 pub enum Source {
     /// A channel.
     Channel(Arc<[u8]>),
-    /// Channels that match a pattern.
+    /// A channel pattern.
     Pattern(Arc<[u8]>),
     /// A shard channel.
     ShardChannel(Arc<[u8]>),
@@ -31,8 +31,8 @@ pub struct Delivery {
     pub to: Arc<Vec<Address>>,
     /// Narrows `to` for messages that differ between TLS and plain clients.
     pub(crate) audience: Audience,
-    /// The message may be sent once this record is durable, and under a lease if the node needs one.
-    /// `None` for news of the control plane, which is true whatever becomes of this node's role.
+    /// The message may be sent once this record is durable, and under a lease if the node needs
+    /// one. `None` for control plane events, which remain true even if this node's role changes.
     pub depends_on: Option<Lsn>,
     /// The matching subscription. A client that has unsubscribed since does not get the message.
     pub(crate) source: Source,

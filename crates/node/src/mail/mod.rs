@@ -19,7 +19,7 @@ pub(crate) const NO_NETWORK: &str = "ERR MIGRATE needs a network, and this node 
 
 /// A message to a worker from another thread.
 pub enum Mail {
-    /// Take a turn: a gate opened, or more of the log is durable.
+    /// Makes the worker take a turn, because a gate has opened or more of the log is durable.
     Wake,
     /// A message for subscribers among this worker's connections.
     Deliver(Delivery),
@@ -33,11 +33,11 @@ pub enum Mail {
     Arrived(Vec<Arrival>),
     /// Output for a connection in MONITOR mode.
     Monitored(Lines),
-    /// These connections of this worker are to be closed.
+    /// The worker must close these connections.
     Kill(Vec<Address>),
-    /// This connection is to be closed, unless it is in use.
+    /// The worker must close this connection, unless it is in use.
     Evict(Address),
-    /// The worker is to ask the nodes that it has census streams with.
+    /// The worker must query the nodes that it has census streams with.
     Census(Arc<Census>),
 }
 
@@ -48,7 +48,8 @@ pub struct Address {
     pub worker: u32,
     /// The index in that worker's list, which is reused after the connection closes.
     pub slot: u32,
-    /// The session's id. It is never reused, so it shows whether the slot still holds the same connection.
+    /// The session's id. It is never reused, so it shows whether the slot still holds the same
+    /// connection.
     pub id: u64,
 }
 
@@ -71,7 +72,7 @@ pub trait Post: Send + Sync {
         transfer.refuse(NO_NETWORK.into());
     }
 
-    /// Asks the process to stop cleanly, soon (SHUTDOWN).
+    /// Starts a graceful shutdown of the process, for SHUTDOWN.
     fn stop_process(&self) {}
 }
 
@@ -92,7 +93,7 @@ pub(crate) struct Monitor {
     pub(crate) under_way: AtomicUsize,
 }
 
-/// Lines for a monitor.
+/// Output for a connection in MONITOR mode.
 pub struct Lines {
     pub(crate) to: Arc<Monitor>,
     pub(crate) lines: SharedBytes,

@@ -1,7 +1,7 @@
-//! The conversation of MIGRATE with its target. The shell supplies the thread and the socket.
+//! The exchange between MIGRATE and its target. The server supplies the thread and the socket.
 //!
-//! A transfer works on a copy-on-write snapshot of its keys and holds no lock. It never changes the source:
-//! `worker::migrate` deletes the keys afterwards.
+//! A transfer works on a copy-on-write snapshot of its keys and holds no lock. It never changes the
+//! source: `worker::migrate` deletes the keys afterwards.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::{Arc, OnceLock};
@@ -23,7 +23,7 @@ const REPLY_LEN_MAX: u64 = 4_096;
 pub(crate) struct SentKey {
     pub(crate) name: Box<[u8]>,
     pub(crate) version: u64,
-    /// Unix milliseconds.
+    /// The key's expiry time, in Unix milliseconds.
     pub(crate) deadline: Option<u64>,
 }
 
@@ -36,7 +36,8 @@ pub(crate) struct Report {
     pub(crate) error: Option<String>,
 }
 
-/// Delivers the report when dropped, so that the client is resumed even if the transfer never runs or panics.
+/// Delivers the report when dropped, so that the client is resumed even if the transfer never runs
+/// or panics.
 pub(crate) struct Reporter {
     pub(crate) report: Option<Report>,
     pub(crate) slot: Arc<OnceLock<Report>>,
@@ -136,7 +137,8 @@ impl<C: Read + Write> Target<C> {
         self.0.get_mut().write_all(&bytes).map_err(|error| io_failure("writing to", &error))
     }
 
-    /// Reads one reply. After the outer error the connection is unusable; the inner one is the target's refusal.
+    /// Reads one reply. After the outer error the connection is unusable; the inner one is the
+    /// target's refusal.
     fn read_status(&mut self) -> Result<Result<(), String>, String> {
         let failure = |error: io::Error| io_failure("reading from", &error);
         let mut line = Vec::new();
@@ -166,7 +168,8 @@ pub(crate) struct Migration {
     pub(crate) request: Migrate,
     pub(crate) report: Arc<OnceLock<Report>>,
     pub(crate) attempts: u32,
-    /// Versions are comparable only while the role generation and the database's table stay the same.
+    /// Versions are comparable only while the role generation and the database's table stay the
+    /// same.
     pub(crate) role_generation: u64,
     pub(crate) table: u8,
     /// The newest record that the command has read or written.

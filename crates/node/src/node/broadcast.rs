@@ -21,8 +21,8 @@ pub enum Relay {
 }
 
 impl Node {
-    /// Delivers a client's message here and queues it for the rest of the cluster. `relay` is set if
-    /// the client is on another node. Returns the number of subscribers on this node.
+    /// Delivers a client's message here and queues it for the rest of the cluster. `relay` is set
+    /// if the client is on another node. Returns the number of subscribers on this node.
     pub fn broadcast(
         &self,
         kind: Kind,
@@ -59,7 +59,8 @@ impl Node {
         self.hub.publish(&*self.post, kind, (channel, payload), after)
     }
 
-    /// The leaders of other shards or regions, or the leaderless nodes, that this leader sends messages to.
+    /// The leaders of other shards or regions, or the leaderless nodes, that this leader sends
+    /// messages to.
     pub(crate) fn message_peers(&self) -> Vec<NodeId> {
         if !self.replication.is_leading() {
             return Vec::new();
@@ -85,8 +86,8 @@ impl Node {
         others.map(|(_, leader)| Arc::new(Home::from(leader))).collect()
     }
 
-    /// Whether messages go to the other members: always in leaderless mode, and between regions with
-    /// `publish-across-regions`.
+    /// Whether messages go to the other members: always in leaderless mode, and between regions
+    /// with `publish-across-regions`.
     #[must_use]
     pub fn publishes_to_peers(&self) -> bool {
         let crosses_regions = self.settings.network.publish_across_regions.load(Relaxed);

@@ -20,8 +20,8 @@ pub(crate) struct Enrollment {
 }
 
 impl Node {
-    /// Counts this node's subscribers and asks the others in `scope`. Wakes `worker` once the outcome
-    /// is set, unless it is set on return.
+    /// Counts this node's subscribers and asks the others in `scope`. Wakes `worker` once the
+    /// outcome is set, unless it is set on return.
     pub(crate) fn start_census(&self, query: Query, scope: Scope, worker: u32) -> Outcome {
         let tally = self.hub.tally(&query);
         let has_followers = self.outbox.is_wanted() || self.taps.is_tapped();
@@ -54,8 +54,8 @@ impl Node {
         self.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node
     }
 
-    /// Prepares for a subscription. Returns false while a follower opens its first census stream, so
-    /// that a confirmed subscription is counted on all nodes. The workers are woken afterwards.
+    /// Prepares for a subscription. Returns false while a follower opens its first census stream,
+    /// so that a confirmed subscription is counted on all nodes. The workers are woken afterwards.
     #[must_use]
     pub fn enroll_subscriber(&self) -> bool {
         let Enrollment { is_wanted, was_tried } = &self.enrollment;

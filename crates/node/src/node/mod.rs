@@ -53,7 +53,7 @@ pub struct Node {
     pub client_counts: ClientCounts,
     /// The registry of connections.
     pub clients: Arc<Clients>,
-    /// How workers reach each other.
+    /// Delivers mail between workers.
     pub post: Arc<dyn Post>,
     /// Statistics for INFO and the metrics.
     pub counters: Counters,
@@ -84,7 +84,7 @@ pub struct Node {
     pub long_calls: LongCalls,
     /// The script cache and the running scripts.
     pub scripting: Scripting,
-    /// Clients that wait for a list or a sorted set.
+    /// The clients that are blocked on keys.
     pub waiters: Waiters,
     /// The forwarding streams whose replies are logged.
     pub(crate) streams: Streams,

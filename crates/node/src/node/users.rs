@@ -85,7 +85,8 @@ impl Node {
         }
     }
 
-    /// Like [`Node::await_users`]. A proxy applies no log, so it waits for a poll that starts later.
+    /// Like [`Node::await_users`]. A proxy applies no log, so it waits for a poll that starts
+    /// later.
     pub(crate) fn await_users_on_proxy(&self) {
         if self.proxy.get().is_some() {
             self.await_users_at(self.control_plane.lease.now_ms() + 1);

@@ -75,7 +75,8 @@ pub fn has_parameter(name: &str) -> bool {
     PARAMETERS.contains(&name) || trefoil_config::PROXY.iter().any(|it| it.name == name)
 }
 
-/// Checks and completes a proxy's settings. Returns the addresses at which it looks for its cluster.
+/// Checks and completes a proxy's settings. Returns the addresses at which it looks for its
+/// cluster.
 ///
 /// # Errors
 /// A parameter is missing, invalid or not for a proxy.

@@ -1,7 +1,7 @@
 //! Follows a cluster from the reports of its nodes, and tells the proxy's workers where to forward.
 //!
-//! The tracker's knowledge is only a hint. A node that does not lead, or does not own a slot, refuses
-//! the commands, so a stale view delays them but cannot misplace them.
+//! The tracker's knowledge is only a hint. A node that does not lead, or does not own a slot,
+//! refuses the commands, so a stale view delays them but cannot misplace them.
 //!
 //! Invariants: the control state never moves backwards, the leader's position does so only if all
 //! seeds agree, and reports from another cluster are ignored.
@@ -391,8 +391,8 @@ impl Tracker {
         best.filter(|it| !is_leader(it)).map(|it| it.report.node)
     }
 
-    /// Decides whether the proxy can start serving. `Ok(Some(reason))` means not yet. Seeds that have
-    /// not answered are waited for only while `is_early`.
+    /// Decides whether the proxy can start serving. `Ok(Some(reason))` means not yet. Seeds that
+    /// have not answered are waited for only while `is_early`.
     ///
     /// # Errors
     /// The proxy cannot serve this cluster with its settings.

@@ -1,5 +1,5 @@
-//! Gives a proxy the users of its leader. The proxy alone checks logins, subscriptions and reads of the ACL, so its own
-//! configuration must never allow what the leader's forbids.
+//! Gives a proxy the users of its leader. The proxy alone checks logins, subscriptions and reads of
+//! the ACL, so its own configuration must never allow what the leader's forbids.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use super::report::{History, requirepass_hash};
 use crate::acl::{Account, NewChannels, User, Users};
 use crate::node::Node;
 
-/// Lays the leader's users over those of the proxy's `own` ACL file. Returns `None` if they are malformed.
+/// Lays the leader's users over those of the proxy's `own` ACL file. Returns `None` if they are
+/// malformed.
 pub(super) fn adopt(node: &Node, own: &[Arc<Account>], leader: &History) -> Option<()> {
     let mut from_file = own.to_vec();
     for (name, rules) in &leader.file_users {

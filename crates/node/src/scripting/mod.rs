@@ -68,7 +68,8 @@ impl Entry {
         self.spec.group == Group::Scripting && !self.spec.keys.is_empty()
     }
 
-    /// Whether the command is refused while writes are. A script is refused only if it tries to write.
+    /// Whether the command is refused while writes are. A script is refused only if it tries to
+    /// write.
     pub(crate) fn surely_writes(&self) -> bool {
         self.spec.flags.has(Flags::WRITE) && !self.runs_script()
     }

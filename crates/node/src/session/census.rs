@@ -18,8 +18,8 @@ pub(super) struct PendingCensus {
 }
 
 impl Session {
-    /// Counts subscribers. Returns `None` while other nodes are being asked; the command must then be
-    /// retried when the worker is woken.
+    /// Counts subscribers. Returns `None` while other nodes are being asked; the command must then
+    /// be retried when the worker is woken.
     pub fn take_census(&mut self, node: &Node, query: &Query, now_ms: u64) -> Option<Tally> {
         let pending = self.routes.as_mut().and_then(|routes| routes.census.take());
         let is_current = |it: &PendingCensus| {
@@ -40,8 +40,9 @@ impl Session {
         tally
     }
 
-    /// Cluster clients add up the replies of all nodes, or of all masters. Both sums are right if each
-    /// master in the slot map counts itself and its followers, and a follower counts nothing (`None`).
+    /// Cluster clients add up the replies of all nodes, or of all masters. Both sums are right if
+    /// each master in the slot map counts itself and its followers, and a follower counts nothing
+    /// (`None`).
     fn census_scope(&self, node: &Node) -> Option<Scope> {
         if !node.feature_level.allows(FeatureLevel::V0_3) {
             return Some(Scope::Node);

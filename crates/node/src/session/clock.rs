@@ -1,7 +1,7 @@
 //! A connection's session clock: the log positions that its reads must reflect.
 //!
-//! Invariant: the clock that connections share holds only positions that are known to exist. A position from a token
-//! stays with the connection that presented it until it has been verified.
+//! Invariant: the clock that connections share holds only positions that are known to exist. A
+//! position from a token stays with the connection that presented it until it has been verified.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ pub(super) struct ConnectionClock {
     own: Observed,
     /// The position of a resumed token that has not been verified.
     claim: Option<Position>,
-    /// The shard of that token. A node that is starting takes itself for a member of the first shard.
+    /// The shard of that token. A node that is starting takes itself for a member of the first
+    /// shard.
     claim_shard: Option<ShardId>,
     /// The probe that verifies this position.
     verification: Option<(Position, ProbeTicket)>,
@@ -35,9 +36,11 @@ pub(super) struct ConnectionClock {
 /// Lets a connection notice role changes and reloads of the data, without a clock of its own.
 #[derive(Default)]
 pub(crate) struct HistoryMarks {
-    /// The low bits of the role generation in which this node, as the leader, found the session intact.
+    /// The low bits of the role generation in which this node, as the leader, found the session
+    /// intact.
     pub(crate) checked_generation: u16,
-    /// The connection has used this node's data, so it may have observed any record that was visible.
+    /// The connection has used this node's data, so it may have observed any record that was
+    /// visible.
     pub(crate) has_used_data: bool,
     /// The connection has asked for a token or presented one.
     pub(super) uses_tokens: bool,
@@ -50,7 +53,8 @@ impl Session {
         &mut self.freshness.get_or_insert_default().clock
     }
 
-    /// Accounts for the reloads of the data, or a change of shard, since the connection's last command.
+    /// Accounts for the reloads of the data, or a change of shard, since the connection's last
+    /// command.
     pub(crate) fn notice_reloads(&mut self, node: &Node) {
         if self.claim().is_some() && self.clock().claim_shard != Some(node.sharding.shard()) {
             self.drop_claim();
@@ -82,7 +86,8 @@ impl Session {
         })
     }
 
-    /// A position of the session that `view` has lost, or else the newest one. It leaves out an unverified token.
+    /// A position of the session that `view` has lost, or else the newest one. It leaves out an
+    /// unverified token.
     pub(crate) fn observed(&mut self, node: &Node, view: &FollowerView) -> Position {
         self.notice_reloads(node);
         if !view.is_ready && self.history.has_used_data && !node.replication.is_leading() {
@@ -94,7 +99,8 @@ impl Session {
         decisive(own, shared, view)
     }
 
-    /// The position that a read must reflect. If `view` has lost any of the session's positions, it is one of those.
+    /// The position that a read must reflect. If `view` has lost any of the session's positions, it
+    /// is one of those.
     pub fn seen(&mut self, node: &Node, view: &FollowerView) -> Position {
         let observed = self.observed(node, view);
         self.claim().map_or(observed, |claim| decisive(claim, observed, view))
@@ -177,7 +183,8 @@ impl Session {
         }
     }
 
-    /// Continues from a token's position that could not be verified. Only this connection waits for it.
+    /// Continues from a token's position that could not be verified. Only this connection waits for
+    /// it.
     pub fn resume_unverified(&mut self, shard: ShardId, at: Position) {
         self.clock().claim_shard = Some(shard);
         self.clock().claim = Some(at).filter(|_| !is_planted(Defect::SessionForgotten));
@@ -208,8 +215,9 @@ impl Session {
         self.clock().verification = None;
     }
 
-    /// The tokens that the leader has to accept before it runs the current command. It may be in an epoch that this
-    /// node does not know yet. A stream ends with its leader's epoch, so verified positions are sent only once.
+    /// The tokens that the leader has to accept before it runs the current command. It may be in an
+    /// epoch that this node does not know yet. A stream ends with its leader's epoch, so verified
+    /// positions are sent only once.
     #[must_use]
     pub fn tokens_for_leader(&self, node: &Node, is_first: bool) -> Vec<Token> {
         let Some(clock) = self.freshness.as_ref().map(|freshness| &freshness.clock) else {

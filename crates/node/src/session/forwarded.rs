@@ -1,4 +1,4 @@
-//! A command on its way to the leader, or to a node that has its keys.
+//! A command that is being forwarded to the leader, or to a node that stores its keys.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::session::transaction::Queue;
 use crate::session::{Restrictions, Session};
 use crate::table::{Entry, TABLE};
 
-/// How a command goes to the leader, and what is done with its reply.
+/// How a command is forwarded, and how its reply is handled.
 pub struct ForwardedRequest {
     /// The target node.
     pub to: NodeId,
@@ -19,13 +19,13 @@ pub struct ForwardedRequest {
     pub home: Option<Arc<Home>>,
     /// Whether to relay the reply; false under CLIENT REPLY OFF or SKIP.
     pub heard: bool,
-    /// It may change data: whether it did is unknown if the answer is lost.
+    /// The command may change data, so its outcome is unknown if the reply is lost.
     pub writes: bool,
     /// If it changes anything, the target logs its reply in the same record.
     pub is_recorded: bool,
     /// The forwarding timeout does not apply, as for WAIT.
     pub patient: bool,
-    /// EXEC: the commands that were queued here, to be queued there first.
+    /// For EXEC: the locally queued commands, which are sent to the target first.
     pub queue: Option<Box<Queue>>,
     /// For EXEC: it depends on a WATCH made over the current forwarding connection.
     pub watched: bool,
@@ -33,9 +33,9 @@ pub struct ForwardedRequest {
     pub is_follower_read: bool,
     /// Set if the command is split across several nodes.
     pub spread: Option<Box<ScatterGather>>,
-    /// The database that is selected once this (EXEC) was carried out.
+    /// For EXEC: the database that is selected once the transaction has run.
     pub selects: Option<u8>,
-    /// The database before that, in case the reply is taken back.
+    /// The previously selected database, in case the reply is taken back.
     pub deselected: Option<u8>,
 }
 
@@ -51,7 +51,8 @@ impl Session {
         self.routes.as_ref()?.read_stream_generation
     }
 
-    /// Whether this is a stream, and the command selects the database or other context for the commands after it.
+    /// Whether this is a stream, and the command selects the database or other context for the
+    /// commands after it.
     pub(crate) fn depends_on_success_of(&self, entry: &Entry) -> bool {
         self.names.is_stream()
             && entry.sets_stream_context()

@@ -16,13 +16,14 @@ use crate::node::Node;
 use crate::session::tracking::ReadTracker;
 use crate::session::{Restrictions, Session};
 
-/// How long a connection keeps its new target after forwarding to a node has failed, in milliseconds.
+/// How long a connection keeps its new target after forwarding to a node has failed, in
+/// milliseconds.
 const STAYS_MS: u64 = 60_000;
 
 /// Per-connection consistency state. It is boxed because connections to a leader need none.
 #[derive(Default)]
 pub struct Freshness {
-    /// CONSISTENCY; None: the default is in force.
+    /// The level set with CONSISTENCY, or `None` for the default.
     pub consistency: Option<Consistency>,
     pub(super) clock: ConnectionClock,
     probe: Probe,
@@ -36,7 +37,7 @@ pub struct Freshness {
     pub(crate) forwarded: Option<ForwardedRequest>,
     /// The number of forwarded commands without a reply.
     pub(crate) in_flight: u32,
-    /// Bytes of commands that may have to be sent again.
+    /// The bytes of forwarded commands that are kept in case they must be sent again.
     pub(crate) kept_bytes: usize,
     /// The backoff for commands that the leader did not execute.
     put_off: Option<RetryBackoff>,
@@ -46,7 +47,8 @@ pub struct Freshness {
     gives_up: bool,
     /// Set if the client is a forwarding node: the role generation in which it connected.
     pub peer_generation: Option<u64>,
-    /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects the keyspace's value.
+    /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects
+    /// the keyspace's value.
     pub quorums: [Option<u8>; 2],
     /// The shards that the last command touched, under partial replication.
     pub(crate) shards: Option<Shards>,
@@ -71,7 +73,8 @@ pub struct Freshness {
     pub recorded_reads: Option<ReadTracker>,
 }
 
-/// The state of the first-read probe, which asks for the leader's position after the connection opens.
+/// The state of the first-read probe, which asks for the leader's position after the connection
+/// opens.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Probe {
     /// No probe was sent.
@@ -113,7 +116,8 @@ impl Freshness {
 }
 
 impl Session {
-    /// Whether the session clock covers what the leader had acknowledged when the connection opened.
+    /// Whether the session clock covers what the leader had acknowledged when the connection
+    /// opened.
     pub(crate) fn is_probe_done(&self) -> bool {
         self.freshness.as_ref().is_some_and(|it| it.probe == Probe::Done)
     }
@@ -248,7 +252,8 @@ impl Session {
         (node.control_plane.is_managed() || is_placed) && self.back_off(node, by, now_ms)
     }
 
-    /// Like [`Session::put_off`], also without automatic failover, for when a leader is known to be there.
+    /// Like [`Session::put_off`], also without automatic failover, for when a leader is known to be
+    /// there.
     pub(crate) fn back_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
         let patience_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
         let freshness = self.freshness.get_or_insert_default();

@@ -77,7 +77,8 @@ impl Login {
         Login { is_internal: true, ..Login::default() }
     }
 
-    /// A current login of a user, for work that the node does on its behalf. `None` if it is deleted.
+    /// A current login of a user, for work that the node does on its behalf. `None` if it is
+    /// deleted.
     #[must_use]
     pub fn named(node: &Node, name: &[u8]) -> Option<Login> {
         let mut login = Login::of(node.users().get(name)?);

@@ -53,11 +53,11 @@ pub(crate) use routes::SlotWatch;
 pub struct Restrictions(u16);
 
 impl Restrictions {
-    /// AUTH is needed first.
+    /// The client must authenticate first.
     pub const UNAUTHENTICATED: Restrictions = Restrictions(1);
-    /// MULTI was given: commands are queued.
+    /// Inside MULTI: commands are queued.
     pub const IN_MULTI: Restrictions = Restrictions(2);
-    /// RESP2 and subscribed: only commands about channels.
+    /// A subscribed RESP2 client, which may run only pub/sub and a few connection commands.
     pub const SUBSCRIBED: Restrictions = Restrictions(4);
     /// CLIENT REPLY OFF, or SKIP: replies are dropped.
     pub const SILENT: Restrictions = Restrictions(8);
@@ -102,17 +102,18 @@ pub struct Session {
     pub address: Address,
     /// The selected database.
     pub db: u8,
-    /// RESP2 until HELLO says otherwise.
+    /// RESP2, unless HELLO has changed it.
     pub protocol: Protocol,
     /// The conditions that take it off the fast path.
     pub restrictions: Restrictions,
     /// The ACL user that its commands run as.
     pub login: Login,
-    /// A protocol error after the parsed commands. It is reported once they have run, and closes the connection.
+    /// A protocol error after the parsed commands. It is reported once they have run, and closes
+    /// the connection.
     pub protocol_error: Option<ProtocolError>,
     /// The state that other workers can read.
     pub record: Arc<ClientRecord>,
-    /// The table's id of the last command.
+    /// The id of the last command in the command table.
     pub command: u16,
     /// The last command and its time in Unix seconds, as stored in `record`.
     published: (u16, u32),
@@ -130,7 +131,7 @@ pub struct Session {
     pub diff: Option<Box<Diff>>,
     /// The number of the request to compare followers that a command waits for.
     pub comparison: Option<u64>,
-    /// What WAIT, WAITAOF, BLPOP and others wait for.
+    /// The state of a pending WAIT, WAITAOF, BLPOP or other waiting command.
     pub waiting: Option<Box<Waiting>>,
     /// The pending result of a long command; goes with [`Restrictions::WAITS`].
     pub promised: Option<Arc<Completion>>,
@@ -164,7 +165,8 @@ pub struct Waiting {
     pub until_ms: u64,
     /// The record that must become durable.
     pub target: Lsn,
-    /// The role generation when the wait began. In another generation, `target` may name a different record.
+    /// The role generation when the wait began. In another generation, `target` may name a
+    /// different record.
     pub role_generation: u64,
     /// The state of its request to the control plane.
     pub asked: Asked,
@@ -174,7 +176,7 @@ pub struct Waiting {
     pub(crate) waiter: Option<Arc<Waiter>>,
     /// The count of waiting sessions, including this one.
     counted: Arc<AtomicU64>,
-    /// The connection, if it waits for followers or the disk.
+    /// The connection's record, if it waits for followers or the disk.
     record: Option<Arc<ClientRecord>>,
 }
 
@@ -225,17 +227,17 @@ impl Drop for Waiting {
     }
 }
 
-/// CLIENT REPLY. Anything but `None` goes with [`Restrictions::SILENT`].
+/// The CLIENT REPLY mode. In any mode but `None`, the session has [`Restrictions::SILENT`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Silence {
     /// Replies are sent.
     #[default]
     None,
-    /// SKIP was given: the next command's reply is dropped.
+    /// After SKIP: the next command's reply is dropped.
     Next,
     /// The current command's reply is dropped.
     This,
-    /// OFF: all are dropped.
+    /// After OFF: all replies are dropped.
     Always,
 }
 
@@ -263,7 +265,8 @@ impl Session {
         self.record.is_marked(Mark::PUBSUB) || self.record.is_marked(Mark::MONITOR)
     }
 
-    /// A new session for a connection; `restrictions`: [`crate::node::Node::first_restrictions`].
+    /// Creates a connection's session. `restrictions` comes from
+    /// [`crate::node::Node::first_restrictions`].
     #[must_use]
     pub fn new(record: Arc<ClientRecord>, restrictions: Restrictions) -> Session {
         Session {
@@ -312,7 +315,8 @@ impl Session {
         self.record.set_protocol(protocol);
     }
 
-    /// Records activity. The shared record is written only if the second or the command has changed.
+    /// Records activity. The shared record is written only if the second or the command has
+    /// changed.
     #[inline]
     pub fn publish(&mut self, now_ms: u64) {
         let now = (self.command, (now_ms / 1_000) as u32);

@@ -34,7 +34,8 @@ pub struct Routes {
     pub(super) hops: Hops,
     /// See [`Session::read_stream_generation`].
     pub(crate) read_stream_generation: Option<u64>,
-    /// SESSION ROUTING: whether commands for other shards are forwarded. `None` follows `shard-routing`.
+    /// SESSION ROUTING: whether commands for other shards are forwarded. `None` follows
+    /// `shard-routing`.
     pub forwards: Option<bool>,
     /// Set by READONLY.
     pub is_readonly: bool,

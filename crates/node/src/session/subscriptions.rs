@@ -1,7 +1,7 @@
 //! The pub/sub subscriptions of one session.
 //!
-//! Invariants: a name is listed here exactly if the hub lists the session as its subscriber. A session with any
-//! subscription has `Restrictions::SUBSCRIBED`.
+//! Invariants: a name is listed here exactly if the hub lists the session as its subscriber. A
+//! session with any subscription has `Restrictions::SUBSCRIBED`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -59,7 +59,7 @@ impl Session {
         is_addressed.then(|| delivery.write(self.protocol, out)).is_some()
     }
 
-    /// Whether it is subscribed to this.
+    /// Whether the session has this subscription.
     #[must_use]
     pub fn listens_to(&self, source: &Source) -> bool {
         self.subscriptions.as_ref().is_some_and(|subscriptions| match source {
@@ -69,7 +69,7 @@ impl Session {
         })
     }
 
-    /// Subscribes, unless it is subscribed already.
+    /// Adds a subscription, unless the session already has it.
     pub fn subscribe(&mut self, hub: &Hub, topic: Topic, name: &[u8]) {
         let address = self.address;
         let subscriptions = self.subscriptions.get_or_insert_default();
@@ -84,7 +84,7 @@ impl Session {
         self.on_subscriptions_changed();
     }
 
-    /// Unsubscribes, if it is subscribed.
+    /// Removes a subscription, if the session has it.
     pub fn unsubscribe(&mut self, hub: &Hub, topic: Topic, name: &[u8]) {
         let address = self.address;
         let Some(subscriptions) = &mut self.subscriptions else { return };
@@ -99,7 +99,7 @@ impl Session {
         self.on_subscriptions_changed();
     }
 
-    /// Ends all subscriptions: RESET, the end of a connection.
+    /// Removes all subscriptions, for RESET or when the connection closes.
     pub fn unsubscribe_all(&mut self, hub: &Hub) {
         for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
             for name in self.subscribed_to(topic) {

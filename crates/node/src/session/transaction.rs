@@ -1,7 +1,8 @@
-//! A session's watched keys and queued commands, from WATCH or MULTI until EXEC. `Worker::exec` runs them.
+//! A session's watched keys and queued commands, from WATCH or MULTI until EXEC. `Worker::exec`
+//! runs them.
 //!
-//! Invariants: a session with a queue has `Restrictions::IN_MULTI`. A broken queue accepts no commands. A command's
-//! database is known when it is queued, because only SELECT changes it.
+//! Invariants: a session with a queue has `Restrictions::IN_MULTI`. A broken queue accepts no
+//! commands. A command's database is known when it is queued, because only SELECT changes it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,7 +26,7 @@ pub struct Transaction {
     queue: Option<Queue>,
 }
 
-/// A key as WATCH saw it.
+/// A watched key, and its state at the time of WATCH.
 struct Watched {
     db: u8,
     /// The table that the database number mapped to at that time.
@@ -47,7 +48,7 @@ pub struct Queue {
     needs_gate: bool,
     /// A command was refused, so EXEC will abort.
     broken: bool,
-    /// The database of the next command.
+    /// The database in which the next queued command will run.
     db: u8,
 }
 
@@ -59,7 +60,7 @@ struct Queued {
     spans: (usize, usize),
 }
 
-/// A queued command on its way to its handler.
+/// A queued command, in the form that its handler needs.
 pub(crate) struct QueuedCall<'q> {
     pub(crate) entry: &'static Entry,
     pub(crate) db: u8,
@@ -67,7 +68,7 @@ pub(crate) struct QueuedCall<'q> {
 }
 
 impl Session {
-    /// MULTI, which can't be nested.
+    /// Starts a transaction for MULTI. Transactions cannot be nested.
     pub fn begin_transaction(&mut self) {
         let db = self.db;
         self.transaction.get_or_insert_default().queue = Some(Queue::new(db));
@@ -76,7 +77,8 @@ impl Session {
         self.record.queued.store(0, Relaxed);
     }
 
-    /// Drops queued commands and watched keys: DISCARD, RESET, the end of a connection.
+    /// Drops the queued commands and watched keys, for DISCARD and RESET or when the connection
+    /// closes.
     pub fn reset_transaction(&mut self) {
         self.transaction = None;
         self.restrictions.clear(Restrictions::IN_MULTI);
@@ -90,7 +92,7 @@ impl Session {
         self.restrictions.has(Restrictions::IN_MULTI) && !entry.spec.flags.has(Flags::NOT_QUEUED)
     }
 
-    /// The commands queued since MULTI, if it was given.
+    /// The commands queued since MULTI, or `None` outside a transaction.
     #[must_use]
     pub fn queue(&self) -> Option<&Queue> {
         self.transaction.as_ref()?.queue.as_ref()
@@ -100,14 +102,15 @@ impl Session {
         self.transaction.as_mut()?.queue.as_mut()
     }
 
-    /// A command was refused: a transaction that is being queued will not be executed.
+    /// Marks the open transaction, if any, as failed because a command was refused. EXEC will
+    /// abort.
     pub(crate) fn break_transaction(&mut self) {
         if let Some(queue) = self.queue_mut() {
             queue.broken = true;
         }
     }
 
-    /// How many keys are watched.
+    /// The number of watched keys.
     #[must_use]
     pub fn watched(&self) -> usize {
         self.transaction.as_ref().map_or(0, |transaction| transaction.watched.len())
@@ -179,7 +182,7 @@ impl Transaction {
         self.watch_lost || (!self.watched.is_empty() && self.role_generation != role_generation)
     }
 
-    /// Remembers a key as it is now. The transaction holds its stripe, and `db` is selected.
+    /// Records a key's current state. `txn` must hold the key's stripe and have `db` selected.
     pub fn watch(&mut self, txn: &mut Txn<'_>, db: u8, bytes: &[u8]) {
         if self.watched.iter().any(|watched| watched.db == db && *watched.key == *bytes) {
             return;
@@ -194,21 +197,23 @@ impl Transaction {
         self.queue.take()
     }
 
-    /// The stripes of the watched keys.
+    /// Appends the stripes of the watched keys.
     pub(crate) fn watched_stripes(&self, keyspace: &Keyspace, stripes: &mut Vec<StripeId>) {
         for watched in &self.watched {
             stripes.push(StripeId::of(keyspace, watched.db, &keyspace.key(&watched.key)));
         }
     }
 
-    /// Whether all watched keys are unchanged. A key that was missing and is missing again counts as unchanged.
+    /// Whether all watched keys are unchanged. A key that was missing and is missing again counts
+    /// as unchanged.
     pub(crate) fn is_untouched(&self, txn: &mut Txn<'_>) -> bool {
         self.watched.iter().all(|watched| {
             txn.select(watched.db);
             let key = txn.key(&watched.key);
             match (txn.peek(&key), watched.version) {
                 (None, None) => true,
-                // One record can give keys in two tables the same version, and SWAPDB can exchange the tables.
+                // One record can give keys in two tables the same version, and SWAPDB can exchange
+                // the tables.
                 (Some(meta), Some(version)) => {
                     meta.version == version && txn.keyspace().table_of(watched.db) == watched.table
                 }
@@ -294,18 +299,18 @@ impl Queue {
         self.db
     }
 
-    /// The commands, in order.
+    /// The arguments of the queued commands, in order.
     pub fn commands(&self) -> impl Iterator<Item = Args<'_>> {
         self.calls().map(|call| call.args)
     }
 
-    /// How many commands are queued.
+    /// The number of queued commands.
     #[must_use]
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Whether none is queued.
+    /// Whether no command is queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
@@ -328,7 +333,7 @@ impl Queue {
         self.needs_gate
     }
 
-    /// The commands in order.
+    /// The queued commands in order, each with its table entry and database.
     pub(crate) fn calls(&self) -> impl Iterator<Item = QueuedCall<'_>> {
         self.commands.iter().map(|queued| QueuedCall {
             entry: queued.entry,
@@ -340,7 +345,7 @@ impl Queue {
         })
     }
 
-    /// The stripes of all keys that the commands name.
+    /// Appends the stripes of all keys that the queued commands name.
     pub(crate) fn stripes(&self, keyspace: &Keyspace, stripes: &mut Vec<StripeId>) {
         for call in self.calls() {
             let (entry, args) = call.entry.unwrapped(call.args);

@@ -1,4 +1,5 @@
-//! Start-up of the control plane: the kind of member, the control log, the generation and the seeds.
+//! Start-up of the control plane: the kind of member, the control log, the generation and the
+//! seeds.
 
 use std::sync::{PoisonError, RwLock};
 
@@ -105,7 +106,8 @@ fn check_sharding(settings: &Settings, setup: &ControlSetup) -> Result<(), Start
     }
 }
 
-/// A member stays a read replica or a full member, so a forgotten flag cannot give a remote node a vote.
+/// A member stays a read replica or a full member, so a forgotten flag cannot give a remote node a
+/// vote.
 fn check_placement(settings: &Settings, setup: &ControlSetup) -> Result<(), StartupError> {
     let Member { node, kind, location, .. } = &setup.own;
     let records = Control::recorded_members(&setup.raft);

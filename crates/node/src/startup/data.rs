@@ -104,8 +104,9 @@ pub(super) fn saved_role<D: Disk>(
     Ok(role)
 }
 
-/// Loads the data. A REPLICAOF leader cannot rejoin, since no other node takes over. If its followers
-/// have all acknowledged writes, it keeps the sound part of its log and recovers the rest from them.
+/// Loads the data. A REPLICAOF leader cannot rejoin, since no other node takes over. If its
+/// followers have all acknowledged writes, it keeps the sound part of its log and recovers the rest
+/// from them.
 pub(super) fn load<D: Disk>(
     settings: &Settings,
     disk: &D,

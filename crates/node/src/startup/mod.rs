@@ -4,7 +4,8 @@
 //!
 //! 1. [`Opened::open`] checks the flags and finds the node's identity. The caller then listens for
 //!    peers and, under live membership, has the node admitted.
-//! 2. [`Opened::recover`] opens the control log and loads the data. The caller may then import data.
+//! 2. [`Opened::recover`] opens the control log and loads the data. The caller may then import
+//!    data.
 //! 3. [`Recovered::into_node`] builds the node. The caller then constructs its drivers.
 //!
 //! Invariants: no file changes before the flags have been checked, except damaged ones and those of
@@ -238,8 +239,8 @@ pub struct Recovered<D: Disk> {
 }
 
 impl<D: Disk + 'static> Recovered<D> {
-    /// If the node leads at once, runs `lead` in place of [`Loaded::lead`]. That lets the caller fill
-    /// the first epoch with imported data.
+    /// If the node leads at once, runs `lead` in place of [`Loaded::lead`]. That lets the caller
+    /// fill the first epoch with imported data.
     ///
     /// # Errors
     /// The error of `lead`.

@@ -2,8 +2,8 @@
 
 use super::Table;
 
-/// Commands, and the others that have the same effect. `rename-command` cannot hide a subcommand, so
-/// the first word of each is the command to hide.
+/// Commands, and the others that have the same effect. `rename-command` cannot hide a subcommand,
+/// so the first word of each is the command to hide.
 const EQUIVALENTS: &[(&str, &str)] = &[
     ("config", "keyspace alter"),
     ("keyspace", "config set"),

@@ -1,7 +1,7 @@
 //! `rename-command`: changes the names under which clients and scripts find commands.
 //!
-//! ACL rules, statistics and COMMAND keep the original names, as in Redis. So do the commands that Trefoil sends to
-//! itself, because each node can have its own directives; see [`Names`].
+//! ACL rules, statistics and COMMAND keep the original names, as in Redis. So do the commands that
+//! Trefoil sends to itself, because each node can have its own directives; see [`Names`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,9 +14,11 @@ use super::{Entry, HIDDEN, Table};
 
 /// The effect of the directives.
 pub(super) struct Renames {
-    /// The names that were changed, in lower case, and the index of the command that each now means.
+    /// The names that were changed, in lower case, and the index of the command that each now
+    /// means.
     names: BTreeMap<Vec<u8>, Option<usize>>,
-    /// The original names of the commands that no client may run on this node, not even through another node.
+    /// The original names of the commands that no client may run on this node, not even through
+    /// another node.
     disabled: BTreeSet<&'static str>,
 }
 
@@ -26,11 +28,13 @@ pub enum Names {
     /// A client, which uses this node's names.
     #[default]
     Client,
-    /// The memcached or WebSocket gateway. Its clients cannot supply a new name, so a renamed command is closed to them.
+    /// The memcached or WebSocket gateway. Its clients cannot supply a new name, so a renamed
+    /// command is closed to them.
     Gateway,
     /// A forwarding stream that uses the original names.
     Original,
-    /// A forwarding stream of release 0.2.0, which passes on its clients' names. They are taken to be this node's.
+    /// A forwarding stream of release 0.2.0, which passes on its clients' names. They are taken to
+    /// be this node's.
     Verbatim,
     /// A stream of messages that were published on another node.
     Messages,
@@ -187,7 +191,8 @@ impl Table {
         found.filter(is_right).or_else(|| self.original(name))
     }
 
-    /// Translates a command's name from one kind of connection to another. Returns `None` if it stays the same.
+    /// Translates a command's name from one kind of connection to another. Returns `None` if it
+    /// stays the same.
     #[must_use]
     pub fn translate(&self, name: &[u8], from: Names, to: Names) -> Option<&[u8]> {
         let renames = self.renames.get().filter(|_| from.are_original() != to.are_original())?;
@@ -201,8 +206,8 @@ impl Table {
         (!new.eq_ignore_ascii_case(name)).then_some(new)
     }
 
-    /// Whether a directive has disabled the command with this original name, or the container of a subcommand that is
-    /// given as `container|subcommand`.
+    /// Whether a directive has disabled the command with this original name, or the container of a
+    /// subcommand that is given as `container|subcommand`.
     #[must_use]
     pub fn is_disabled(&self, full_name: &str) -> bool {
         self.renames.get().is_some_and(|renames| {

@@ -1,12 +1,14 @@
 //! The clients that are blocked on a list, a sorted set or a stream, indexed by key.
 //!
-//! The worker that changes such a key serves its clients in FIFO order before it unlocks the stripe (`worker::serve`).
-//! It then mails each client's worker, which runs the command again and finds the stored reply.
+//! The worker that changes such a key serves its clients in FIFO order before it unlocks the stripe
+//! (`worker::serve`). It then mails each client's worker, which runs the command again and finds
+//! the stored reply.
 //!
 //! Invariants:
 //!
 //! * A client is added while the stripes of all its keys are locked, so every later write sees it.
-//! * A [`Waiter`] is claimed before anything is popped for it, so nothing is popped for a client that has timed out.
+//! * A [`Waiter`] is claimed before anything is popped for it, so nothing is popped for a client
+//!   that has timed out.
 //! * Lock order: stripe, queue, mailbox. Only one queue is locked at a time.
 
 mod waiter;
@@ -41,7 +43,8 @@ pub(crate) enum Next {
     Claimed(Arc<Waiter>),
 }
 
-/// The blocked clients of each key in FIFO order. Databases share a queue, since they rarely share names.
+/// The blocked clients of each key in FIFO order. Databases share a queue, since they rarely share
+/// names.
 type Queues = HashMap<Vec<u8>, VecDeque<Arc<Waiter>>>;
 
 impl Default for Waiters {
@@ -71,8 +74,8 @@ impl Waiters {
         }
     }
 
-    /// Claims the first client that waits for this kind of value, if `reaches` can lock all its keys. The caller holds
-    /// the key's stripe and must then serve the client.
+    /// Claims the first client that waits for this kind of value, if `reaches` can lock all its
+    /// keys. The caller holds the key's stripe and must then serve the client.
     pub(crate) fn claim_next(
         &self,
         (db, key): (u8, &[u8]),
@@ -146,7 +149,8 @@ impl Waiters {
         keys
     }
 
-    /// Finds a blocked client by id. It scans all queues, so it is only for CLIENT UNBLOCK and the like.
+    /// Finds a blocked client by id. It scans all queues, so it is only for CLIENT UNBLOCK and the
+    /// like.
     pub fn find(&self, id: u64) -> Option<Arc<Waiter>> {
         self.shards.iter().find_map(|shard| {
             let queues = shard.lock().unwrap_or_else(PoisonError::into_inner);

@@ -30,7 +30,7 @@ pub struct Waiter {
     pub(crate) journal: Option<Box<Journal>>,
     kind: Kind,
     state: AtomicU8,
-    /// Set once, after the record that it depends on was handed to the log.
+    /// The reply. It is set once, after the record that it depends on was handed to the log.
     answer: Mutex<Option<Answer>>,
 }
 
@@ -44,7 +44,7 @@ pub enum State {
     Served,
     /// It timed out, or CLIENT UNBLOCK ended it the same way.
     TimedOut,
-    /// CLIENT UNBLOCK ... ERROR.
+    /// CLIENT UNBLOCK ended it with an error.
     Refused,
     /// The client has disconnected, or will run its command again.
     Withdrawn,
@@ -98,7 +98,7 @@ impl Request {
         Args::new(&self.bytes, &self.spans)
     }
 
-    /// All keys that it names.
+    /// All keys that the command names.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let args = self.args();
         self.entry.key_indexes(args).map(move |at| args.get(at))

@@ -1,7 +1,7 @@
 //! Admission: decides whether a command may run now.
 //!
-//! These checks are off the fast path. They run only if the session has [`crate::session::Restrictions`] or the node is
-//! in a special state.
+//! These checks are off the fast path. They run only if the session has
+//! [`crate::session::Restrictions`] or the node is in a special state.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ const NOAUTH: &str = "NOAUTH Authentication required.";
 const REMOVED: &str = "MISCONF this node was removed from the cluster; use another node";
 
 impl Worker {
-    /// Returns the command's outcome if it was refused, queued, delayed or forwarded, or `None` if it should run
-    /// normally.
+    /// Returns the command's outcome if it was refused, queued, delayed or forwarded, or `None` if
+    /// it should run normally.
     #[cold]
     pub(super) fn admit(
         &mut self,
@@ -131,8 +131,8 @@ impl Worker {
         }
     }
 
-    /// A decommissioned node receives no more writes or messages. One that has left with its shard holds no slots, so
-    /// it can still redirect or forward commands.
+    /// A decommissioned node receives no more writes or messages. One that has left with its shard
+    /// holds no slots, so it can still redirect or forward commands.
     fn refusal_after_removal(&self, entry: &Entry) -> Option<&'static str> {
         if !self.node.vitals.is_decommissioned() {
             return None;
@@ -146,15 +146,16 @@ impl Worker {
         (flags.has(Flags::PUBSUB) || (uses_data && !has_no_slots)).then_some(REMOVED)
     }
 
-    /// Why this region or leaderless node cannot run a command. A script counts as a read, because each of its calls
-    /// is checked again.
+    /// Why this region or leaderless node cannot run a command. A script counts as a read, because
+    /// each of its calls is checked again.
     pub(super) fn refusal_in_region(&self, entry: &Entry) -> Option<&'static str> {
         let regions = self.node.regions.as_ref()?;
         let flags = if entry.runs_script() { Flags::READONLY } else { entry.spec.flags };
         multi_leader::refusal(&self.node, regions, &Spec { flags, ..entry.spec })
     }
 
-    /// Whether the session has yet to authenticate. It no longer has to once the password is removed.
+    /// Whether the session has yet to authenticate. It no longer has to once the password is
+    /// removed.
     fn must_log_in(&self, session: &mut Session) -> bool {
         if session.restrictions.has(Restrictions::UNAUTHENTICATED) && !self.node.requires_auth() {
             session.restrictions.clear(Restrictions::UNAUTHENTICATED);
@@ -163,7 +164,8 @@ impl Worker {
         session.restrictions.has(Restrictions::UNAUTHENTICATED)
     }
 
-    /// Starts a pause. Returns false if an earlier command may still be running on another worker; retry when woken.
+    /// Starts a pause. Returns false if an earlier command may still be running on another worker;
+    /// retry when woken.
     pub fn pause(&mut self, held: Held, until_ms: u64) -> bool {
         // EXEC already holds the exclusive gate.
         let is_in_exec = self.is_in_exec();
@@ -178,7 +180,8 @@ impl Worker {
         true
     }
 
-    /// Runs a write under the exclusive gate. Returns `None` if the gate is not available yet; retry when woken.
+    /// Runs a write under the exclusive gate. Returns `None` if the gate is not available yet;
+    /// retry when woken.
     pub fn run_alone<T>(&mut self, run: impl FnOnce(&Node, &mut Writer) -> T) -> Option<T> {
         if !self.try_exclusive() {
             return None;
@@ -211,7 +214,8 @@ impl Worker {
         Ran::independent(Flow::Continue)
     }
 
-    /// Runs a command under CLIENT REPLY OFF or SKIP, or CLIENT NO-TOUCH. The command may change those modes.
+    /// Runs a command under CLIENT REPLY OFF or SKIP, or CLIENT NO-TOUCH. The command may change
+    /// those modes.
     fn run_aside(
         &mut self,
         session: &mut Session,
@@ -260,7 +264,8 @@ impl Worker {
     }
 }
 
-/// Whether a subscribed RESP2 session may run the command. It could not tell other replies from messages.
+/// Whether a subscribed RESP2 session may run the command. It could not tell other replies from
+/// messages.
 fn is_for_subscribers(entry: &Entry) -> bool {
     const ALLOWED: [&str; 9] = [
         "subscribe",
@@ -284,8 +289,9 @@ fn not_for_subscribers(entry: &Entry) -> String {
     )
 }
 
-/// Whether a pause holds this command back. Under `All`, connection commands that scripts may not use (CLIENT, AUTH,
-/// HELLO, RESET, QUIT) still run, so that a client can end the pause. Another CLIENT PAUSE waits.
+/// Whether a pause holds this command back. Under `All`, connection commands that scripts may not
+/// use (CLIENT, AUTH, HELLO, RESET, QUIT) still run, so that a client can end the pause. Another
+/// CLIENT PAUSE waits.
 pub(super) fn is_paused(held: Held, entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     match held {

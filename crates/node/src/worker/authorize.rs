@@ -58,8 +58,8 @@ impl Worker {
         Some(self.turn_down_or_abort(session, entry, &text, out))
     }
 
-    /// Notes a permitted command after which this node must catch up with the leader's catalog. That delays all its
-    /// clients. A proxy has only the users.
+    /// Notes a permitted command after which this node must catch up with the leader's catalog.
+    /// That delays all its clients. A proxy has only the users.
     fn note_user_change(&self, session: &mut Session, entry: &Entry) {
         session.login.changes_users |= self.writer.following_ms.is_some()
             && entry.spec.flags.has(Flags::CATALOG)

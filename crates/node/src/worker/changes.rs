@@ -64,8 +64,9 @@ impl NodeCall<'_> {
         Ok(None)
     }
 
-    /// Has the connection's thread do the work that `plan` returns. Returns `None` until it is done:
-    /// the handler must then return `Flow::Retry`, and will be called again without admission.
+    /// Has the connection's thread do the work that `plan` returns. Returns `None` until it is
+    /// done: the handler must then return `Flow::Retry`, and will be called again without
+    /// admission.
     ///
     /// # Errors
     /// `plan` or the work failed, or the node has too many readers.

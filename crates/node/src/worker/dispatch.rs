@@ -165,7 +165,8 @@ impl Worker {
                 if self.leased && entry.spec.name == "exec" {
                     depends_on = depends_on.max(UNDER_LEASE);
                 }
-                // The command may have changed the commit policy, which applies to later replies too.
+                // The command may have changed the commit policy, which applies to later replies
+                // too.
                 self.gated |= self.node.is_gated();
                 if flow != Flow::Retry {
                     self.on_ran(entry, session, args, begun);
@@ -252,7 +253,8 @@ impl Worker {
         Ran { flow, depends_on }
     }
 
-    /// Continues a command whose handler has stopped before it changed or wrote anything, because of `need`.
+    /// Continues a command whose handler has stopped before it changed or wrote anything, because
+    /// of `need`.
     #[cold]
     fn continue_call(
         &mut self,
@@ -263,7 +265,8 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Ran {
         match need {
-            // A forwarded command that fails is put back into the input, which must not start with one that waits.
+            // A forwarded command that fails is put back into the input, which must not start with
+            // one that waits.
             _ if self.queues_reply => Ran::independent(Flow::Retry),
             TakesLong(count) => self.run_long(session, call, *count, out),
             NeedsTransfer => self.start_migration(session, call, out),
@@ -285,7 +288,8 @@ impl Worker {
     }
 }
 
-/// Logs the reply of a forwarded command that has written. One that will run again has only deleted expired keys.
+/// Logs the reply of a forwarded command that has written. One that will run again has only deleted
+/// expired keys.
 #[inline]
 fn record_reply(
     session: &mut Session,
@@ -304,21 +308,23 @@ fn record_reply(
     }
 }
 
-/// What a connection does after a command that did not run. A stream must not continue in the wrong context.
+/// What a connection does after a command that did not run. A stream must not continue in the wrong
+/// context.
 #[inline]
 fn flow_after_refusal(session: &Session, entry: &Entry, flow: Flow) -> Flow {
     if flow == Flow::Continue && session.depends_on_success_of(entry) { Flow::Close } else { flow }
 }
 
-/// Estimates from the argument count whether the command is short enough to run under its key's lock. A read visits one
-/// element per argument, and a write one per two.
+/// Estimates from the argument count whether the command is short enough to run under its key's
+/// lock. A read visits one element per argument, and a write one per two.
 #[inline]
 fn check_words(hold: Hold, entry: &Entry, args: Args<'_>) -> Result<(), CommandError> {
     let words = args.len() as u64;
     if entry.spec.flags.has(Flags::WRITE) { hold.writes(words / 2) } else { hold.reads(words) }
 }
 
-/// Serves the clients that are blocked on keys that the transaction wrote. Returns the length of its own effects.
+/// Serves the clients that are blocked on keys that the transaction wrote. Returns the length of
+/// its own effects.
 #[inline]
 pub(super) fn serve_arrived(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) -> usize {
     if txn.arrivals().is_empty() {

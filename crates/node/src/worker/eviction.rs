@@ -1,11 +1,12 @@
 //! Paces eviction by bytes.
 //!
-//! A command frees a bounded amount before it runs, and background slices free the rest. A worker that
-//! has added much more than it has evicted delays its writes, so large values cannot outrun the eviction
-//! of small ones. Other excess, such as after `maxmemory` was lowered, delays nothing.
+//! A command frees a bounded amount before it runs, and background slices free the rest. A worker
+//! that has added much more than it has evicted delays its writes, so large values cannot outrun
+//! the eviction of small ones. Other excess, such as after `maxmemory` was lowered, delays nothing.
 //!
-//! Background eviction starts with a lowered limit or a command, which in the merging modes has to be a write.
-//! A start with a mistyped `maxmemory`, or a standby region with a lower one, therefore deletes nothing by itself.
+//! Background eviction starts with a lowered limit or a command, which in the merging modes has to
+//! be a write. A start with a mistyped `maxmemory`, or a standby region with a lower one, therefore
+//! deletes nothing by itself.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -21,8 +22,8 @@ use super::memory::Room;
 const STEP_BYTES: i64 = 8 << 10;
 /// Writes wait while their worker has added this many bytes beyond the limit.
 const DEBT_BYTES_MAX: u64 = 256 << 10;
-/// A node that stores only some shards can fill up while the writers' nodes have room. It evicts once their
-/// writes take it this fraction above its limit.
+/// A node that stores only some shards can fill up while the writers' nodes have room. It evicts
+/// once their writes take it this fraction above its limit.
 const FOREIGN_EXCESS_ONE_IN: u64 = 32;
 
 /// One worker's eviction state.
@@ -46,7 +47,8 @@ impl Worker {
     #[cold]
     pub(super) fn evict(&mut self, limit: u64) -> Room {
         self.eviction.has_backlog = false;
-        // An eviction is a write, so it is skipped while writes are refused, delayed, paused or forwarded.
+        // An eviction is a write, so it is skipped while writes are refused, delayed, paused or
+        // forwarded.
         let (log, settings) = (&self.node.log, &self.node.settings);
         if self.writer.following_ms.is_some()
             || self.node.follows_redis()
@@ -70,7 +72,7 @@ impl Worker {
                 || !pool.evict_one(keyspace, &mut self.writer, policy, samples, keeps)
             {
                 *exhausted_at = search;
-                // Another worker may have made room meanwhile.
+                // Another worker may have freed memory in the meantime.
                 self.others_bytes = None;
                 return if self.memory() <= limit { Room::Enough } else { Room::None };
             }

@@ -1,8 +1,9 @@
 //! EXEC: runs the queued commands as one transaction, which is logged as one atomic record.
 //!
-//! The stripes of all queued and watched keys are locked together. With more than `STRIPES_MAX` stripes, or with a
-//! keyspace scan or a server command, EXEC takes the exclusive gate. The transaction borrows the worker's writer, so
-//! the worker gets a substitute that lets connection commands run in between.
+//! The stripes of all queued and watched keys are locked together. With more than `STRIPES_MAX`
+//! stripes, or with a keyspace scan or a server command, EXEC takes the exclusive gate. The
+//! transaction borrows the worker's writer, so the worker gets a substitute that lets connection
+//! commands run in between.
 //!
 //! Invariant: the queue is not consumed before it runs, so EXEC can be retried.
 
@@ -57,7 +58,8 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Ran {
         if TABLE.is_disabled(&entry.full_name) {
-            // A stream has found it as a command that nodes send for themselves, but here it is the client's.
+            // A stream has found it as a command that nodes send for themselves, but here it is the
+            // client's.
             return self.reject(session, &unknown_command(Names::Client, args), out);
         }
         if entry.spec.flags.has(Flags::NO_MULTI) {
@@ -71,7 +73,7 @@ impl Worker {
         if let Err(text) = self.node.feature_level.check(entry.spec.level, &entry.full_name) {
             return self.reject(session, &text, out);
         }
-        // Queueing needs memory, too, whatever the command.
+        // Queueing takes memory, even for a command that does not write.
         if self.room() == Room::None {
             return self.reject(session, &self.out_of_memory_error(), out);
         }
@@ -170,7 +172,8 @@ impl Worker {
         if limit != 0 && self.pass.is_inside() { self.make_room(limit) } else { Room::Enough }
     }
 
-    /// Collects the needed stripes in `self.stripes`. Returns whether EXEC needs the exclusive gate instead.
+    /// Collects the needed stripes in `self.stripes`. Returns whether EXEC needs the exclusive gate
+    /// instead.
     fn collect_stripes(&mut self, session: &Session) -> bool {
         self.stripes.clear();
         let (Some(transaction), Some(queue)) = (&session.transaction, session.queue()) else {
@@ -208,8 +211,8 @@ impl Worker {
         Ran { flow, depends_on }
     }
 
-    /// Runs `body` in one transaction, locking `self.stripes` unless the worker holds the exclusive gate. Also returns
-    /// the record that the reply depends on.
+    /// Runs `body` in one transaction, locking `self.stripes` unless the worker holds the exclusive
+    /// gate. Also returns the record that the reply depends on.
     pub(super) fn in_transaction<T>(
         &mut self,
         db: u8,

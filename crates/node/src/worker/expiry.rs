@@ -1,7 +1,8 @@
 //! Paces active expiry.
 //!
-//! In each tick a worker continues its scan and takes a few random samples. Each goes on while it finds
-//! enough expired data. The time budget doubles after a tick that ended with a backlog, and halves otherwise.
+//! In each tick a worker continues its scan and takes a few random samples. Each goes on while it
+//! finds enough expired data. The time budget doubles after a tick that ended with a backlog, and
+//! halves otherwise.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use trefoil_store::expiry::{ExpiryCursor, ExpiryProbe, ExpiryStep, expire_step, 
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::Writer;
 
-/// Three quarters of a tick. Deleting a key costs about as much as writing it, so this outruns any client.
+/// Three quarters of a tick. Deleting a key costs about as much as writing it, so this outruns any
+/// client.
 const BUDGET_MAX: Duration = Duration::from_millis(75);
 /// Scan steps between two clock reads.
 const STEPS_PER_LOOK: usize = 16;

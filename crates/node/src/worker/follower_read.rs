@@ -14,11 +14,11 @@ use crate::worker::{Flow, Worker};
 /// How a read is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadRoute {
-    /// It is answered here.
+    /// This follower serves the read.
     Serve,
-    /// It is tried again when more is applied.
+    /// The read is retried when more records have been applied.
     Wait,
-    /// The leader answers it.
+    /// The read is forwarded to the leader.
     Forward,
     /// The session observed writes that a failover lost.
     Lost,
@@ -47,7 +47,8 @@ impl Worker {
         }
     }
 
-    /// Delays or forwards SESSION TOKEN on a follower until it covers as much as a first read would.
+    /// Delays or forwards SESSION TOKEN on a follower until it covers as much as a first read
+    /// would.
     pub fn route_token(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Option<Flow> {
         if session.is_probe_done()
             || session.consistency(&self.node.settings) != Consistency::Session
@@ -84,8 +85,8 @@ impl Worker {
         self.verdict(decision)
     }
 
-    /// Routes a bounded-staleness read. A follower that may be too stale probes the leader, and one that lags beyond
-    /// the configured limit does not serve the read.
+    /// Routes a bounded-staleness read. A follower that may be too stale probes the leader, and one
+    /// that lags beyond the configured limit does not serve the read.
     fn judge_bounded_read(&mut self, bound_ms: u64) -> ReadRoute {
         let limits = self.node.settings.replication.lag_limits();
         let behind = self.follower.leader_end.0.saturating_sub(self.follower.applied.0);

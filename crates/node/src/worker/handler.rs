@@ -20,9 +20,9 @@ pub type NodeHandler = fn(&mut NodeCall<'_>) -> Result<Flow, CommandError>;
 pub enum Flow {
     /// Run the next command.
     Continue,
-    /// It is closed once the replies are sent.
+    /// Close the connection once its replies are sent.
     Close,
-    /// Nothing was done; the command is run again when the worker is woken.
+    /// The command had no effect, and runs again when the worker is woken.
     Retry,
     /// The command is blocked. It runs again on [`crate::mail::Mail::Resume`], at the deadline in
     /// [`crate::session::Session::waiting`], or when the role changes.
@@ -34,20 +34,20 @@ pub enum Flow {
 
 /// One call of a connection or server command.
 pub struct NodeCall<'c> {
-    /// The worker that runs it.
+    /// The worker that runs the command.
     pub worker: &'c mut Worker,
-    /// The session that it came from.
+    /// The session that sent the command.
     pub session: &'c mut Session,
-    /// The arguments, the command's name first.
+    /// The arguments, starting with the command's name.
     pub args: Args<'c>,
-    /// Where the reply goes.
+    /// The output buffer for the reply.
     pub out: &'c mut ReplyBuf,
     /// The reply may be sent once this record is durable. It starts as zero.
     pub depends_on: Lsn,
 }
 
 impl NodeCall<'_> {
-    /// The reply, in the session's protocol.
+    /// Returns a writer for the reply, in the session's protocol.
     pub fn reply(&mut self) -> Reply<'_> {
         Reply::new(self.out, self.session.protocol)
     }

@@ -1,7 +1,8 @@
-//! Stops a session whose writes a failover has lost, in every role, and verifies the positions in tokens.
+//! Stops a session whose writes a failover has lost, in every role, and verifies the positions in
+//! tokens.
 //!
-//! A follower checks a session before each data command. A leader's history cannot change, so it checks each
-//! connection once per role generation.
+//! A follower checks a session before each data command. A leader's history cannot change, so it
+//! checks each connection once per role generation.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -92,8 +93,8 @@ impl Worker {
         Some(self.turn_down_or_abort(session, entry, text, out))
     }
 
-    /// Refuses an unverified token that the leader would not verify either. Below feature level 3, forwarded commands
-    /// carry no tokens.
+    /// Refuses an unverified token that the leader would not verify either. Below feature level 3,
+    /// forwarded commands carry no tokens.
     fn check_claim(&self, session: &Session) -> Result<(), &'static str> {
         let is_checked_by_leader = self.node.replication.is_leading()
             || self.node.feature_level.required() >= FeatureLevel::V0_3;
@@ -106,7 +107,8 @@ impl Worker {
         self.follower.is_linked && session.claim().is_some_and(is_unconfirmed)
     }
 
-    /// Checks that this node's history includes the session's positions, as far as the node can tell.
+    /// Checks that this node's history includes the session's positions, as far as the node can
+    /// tell.
     ///
     /// # Errors
     /// [`LOST`], [`UNDECIDED`], or [`BEYOND_LOG`] for an unverified token, which is then forgotten.
@@ -146,7 +148,8 @@ impl Worker {
         }
     }
 
-    /// Verifies a token's position. A follower probes its leader if necessary; call this again after a wakeup.
+    /// Verifies a token's position. A follower probes its leader if necessary; call this again
+    /// after a wakeup.
     pub fn verify_position(&mut self, session: &mut Session, position: Position) -> Verdict {
         if self.node.replication.is_leading() {
             self.follower.refresh(&self.node);

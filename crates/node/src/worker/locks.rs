@@ -15,20 +15,20 @@ const KEYS_MAX: usize = 1_000;
 /// The most keys of one command that are prefetched.
 const PREFETCHED_MAX: usize = 16;
 
-/// What a command holds while it runs.
+/// The locks that a command holds while it runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Locks {
     /// The stripe of its first key.
     First,
-    /// Those in [`Worker::stripes`].
+    /// The stripes in [`Worker::stripes`].
     Several,
     /// The exclusive gate.
     Everything,
 }
 
 impl Worker {
-    /// Collects the stripes of a command's keys in `self.stripes`, or takes the exclusive gate. Returns `None` if the
-    /// command must be retried.
+    /// Collects the stripes of a command's keys in `self.stripes`, or takes the exclusive gate.
+    /// Returns `None` if the command must be retried.
     pub(super) fn lock_more(
         &mut self,
         session: &Session,
@@ -56,7 +56,8 @@ impl Worker {
         Some(Locks::Everything)
     }
 
-    /// Collects the stripes of a command's keys in `self.stripes`, and prefetches their buckets and then their entries.
+    /// Collects the stripes of a command's keys in `self.stripes`, and prefetches their buckets and
+    /// then their entries.
     pub(super) fn find_stripes(&mut self, session: &Session, args: Args<'_>, entry: &Entry) {
         self.stripes.clear();
         let keyspace = &self.node.keyspace;

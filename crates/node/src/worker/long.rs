@@ -1,4 +1,5 @@
-//! Runs commands that would hold their locks too long on detached copies of their keys; see [`crate::long_calls`].
+//! Runs commands that would hold their locks too long on detached copies of their keys; see
+//! [`crate::long_calls`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,9 +29,9 @@ const FAILURES_MAX: u32 = 3;
 const SHARED_REPLY_MIN: usize = 16 << 10;
 
 impl Worker {
-    /// Whether a command may run on detached keys. They have no CRDT metadata, which most writes need in the merging
-    /// modes. The effects of a JSON command depend only on its documents. A Yjs document's cache would be lost whenever
-    /// a merge copies the detached value.
+    /// Whether a command may run on detached keys. They have no CRDT metadata, which most writes
+    /// need in the merging modes. The effects of a JSON command depend only on its documents. A Yjs
+    /// document's cache would be lost whenever a merge copies the detached value.
     #[inline]
     pub(super) fn may_detach(&self, entry: &Entry) -> bool {
         self.node.regions.is_none()
@@ -81,8 +82,8 @@ impl Worker {
         Ran::independent(flow)
     }
 
-    /// Runs a command on this thread but outside the gate, so that only this worker's clients wait. Earlier records are
-    /// published first. The result is validated and installed in the next turn.
+    /// Runs a command on this thread but outside the gate, so that only this worker's clients wait.
+    /// Earlier records are published first. The result is validated and installed in the next turn.
     fn run_outside(&mut self, session: &Session, call: LongCall) -> Arc<Completion> {
         let wake = self.end_turn();
         self.publish();
@@ -199,8 +200,8 @@ impl Worker {
         }
         session.restrictions.clear(Restrictions::WAITS);
         let promised = session.promised.take()?;
-        // Quorums, barriers, primaries and shard ownership must hold when a write gets its dot. A read was complete
-        // when its keys were detached.
+        // Quorums, barriers, primaries and shard ownership must hold when a write gets its dot. A
+        // read was complete when its keys were detached.
         if self.node.regions.is_some()
             && promised.needs_keys()
             && let Some(ran) = self.admit_to_data(session, entry, args, out)

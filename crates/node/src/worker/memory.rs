@@ -26,7 +26,8 @@ const CACHE_BYTES_PER_TICK: u64 = 16 << 20;
 pub(super) enum Room {
     /// There is enough memory, or eviction is making room.
     Enough,
-    /// CRDT metadata is about to be dropped, or eviction lags: a write should be retried in a later turn.
+    /// CRDT metadata is about to be dropped, or eviction lags: a write should be retried in a later
+    /// turn.
     Soon,
     /// Memory is full and nothing may be evicted.
     None,
@@ -122,7 +123,8 @@ impl Worker {
         room
     }
 
-    /// Bytes of data: this worker's now, the others' at the start of the turn.
+    /// The bytes of data in use: this worker's current count, plus the other workers' counts, which
+    /// are read once per turn.
     pub(super) fn memory(&mut self) -> u64 {
         let own = self.own_bytes();
         let node = &self.node;
@@ -131,8 +133,8 @@ impl Worker {
         u64::try_from(own + others).unwrap_or(0) + node.keyspace.caches().memory()
     }
 
-    /// Drops the decoded documents that no command has needed lately, and allows the others what the
-    /// data leaves of `maxmemory`.
+    /// Drops the decoded documents that no command has needed lately, and allows the others what
+    /// the data leaves of `maxmemory`.
     pub(super) fn limit_caches(&self) {
         let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
         let used = keyspace.memory() + keyspace.caches().memory();

@@ -1,7 +1,8 @@
-//! MIGRATE on the source: snapshots the keys, parks the client during the transfer, then deletes the keys.
+//! MIGRATE on the source: snapshots the keys, parks the client during the transfer, then deletes
+//! the keys.
 //!
-//! Invariant: a key is deleted only if the target acknowledged exactly the version that the key still has. Other clients
-//! may write during the transfer, and their writes are never lost.
+//! Invariant: a key is deleted only if the target acknowledged exactly the version that the key
+//! still has. Other clients may write during the transfer, and their writes are never lost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ impl Worker {
         (entry, args): (&'static Entry, Args<'_>),
         out: &mut ReplyBuf,
     ) -> Ran {
-        // With many keys the handler ran under the exclusive gate, and the role may have changed since.
+        // With many keys the handler ran under the exclusive gate, and the role may have changed
+        // since.
         if !self.may_touch_data() || self.writer.following_ms.is_some() {
             return Ran::independent(Flow::Retry);
         }
@@ -101,7 +103,8 @@ impl Worker {
         Ran::independent(Flow::Wait)
     }
 
-    /// Continues the session's MIGRATE once its transfer has ended. Returns None if the session has none.
+    /// Continues the session's MIGRATE once its transfer has ended. Returns None if the session has
+    /// none.
     pub(super) fn resume_migration(
         &mut self,
         session: &mut Session,
@@ -128,7 +131,8 @@ impl Worker {
         let outcome = txn.commit();
         self.settle(Events::default(), outcome.written, usize::MAX);
         migration.depends_on = migration.depends_on.max(outcome.depends_on);
-        // Without REPLACE, sending again could overwrite what a client of the target has written since.
+        // Without REPLACE, sending again could overwrite what a client of the target has written
+        // since.
         let may_resend = migration.request.replaces && migration.attempts < ATTEMPTS_MAX;
         let result = match (&report.error, rewritten) {
             (Some(error), _) => Err(error.as_str()),

@@ -1,11 +1,11 @@
 //! A worker runs the commands of its connections in order.
 //!
-//! It does no I/O. The server reads bytes, calls [`Worker::begin_turn`], then [`Worker::prepare`] and [`Worker::run`]
-//! for each command, then [`Worker::end_turn`], and writes the replies. A worker never blocks: a command that cannot
-//! run yet returns [`Flow::Retry`].
+//! It does no I/O. The server reads bytes, calls [`Worker::begin_turn`], then [`Worker::prepare`]
+//! and [`Worker::run`] for each command, then [`Worker::end_turn`], and writes the replies. A
+//! worker never blocks: a command that cannot run yet returns [`Flow::Retry`].
 //!
-//! Invariants: data is accessed only between `begin_turn` and `end_turn`, with shared or exclusive access to the gate.
-//! A turn's records are in the log's queue before any of its replies is sent.
+//! Invariants: data is accessed only between `begin_turn` and `end_turn`, with shared or exclusive
+//! access to the gate. A turn's records are in the log's queue before any of its replies is sent.
 
 mod admission;
 mod authorize;
@@ -77,9 +77,9 @@ pub struct Worker {
     pub index: usize,
     /// Its counters, clock and log buffer.
     pub writer: Writer,
-    /// Calls of each command, by [`Entry::id`].
+    /// The call statistics of each command, indexed by [`Entry::id`].
     calls: Arc<[Calls]>,
-    /// Replies of this turn wait for the log.
+    /// This turn's replies must wait for the log.
     pub gated: bool,
     /// Its handle on the exclusive gate.
     pass: GateHandle,
@@ -88,7 +88,8 @@ pub struct Worker {
     stripes: Vec<StripeId>,
     /// The current command keeps its locks however long it takes.
     insists: bool,
-    /// The current command's reply will be delivered after those of the forwarded commands in flight.
+    /// The current command's reply will be delivered after those of the forwarded commands in
+    /// flight.
     queues_reply: bool,
     /// Blocked clients served in this turn. They are woken once the records are in the log queue.
     served: Vec<Served>,
@@ -106,8 +107,8 @@ pub struct Worker {
     role_generation: u16,
     /// Since when commands have found no leader, in Unix milliseconds.
     unled_since_ms: Option<u64>,
-    /// The value of [`trefoil_replica::replication::Replication::changes`] before a command decided to wait for a
-    /// change.
+    /// The value of [`trefoil_replica::replication::Replication::changes`] before a command decided
+    /// to wait for a change.
     changes_seen: Option<u64>,
     /// The same counter, read before this turn checked the role.
     changes_before: u64,
@@ -120,7 +121,7 @@ pub struct Worker {
     /// The length of the unpublished records for which keyspace notifications were sent.
     told_len: usize,
     eviction: eviction::Eviction,
-    /// Times its commands.
+    /// Measures how long commands take.
     stopwatch: Stopwatch,
     /// Whether each command's latency is recorded.
     tracks_latency: bool,
@@ -155,7 +156,8 @@ pub struct Prepared {
 pub struct Ran {
     /// What the connection does next.
     pub flow: Flow,
-    /// The reply may be sent once this record is committed. It matters only while [`Worker::gated`].
+    /// The reply may be sent once this record is committed. It matters only while
+    /// [`Worker::gated`].
     pub depends_on: Lsn,
 }
 
@@ -166,7 +168,7 @@ impl Ran {
 }
 
 impl Worker {
-    /// A worker; `seed` is for sampling.
+    /// Creates a worker. `seed` initializes its random sampling.
     #[must_use]
     pub fn new(node: Arc<Node>, index: usize, seed: u32) -> Worker {
         let mut writer = Writer::new(index, seed);
@@ -215,7 +217,7 @@ impl Worker {
         }
     }
 
-    /// Begins a batch of commands at this time, Unix milliseconds.
+    /// Begins a turn, which is one batch of commands. `now_ms` is Unix time.
     pub fn begin_turn(&mut self, now_ms: u64) {
         self.changes_before = self.node.replication.changes();
         (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
@@ -249,7 +251,8 @@ impl Worker {
         }
     }
 
-    /// Ends the turn and queues its records; see [`Worker::take_queued`]. Returns the workers to wake.
+    /// Ends the turn and queues its records; see [`Worker::take_queued`]. Returns the workers to
+    /// wake.
     pub fn end_turn(&mut self) -> Wake {
         if !self.writer.arrivals.is_empty() {
             self.serve_left();
@@ -260,7 +263,8 @@ impl Worker {
         self.pass.end(&self.node.exclusive)
     }
 
-    /// Whether records were queued since the last call. The caller must then write them or wake the log thread.
+    /// Whether records were queued since the last call. The caller must then write them or wake the
+    /// log thread.
     pub fn take_queued(&mut self) -> bool {
         std::mem::take(&mut self.has_queued)
     }
@@ -273,7 +277,7 @@ impl Worker {
         self.node.timing.on_event(Event::Fsync, self.node.log.syncs.take_longest());
     }
 
-    /// Asks for a sync of everything that this worker has written so far.
+    /// Requests an fsync of all records that this worker has written so far.
     pub fn sync_soon(&mut self) {
         self.publish();
         self.node.log.want_sync();
@@ -287,8 +291,8 @@ impl Worker {
         }
     }
 
-    /// Hands the records so far to the log thread, because the end of the turn may be far off. Later records of other
-    /// workers cannot be written before them.
+    /// Hands the records so far to the log thread, because the end of the turn may be far off.
+    /// Later records of other workers cannot be written before them.
     fn publish(&mut self) {
         self.queue_records();
         if self.take_queued() {
@@ -332,7 +336,8 @@ impl Worker {
         self.expect_change_since(self.changes_before);
     }
 
-    /// Registers a command as waiting until [`trefoil_replica::replication::Replication::changes`] exceeds `seen`.
+    /// Registers a command as waiting until [`trefoil_replica::replication::Replication::changes`]
+    /// exceeds `seen`.
     pub fn expect_change_since(&mut self, seen: u64) {
         let others = self.changes_seen.unwrap_or(u64::MAX);
         self.changes_seen = Some(seen.min(others));
@@ -356,5 +361,5 @@ const UNDER_LEASE: Lsn = Lsn(1);
 /// A turn hands its records to the log early once they exceed this many bytes.
 const UNPUBLISHED_MAX: usize = 1 << 20;
 
-/// How often rates and peaks are counted.
+/// How often rates and peaks are sampled.
 const SAMPLE_EVERY_MS: u64 = 100;

@@ -67,7 +67,8 @@ impl Worker {
         }
     }
 
-    /// Records a command whose request or reply is large. Commands within EXEC and scripts have neither.
+    /// Records a command whose request or reply is large. Commands within EXEC and scripts have
+    /// neither.
     #[inline]
     pub(crate) fn note_sizes(
         &self,
@@ -156,7 +157,7 @@ fn encoded_len(args: Args<'_>) -> u64 {
     header_len(args.len()) + framing + args.payload_len()
 }
 
-/// Appends an argument in quotes, with what can't be printed escaped.
+/// Appends an argument in quotes, escaping unprintable bytes.
 fn quote(arg: &[u8], line: &mut Vec<u8>) {
     line.push(b'"');
     for &byte in arg {

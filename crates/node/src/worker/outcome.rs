@@ -1,7 +1,8 @@
-//! SESSION OUTCOME: tells a forwarding node which commands of a failed stream have run, and their replies.
+//! SESSION OUTCOME: tells a forwarding node which commands of a failed stream have run, and their
+//! replies.
 //!
-//! Invariant: the answer is final. The stream is closed first, and the answer waits until the log that it describes is
-//! committed.
+//! Invariant: the answer is final. The stream is closed first, and the answer waits until the log
+//! that it describes is committed.
 
 use std::sync::{Arc, OnceLock};
 
@@ -33,8 +34,9 @@ impl Node {
             && !self.sharding.is_enabled()
     }
 
-    /// Whether a write that is missing from this leader's log is gone for good. An earlier leader that did not wait for
-    /// its followers may have passed it to another region, or to another shard together with its slot.
+    /// Whether a write that is missing from this leader's log is gone for good. An earlier leader
+    /// that did not wait for its followers may have passed it to another region, or to another
+    /// shard together with its slot.
     fn has_all_surviving_writes(&self, since: Position, slot_map: u64) -> bool {
         (self.regions.is_none() && slot_map == self.slot_map_version())
             || since.epoch == self.replication.epoch()
@@ -43,7 +45,8 @@ impl Node {
     }
 
     /// Whether an operator may yet promote a node with more of the log from `since`. A REPLICAOF
-    /// leader that restarts before it has had a follower releases its log without any acknowledgement.
+    /// leader that restarts before it has had a follower releases its log without any
+    /// acknowledgement.
     fn may_be_superseded(&self, since: Position, end: Lsn) -> bool {
         !self.control_plane.is_managed()
             && since.epoch != self.replication.epoch()
@@ -54,8 +57,8 @@ impl Node {
 }
 
 impl NodeCall<'_> {
-    /// Replies with the outcome of the commands from number `first` on, which have no record up to `since`.
-    /// `slot_map` is the version of the slot map at that time.
+    /// Replies with the outcome of the commands from number `first` on, which have no record up to
+    /// `since`. `slot_map` is the version of the slot map at that time.
     ///
     /// # Errors
     /// The caller is not a forwarding node, or the log cannot tell.
@@ -126,8 +129,8 @@ impl Session {
 }
 
 impl Worker {
-    /// Logs the reply of a forwarded transaction or script that has written. One that has only published gets a record
-    /// too if it `may_write`, so that its messages are not published again.
+    /// Logs the reply of a forwarded transaction or script that has written. One that has only
+    /// published gets a record too if it `may_write`, so that its messages are not published again.
     pub(super) fn record_reply(
         &self,
         session: &mut Session,

@@ -1,7 +1,8 @@
 //! Replies that exceed the client's output limit. The client gets an error and is disconnected.
 //!
-//! Most replies are bounded by the stored data. Some are not, such as random members with repetition or one key
-//! requested many times. Those commands call [`ReplyBuf::check_len`] as they go.
+//! Most replies are bounded by the stored data. Some are not, such as random members with
+//! repetition or one key requested many times. Those commands call [`ReplyBuf::check_len`] as they
+//! go.
 //!
 //! [`ReplyBuf::check_len`]: trefoil_wire::resp::ReplyBuf::check_len
 
@@ -14,7 +15,8 @@ use crate::session::Session;
 use crate::worker::Flow;
 
 impl Worker {
-    /// The most bytes that a reply may copy: the hard `client-output-buffer-limit`, or else the maximum string length.
+    /// The most bytes that a reply may copy: the hard `client-output-buffer-limit`, or else the
+    /// maximum string length.
     #[inline]
     pub(super) fn reply_len_max(&self, session: &Session) -> u64 {
         let settings = &self.node.settings;

@@ -23,7 +23,8 @@ impl Worker {
         self.publications.is_some()
     }
 
-    /// Publishes a message, at the end of the transaction if there is one. Returns the number of subscribers.
+    /// Publishes a message, at the end of the transaction if there is one. Returns the number of
+    /// subscribers.
     pub fn publish_message(&mut self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
         if let Some(publications) = &mut self.publications {
             let receivers = self.node.hub.receivers(kind, channel);
@@ -39,8 +40,8 @@ impl Worker {
         self.publications.iter().flatten().any(|publication| !publication.is_notification)
     }
 
-    /// Drops the messages of a script that is restarted. Unless `txn` is rolled back, keys that the script found expired
-    /// stay deleted, so their notifications are kept.
+    /// Drops the messages of a script that is restarted. Unless `txn` is rolled back, keys that the
+    /// script found expired stay deleted, so their notifications are kept.
     pub(super) fn discard_script_messages(&mut self, txn: &Txn<'_>) {
         if let Some(publications) = &mut self.publications {
             publications.retain(|publication| publication.is_notification && !txn.is_tentative());
@@ -58,9 +59,9 @@ impl Worker {
         }
     }
 
-    /// Sends keyspace notifications for the records written since the last call. `newest` holds the event names of the
-    /// command that wrote the newest record and the length of its own effects. Other effects are expirations and
-    /// evictions.
+    /// Sends keyspace notifications for the records written since the last call. `newest` holds the
+    /// event names of the command that wrote the newest record and the length of its own effects.
+    /// Other effects are expirations and evictions.
     #[cold]
     pub(super) fn tell_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
         let log = &self.writer.log;

@@ -1,5 +1,5 @@
-//! Quorum admission in the merging modes: a command needs enough reachable replicas, and a read barrier or a read
-//! lease.
+//! Quorum admission in the merging modes: a command needs enough reachable replicas, and a read
+//! barrier or a read lease.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -24,10 +24,11 @@ const LOCAL_WATCH: &str =
 
 /// How long after its start a node delays commands that lack a quorum, instead of refusing them.
 const FIRST_LINKS_MS: u64 = 1_000;
-/// A pipeline that stalls for this long needs a new read barrier, because keys expire only up to a barrier's time.
+/// A pipeline that stalls for this long needs a new read barrier, because keys expire only up to a
+/// barrier's time.
 const BARRIER_REUSE_MS: u64 = 1_000;
-/// A primary uses no older barrier. A silent primary is replaced soon after this time, and its unconfirmed write would
-/// then have a later timestamp than its successor's writes.
+/// A primary uses no older barrier. A silent primary is replaced soon after this time, and its
+/// unconfirmed write would then have a later timestamp than its successor's writes.
 const PRIMARY_BARRIER_MS_MAX: u64 = 1_300;
 
 fn kind_for_quorums(entry: &Entry) -> Kind {
@@ -74,7 +75,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.
+    /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it
+    /// may run.
     pub(super) fn admit_by_quorum(
         &mut self,
         session: &mut Session,
@@ -144,7 +146,8 @@ impl Worker {
         self.await_answers(session, entry, (reads, shards), out)
     }
 
-    /// Delays a command until a read quorum has sent everything that it held for these shards when the command arrived.
+    /// Delays a command until a read quorum has sent everything that it held for these shards when
+    /// the command arrived.
     fn await_answers(
         &mut self,
         session: &mut Session,
@@ -162,8 +165,8 @@ impl Worker {
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
         if !is_asked || !freshness.asked_about.includes(shards) {
-            // Later commands of the pipeline may use any shard, so the barrier covers them too. It could miss the
-            // writes that are in flight on other nodes.
+            // Later commands of the pipeline may use any shard, so the barrier covers them too. It
+            // could miss the writes that are in flight on other nodes.
             let later = regions.quorum.served().without(in_flight);
             let about = if is_pipelined { later.with(shards) } else { shards };
             let (question, is_new) = regions.quorum.request_barrier(reads, about);

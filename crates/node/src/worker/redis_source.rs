@@ -1,4 +1,5 @@
-//! Admission while the cluster follows a Redis server: clients only read, and no key expires by itself.
+//! Admission while the cluster follows a Redis server: clients only read, and no key expires by
+//! itself.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,11 +1,12 @@
 //! Serves blocked clients on the worker that wrote their key.
 //!
-//! A transaction records the keys that may have blocked clients. Before it unlocks its stripes, it runs those clients'
-//! commands in FIFO order, so no other client sees the popped elements and everything is one record. An element that
-//! EXEC adds and removes again wakes no client.
+//! A transaction records the keys that may have blocked clients. Before it unlocks its stripes, it
+//! runs those clients' commands in FIFO order, so no other client sees the popped elements and
+//! everything is one record. An element that EXEC adds and removes again wakes no client.
 //!
-//! A command that needs another stripe, such as BLMOVE's destination, takes it if it is free and the key there has not
-//! changed meanwhile. Otherwise the client is served in a separate transaction that locks all its stripes in order.
+//! A command that needs another stripe, such as BLMOVE's destination, takes it if it is free and
+//! the key there has not changed meanwhile. Otherwise the client is served in a separate
+//! transaction that locks all its stripes in order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::node::Node;
 use crate::table::Run;
 use crate::waiters::{Answer, Next, State, Waiter};
 
-/// A client that was served.
+/// A blocked client that has been served, and its reply.
 pub(super) struct Served {
     waiter: Arc<Waiter>,
     answer: Answer,
@@ -34,8 +35,8 @@ pub(super) struct Served {
     changes: Vec<u8>,
 }
 
-/// Serves the clients blocked on keys that this or an earlier transaction wrote. Keys whose stripes cannot be locked
-/// stay in [`Txn::arrivals`].
+/// Serves the clients blocked on keys that this or an earlier transaction wrote. Keys whose stripes
+/// cannot be locked stay in [`Txn::arrivals`].
 #[cold]
 pub(super) fn serve(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) {
     let mut left = Vec::new();
@@ -67,7 +68,8 @@ fn recheck_all(node: &Node, txn: &mut Txn<'_>, databases: [u8; 2]) {
     }
 }
 
-/// Serves a key's blocked clients while it has elements. Returns false if a stripe could not be locked.
+/// Serves a key's blocked clients while it has elements. Returns false if a stripe could not be
+/// locked.
 fn serve_key(
     node: &Node,
     txn: &mut Txn<'_>,
@@ -82,7 +84,8 @@ fn serve_key(
         return false;
     }
     txn.select(db);
-    // Each reader has its own position, so one that has to keep waiting does not hold up the others.
+    // Each reader has its own position, so one that has to keep waiting does not hold up the
+    // others.
     for waiter in node.waiters.readers(db, key) {
         let before = txn.record_len();
         let is_barred = node.follows_redis() && waiter.request.entry.spec.flags.has(Flags::WRITE);
@@ -166,8 +169,8 @@ fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
 }
 
 impl Worker {
-    /// Serves the clients whose stripes a transaction could not lock. No lock is held now, so the stripes can be locked
-    /// in order.
+    /// Serves the clients whose stripes a transaction could not lock. No lock is held now, so the
+    /// stripes can be locked in order.
     #[cold]
     pub(super) fn serve_left(&mut self) {
         if !self.pass.is_inside() {

@@ -1,7 +1,8 @@
 //! A worker's background work: active expiry, eviction and lazy freeing.
 //!
-//! It runs in slices with commands served in between. With a backlog, a slice grows with the time that those
-//! commands took, so the work keeps its share of a busy worker and delays a lightly loaded one little.
+//! It runs in slices with commands served in between. With a backlog, a slice grows with the time
+//! that those commands took, so the work keeps its share of a busy worker and delays a lightly
+//! loaded one little.
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,7 +16,8 @@ use super::expiry::Expiry;
 
 /// The time between two ticks.
 pub const TICK: Duration = Duration::from_millis(100);
-/// The least expiry budget per unit of effort: a quarter of a tick at the highest effort, and a tenth of that at the lowest.
+/// The least expiry budget per unit of effort: a quarter of a tick at the highest effort, and a
+/// tenth of that at the lowest.
 const ALLOWANCE_PER_EFFORT: Duration = Duration::from_micros(2_500);
 const EFFORT_MAX: u64 = 10;
 /// The shortest slice of expiry, and of eviction and lazy freeing, which have no budget.
@@ -64,8 +66,8 @@ pub struct Chores {
 }
 
 impl Worker {
-    /// Keeps real time out of this worker's decisions, so that a simulation repeats exactly. Background work is
-    /// budgeted by its amount, and a script never counts as slow.
+    /// Keeps real time out of this worker's decisions, so that a simulation repeats exactly.
+    /// Background work is budgeted by its amount, and a script never counts as slow.
     pub fn make_deterministic(&mut self) {
         self.is_deterministic = true;
         self.writer.stopwatch = || 0;
@@ -78,7 +80,7 @@ impl Worker {
         }
     }
 
-    /// A tick, about ten times a second.
+    /// Does the worker's periodic work. It is called about ten times a second.
     pub fn on_tick(&mut self) {
         self.reroute_blocked_clients();
         if self.index == 0 {
@@ -97,7 +99,7 @@ impl Worker {
         self.check_eviction_backlog();
     }
 
-    /// Whether there is something left to do before the next tick.
+    /// Whether background work remains to be done before the next tick.
     #[inline]
     #[must_use]
     pub fn has_chores(&self) -> bool {

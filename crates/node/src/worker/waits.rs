@@ -1,7 +1,8 @@
 //! Starts and ends the wait of a blocking command.
 //!
-//! The command stays with its connection and runs again when the wait ends. A stored reply is delivered before any
-//! other check, even during a pause or after a role change, because its element has already been popped.
+//! The command stays with its connection and runs again when the wait ends. A stored reply is
+//! delivered before any other check, even during a pause or after a role change, because its
+//! element has already been popped.
 
 use std::sync::Arc;
 
@@ -50,7 +51,8 @@ pub(super) fn begin_to_wait(
 }
 
 impl Session {
-    /// Withdraws the session's blocked command. Returns the waiter if it already has another outcome.
+    /// Withdraws the session's blocked command. Returns the waiter if it already has another
+    /// outcome.
     pub(super) fn end_waiting(&mut self, node: &Node) -> Option<Arc<Waiter>> {
         let waiter = self.waiting.as_mut()?.waiter.take()?;
         self.waiting = None;

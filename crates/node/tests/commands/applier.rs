@@ -1,4 +1,5 @@
-//! Messages in, data out: without a thread, and with one where the queue is paused.
+//! Tests that the applier turns received records into data. It runs on the test's thread, except in
+//! tests that pause its queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +19,7 @@ use trefoil_store::record::{DecodeError, Effect, LogBatch, Stamp};
 
 use crate::test_node;
 
-/// A leader's records, made by the commands of a node of its own.
+/// A separate node that produces a leader's records by running commands.
 struct Leader {
     node: TestNode,
     client: TestClient,
@@ -31,7 +32,7 @@ impl Leader {
         Leader { node, client }
     }
 
-    /// What running these lines made, as one message.
+    /// Runs the commands and returns their records as one message.
     fn run(&mut self, lines: &[&str]) -> Arc<Received> {
         for line in lines {
             let reply = self.node.run(&mut self.client, line);
@@ -132,7 +133,7 @@ fn many_slices_of_many_runs_end_where_the_leader_is() {
     assert!(follower.told.load(Ordering::Relaxed) < 10, "not after every slice");
     assert_eq!(follower.node.node.keyspace.memory(), leader.node.node.keyspace.memory());
 
-    // The same again, as after a reconnection: nothing is applied twice.
+    // The records arrive again, as after a reconnection, and must not be applied twice.
     let more = leader.run(&["APPEND key:0 !"]);
     let both = Received {
         runs: received.runs.iter().cloned().chain([shifted(&more, received.bytes.len())]).collect(),
@@ -150,7 +151,7 @@ fn shifted(message: &Received, by: usize) -> ReceivedRun {
 #[test]
 fn a_watched_key_that_the_leader_changed_aborts_exec() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
-    // A follower leaves transactions to its leader: this one says that it leads.
+    // A follower would forward transactions, so this one pretends to be the leader.
     follower.node.node.replication.set_role(Role::Leading);
     follower.apply_all(&leader.run(&["SET a 1", "SET b 1"]));
     follower.check(&[("WATCH a", "+OK"), ("MULTI", "+OK"), ("GET b", "+QUEUED")]);
@@ -167,7 +168,7 @@ fn keys_expire_by_the_streams_time_and_go_when_the_leader_says() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     follower.apply_all(&leader.run(&["SET k v PX 1000", "SET kept v"]));
     assert_eq!(follower.node.node.replication.stream_ms(), START_MS);
-    // The own clock does not count.
+    // The follower's own clock does not expire keys.
     follower.node.pass_ms(60_000);
     follower.check(&[("GET k", "$1 v"), ("PTTL k", ":1000"), ("OBJECT IDLETIME k", ":0")]);
     follower.node.node.replication.observe_stream_ms(START_MS + 1_000);
@@ -221,7 +222,8 @@ fn a_claim_is_given_up_when_the_queue_is_paused_and_a_cleared_queue_starts_anew(
     while node.applier.applied() < Lsn(1) {
         thread::yield_now();
     }
-    // It claims the gate, or will, and can't be alone: worker 1 is inside.
+    // The applier is waiting for the exclusive gate, or soon will be, because worker 1 is inside
+    // it.
     node.applier.pause();
     let _wake = follower.node.workers[1].end_turn();
     for worker in &mut follower.node.workers {
@@ -271,7 +273,7 @@ fn records_that_were_cut_off_are_not_applied() {
     follower.queue().cut(Lsn(2));
     assert_eq!(follower.queue().bytes(), first.bytes.len());
     follower.queue().resume();
-    // Another leader has other records behind the second.
+    // A new leader has different records after LSN 2.
     let mut effects = Vec::new();
     Effect::Flush { table: 0 }.encode(&mut effects);
     let base = Stamp { lsn: Lsn(3), hlc: Hlc::from_millis(START_MS) };
@@ -333,7 +335,7 @@ fn a_damaged_message_stops_it_behind_the_last_good_record() {
 fn a_write_that_slips_through_on_a_follower_changes_nothing() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     follower.apply_all(&leader.run(&["SET a 1"]));
-    // Nothing refuses it before: the session was not told of the role.
+    // Bypass admission, so that nothing refuses the write before it runs.
     follower.node.node.special.store(0, Ordering::Relaxed);
     let reply = follower.node.run(&mut follower.client, "SET a 2");
     assert!(reply.starts_with("-ERR internal error; any changes"), "{reply}");

@@ -1,4 +1,4 @@
-//! What a worker does in a turn that holds more than one command, and next to other workers.
+//! Tests of turns with several commands, and of the interaction between workers.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use trefoil_wire::{Args, Span};
 
 use crate::test_node;
 
-/// Runs a command within a turn that has begun.
+/// Runs a command in a turn that the caller has begun.
 fn run(worker: &mut Worker, client: &mut TestClient, words: &[&[u8]]) -> Ran {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     for word in words {

@@ -1,4 +1,4 @@
-//! Waiting for data, from the first command to the answer.
+//! Tests of blocking commands, from the start of the wait to the reply.
 
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::{TestClient, TestNode};
@@ -7,12 +7,12 @@ use trefoil_replica::replication::Role;
 
 use crate::test_node;
 
-/// Has a client wait.
+/// Runs a command and checks that it blocks.
 fn wait(node: &mut TestNode, client: &mut TestClient, line: &str) {
     assert_eq!((node.run(client, line).as_str(), client.flow), ("", Flow::Wait), "{line}");
 }
 
-/// The sessions that are told to go on, in order.
+/// The ids of the sessions that were mailed a `Resume`, in order.
 fn roused(node: &TestNode) -> Vec<u64> {
     let mail = node.mail().into_iter().map(|(worker, mail)| match mail {
         Mail::Resume(address) if address.worker == worker => address.id,

@@ -19,7 +19,7 @@ fn configure(node: &TestNode, pairs: &[(&str, &str)]) {
     node.node.set_config(&pairs).expect("good values");
 }
 
-/// Limits memory to what is used now.
+/// Sets `maxmemory` to the current usage.
 fn fill_up(node: &TestNode, policy: &str) {
     let limit = node.node.keyspace.memory().to_string();
     configure(node, &[("maxmemory", &limit), ("maxmemory-policy", policy)]);
@@ -96,7 +96,7 @@ fn a_key_that_lost_its_deadline_is_not_evicted_as_volatile() {
         node.run(&mut client, &format!("SET k{i} 0123456789 EX 1000"));
     }
     fill_up(&node, "volatile-lru");
-    // Fills the pool of candidates, then they all become persistent.
+    // Fill the pool of eviction candidates, and then make them all persistent.
     node.run(&mut client, "SET a 0123456789");
     node.run(&mut client, "SET b 0123456789");
     let before = evicted(&node);

@@ -1,4 +1,4 @@
-//! Nobody waits for a large collection, whatever is done with it.
+//! Tests that no command on a large collection makes other clients wait.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use trefoil_node::worker::Flow;
 
 use crate::test_node;
 
-/// Enough to be handed over to the thread.
+/// A collection of this size makes commands move to the background thread.
 const ELEMENTS: usize = 30_000;
 
-/// Rows that one transaction may touch: far fewer than the thousand and more that these collections have.
+/// The most rows that one transaction may touch. These collections have more than a thousand.
 const ROWS_MAX: u64 = 300;
 
-/// Makes a collection; `words` are the words of each element.
+/// Creates a collection. `words` returns the arguments for each element.
 fn fill(
     node: &mut TestNode,
     client: &mut TestClient,
@@ -114,7 +114,7 @@ fn what_is_dumped_is_restored_without_holding_anything() {
     }
 }
 
-/// Runs a command that is handed over to the thread, with something done before the reply is fetched.
+/// Runs a command on the background thread, and calls `meanwhile` before it fetches the reply.
 fn hand_over(
     node: &mut TestNode,
     client: &mut TestClient,
@@ -124,7 +124,7 @@ fn hand_over(
     let shared = Arc::clone(&node.node);
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| shared.long_calls.run(&*shared.post));
-        // Until the thread is there the worker does it itself.
+        // The worker runs the command itself until the background thread has started.
         let mut reply = String::new();
         while client.flow != Flow::Wait {
             reply = node.run(client, line);

@@ -1,4 +1,4 @@
-//! Channels through the harness.
+//! Tests of pub/sub on a test node.
 
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::{TestClient, TestNode};
@@ -6,7 +6,7 @@ use trefoil_wire::resp::ReplyBuf;
 
 use crate::test_node;
 
-/// Delivers what was posted; what each of the clients got, blanks for line ends.
+/// Delivers the posted messages. Returns each client's output, with spaces for line endings.
 fn deliver(node: &TestNode, clients: &[&TestClient]) -> Vec<String> {
     let mut got: Vec<ReplyBuf> = clients.iter().map(|_| ReplyBuf::new()).collect();
     for (worker, mail) in node.mail() {

@@ -1,4 +1,4 @@
-//! What a node does with commands while it does not lead, command by command.
+//! Tests of how a node handles each kind of command while it is not the leader.
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position};
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
@@ -12,7 +12,7 @@ use crate::test_node;
 
 const LEADER: NodeId = NodeId(7);
 
-/// A node with the key `k` (record 1), which then follows another one.
+/// Creates a node that writes the key `k` (record 1) and then becomes a follower.
 pub(crate) fn follower() -> TestNode {
     let mut node = test_node(1);
     let mut client = node.client();
@@ -52,13 +52,14 @@ fn configure(node: &TestNode, name: &str, value: &str) {
     node.node.set_config(&[(name.as_bytes(), value.as_bytes())]).expect("a good value");
 }
 
-/// The leader had acknowledged this much when it was asked.
+/// Answers the pending probe: the leader had acknowledged the records up to `acknowledged`.
 pub(crate) fn answer_probe(node: &TestNode, acknowledged: u64) {
     node.node.sessions.probes.on_sent(1);
     node.node.sessions.probes.on_answered(1, Lsn(acknowledged));
 }
 
-/// What the shell does with a command for the leader: sends it, and tells its position behind it.
+/// Stands in for the event loop: takes the forwarded command, and reports the leader's position
+/// after it.
 pub(crate) fn deliver(node: &TestNode, client: &mut TestClient, epoch: u64, lsn: u64) {
     assert!(client.session.take_forwarded_request().is_some());
     let position = Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
@@ -132,7 +133,7 @@ fn a_new_session_asks_where_the_leader_stands_before_it_reads() {
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     node.node.sessions.probes.on_sent(1);
-    // Who comes when the probe is under way needs another one.
+    // A client that arrives while the probe is in flight needs another probe.
     let mut late = node.client();
     assert_eq!(flow(&mut node, &mut late, "GET k"), Flow::Retry);
     node.node.sessions.probes.on_answered(1, Lsn(1));
@@ -144,7 +145,7 @@ fn a_new_session_asks_where_the_leader_stands_before_it_reads() {
     );
     answer_probe(&node, 1);
     node.check(&mut late, &[("GET k", "$4 here")]);
-    // It is asked once.
+    // A connection needs only one probe.
     node.check(&mut client, &[("GET k", "$4 here")]);
 }
 
@@ -170,7 +171,7 @@ fn a_session_reads_what_it_wrote_through_the_leader() {
     node.check(&mut reader, &[("GET k", "$4 here")]);
     assert_eq!(flow(&mut node, &mut writer, "SET k v"), Flow::Forward);
     deliver(&node, &mut writer, 1, 2);
-    // Both are on one host.
+    // Both connections come from one host, so they share a session.
     assert_eq!(flow(&mut node, &mut writer, "GET k"), Flow::Retry);
     assert_eq!(flow(&mut node, &mut reader, "GET k"), Flow::Retry);
     let mut other = node.client();
@@ -178,7 +179,7 @@ fn a_session_reads_what_it_wrote_through_the_leader() {
     assert_eq!(flow(&mut node, &mut other, "GET k"), Flow::Retry);
     answer_probe(&node, 1);
     node.check(&mut other, &[("GET k", "$4 here")]);
-    // Who takes a name takes what it has seen along.
+    // A connection that takes a name brings its position into that name's session.
     node.check(&mut writer, &[("CLIENT SETNAME other", "+OK")]);
     assert_eq!(flow(&mut node, &mut writer, "GET k"), Flow::Retry);
     assert_eq!(flow(&mut node, &mut other, "GET k"), Flow::Retry);
@@ -222,7 +223,7 @@ fn data_that_was_replaced_must_not_show_less_to_those_who_saw_more() {
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     node.node.replication.set_epochs(epochs(&[(1, 1), (2, 5)]));
     assert!(node.run(&mut client, "GET k").starts_with("-LOSTBRANCH"));
-    // Of another cluster: nothing that was seen counts.
+    // After a move to another cluster, the positions observed so far no longer count.
     node.node.sessions.begin_anew();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     answer_probe(&node, 1);
@@ -262,7 +263,7 @@ fn other_levels_of_consistency() {
         node.run(&mut client, &format!("CONSISTENCY {level}"));
         assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "{level}");
     }
-    // The leader's cursors mean nothing here.
+    // SCAN is not forwarded, because the leader's cursors are not valid on this node.
     assert!(node.run(&mut client, "SCAN 0").starts_with("-MASTERDOWN"));
     node.run(&mut client, "CONSISTENCY linearizable");
     assert_eq!(flow(&mut node, &mut client, "SCAN 0"), Flow::Forward);
@@ -293,7 +294,7 @@ fn a_transaction_is_queued_here_and_goes_to_the_leader_as_a_whole() {
         [b"PING".to_vec(), b"SET".to_vec(), b"SELECT".to_vec()]
     );
     node.check(&mut client, &[("GET k", "$4 here"), ("EXEC", "-ERR EXEC without MULTI")]);
-    // It was not executed: it is as if it had just been queued.
+    // The leader did not execute the transaction, so it is restored as if it had just been queued.
     client.session.put_queue_back(*queue);
     node.check(&mut client, &[("INCR n", "+QUEUED")]);
     become_one(&node, Role::Leading);
@@ -472,7 +473,7 @@ fn replies_that_are_not_wanted_are_not_wanted_from_the_leader_either() {
     }
 }
 
-/// A node of a cluster that agrees on who leads.
+/// Makes the node a member of a cluster that elects its leader.
 fn managed(node: &TestNode) {
     node.node.control_plane.set_managed(true);
 }
@@ -487,14 +488,14 @@ fn a_forwarded_command_that_is_not_done_hears_where_the_history_ended() {
     node.check(&mut peer, &[(&own, "+OK"), ("SET k v", "+OK")]);
     node.node.replication.set_final_commit(Lsn(1));
     become_one(&node, Role::Deposed);
-    // A pause for the handover holds clients' writes, not the answer to another node.
+    // A handover's pause delays clients' writes, but not the refusal that another node gets.
     node.node.pause(trefoil_replica::Held::Writes, trefoil_node::testing::START_MS + 9_000);
     let position = Position { epoch: Epoch(1), lsn: Lsn(1) };
     let token = Token::new(node.node.replication.cluster(), position);
     let expected = format!("-NOTDONE {}", token.encode());
     node.check(&mut peer, &[("SET k w", &expected)]);
     node.node.unpause();
-    // Whoever leads again leads in another reign.
+    // A node that becomes the leader again has a new role generation.
     become_one(&node, Role::Leading);
     node.node.special.store(Replica::RESTRAINED, std::sync::atomic::Ordering::SeqCst);
     node.check(&mut peer, &[("GET k", &expected)]);
@@ -522,7 +523,7 @@ fn while_nobody_leads_commands_wait_for_a_while() {
     );
     assert!(node.run(&mut queueing, "EXEC").starts_with("-EXECABORT"));
     node.check(&mut queueing, &[("EXEC", "-ERR EXEC without MULTI"), ("MULTI", "+OK")]);
-    // The next leader does what waits.
+    // The pending transaction goes to the next leader.
     become_one(&node, Role::Following);
     node.check(&mut queueing, &[("SET k v", "+QUEUED")]);
     assert_eq!(flow(&mut node, &mut queueing, "EXEC"), Flow::Forward);
@@ -549,7 +550,7 @@ fn the_leader_that_put_a_command_off_is_asked_after_a_pause() {
         .replication
         .set_leader(leader_at(1).map(|link| LeaderLink { node: Some(NodeId(8)), ..link }));
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward, "another one leads");
-    // What is under way is answered first, or comes back.
+    // Commands in flight must be answered or returned first.
     client.session.set_in_flight(1, 0);
     node.node.replication.set_leader(leader_at(1));
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);

@@ -1,4 +1,4 @@
-//! Transactions through the harness, and what a crash leaves of them.
+//! Tests of transactions on a test node, and of their atomicity after a crash.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -207,7 +207,7 @@ fn options() -> StartOptions {
     }
 }
 
-/// Runs commands on a node over this disk and stops it.
+/// Starts a node on this disk, runs the commands and stops it.
 fn write_log(disk: &FaultDisk, commands: &[&[&str]]) {
     let Started { keyspace, writer, report } = start(disk.clone(), options()).expect("a disk");
     let queue = Arc::new(LogQueue::new(Fsync::No, writer.appended(stream())));
@@ -242,7 +242,7 @@ fn write_log(disk: &FaultDisk, commands: &[&[&str]]) {
     driver.turn().expect("the disk is healthy");
 }
 
-/// The same files with everything of `name` from `cut` on unwritten.
+/// Copies the disk, as if the file `name` had been written only up to offset `cut`.
 fn torn(disk: &FaultDisk, name: &str, cut: usize) -> FaultDisk {
     let copy = FaultDisk::new();
     for file in disk.list().expect("a listing") {
@@ -280,7 +280,8 @@ fn whatever_part_of_the_log_survives_no_half_of_a_transaction_does() {
     let end = bytes.iter().rposition(|&byte| byte != 0).expect("it is written") + 1;
     let (mut whole, mut nothing) = (0, 0);
     for cut in 0..=end {
-        // A segment whose header is torn may be refused, which shows no half either.
+        // Recovery may refuse a segment with a torn header, which exposes no partial transaction
+        // either.
         let Ok(started) = start(torn(&disk, name, cut), options()) else { continue };
         let mut writer = Writer::new(0, 1);
         writer.now_ms = START_MS;

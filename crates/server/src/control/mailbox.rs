@@ -1,4 +1,4 @@
-//! How other threads reach the control thread.
+//! The mailbox through which other threads notify the control thread.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +9,7 @@ use trefoil_cluster::control::Ticket;
 /// Wakes or stops the control thread, and returns finished writes to it.
 pub(crate) struct ControlMailbox {
     waker: Waker,
-    /// Writes of the control log that are on disk.
+    /// The control log writes that have become durable.
     persisted: Mutex<Vec<Ticket>>,
     /// A wake-up is pending.
     is_woken: AtomicBool,
@@ -35,7 +35,7 @@ impl ControlMailbox {
         }
     }
 
-    /// Ends the thread.
+    /// Tells the control thread to stop.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::SeqCst);
         self.wake();

@@ -1,7 +1,9 @@
-//! The thread that accepts connections and hands each to the worker with the fewest.
+//! The thread that accepts client connections and assigns each to the worker that has the fewest.
 //!
-//! Invariants: at most `maxclients` connections are open, apart from a few that are being evicted;
-//! without a password nobody gets in from beyond this host in protected mode; when descriptors run out it waits instead of spinning.
+//! Invariants:
+//! * At most `maxclients` connections are open, apart from a few that are being evicted.
+//! * In protected mode without a password, only clients on this host are accepted.
+//! * When file descriptors run out, the thread sleeps instead of spinning.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::SocketAddr;
@@ -35,7 +37,7 @@ const STOP: Token = Token(usize::MAX);
 const SCARCE: Duration = Duration::from_millis(100);
 /// Evicted connections that their workers may have yet to close.
 const CLOSING_MAX: u64 = 16;
-/// Probes of a silent peer that may go unanswered.
+/// The number of unanswered TCP keepalive probes after which a connection is dropped.
 const PROBES: u32 = 3;
 
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -48,7 +50,7 @@ const DENIED: &[u8] =
 const DENIED_EDITOR: &str = "Trefoil is in protected mode, so only local editors may connect. To \
      accept remote ones, set websocket-secret and give them tokens.";
 
-/// See the module.
+/// Accepts connections on the client listeners and passes them to the workers.
 pub(crate) struct Acceptor {
     poll: Poll,
     listeners: Vec<Door>,
@@ -57,7 +59,7 @@ pub(crate) struct Acceptor {
     evictor: Evictor,
 }
 
-/// What a listener puts between its sockets and the event loop.
+/// The optional TLS and memcached layers between a listener's sockets and the event loop.
 pub(crate) struct Layers {
     pub(crate) tls: Option<Reloadable<ServerConfig>>,
     pub(crate) memcache: Option<Arc<Service>>,
@@ -66,14 +68,14 @@ pub(crate) struct Layers {
 struct Door {
     listener: Listener,
     layers: Layers,
-    /// Connections wait to be accepted.
+    /// Connections may be waiting to be accepted.
     waits: bool,
-    /// The last time there was nothing to accept them with.
+    /// The last `accept` failed for lack of file descriptors or memory.
     scarce: bool,
 }
 
 impl Acceptor {
-    /// An acceptor for listening sockets, and what stops it.
+    /// Creates an acceptor for listening sockets. Also returns the waker that stops it.
     pub(crate) fn new(
         listeners: Vec<(Listener, Layers)>,
         node: Arc<Node>,
@@ -96,7 +98,7 @@ impl Acceptor {
         ))
     }
 
-    /// Accepts until it is stopped.
+    /// Accepts connections until the stop waker is called.
     pub(crate) fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(64);
         loop {
@@ -119,7 +121,7 @@ impl Acceptor {
         }
     }
 
-    /// Accepts all connections that wait at a door.
+    /// Accepts all pending connections of one listener.
     fn accept_all(&mut self, index: usize) {
         let data_port = self.listeners[0].listener.address.port();
         let door = &mut self.listeners[index];
@@ -153,14 +155,14 @@ impl Acceptor {
                     (door.waits, door.scarce) = (true, true);
                     return;
                 }
-                // It was gone before it was accepted; the next may be well.
+                // The connection ended before it was accepted. The next one may succeed.
                 Err(_) => {}
             }
         }
     }
 }
 
-/// Lets a connection in, or tells it why not.
+/// Passes a connection to a worker, or refuses it with an error message.
 fn admit(
     node: &Node,
     mailboxes: &Mailboxes,
@@ -227,7 +229,8 @@ fn find_room(node: &Node, evictor: &mut Evictor, stream: &TcpStream) -> Option<u
     node.client_counts.admit(if is_scarce { 0 } else { max }, |it| node.vitals.is_worker_stuck(it))
 }
 
-/// A new connection's buffer takes a line; if not, the peer does without.
+/// Sends an error message, except over TLS. A new connection's send buffer normally has room for
+/// it, so a failed write is not retried.
 fn refuse(stream: &mut TcpStream, line: &[u8], layers: &Layers) {
     if layers.tls.is_none() {
         let _ = stream.write(line);
@@ -248,7 +251,7 @@ pub(crate) fn tune(socket: &Socket, settings: &Settings) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive)
 }
 
-/// Whether protected mode keeps this peer out.
+/// Whether protected mode refuses this client.
 pub(crate) fn is_denied(
     settings: &Settings,
     peer: SocketAddr,

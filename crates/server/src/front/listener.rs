@@ -1,7 +1,8 @@
-//! Sockets that clients connect to.
+//! The listening sockets for clients.
 //!
-//! Bound first and listening last: a port that is taken is told before anything is loaded, and who
-//! connects before the data is there is refused instead of kept waiting.
+//! They are bound at the beginning of start-up, but start listening only at its end. A port that is
+//! in use is therefore reported before any data is loaded, and a client that connects during
+//! loading is refused instead of kept waiting.
 
 mod gateways;
 mod unix;
@@ -29,10 +30,10 @@ pub(crate) struct Listener {
     file: Option<RuntimeFile>,
 }
 
-/// An address of `bind`.
+/// One address in the `bind` parameter.
 struct Place {
     ip: IpAddr,
-    /// The server starts even if this host does not have it.
+    /// The server starts even if this host does not have the address.
     optional: bool,
 }
 
@@ -124,7 +125,7 @@ impl Listener {
 
     fn bind(address: SocketAddr) -> io::Result<Listener> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-        // A restart need not wait for the last connections of the old process to be forgotten.
+        // Lets a restarted node bind while the old process's connections are still in TIME_WAIT.
         socket.set_reuse_address(true)?;
         if address.is_ipv6() {
             socket.set_only_v6(true)?;
@@ -136,8 +137,8 @@ impl Listener {
     }
 }
 
-/// Reads `bind`: addresses or names of this host, `*` for all of IPv4, `::*` for all of IPv6; with a
-/// `-` before it, one that may be missing.
+/// Parses `bind`: a list of this host's addresses or names. `*` means all IPv4 addresses, and `::*`
+/// all IPv6 addresses. A leading `-` marks an address as optional.
 fn places(text: &str) -> Result<Vec<Place>> {
     let mut places = Vec::new();
     for word in text.split_whitespace() {
@@ -168,7 +169,7 @@ fn resolve(name: &str) -> Result<IpAddr> {
     Ok(address.ip())
 }
 
-/// Whether this host does not have the address, or not that family.
+/// Whether the error means that this host lacks the address or its address family.
 fn is_absence(error: &io::Error) -> bool {
     let unsupported = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
     error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(unsupported)

@@ -1,4 +1,4 @@
-//! The front door: which addresses are listened on, who is let in, and to which worker they go.
+//! Client listeners: binds their addresses, admits connections and assigns them to workers.
 
 mod acceptor;
 mod listener;

@@ -1,4 +1,5 @@
-//! TLS as configured: `tls-cert-file`, `tls-key-file`, `tls-ca-cert-file`, `tls-auth-clients`.
+//! Builds the TLS configuration for clients from `tls-cert-file`, `tls-key-file`,
+//! `tls-ca-cert-file` and `tls-auth-clients`.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};
@@ -10,11 +11,11 @@ use trefoil_config::settings::Settings;
 use trefoil_transport::certificates::Reloadable;
 use trefoil_transport::pem::NamedFile;
 
-/// `tls-auth-clients`, as its words are numbered.
+/// The stored values of `tls-auth-clients`.
 const AUTH_NO: u8 = 0;
 const AUTH_OPTIONAL: u8 = 2;
 
-/// What every TLS connection shares.
+/// Builds the configuration that all TLS client connections share.
 pub(crate) fn server_config(settings: &Settings) -> Result<Reloadable<ServerConfig>> {
     let cert = file("tls-cert-file", &settings.tls_cert_file)?;
     let key = file("tls-key-file", &settings.tls_key_file)?;

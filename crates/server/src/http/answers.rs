@@ -52,21 +52,21 @@ pub(crate) enum Phase {
     Stopping,
 }
 
-/// How far the process is.
+/// The stage of the process's life cycle.
 #[derive(Default)]
 pub(super) enum Stage {
-    /// Data is loaded from disk.
+    /// The node is loading its data from disk.
     #[default]
     Loading,
     /// The node waits for its name to resolve or to be admitted to a cluster, for this reason.
     Waiting(String),
-    /// Clients are let in.
+    /// The node accepts clients.
     Serving(Arc<Node>),
-    /// They are not any more.
+    /// The node is shutting down and accepts no more clients.
     Stopping,
 }
 
-/// See the module.
+/// The HTTP router, with the state that it needs to compute responses.
 #[derive(Default)]
 pub(super) struct Answers {
     stage: RwLock<Stage>,

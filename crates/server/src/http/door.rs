@@ -1,4 +1,4 @@
-//! Where HTTP is answered.
+//! Binds the HTTP listener.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
@@ -7,8 +7,9 @@ use std::sync::PoisonError;
 use anyhow::{Context as _, Result, anyhow};
 use trefoil_config::settings::Settings;
 
-/// The socket that `http` asks for. None: it says off, or it is the default and that port is taken:
-/// a second node on a host starts all the same.
+/// Binds the address in the `http` parameter. Returns `None` if the parameter is `off`, or if it
+/// was not set and the default port is in use, so that a second node on the same host can still
+/// start.
 pub(super) fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
     let bytes = settings.http.read().unwrap_or_else(PoisonError::into_inner).clone();
     let text = String::from_utf8_lossy(&bytes).into_owned();
@@ -16,7 +17,7 @@ pub(super) fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
     bind_to(&text, asked)
 }
 
-/// Whether somebody wants HTTP to be answered there.
+/// Whether the address was configured explicitly or is the default.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
     For,

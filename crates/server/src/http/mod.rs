@@ -1,10 +1,10 @@
 //! HTTP: metrics, health checks, the cluster status and the web console. No route changes anything.
 //!
-//! A thread of its own with a small runtime; whatever happens on it, the node goes on. It answers from
-//! before the data is loaded until the process ends.
+//! The server has its own thread with a small async runtime, and a failure there does not stop the
+//! node. It runs from before the data is loaded until the process ends.
 //!
-//! Invariants: a bounded number of connections, each for a bounded time. A new connection displaces
-//! the one that has been idle longest.
+//! Invariants: the number of connections and the lifetime of each are bounded. At the limit, a new
+//! connection displaces the one that has been idle longest.
 
 mod access;
 mod answers;
@@ -32,15 +32,15 @@ use serving::Serving;
 pub(crate) use answers::Phase;
 pub use check::HealthCheck;
 
-/// See the module.
+/// The handle through which the rest of the process controls the HTTP server.
 pub(crate) struct Http {
     answers: Arc<Answers>,
-    /// None: it is switched off, or its default port is taken.
+    /// `None` if HTTP is off, or its default port is in use.
     serving: Option<Serving>,
 }
 
 impl Http {
-    /// Begins to answer, as `http` says.
+    /// Starts serving on the address in the `http` parameter, if there is one.
     pub(crate) fn start(settings: &Settings) -> Result<Http> {
         let answers = Arc::new(Answers::default());
         let serving = match door::bind(settings)? {
@@ -50,7 +50,7 @@ impl Http {
         Ok(Http { answers, serving })
     }
 
-    /// Where it answers.
+    /// The listening address, or `None` if HTTP is not being served.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.serving.as_ref().map(|serving| serving.address)
     }
@@ -87,17 +87,17 @@ impl Http {
         result
     }
 
-    /// Says why the node is not a member yet, or with `None` that it is loading its data.
+    /// Sets the reason why the node is not a member yet. `None` means that it is loading its data.
     pub(crate) fn on_waiting(&self, reason: Option<String>) {
         self.answers.set_stage(reason.map_or(Stage::Loading, Stage::Waiting));
     }
 
-    /// Clients are let in from now on.
+    /// Records that the node has started to accept clients.
     pub(crate) fn on_serving(&self, node: &Arc<Node>) {
         self.answers.set_stage(Stage::Serving(Arc::clone(node)));
     }
 
-    /// No more clients are let in.
+    /// Records that the node is shutting down and accepts no more clients.
     pub(crate) fn on_stopping(&self) {
         self.answers.set_stage(Stage::Stopping);
     }

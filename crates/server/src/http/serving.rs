@@ -1,4 +1,4 @@
-//! The thread and its runtime: connections in, answers out.
+//! The HTTP thread and its async runtime, which accept connections and serve their requests.
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
@@ -21,25 +21,27 @@ use super::answers::Answers;
 use super::message::Request;
 use crate::clock::wall_ms;
 
-/// The requests that are answered at once. They continue after their connection is evicted.
+/// The most requests that are handled concurrently. A handler keeps running after its connection is
+/// evicted.
 const HANDLERS_MAX: usize = 64;
-/// A request's head has to come within this, also on a connection that is kept open.
+/// The timeout for receiving a request's headers. It also applies between requests on a keep-alive
+/// connection.
 const HEAD_PATIENCE: Duration = Duration::from_secs(30);
-/// No connection lasts longer, so that those who do not read give way.
+/// The maximum lifetime of a connection, so that a client that never reads cannot keep its place.
 const CONNECTION_LIFE: Duration = Duration::from_secs(300);
-/// The same when descriptors are scarce.
+/// The maximum lifetime while file descriptors are scarce.
 const BORROWED_LIFE: Duration = Duration::from_secs(1);
-/// Before the next attempt when none can be accepted.
+/// The pause after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The thread; it ends when this is dropped.
+/// A handle to the HTTP thread. Dropping it stops the thread.
 pub(super) struct Serving {
     pub(super) address: SocketAddr,
     _stop: oneshot::Sender<Infallible>,
 }
 
 impl Serving {
-    /// Starts it.
+    /// Starts the HTTP thread on a bound listener.
     pub(super) fn start(listener: TcpListener, answers: Arc<Answers>) -> Result<Serving> {
         let address = listener.local_addr()?;
         listener.set_nonblocking(true)?;
@@ -47,7 +49,7 @@ impl Serving {
         let (stop, stopped) = oneshot::channel();
         let run = move || {
             runtime.spawn(accept(listener, answers));
-            // Nothing is ever sent: it ends because the sender is gone.
+            // No value is ever sent. The wait ends when the sender is dropped.
             let _gone = runtime.block_on(stopped);
         };
         thread::Builder::new()

@@ -63,9 +63,11 @@ pub(super) struct Usage {
 /// The derived `maxmemory` under one budget.
 pub(super) struct Derived {
     pub(super) budget: Budget,
-    /// The value, while the node may exceed the safe one. It only rises, so freed memory can be reused.
+    /// The value, while the node may exceed the safe one. It only rises, so freed memory can be
+    /// reused.
     stretched: Option<u64>,
-    /// The node had no limit until this start, so it may exceed the safe value whatever its data is.
+    /// The node had no limit until this start, so it may exceed the safe value whatever its data
+    /// is.
     is_upgraded: bool,
     is_new: bool,
 }

@@ -37,8 +37,8 @@ impl Sample {
 /// The state between samples.
 #[derive(Default)]
 pub(super) struct Pressure {
-    /// The used memory and the time when the process passed the watermark. Measuring from there keeps an excess
-    /// that eviction does not reduce from emptying the node.
+    /// The used memory and the time when the process passed the watermark. Measuring from there
+    /// keeps an excess that eviction does not reduce from emptying the node.
     used_at_watermark: Option<(u64, u64)>,
 }
 

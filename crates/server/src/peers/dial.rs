@@ -1,7 +1,7 @@
-//! Connects to a leader, on a thread of its own that ends with the attempt.
+//! Connects to a leader. Each attempt has its own thread, so a slow DNS lookup delays nothing else.
 //!
-//! REPLICAOF names a port for clients, as in Redis. The leader is asked there for its port for nodes.
-//! However long a name takes to be looked up, only that attempt waits for it.
+//! As in Redis, REPLICAOF names the leader's client port. The follower connects there first and
+//! asks for the peer port.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -21,14 +21,14 @@ use super::PeersMailbox;
 use super::mailbox::Dialled;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// For all that is asked and answered at the door for clients.
+/// The timeout for the whole exchange on the leader's client port.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const LINE_BYTES_MAX: usize = 4_096;
 const UNKNOWN_COMMAND: &str = "-ERR unknown command";
 const ONLY_REDIS_OVER_TLS: &str = "waiting for a Redis server to answer over TLS; to follow a Trefoil \
      leader, turn tls-replication off and set peer-tls-cert-file";
 
-/// Makes connections for the peers thread.
+/// Opens outgoing connections for the peers thread.
 #[derive(Clone)]
 pub(crate) struct Dialler {
     node: Arc<Node>,
@@ -40,7 +40,7 @@ impl Dialler {
         Dialler { node, mailbox }
     }
 
-    /// Dials; the mailbox hears what came of it.
+    /// Starts a connection attempt. Its result arrives in the peers thread's mailbox.
     pub(super) fn dial(&self, attempt: u64, leader: LeaderAddress) {
         let (dialler, to) = (self.clone(), leader.clone());
         let body = move || {
@@ -124,7 +124,7 @@ fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
     }
 }
 
-/// Lines of short answers, all of them within a time.
+/// A blocking connection that reads one-line replies, with one deadline for the whole exchange.
 struct Lines {
     stream: TcpStream,
     unread: Vec<u8>,
@@ -136,7 +136,7 @@ impl Lines {
         Lines { stream, unread: Vec::new(), by: Instant::now() + ANSWER_WITHIN }
     }
 
-    /// What is left of the time; a socket takes no timeout of nothing.
+    /// The time until the deadline. Zero is an error, because a socket rejects a zero timeout.
     fn left(&self) -> io::Result<Duration> {
         let left = self.by.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(ErrorKind::TimedOut.into()) } else { Ok(left) }
@@ -181,7 +181,7 @@ impl Lines {
     }
 }
 
-/// Whether a read or write has waited as long as it may.
+/// Whether a read or write has timed out.
 fn is_late(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
@@ -190,7 +190,7 @@ fn bytes(of: &RwLock<Vec<u8>>) -> Vec<u8> {
     of.read().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// Connects to one of a host's addresses.
+/// Connects to the first of a host's addresses that accepts the connection.
 pub(crate) fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
     let found =
         trefoil_transport::locate(host, port).map_err(|error| format!("{host}: {error}"))?;

@@ -1,9 +1,11 @@
-//! Links that this side has closed: the other side is given a moment to read the last words.
+//! Lingering close: gives the peer time to read the last message on a link that this node closed.
 //!
-//! A socket that is closed while something unread is in it resets the connection, and the reason that
-//! was sent last is lost with it. So it is only half closed at first, and what comes is thrown away.
+//! Closing a socket that has unread input resets the connection, and the peer then loses the last
+//! message, which gives the reason for the close. So the socket is first only half-closed, and its
+//! further input is discarded.
 //!
-//! Invariant: bounded in number, in time, and in bytes.
+//! Invariant: the number of lingering sockets, their lifetime and the bytes read from each are
+//! bounded.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};
@@ -17,7 +19,7 @@ const FAREWELLS_MAX: usize = 64;
 const FAREWELL_WITHIN: Duration = Duration::from_secs(1);
 const FAREWELL_BYTES_MAX: usize = 4 << 20;
 
-/// See the module.
+/// The half-closed sockets that wait for their peers to close.
 #[derive(Default)]
 pub(super) struct Farewells {
     sockets: BTreeMap<LinkId, Leaving>,
@@ -30,7 +32,7 @@ struct Leaving {
 }
 
 impl Farewells {
-    /// Nothing more is sent over it. It stays registered with the poll.
+    /// Shuts down the socket's sending side and lets it linger. It stays registered with the poll.
     pub(super) fn add(&mut self, link: LinkId, stream: TcpStream, now: Instant) {
         if self.sockets.len() < FAREWELLS_MAX && stream.shutdown(Shutdown::Write).is_ok() {
             let by = now + FAREWELL_WITHIN;
@@ -42,14 +44,14 @@ impl Farewells {
         self.sockets.values().map(|leaving| leaving.by).min()
     }
 
-    /// Lets those go that have closed, and those whose time is up.
+    /// Drops the sockets that the peer has closed or that have reached their time or byte limit.
     pub(super) fn look(&mut self, now: Instant) {
         self.sockets.retain(|_, leaving| now < leaving.by && leaving.stays());
     }
 }
 
 impl Leaving {
-    /// Throws away what has come. Whether more may come.
+    /// Discards the available input. Returns whether the socket should stay open.
     fn stays(&mut self) -> bool {
         let mut scrap = [0; 16 << 10];
         while self.thrown_away < FAREWELL_BYTES_MAX {

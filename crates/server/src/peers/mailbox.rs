@@ -1,4 +1,4 @@
-//! How other threads reach the peers thread.
+//! The mailbox through which other threads notify the peers thread.
 
 use std::cell::Cell;
 use std::net::TcpStream;
@@ -13,33 +13,35 @@ use trefoil_transport::Arrival;
 const ARRIVALS_MAX: usize = 128;
 
 thread_local! {
-    /// Some: this thread holds its rings back; whether there were any.
+    /// `Some` while this thread defers its wake-ups of the peers thread, and `Some(true)` once it
+    /// has deferred one.
     static HELD_BACK: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
-/// Does some work during which this thread does not wake the peers thread. Whether it would have.
+/// Runs `work` with this thread's wake-ups of the peers thread suppressed. Returns whether there
+/// were any.
 pub(super) fn without_ringing(work: impl FnOnce()) -> bool {
     let outer = HELD_BACK.replace(Some(false));
     work();
     HELD_BACK.replace(outer) == Some(true)
 }
 
-/// What came of dialling a leader.
+/// The result of an attempt to connect to a leader.
 pub(super) struct Dialled {
-    /// Which attempt it was.
+    /// The number of the attempt.
     pub(super) attempt: u64,
     pub(super) leader: LeaderAddress,
     pub(super) result: Result<TcpStream, String>,
 }
 
-/// See the module.
+/// Wakes or stops the peers thread, and passes new connections to it.
 pub(crate) struct PeersMailbox {
     waker: Waker,
     dialled: Mutex<Vec<Dialled>>,
     arrivals: Mutex<Vec<Arrival>>,
-    /// It was woken and has not looked yet.
+    /// A wake-up is pending.
     rung: AtomicBool,
-    /// Progress of the log and of the applier matters to somebody.
+    /// The peers thread needs a wake-up when the log or the applier advances.
     interested: AtomicBool,
     stop: AtomicBool,
 }
@@ -56,7 +58,7 @@ impl PeersMailbox {
         }
     }
 
-    /// Makes the thread look at everything. Whoever rang before has woken it already.
+    /// Makes the peers thread take a full turn, unless a wake-up is already pending.
     pub(crate) fn wake(&self) {
         if HELD_BACK.get().is_some() {
             HELD_BACK.set(Some(true));
@@ -67,16 +69,17 @@ impl PeersMailbox {
         }
     }
 
-    /// The log or the applier has come further.
+    /// Reports that the log or the applier has advanced.
     pub(crate) fn on_progress(&self) {
-        // With the fence in `set_interested`: either this sees the flag, or that thread sees the progress.
+        // Pairs with the fence in `set_interested`: either this thread sees the flag, or the peers
+        // thread sees the progress.
         fence(Ordering::SeqCst);
         if self.interested.load(Ordering::Relaxed) {
             self.wake();
         }
     }
 
-    /// Ends the thread.
+    /// Tells the peers thread to stop.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::SeqCst);
         self.wake();
@@ -87,7 +90,7 @@ impl PeersMailbox {
         fence(Ordering::SeqCst);
     }
 
-    /// For the thread, before it looks: rings after this wake it anew. Whether it is to end.
+    /// Rearms the wake-up before a turn, and returns whether the peers thread must stop.
     pub(super) fn listen(&self) -> bool {
         self.rung.store(false, Ordering::SeqCst);
         self.stop.load(Ordering::SeqCst)

@@ -1,10 +1,13 @@
-//! The peers thread: sockets to other nodes, and the core behind them.
+//! The peers thread: runs the replication driver over sockets to other nodes.
 //!
-//! It moves bytes and dials; what they mean is `trefoil_replica::single_leader`. One thread for all links: there
-//! are few, and what they carry is in large pieces.
+//! This module only dials and moves bytes. The driver, in `trefoil_replica::single_leader`,
+//! interprets them. One thread serves all links, because there are few and they carry large
+//! batches.
 //!
-//! Invariants: the thread waits for nothing but its poll, and for who takes a turn in its place; what came over a link is looked at before its
-//! end is; one link reads and writes a bounded number of bytes before the others have their turn.
+//! Invariants:
+//! * The thread blocks only on its poll, or while another thread takes a turn in its place.
+//! * The driver processes a link's input before it learns that the link has ended.
+//! * A link reads and writes a bounded number of bytes before the other links get their turn.
 
 mod dial;
 mod farewell;
@@ -38,17 +41,17 @@ use socket::{End, Socket};
 pub(crate) use thread::{PeersThread, SharedLinks};
 
 const MAILBOX: Token = Token(1);
-/// Links have their number, and this.
+/// A link's poll token is its id plus this offset.
 const LINKS_FROM: usize = 2;
 
-/// Sockets, with those that the core is done with.
+/// The most sockets, including those that the driver is closing.
 const SOCKETS_MAX: usize = 512;
-/// While a link has more to be read than there is room for.
+/// The poll timeout while a link has input that the driver has no buffer space for.
 const CROWDED_WAIT: Duration = Duration::from_millis(1);
-/// What the core said last over a link is sent within this time, or not at all.
+/// The time that a closing link has to send its remaining output, which is then discarded.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// What the thread is made of.
+/// The inputs from which the peers thread builds its replication driver.
 pub(crate) struct PeersParts {
     pub(crate) node: Arc<Node>,
     pub(crate) disk: FsDisk,
@@ -82,30 +85,31 @@ impl PeersParts {
     }
 }
 
-/// The sockets, and the core behind them.
+/// The replication driver and the sockets of its links.
 pub(crate) struct Links {
     peers: Peers<FsDisk>,
     registry: Registry,
     connector: Connector,
     mailbox: Arc<PeersMailbox>,
     dialler: Dialler,
-    /// How often was dialled. What came of an earlier attempt than the last is of no interest.
+    /// The number of the latest connection attempt. The results of earlier attempts are ignored.
     attempt: u64,
     sockets: BTreeMap<LinkId, Socket>,
     farewells: Farewells,
-    /// Time since an arbitrary beginning, set to Unix milliseconds there; never goes back.
+    /// The Unix time in milliseconds at `began`. The links' clock adds the monotonic time since
+    /// then, so it never goes back.
     epoch_ms: u64,
     began: Instant,
 }
 
 impl Links {
-    /// Tells other regions what is new, and looks at nothing else.
+    /// Sends new log records to other regions, without the rest of a turn.
     fn ship_log_inline(&mut self) {
         self.peers.ship_log_inline(self.now_ms());
         self.write();
     }
 
-    /// Looks at everything.
+    /// Takes a full turn: adds new connections, reads, steps the driver, dials, writes and closes.
     fn turn(&mut self) {
         self.take_dialled();
         self.accept();
@@ -125,7 +129,7 @@ impl Links {
         self.epoch_ms + self.began.elapsed().as_millis() as u64
     }
 
-    /// How long the poll may wait.
+    /// The timeout for the next poll. `None` means until the next event.
     fn patience(&mut self, now_ms: u64) -> Option<Duration> {
         let mut crowded = false;
         for (&link, socket) in &self.sockets {
@@ -240,7 +244,8 @@ impl Links {
         }
     }
 
-    /// Sends what the core has to say, and closes what it is done with.
+    /// Sends the driver's output, and closes the links that have failed or that it has finished
+    /// with.
     fn write(&mut self) {
         let now = Instant::now();
         let mut done = Vec::new();
@@ -263,7 +268,8 @@ impl Links {
         }
     }
 
-    /// Closes the links that the other side has ended, now that what came over them was looked at.
+    /// Closes the links that the peer has ended. The driver has processed their input by this
+    /// point.
     fn take_ends(&mut self) {
         let now = Instant::now();
         let ends: Vec<(LinkId, Option<SocketAddr>, End)> = self
@@ -272,7 +278,7 @@ impl Links {
             .filter_map(|(&link, socket)| Some((link, socket.from, socket.take_end()?)))
             .collect();
         for (link, from, end) in ends {
-            // If it is done with a link the core has said why.
+            // If the driver is closing the link itself, it has already reported the reason.
             if self.peers.outbound(link).is_some_and(|out| !out.is_closing()) {
                 match (from, end) {
                     (None, End::Closed(trouble) | End::Misunderstood(trouble)) => {

@@ -1,4 +1,4 @@
-//! A link's socket: moves bytes between it and the core, a bounded number at a time.
+//! Moves bytes between a link's socket and the replication driver, a bounded amount at a time.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -11,32 +11,34 @@ use trefoil_replication::single_leader::LinkId;
 use trefoil_transport::TLS_ALERT;
 use trefoil_transport::socket::Transport;
 
-/// Bytes read from one link before the others have their turn.
+/// The most bytes read from one link before the other links get their turn.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// See the module.
+/// The nonblocking socket of a replication link, and its readiness.
 pub(super) struct Socket {
     transport: Transport,
-    /// Who has connected. None: we have.
+    /// The peer's address if the peer dialed, or `None` if this node did.
     pub(super) from: Option<SocketAddr>,
-    /// There may be more to read; the poll will not tell twice.
+    /// There may be more to read. The poll is edge-triggered, so it will not report that again.
     readable: bool,
     writable: bool,
-    /// The other side has closed its end, or it broke: a short read is not all.
+    /// The peer has closed its side or the connection has failed, so reading must continue after a
+    /// short read.
     ends: bool,
-    /// Something has come.
+    /// The peer has sent at least one byte.
     heard: bool,
-    /// Nothing more comes. What has come is looked at before the link is closed.
+    /// Set when the input has ended. The driver processes the received bytes before the link
+    /// closes.
     end: Option<End>,
-    /// The core is done with it; by then it is closed, whatever is unsent.
+    /// Set when the driver closes the link: the time after which unsent output is discarded.
     pub(super) closes_by: Option<Instant>,
 }
 
-/// How a link ended at the other side.
+/// The reason why a link's input has ended.
 pub(super) enum End {
-    /// It was closed, or broke.
+    /// The peer closed the connection, or the connection failed.
     Closed(String),
-    /// The two sides do not understand each other.
+    /// TLS failed, or the peer uses TLS and this node does not.
     Misunderstood(String),
 }
 
@@ -60,7 +62,7 @@ impl Socket {
         self.writable |= event.is_writable() || event.is_write_closed() || event.is_error();
     }
 
-    /// Whether there may be more to read for a core that wants it.
+    /// Whether there may be more input, and the link is still open for it.
     pub(super) fn is_readable(&self) -> bool {
         self.readable && self.end.is_none() && self.closes_by.is_none()
     }
@@ -69,7 +71,7 @@ impl Socket {
         self.end.take()
     }
 
-    /// Reads what there is and what there is room for.
+    /// Reads the available input, as far as the driver has buffer space for it.
     pub(super) fn read(&mut self, peers: &mut Peers<FsDisk>, link: LinkId) {
         let mut total = 0;
         while total < READ_BYTES_MAX {
@@ -86,7 +88,8 @@ impl Socket {
                     let short = count < space.len();
                     peers.filled(link, count);
                     total += count;
-                    // The poll tells of what comes after this; one call less for each message.
+                    // After a short plaintext read, the poll reports any further input. Stopping
+                    // here saves one system call per message.
                     let is_plain = matches!(self.transport, Transport::Plain(_));
                     self.readable = !(short && is_plain && !self.ends);
                 }
@@ -94,7 +97,7 @@ impl Socket {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return self.end = Some(broken(&error)),
             }
-            // What had to wait until TLS was agreed can be sent now.
+            // Output that waited for the TLS handshake can be sent once that has completed.
             self.writable |= !agreed && !self.transport.is_handshaking();
             if !self.readable {
                 return;
@@ -102,7 +105,7 @@ impl Socket {
         }
     }
 
-    /// Whether the first bytes over a plain link are those of TLS.
+    /// Whether the first bytes on a plaintext link are a TLS alert.
     fn is_tls(&self, bytes: &[u8]) -> bool {
         matches!(self.transport, Transport::Plain(_)) && bytes.starts_with(TLS_ALERT)
     }
@@ -120,7 +123,7 @@ impl Socket {
         })
     }
 
-    /// Writes what there is and what there is room for.
+    /// Writes the unsent output until the socket would block.
     pub(super) fn write(&mut self, out: &mut Outbound) -> io::Result<()> {
         while self.writable && !out.unsent().is_empty() {
             match self.transport.write(out.unsent()) {
@@ -137,19 +140,19 @@ impl Socket {
         }
     }
 
-    /// Whether everything was handed to the operating system.
+    /// Whether all output has been handed to the operating system.
     pub(super) fn has_sent(&self, out: &Outbound) -> bool {
         out.unsent().is_empty() && !self.transport.holds_back()
     }
 
-    /// Nothing more is sent.
+    /// Ends the TLS session, if there is one, and returns the TCP stream.
     pub(super) fn into_stream(mut self) -> TcpStream {
         self.transport.say_goodbye();
         self.transport.into_stream()
     }
 }
 
-/// Errors of TLS have this kind.
+/// Classifies a read error. TLS errors have the kind `InvalidData`.
 fn broken(error: &io::Error) -> End {
     match error.kind() {
         ErrorKind::InvalidData => End::Misunderstood(format!("TLS failed: {error}")),

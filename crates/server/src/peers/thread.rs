@@ -1,6 +1,8 @@
-//! The peers thread's loop, and the turns that other threads take for it while it sleeps ([`crate::combiner`]).
+//! The peers thread's loop. While the thread sleeps, other threads can take turns in its place; see
+//! [`crate::combiner`].
 //!
-//! Invariant: the thread sleeps no longer than the links can wait, whoever took the last turn.
+//! Invariant: the thread never sleeps past the links' next deadline, whichever thread took the last
+//! turn.
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,28 +16,28 @@ use super::{Links, MAILBOX, PeersMailbox, PeersParts};
 
 const EVENTS_MAX: usize = 64;
 
-/// See the module.
+/// The poll and the main loop of the peers thread.
 pub(crate) struct PeersThread {
     poll: Poll,
     shared: SharedLinks,
 }
 
-/// How other threads reach the links.
+/// A handle through which other threads use the links while the peers thread sleeps.
 #[derive(Clone)]
 pub(crate) struct SharedLinks {
-    /// None: the thread is awake and has them itself, or it has ended.
+    /// `None` while the peers thread is awake and owns the links, and after it has ended.
     asleep: Arc<Mutex<Option<Asleep>>>,
     mailbox: Arc<PeersMailbox>,
 }
 
 struct Asleep {
     links: Box<Links>,
-    /// When the thread wakes by itself, on the clock of the links.
+    /// When the peers thread's poll times out, on the links' clock.
     until_ms: u64,
 }
 
 impl PeersThread {
-    /// A poll with a mailbox's waker.
+    /// Creates the thread's poll and the mailbox that wakes it.
     pub(crate) fn poll() -> io::Result<(Poll, PeersMailbox)> {
         let poll = Poll::new()?;
         let waker = mio::Waker::new(poll.registry(), MAILBOX)?;
@@ -50,7 +52,7 @@ impl PeersThread {
         self.shared.clone()
     }
 
-    /// Links that this thread is to serve; the node has its role from now on.
+    /// Creates the links that this thread will serve. This also gives the node its role.
     pub(crate) fn open(&self, parts: PeersParts, connector: Connector) -> io::Result<Box<Links>> {
         let (registry, mailbox) = (self.poll.registry().try_clone()?, &self.shared.mailbox);
         Ok(Box::new(parts.links(registry, connector, Arc::clone(mailbox))))
@@ -79,14 +81,16 @@ impl PeersThread {
 }
 
 impl SharedLinks {
-    /// Does some work that is soon over, and then the turn that it would have woken the peers thread for.
+    /// Runs `work`, which must be short. If the work would wake the peers thread, the caller takes
+    /// that thread's turn instead where possible.
     pub(crate) fn tell_after(&self, work: impl FnOnce()) {
         if without_ringing(work) && !self.stand_in() {
             self.mailbox.wake();
         }
     }
 
-    /// Takes a turn, if the thread sleeps and the turn is a short one. Whether the thread may sleep on.
+    /// Takes a turn if the peers thread is asleep and only log shipping is due. Returns whether
+    /// that thread can stay asleep.
     fn stand_in(&self) -> bool {
         let Ok(mut asleep) = self.asleep.try_lock() else { return false };
         let Some(Asleep { links, until_ms }) = &mut *asleep else { return false };

@@ -1,8 +1,8 @@
 //! Starts a new cluster from the backup in `restore-from`.
 //!
 //! Before it loads anything, a node with an unused directory takes part in bootstrap with
-//! `Rank::Restores`. The chosen node restores, and then starts like a directory from `trefoil backup
-//! restore`. The others wait until there is a cluster, and join it.
+//! `Rank::Restores`. The chosen node restores, and then starts like a directory from
+//! `trefoil backup restore`. The others wait until there is a cluster, and join it.
 //!
 //! Invariant: a node with `restore-from` founds a cluster only if it has data.
 

@@ -1,14 +1,15 @@
 //! Decides when the snapshot thread rests, and for how long. It reads no clock.
 //!
-//! The thread's low priority is not enough. The scheduler may let it keep a contended core until the next timer tick,
-//! milliseconds later, and a CPU quota and a disk ignore priorities. A still lower priority would starve the snapshot, and
-//! leave it descheduled while it holds a stripe lock.
+//! The thread's low priority is not enough. The scheduler may let it keep a contended core until
+//! the next timer tick, milliseconds later, and a CPU quota and a disk ignore priorities. A still
+//! lower priority would starve the snapshot, and leave it descheduled while it holds a stripe lock.
 
 use std::time::Duration;
 
 /// How often the pacer needs a [`Usage`].
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
-/// The time constant of the moving averages. It spans several timer ticks, at which the kernel updates CPU times.
+/// The time constant of the moving averages. It spans several timer ticks, at which the kernel
+/// updates CPU times.
 const SMOOTHING: Duration = Duration::from_millis(40);
 
 /// The work between two rests, which is about how long a request may have to wait for its core.
@@ -18,7 +19,8 @@ const SLICE_MAX: Duration = Duration::from_millis(1);
 const REST_MAX: Duration = Duration::from_millis(100);
 /// A yielding snapshot rests this many times as long as it worked.
 const REST_FACTOR: f64 = 2.0;
-/// Under any load, a snapshot takes about one part in this many of a core or of the quota. The log grows until it ends.
+/// Under any load, a snapshot takes about one part in this many of a core or of the quota. The log
+/// grows until it ends.
 const GUARANTEED_PARTS: u32 = 10;
 
 /// Activity below this share of the time is housekeeping or monitoring.
@@ -68,7 +70,8 @@ pub(super) struct Pacer {
     capacity: Capacity,
     /// `None` until the first sample. The snapshot yields until then.
     load: Option<Load>,
-    /// The CPU seconds that the process has lately used beyond [`QUOTA_TARGET`]; negative if it used less.
+    /// The CPU seconds that the process has lately used beyond [`QUOTA_TARGET`]; negative if it
+    /// used less.
     quota_debt_s: f64,
 }
 
@@ -110,8 +113,8 @@ impl Pacer {
     }
 }
 
-/// How long to work after a rest that lasted `overslept` longer than intended. A saturated core gives the thread few turns,
-/// so each has to be longer.
+/// How long to work after a rest that lasted `overslept` longer than intended. A saturated core
+/// gives the thread few turns, so each has to be longer.
 pub(super) fn slice(overslept: Duration) -> Duration {
     (overslept / (GUARANTEED_PARTS - REST_FACTOR as u32 - 1)).clamp(SLICE_MIN, SLICE_MAX)
 }
@@ -127,7 +130,8 @@ impl Load {
         }
     }
 
-    /// Whether the node is active and leaves no core free. Other processes alone are left to the scheduler.
+    /// Whether the node is active and leaves no core free. Other processes alone are left to the
+    /// scheduler.
     fn needs_core(self, cores: u32) -> bool {
         let is_contended = self.run_delay > self.own_cpu * CONTENDED_DELAY;
         let spare_cores = if is_contended { 0 } else { cores.saturating_sub(1) };
@@ -163,7 +167,8 @@ mod tests {
         !pacer.rest(SLICE_MIN).is_zero()
     }
 
-    /// The cores that a snapshot uses in each quota period, after the first, while the node uses `other` cores.
+    /// The cores that a snapshot uses in each quota period, after the first, while the node uses
+    /// `other` cores.
     fn cores_under_quota(quota: f64, other: f64) -> Vec<f64> {
         let mut pacer = Pacer::new(Capacity { cores: 16, quota: Some(quota) });
         let sample = || {

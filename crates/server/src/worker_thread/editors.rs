@@ -1,4 +1,5 @@
-//! Gives a worker's WebSocket hub the real sockets and clocks. The hub starts with its first client.
+//! Gives a worker's WebSocket hub the real sockets and clocks. The hub starts with its first
+//! client.
 
 use std::cell::RefCell;
 use std::io;

@@ -142,7 +142,7 @@ impl Environment for SystemEnvironment {
 
     fn poll(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
-        // The thread's own wait meets a lasting error again, and reports it.
+        // A persistent error recurs in the thread's own wait, which reports it.
         let _ = self.poller.borrow_mut().wait(Some(Duration::ZERO), &mut events);
         events
     }

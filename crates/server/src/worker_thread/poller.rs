@@ -24,8 +24,8 @@ const EVENTS_MAX: usize = 1_024;
 pub(crate) struct Poller {
     poll: Poll,
     events: Events,
-    /// Expires once per tick. With a timeout on each poll instead, the kernel would start and cancel
-    /// a timer for every request that finds the worker asleep.
+    /// Expires once per tick. With a timeout on each poll instead, the kernel would start and
+    /// cancel a timer for every request that finds the worker asleep.
     ticker: OwnedFd,
     /// The events of WebSocket clients, until their hub takes them.
     pub(super) editor_events: Vec<(usize, Readiness)>,

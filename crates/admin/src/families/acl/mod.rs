@@ -9,7 +9,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::help::{container, help, reply_help};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "acl",

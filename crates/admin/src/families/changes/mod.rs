@@ -11,7 +11,7 @@ use trefoil_replica::change_slots::{Cursor, Slot};
 
 use super::help::{container, help, reply_help};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "changes",

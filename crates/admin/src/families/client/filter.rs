@@ -1,4 +1,4 @@
-//! Which connections CLIENT LIST shows and CLIENT KILL closes.
+//! The filters that select connections for CLIENT LIST and CLIENT KILL.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -72,7 +72,7 @@ enum Property<'a> {
     LibName(&'a [u8]),
     LibVersion(&'a [u8]),
     Db(u8),
-    /// All of these letters.
+    /// It has all of these flag letters.
     Flags(&'a [u8]),
     /// It has sent CLIENT CAPA REDIRECT.
     Capability,
@@ -81,13 +81,13 @@ enum Property<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// The connection from one address.
+    /// Matches the connection from this client address.
     pub(super) fn from_peer(address: &'a [u8]) -> Filter<'a> {
         let property = Property::Peer(address);
         Filter { conditions: vec![Condition { property, wanted: true }], spares_own: false }
     }
 
-    /// All connections but the caller's own.
+    /// Matches all connections except the caller's own.
     pub(super) fn of_others() -> Filter<'a> {
         Filter { conditions: Vec::new(), spares_own: true }
     }

@@ -1,4 +1,4 @@
-//! CLIENT LIST and INFO: a line for each connection, or for one's own.
+//! CLIENT LIST and CLIENT INFO: one line for each connection, or for the caller's own.
 
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

@@ -16,7 +16,7 @@ use super::help::{container, reply_help};
 
 pub(super) use identity::{check_label, set_name};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[CLIENT];
 
 const CLIENT: Command<NodeHandler> = Command {
@@ -67,7 +67,7 @@ const AT_ANY_TIME: Spec = Spec { flags: SUBCOMMAND.flags.with(Flags::ALLOW_BUSY)
 /// The flags of subcommands that affect other connections.
 const ADMIN: Flags = SUBCOMMAND.flags.with(Flags::ADMIN);
 
-/// The kind of a connection, as LIST and KILL filter it.
+/// The type of a connection, for the TYPE filter of CLIENT LIST and CLIENT KILL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Normal,
@@ -102,7 +102,7 @@ impl Kind {
     }
 }
 
-/// One of two words, true for the first.
+/// Parses an argument that must be one of two words. Returns true for the first.
 fn either(call: &NodeCall<'_>, at: usize, words: [&str; 2]) -> Result<bool, CommandError> {
     let [yes, no] = words.map(|word| call.args.get(at).eq_ignore_ascii_case(word.as_bytes()));
     if yes || no { Ok(yes) } else { Err(CommandError::Syntax) }

@@ -1,4 +1,4 @@
-//! CLIENT CAPA, REPLY, NO-EVICT, NO-TOUCH: how a connection wants to be served.
+//! CLIENT CAPA, REPLY, NO-EVICT and NO-TOUCH: per-connection modes.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -111,7 +111,7 @@ fn no_touch(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Whether it is set now.
+/// Sets or clears a mark according to the ON or OFF argument. Returns whether it is set.
 fn set_mark(call: &NodeCall<'_>, mark: Mark) -> Result<bool, CommandError> {
     let on = either(call, 2, ["ON", "OFF"])?;
     if on {

@@ -1,4 +1,5 @@
-//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO. The mechanism is in [`trefoil_node::tracking`].
+//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO. The mechanism is in
+//! [`trefoil_node::tracking`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

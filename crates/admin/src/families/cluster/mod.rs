@@ -22,7 +22,7 @@ use trefoil_node::worker::{NodeCall, NodeHandler};
 use super::help::{container, help, reply_help};
 use crate::topology::{Topology, parse_id};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "cluster",

@@ -1,4 +1,5 @@
-//! CLUSTER SLOTS and SHARDS: the shards of a leaderless cluster with `n`, or of a single-leader cluster.
+//! CLUSTER SLOTS and SHARDS: the shards of a leaderless cluster with `n`, or of a single-leader
+//! cluster.
 
 use std::ops::RangeInclusive;
 
@@ -22,8 +23,8 @@ fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let mut reply = call.reply();
         reply.array(placement.ranges.len());
         for range in &placement.ranges {
-            // Clients give each node one role. A node that was listed as a replica of another range would
-            // be left out of commands for all masters, such as SCRIPT LOAD.
+            // Clients give each node one role. A node that was listed as a replica of another range
+            // would be left out of commands for all masters, such as SCRIPT LOAD.
             slot_range(&mut reply, &range.slots, &[&range.replicas[0]]);
         }
         return Ok(Flow::Continue);

@@ -1,4 +1,4 @@
-//! CLUSTER INFO, MYID, MYSHARDID, SAVECONFIG: the cluster as a whole, and this node's name.
+//! CLUSTER INFO, MYID, MYSHARDID and SAVECONFIG: the cluster's overall state and this node's ids.
 
 use std::fmt::Write as _;
 

@@ -98,7 +98,7 @@ fn describe_keys(reply: &mut Reply<'_>, keys: &KeySpec) {
     reply.bulk(b"spec");
     reply.map(3);
     reply.bulk(b"lastkey");
-    // Counted from the first key, unless from the end.
+    // Relative to the first key, unless it is negative and so counts from the end.
     let last = i64::from(keys.last);
     reply.integer(if last < 0 { last } else { last - i64::from(keys.first) });
     reply.bulk(b"keystep");

@@ -1,4 +1,4 @@
-//! COMMAND: the command table as clients and proxies read it.
+//! COMMAND: describes the command table to clients and proxies.
 
 pub(super) mod describe;
 mod docs;
@@ -11,7 +11,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::help::reply_help;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "command",
@@ -75,7 +75,7 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             Some(entry) => describe::describe(&mut reply, entry),
             None => reply.null_array(),
         }
-        // A command may be named many times.
+        // The reply is unbounded, because the same command can be named many times.
         reply.buf.check_len()?;
     }
     Ok(Flow::Continue)
@@ -111,7 +111,7 @@ fn docs(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// A command by its full name, `config|get` for subcommands.
+/// Finds a command by its full name, such as `config|get` for a subcommand.
 fn find(name: &[u8]) -> Option<&'static Entry> {
     match name.iter().position(|&byte| byte == b'|') {
         None => TABLE.find(name),
@@ -119,7 +119,7 @@ fn find(name: &[u8]) -> Option<&'static Entry> {
     }
 }
 
-/// The whole call of another command, among the arguments.
+/// The arguments of a subcommand that takes another command and its arguments.
 const CALL: &[Arg] = &[
     Arg::required("command", ArgKind::String),
     Arg { multiple: true, ..Arg::optional("arg", "", ArgKind::String) },

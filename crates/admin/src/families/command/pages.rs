@@ -4,7 +4,7 @@
 use trefoil_commands::{Arg, ArgKind, Group};
 use trefoil_node::table::{Entry, TABLE};
 
-/// Commands that answer differently from Redis in something: COMPATIBILITY.md says in what.
+/// Commands that behave differently from Redis. COMPATIBILITY.md describes the differences.
 const DIFFERENT: &[&str] = &[
     "acl",
     "asking",
@@ -85,7 +85,7 @@ fn names(of: impl Fn(&str) -> bool) -> String {
     names.join(", ")
 }
 
-/// The table of COMPATIBILITY.md.
+/// Generates the table in COMPATIBILITY.md.
 fn compatibility() -> String {
     let is_ours = |name: &str| OURS.contains(&name) || name.starts_with("mc.");
     let is_plain = |name: &str| !DIFFERENT.contains(&name) && !is_ours(name);
@@ -99,7 +99,7 @@ fn compatibility() -> String {
     format!("{TABLE_BEGIN}{}", rows.concat())
 }
 
-/// An argument as manuals write it.
+/// Formats an argument in the usual syntax notation.
 fn syntax(arg: &Arg) -> String {
     let all = |inner: &[Arg], by: &str| inner.iter().map(syntax).collect::<Vec<_>>().join(by);
     let value = match arg.kind {
@@ -131,7 +131,7 @@ fn row(entry: &Entry) -> String {
     )
 }
 
-/// docs/COMMANDS.md.
+/// Generates docs/COMMANDS.md.
 fn commands() -> String {
     let mut text = String::from(
         "# Commands\n\nAll supported commands, by group, as reported by `COMMAND DOCS`.\n\n\

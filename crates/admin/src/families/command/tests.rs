@@ -1,4 +1,4 @@
-//! COMMAND in both protocols.
+//! Tests of COMMAND in RESP2 and RESP3.
 
 use trefoil_node::table::TABLE;
 use trefoil_wire::resp::Protocol;

@@ -1,4 +1,4 @@
-//! SESSION OUTCOME: a forwarding node asks what became of the commands of a stream that has failed.
+//! SESSION OUTCOME: a forwarding node asks which commands of a failed stream have run.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

@@ -1,6 +1,7 @@
 //! SESSION TOKEN and SESSION RESUME, which carry a session to another connection.
 //!
-//! Tokens come from outside the cluster, in cookies for example, and anyone can compute their checksum.
+//! Tokens come from outside the cluster, in cookies for example, and anyone can compute their
+//! checksum.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,7 +16,8 @@ use trefoil_replication::single_leader::{Token, TokenError, Verdict};
 
 use super::{BASE, ok};
 
-/// The longest token, in bytes, is this plus [`BYTES_PER_ORIGIN`] for each entry of the node's own version vector.
+/// The longest token, in bytes, is this plus [`BYTES_PER_ORIGIN`] for each entry of the node's own
+/// version vector.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 const BYTES_PER_ORIGIN: usize = 64;
 
@@ -64,7 +66,8 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             return Err(CommandError::Other(LOST));
         }
         let shown = if view.is_ready { view.applied } else { replication.shown() };
-        // A token for other regions is built from this node's data, which must include the session's writes.
+        // A token for other regions is built from this node's data, which must include the
+        // session's writes.
         if node.regions.is_some() && seen.lsn > shown {
             return wait_for_region(worker, session);
         }
@@ -114,7 +117,8 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.depends_on = worker.node.keyspace.sequencer().last_lsn();
     }
     if worker.node.sharding.is_enabled() || token.shard != worker.node.sharding.shard() {
-        // The session may have written to this shard through any other. A probe covers those writes.
+        // The session may have written to this shard through any other. A probe covers those
+        // writes.
         session.probe_again();
     }
     ok(call)
@@ -167,7 +171,8 @@ fn resume_from(
         } else if has_vector {
             wait_for_region(worker, session)
         } else if token.position.lsn == Lsn::ZERO {
-            // The session has seen nothing. A node that has yet to join its leader issues such tokens.
+            // The session has seen nothing. A node that has yet to join its leader issues such
+            // tokens.
             worker.follower.refresh(&node);
             session.restart(&node, &worker.follower);
             Ok(Flow::Continue)
@@ -240,7 +245,8 @@ fn own_region(node: &Node) -> RegionId {
     }
 }
 
-/// Resumes from this node's own position if it has the writes that the token's version vector covers.
+/// Resumes from this node's own position if it has the writes that the token's version vector
+/// covers.
 fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token) -> bool {
     let node = &worker.node;
     // Shards that this node does not store are read on their replicas.
@@ -267,7 +273,8 @@ fn wait_for_region(worker: &mut Worker, session: &mut Session) -> Result<Flow, C
     wait(worker, session, patience_ms).ok_or(BEHIND)
 }
 
-/// Has the command run again after the next change. Returns `None` once it has waited for `patience_ms`.
+/// Has the command run again after the next change. Returns `None` once it has waited for
+/// `patience_ms`.
 fn wait(worker: &mut Worker, session: &mut Session, patience_ms: u64) -> Option<Flow> {
     (worker.wait_or_forward(session, patience_ms) == ReadRoute::Wait).then(|| {
         worker.expect_change();

@@ -55,7 +55,7 @@ impl Digest {
         digest
     }
 
-    /// Adds the hash of these bytes.
+    /// XORs in the SHA-1 hash of these bytes.
     fn add(&mut self, bytes: &[u8]) {
         let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes);
         self.0.iter_mut().zip(hash.as_ref()).for_each(|(byte, other)| *byte ^= other);
@@ -68,7 +68,7 @@ impl Digest {
         self.0.copy_from_slice(hash.as_ref());
     }
 
-    /// Adds the digest of a pair.
+    /// XORs in the digest of an ordered pair.
     fn add_pair(&mut self, first: &[u8], second: &[u8]) {
         let mut pair = Digest::default();
         pair.mix(first);
@@ -128,7 +128,7 @@ impl Digest {
     }
 }
 
-/// The number of a type, as Redis counts them.
+/// Redis's numeric code for a type.
 fn number(kind: Kind) -> u32 {
     match kind {
         Kind::String => 0,
@@ -142,7 +142,7 @@ fn number(kind: Kind) -> u32 {
     }
 }
 
-/// The keys of a database, each once.
+/// The names of a database's keys, without duplicates.
 fn names(worker: &mut Worker, db: u8) -> Vec<Vec<u8>> {
     let node = Arc::clone(&worker.node);
     let mut names = Vec::new();

@@ -18,7 +18,7 @@ use self::digest::Digest;
 use super::help::{container, help, reply_help};
 use super::persistence;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[DEBUG];
 
 const DEBUG: Command<NodeHandler> = Command {

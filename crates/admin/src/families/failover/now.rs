@@ -1,4 +1,5 @@
-//! FAILOVER NOW: the client is answered once another node leads, or when it is certain that none will.
+//! FAILOVER NOW: replies once another node is the leader, or once the failover has definitely
+//! failed.
 
 use trefoil_cluster::control::{Done, Force, Request};
 use trefoil_commands::CommandError;

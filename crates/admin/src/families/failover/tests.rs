@@ -10,7 +10,7 @@ use trefoil_replica::control_plane::Answer;
 use crate::test_node;
 use crate::topology::testing::node_of_three;
 
-/// Runs the line, answers what it asks for, and runs it again.
+/// Runs the command, supplies the control plane's answer to its request, and runs it again.
 #[track_caller]
 fn answered(node: &mut TestNode, client: &mut TestClient, line: &str, answer: Answer) -> String {
     assert_eq!(node.run(client, line), "", "{line}");

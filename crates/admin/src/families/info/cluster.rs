@@ -1,7 +1,7 @@
 //! INFO cluster, and the failover fields of INFO replication.
 //!
-//! `cluster_enabled` is 1 only for clients that get redirected between shards. Others would needlessly
-//! forbid SELECT and cross-slot commands.
+//! `cluster_enabled` is 1 only for clients that get redirected between shards. Others would
+//! needlessly forbid SELECT and cross-slot commands.
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;

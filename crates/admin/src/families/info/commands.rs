@@ -34,7 +34,7 @@ pub(super) fn errorstats(seen: &InfoContext<'_>, lines: &mut Lines) {
     }
 }
 
-/// Percentiles in microseconds.
+/// Writes each command's latency percentiles, in microseconds.
 pub(super) fn latencystats(seen: &InfoContext<'_>, lines: &mut Lines) {
     let percentiles = seen.node.settings.timing.percentiles();
     if percentiles.is_empty() || !seen.tracks_latency {

@@ -23,7 +23,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use sections::{InfoContext, Section};
 use text::Lines;
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "info",

@@ -1,4 +1,5 @@
-//! INFO replication, and the replication fields of INFO stats. Offsets are LSNs: they count records, not bytes.
+//! INFO replication, and the replication fields of INFO stats. Offsets are LSNs: they count
+//! records, not bytes.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -20,7 +21,8 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
     let (status, positions) = (NodeStatus::of(node, seen.now_ms), Positions::of(node));
     let is_master = status.is_master || seen.hides_role;
-    // A Sentinel reads the priority only of a `slave`, and could otherwise promote a cluster's leader.
+    // A Sentinel reads the priority only of a `slave`, and could otherwise promote a cluster's
+    // leader.
     let source =
         if seen.is_for_sentinel { node.own_redis_source() } else { role::shown_source(node) };
     lines.field("role", if is_master && source.is_none() { "master" } else { "slave" });
@@ -211,7 +213,7 @@ fn peer(peer: &Peer, lines: &mut Lines) {
     }
 }
 
-/// The part of INFO stats.
+/// Writes the replication fields of INFO stats.
 pub(super) fn stats(node: &Node, lines: &mut Lines) {
     let replication = &node.replication;
     lines.field("sync_full", replication.full_syncs.load(Relaxed));

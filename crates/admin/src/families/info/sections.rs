@@ -23,7 +23,7 @@ use super::replication::{self, replication};
 use super::text::Lines;
 use crate::families::module::{JSON_NAME, JSON_VERSION};
 
-/// What sections are written from.
+/// The inputs from which the sections are written.
 pub(super) struct InfoContext<'a> {
     pub(super) node: &'a Node,
     pub(super) mode: ServerMode,
@@ -36,10 +36,10 @@ pub(super) struct InfoContext<'a> {
     pub(super) is_for_sentinel: bool,
 }
 
-/// A section.
+/// An INFO section and the function that writes it.
 pub(super) struct Section {
     pub(super) title: &'static str,
-    /// Shown when no section is asked for.
+    /// Included if INFO is called without arguments.
     pub(super) is_default: bool,
     pub(super) write: fn(&InfoContext<'_>, &mut Lines),
 }

@@ -1,4 +1,4 @@
-//! Lines of INFO.
+//! Formats the text of an INFO reply.
 
 use std::fmt::{Display, Write as _};
 
@@ -7,7 +7,7 @@ use std::fmt::{Display, Write as _};
 pub(super) struct Lines(String);
 
 impl Lines {
-    /// Begins a section; an empty line stands before each but the first.
+    /// Starts a section. Sections are separated by an empty line.
     pub(super) fn section(&mut self, title: &str) {
         if !self.0.is_empty() {
             self.0.push_str("\r\n");
@@ -15,12 +15,12 @@ impl Lines {
         let _infallible = write!(self.0, "# {title}\r\n");
     }
 
-    /// A field.
+    /// Appends a `name:value` line.
     pub(super) fn field(&mut self, name: &str, value: impl Display) {
         let _infallible = write!(self.0, "{name}:{value}\r\n");
     }
 
-    /// Bytes, once as a number and once for operators.
+    /// Appends a size twice: in bytes, and in human-readable form.
     pub(super) fn bytes(&mut self, name: &str, bytes: u64) {
         self.field(name, bytes);
         self.field(&format!("{name}_human"), human(bytes));
@@ -32,7 +32,7 @@ impl Lines {
     }
 }
 
-/// `1.50M` and the like, in units of 1024.
+/// Formats a size such as `1.50M`, in units of 1024.
 fn human(bytes: u64) -> String {
     let units = ["K", "M", "G", "T", "P"];
     if bytes < 1024 {

@@ -19,7 +19,7 @@ use crate::families::fields::Fields;
 /// The options that exist only in the cluster state.
 pub(super) const OWN: &[&str] = &["failover", "max-loss"];
 
-/// `max-loss` without a limit.
+/// The value of `max-loss` that means no limit.
 const ANY: &str = "any";
 
 type Change = fn(&mut KeyspacePolicy, &Value);
@@ -50,12 +50,12 @@ const PARAMETERS: &[(&str, Change)] = &[
     }),
 ];
 
-/// Whether a parameter of a member can't be changed on that node alone.
+/// Whether a parameter applies to the whole cluster, so that a member cannot change it locally.
 pub(in crate::families) fn is_cluster_wide(name: &[u8]) -> bool {
     PARAMETERS.iter().any(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-/// Whether the cluster has to agree to these options, and not only this node.
+/// Whether any of these options must go through consensus, instead of changing only this node.
 pub(super) fn needs_consensus(node: &Node, pairs: &[(&[u8], &[u8])]) -> bool {
     let is_own = |name: &[u8]| OWN.iter().any(|own| name.eq_ignore_ascii_case(own.as_bytes()));
     pairs
@@ -70,7 +70,7 @@ pub(super) fn agreed(node: &Node) -> KeyspacePolicy {
     agreed.unwrap_or(KeyspacePolicy { acks: node.settings.policy(), ..KeyspacePolicy::alone() })
 }
 
-/// The options that only the cluster has.
+/// Adds the options that exist only in the cluster state.
 pub(super) fn show(policy: &KeyspacePolicy, fields: &mut Fields) {
     fields.text("failover", policy.failover.name());
     fields.text("max-loss", policy.max_loss.map_or(ANY.into(), |records| records.to_string()));

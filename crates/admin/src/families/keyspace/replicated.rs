@@ -1,4 +1,5 @@
-//! The part of KEYSPACE ALTER that changes `fsync`, `r`, `w` and `sloppy`; see [`trefoil_replica::policy`].
+//! The part of KEYSPACE ALTER that changes `fsync`, `r`, `w` and `sloppy`; see
+//! [`trefoil_replica::policy`].
 
 use trefoil_commands::CommandError;
 use trefoil_node::worker::NodeCall;

@@ -6,7 +6,7 @@ use trefoil_telemetry::timing::{Event, Sample, Series};
 
 use super::SUBCOMMAND;
 
-/// The event with this name, in any case.
+/// Finds an event by name, ignoring case.
 pub(super) fn find(name: &[u8]) -> Option<Event> {
     Event::ALL.into_iter().find(|event| name.eq_ignore_ascii_case(event.name().as_bytes()))
 }

@@ -50,12 +50,14 @@ fn histogram(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Redis's histogram rounds a power of two up by 1/128, so it reports 33 microseconds instead of 32.
+/// Redis's histogram rounds a power of two up by 1/128, so it reports 33 microseconds instead
+/// of 32.
 fn redis_micros(nanos: u64) -> u64 {
     (nanos + nanos / 128 - 1) / 1_000
 }
 
-/// The named commands, with containers expanded to their subcommands, or all commands if none is named.
+/// The named commands, with containers expanded to their subcommands, or all commands if none is
+/// named.
 fn asked(args: Args<'_>) -> Vec<&'static Entry> {
     if args.len() == 2 {
         return TABLE.with_subcommands().collect();

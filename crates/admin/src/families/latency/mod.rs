@@ -9,7 +9,7 @@ use trefoil_node::worker::NodeHandler;
 
 use super::help::{container, help, reply_help};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "latency",
@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     ],
 }];
 
-/// What all subcommands but HELP have in common.
+/// The defaults for all subcommands except HELP.
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
     flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::LOADING).with(Flags::STALE),

@@ -11,7 +11,7 @@ use super::events::find;
 
 /// The number of recent samples that fit a terminal line.
 const WIDTH: usize = 80;
-/// Lines of the picture.
+/// The height of the graph, in lines.
 const HEIGHT: u64 = 4;
 
 pub(super) const GRAPH: Command<NodeHandler> = Command::new(
@@ -50,7 +50,7 @@ fn graph(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// A column for each sample, and how long ago that was, read downwards.
+/// Draws one column per sample, with the sample's age written vertically below it.
 fn draw(samples: &[Sample], (low, high): (u64, u64), now_s: u64, text: &mut String) {
     let height = |sample: &Sample| match high - low {
         0 => 1,

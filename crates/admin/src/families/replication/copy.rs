@@ -27,7 +27,8 @@ pub(super) fn fetch(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// `STORE <file> <offset> <bytes>` appends a chunk, and `STORE <file> <length> END` completes the copy.
+/// `STORE <file> <offset> <bytes>` appends a chunk, and `STORE <file> <length> END` completes the
+/// copy.
 pub(super) fn store(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let archive = DivergedName::parse(&wanted(call))
         .ok_or(CommandError::Other("ERR invalid archive file name"))?;

@@ -1,4 +1,5 @@
-//! REPLICATION DIVERGED DIFF: for each key, the lost value, the current value and what APPLY would do.
+//! REPLICATION DIVERGED DIFF: for each key, the lost value, the current value and what APPLY would
+//! do.
 
 use trefoil_commands::{CommandError, parse_i64};
 use trefoil_node::mail::Mail;
@@ -71,7 +72,7 @@ mod tests {
 
     use crate::families::replication::testing::{answer, node_with_archive, put};
 
-    /// The row of a key, by what follows its name.
+    /// The text of a key's row, from the key's name on.
     fn row<'a>(diff: &'a str, key: &str) -> &'a str {
         let begin = diff.find(&format!("\"{key}\"")).expect("it has a row");
         let rest = &diff[begin..];

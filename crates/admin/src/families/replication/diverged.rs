@@ -1,4 +1,5 @@
-//! REPLICATION DIVERGED and RECEIPTS: tails that were cut off from this node's log.
+//! REPLICATION DIVERGED and RECEIPTS: the diverged records that were truncated from this node's
+//! log.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_log::{DivergedName, FsDisk, list_diverged, remove_diverged};
@@ -13,7 +14,7 @@ use super::copy::{fetch, store};
 use super::diff::diff;
 use crate::families::fields::{Fields, write_all};
 
-/// A command of two words has one level of subcommands, so the verb is an argument.
+/// The command table has only one level of subcommands, so LIST, SHOW and the others are arguments.
 pub(super) const DIVERGED: Command<NodeHandler> = Command::new(
     Spec {
         name: "diverged",
@@ -60,7 +61,7 @@ pub(super) fn disk(call: &NodeCall<'_>) -> Result<FsDisk, CommandError> {
     diverged::disk(&call.worker.node.settings).map_err(failed)
 }
 
-/// The id that is the third argument.
+/// The archive id in the third argument.
 pub(super) fn wanted(call: &NodeCall<'_>) -> String {
     String::from_utf8_lossy(call.args.get(3)).into_owned()
 }

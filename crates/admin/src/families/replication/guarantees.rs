@@ -90,7 +90,7 @@ impl<'a> Guarantees<'a> {
     /// P14, which holds only within a zone if both quorums are local.
     pub(super) fn quorums_overlap(self) -> bool {
         let Quorums { reads, writes } = self.quorums;
-        // Another zone may have one replica only.
+        // A local quorum in another zone may be a single replica.
         let anywhere = |needed| if needed == LOCAL { 1 } else { usize::from(needed) };
         self.uses_quorums()
             && !self.is_sloppy()

@@ -1,4 +1,4 @@
-//! Archives for tests: a node whose data directory holds one.
+//! Test helpers for a node with an archive of diverged records in its data directory.
 
 use tempfile::TempDir;
 use trefoil_clock::{Epoch, Hlc, Lsn};
@@ -11,7 +11,7 @@ use trefoil_store::record::Effect;
 
 use crate::test_node;
 
-/// A node, and an archive in its directory with these records, the first of which is record `first`.
+/// Creates a node with an archive of these records. `first` is the LSN of the first one.
 pub(crate) fn node_with_archive(
     first: u64,
     records: &[&[Effect<'_>]],
@@ -39,7 +39,7 @@ pub(crate) fn node_with_archive(
     (node, dir, archive.expect("records were cut"))
 }
 
-/// SET of a key of table 0.
+/// The effect of a SET in table 0.
 pub(crate) fn put<'a>(key: &'a str, value: &'a str) -> Effect<'a> {
     let (key, value) = (key.as_bytes(), value.as_bytes());
     Effect::PutString {
@@ -53,7 +53,7 @@ pub(crate) fn put<'a>(key: &'a str, value: &'a str) -> Effect<'a> {
     }
 }
 
-/// Runs a command until it is answered.
+/// Retries a command until it gets a reply.
 pub(crate) fn answer(node: &mut TestNode, client: &mut TestClient, line: &str) -> String {
     loop {
         let reply = node.run(client, line);

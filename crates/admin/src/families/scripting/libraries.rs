@@ -46,7 +46,8 @@ pub(super) const DELETE: Command<NodeHandler> = Command::new(
         let name = call.args.get(2);
         let plan = |node: &Node| {
             let catalog = node.keyspace.catalog();
-            // Cluster clients send this to every shard, and another one's deletion may arrive first.
+            // Cluster clients send this to every shard, and another one's deletion may arrive
+            // first.
             let is_repeated =
                 node.sharding.is_enabled() && catalog.is_written(Namespace::Functions, name);
             if !is_repeated && catalog.get(Namespace::Functions, name).is_none() {

@@ -11,7 +11,7 @@ use trefoil_node::scripting::Flavor;
 use trefoil_node::table::TABLE;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
     Command::new(
         Spec {
@@ -87,7 +87,8 @@ const READ_WRITE: Spec = Spec {
     flags: RUNS,
     keys: &[KeySpec::counted(2, Access::ReadUpdate)],
     complexity: "Depends on the Lua code.",
-    // Every call is routed and admitted as a write, but COMMAND INFO and ACLs do not list it as one.
+    // Every call is routed and admitted as a write, but COMMAND INFO and ACLs do not list it as
+    // one.
     forms: &[Form { without: &[], flags: RUNS.with(Flags::WRITE) }],
     ..BASE
 };

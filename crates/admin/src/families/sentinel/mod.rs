@@ -12,7 +12,7 @@ use trefoil_node::worker::NodeHandler;
 
 use super::help::{container, help, reply_help};
 
-/// The family's commands.
+/// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "sentinel",

@@ -6,7 +6,7 @@ use crate::topology::{Seat, Topology, long_id};
 /// The timeout of a handover, in milliseconds.
 const FAILOVER_TIMEOUT_MS: u64 = 5_000;
 
-/// The leader, under this name.
+/// Describes the leader as the master of the service `name`.
 pub(super) fn master(name: &str, topology: &Topology, leader: &Seat) -> Fields {
     let mut fields = begin(name, topology, leader, "master");
     number(&mut fields, "info-refresh", leader.silent_ms);
@@ -21,7 +21,7 @@ pub(super) fn master(name: &str, topology: &Topology, leader: &Seat) -> Fields {
     fields
 }
 
-/// A follower of this leader.
+/// Describes a follower as a replica of this leader.
 pub(super) fn slave(topology: &Topology, leader: &Seat, follower: &Seat) -> Fields {
     let mut fields = begin(&at(follower), topology, follower, "slave");
     number(&mut fields, "info-refresh", follower.silent_ms);
@@ -37,7 +37,7 @@ pub(super) fn slave(topology: &Topology, leader: &Seat, follower: &Seat) -> Fiel
     fields
 }
 
-/// Another node, as a sentinel.
+/// Describes another node as a sentinel.
 pub(super) fn sentinel(topology: &Topology, other: &Seat) -> Fields {
     let mut fields = begin(&long_id(other.node), topology, other, "sentinel");
     number(&mut fields, "last-hello-message", other.silent_ms);
@@ -76,7 +76,7 @@ fn number(fields: &mut Fields, name: &'static str, value: u64) {
     fields.text(name, value.to_string());
 }
 
-/// The name that Sentinel gives a follower.
+/// Sentinel's name for a replica: its `host:port`.
 fn at(seat: &Seat) -> String {
     if seat.host.contains(':') {
         format!("[{}]:{}", seat.host, seat.port)

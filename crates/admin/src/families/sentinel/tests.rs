@@ -1,4 +1,4 @@
-//! SENTINEL in both protocols, on a node that is alone and in a cluster.
+//! Tests of SENTINEL in RESP2 and RESP3, on a standalone node and in a cluster.
 
 use trefoil_clock::NodeId;
 use trefoil_node::testing::TestNode;

@@ -1,6 +1,6 @@
 //! Sends published messages to the other nodes: from a follower to its leader, and from a
-//! leaderless node or the leader of a region or shard to its peers. A leader's own followers get them over the
-//! replication link.
+//! leaderless node or the leader of a region or shard to its peers. A leader's own followers get
+//! them over the replication link.
 //!
 //! Only the first worker sends, on one stream per node, so a node's messages stay in order.
 //! Delivery is at most once: messages for an unreachable or slow node are dropped.

@@ -1,7 +1,7 @@
 //! Carries the questions and answers of a census between nodes (docs/formats/forward.md).
 //!
-//! A leader cannot always dial its followers, so each follower opens a stream on which both ends ask.
-//! Leaders open streams to their peers on demand. Only the first worker opens streams.
+//! A leader cannot always dial its followers, so each follower opens a stream on which both ends
+//! ask. Leaders open streams to their peers on demand. Only the first worker opens streams.
 //!
 //! Invariants: answers have the order of their questions. A question never returns to the node that
 //! asked it, so each node is counted once.
@@ -48,7 +48,8 @@ enum Relation {
 }
 
 impl Relation {
-    /// The silence after which a node is left out. Each allows for the nodes that it has to ask in turn.
+    /// The silence after which a node is left out. Each allows for the nodes that it has to ask in
+    /// turn.
     fn timeout_ms(self) -> u64 {
         match self {
             Relation::Follower => 1_000,

@@ -24,11 +24,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The keys of the clients whose lanes need attention.
 #[derive(Default)]
 pub(in crate::event_loop) struct Upstreams {
-    /// They have commands to send.
+    /// Clients with commands to send.
     pub(in crate::event_loop) touched: Vec<usize>,
-    /// A lane has data or has ended.
+    /// Clients with a lane that has data or has ended.
     readable: Vec<usize>,
-    /// They wait for replies.
+    /// Clients that wait for replies.
     waiting: Vec<usize>,
     /// The last known leader, and when it was first seen, in Unix milliseconds.
     leader: (Option<NodeId>, u64),
@@ -83,7 +83,8 @@ impl EventLoop {
                 .any(|&key| self.connections.get(key).is_some_and(|it| !it.is_waiting()))
     }
 
-    /// Relays one client's replies, after giving up the oldest reply's lane if there is a `failure`.
+    /// Relays one client's replies, after giving up the oldest reply's lane if there is a
+    /// `failure`.
     fn relay_to(&mut self, key: usize, mut failure: Option<LaneFailure>) {
         let (node, now_ms) = (&self.worker.node, self.worker.writer.now_ms);
         let Some(connection) = self.connections.get_mut(key) else { return };
@@ -178,7 +179,7 @@ impl EventLoop {
     pub(in crate::event_loop) fn check_upstreams(&mut self, now_ms: u64) {
         let interval_ms = CHECK_INTERVAL.as_millis() as u64;
         let due_ms = self.upstreams.check_due_ms;
-        // A clock that was set back must not stop this.
+        // The second condition keeps the checks running after the clock has been set back.
         if now_ms < due_ms && now_ms + 2 * interval_ms > due_ms {
             return;
         }

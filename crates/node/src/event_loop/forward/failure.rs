@@ -40,17 +40,17 @@ pub(in crate::event_loop) enum LaneFailure {
         /// The target still leads, but did not answer within `forward-timeout`.
         is_late: bool,
     },
-    /// The target is no longer the leader, and has run none of the unanswered commands. If it reports
-    /// a position, the answered ones are committed up to there.
+    /// The target is no longer the leader, and has run none of the unanswered commands. If it
+    /// reports a position, the answered ones are committed up to there.
     Refused(Option<Position>),
     /// Like `Gone`, but a retry would fail in the same way.
     Fatal(String),
-    /// The other end answered a change of context with this error. It has run none of the later commands, and a retry
-    /// would fail in the same way.
+    /// The other end answered a change of context with this error. It has run none of the later
+    /// commands, and a retry would fail in the same way.
     Rejected(String),
 }
 
-/// How far a command has come.
+/// The progress of a forwarded command when its lane failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
     /// The target has certainly not run it.
@@ -64,7 +64,7 @@ pub(super) enum Stage {
 /// How an unsettled command is resolved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Disposition {
-    /// It is run again.
+    /// The command is retried.
     Again,
     /// The client is told that it may have run.
     Unknown,
@@ -347,7 +347,8 @@ impl Connection {
         self.answer_or_retry(cancel, commands, failure, tries_again)
     }
 
-    /// Starts the backoff for the commands that `target` has not run. Returns false if they fail instead.
+    /// Starts the backoff for the commands that `target` has not run. Returns false if they fail
+    /// instead.
     fn schedule_retry(
         &mut self,
         failure: &LaneFailure,
@@ -365,7 +366,8 @@ impl Connection {
         }
     }
 
-    /// Removes the unsettled replies from the output, and restores the database that they have changed.
+    /// Removes the unsettled replies from the output, and restores the database that they have
+    /// changed.
     pub(super) fn take_back_replies(&mut self, upstream: &mut Upstream) {
         match upstream.held.take().map(|held| held.start).or(upstream.reply.begun_at) {
             Some(start) if self.out.sent() > start => self.abort(),

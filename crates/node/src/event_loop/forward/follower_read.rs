@@ -10,7 +10,8 @@ use crate::node::Node;
 use crate::session::Session;
 
 impl Upstream {
-    /// Makes the follower wait for the session's position, if that has moved since the lane's last read.
+    /// Makes the follower wait for the session's position, if that has moved since the lane's last
+    /// read.
     pub(super) fn resume_on_follower(&mut self, lane: usize, session: &Session, node: &Node) {
         if self.lanes[lane].target != Target::Follower
             || session.consistency(&node.settings) != Consistency::Session

@@ -96,7 +96,8 @@ impl StreamHeader {
     }
 }
 
-/// The names to use on new streams. Nodes of release 0.2.0 understand only their own clients' names.
+/// The names to use on new streams. Nodes of release 0.2.0 understand only their own clients'
+/// names.
 pub fn stream_names(node: &Node) -> Names {
     // Peers that lack the required level are refused in the handshake.
     let is_understood = node.feature_level.required() >= FeatureLevel::V0_3;

@@ -135,7 +135,8 @@ impl EventLoop {
     }
 }
 
-/// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on any replica.
+/// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on
+/// any replica.
 fn logs_replies(node: &Node) -> bool {
     !node.is_leaderless() && node.settings.memcache.persistence.load(Relaxed)
 }
@@ -152,7 +153,8 @@ fn grant_hops(session: &mut Session, purpose: Purpose, sender: NodeId, node: &No
     }
 }
 
-/// Sends a recorded stream a new mark if the log has grown, which keeps a search for its commands short.
+/// Sends a recorded stream a new mark if the log has grown, which keeps a search for its commands
+/// short.
 pub(in crate::event_loop) fn send_mark(
     session: &mut Session,
     stream: &mut dyn Socket,
@@ -175,8 +177,8 @@ pub(in crate::event_loop) fn send_mark(
     }
 }
 
-/// Advances a recorded stream's journal. Every loop that runs a connection's commands must call it after each one, with
-/// the start of its reply, because the forwarding node counts them too.
+/// Advances a recorded stream's journal. Every loop that runs a connection's commands must call it
+/// after each one, with the start of its reply, because the forwarding node counts them too.
 #[inline]
 pub(in crate::event_loop) fn count_command(
     session: &mut Session,

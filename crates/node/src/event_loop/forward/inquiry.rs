@@ -1,7 +1,8 @@
 //! Recovers the replies to writes whose lane has failed, by asking the current leader (ADR 50).
 //!
-//! The logged replies are then relayed as if the lane had delivered them, and the lane fails once more, with the
-//! certainty that its remaining commands have not run. If no leader answers, its writes end in `-UNKNOWN`.
+//! The logged replies are then relayed as if the lane had delivered them, and the lane fails once
+//! more, with the certainty that its remaining commands have not run. If no leader answers, its
+//! writes end in `-UNKNOWN`.
 //!
 //! Invariant: the client forwards nothing from the failure until its lane has been reset.
 
@@ -117,7 +118,8 @@ impl Upstream {
         None
     }
 
-    /// Continues the inquiry. Returns true once the recovered replies are in the failed lane's input.
+    /// Continues the inquiry. Returns true once the recovered replies are in the failed lane's
+    /// input.
     ///
     /// # Errors
     /// The inquiry was given up, and the lane's writes stay in doubt.

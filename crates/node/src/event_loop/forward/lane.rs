@@ -165,7 +165,8 @@ impl Lane {
         }
     }
 
-    /// Sends up to offset `end`, as far as the stream has credit. A failure shows when the lane is read.
+    /// Sends up to offset `end`, as far as the stream has credit. A failure shows when the lane is
+    /// read.
     pub(super) fn write(&mut self, end: u64) {
         if let Some(stream) = &mut self.stream {
             let unsent = (self.written - self.base) as usize..(end - self.base) as usize;

@@ -1,7 +1,7 @@
 //! Runs a leaderless node's own commands in the middle of a forwarded pipeline.
 //!
-//! Such a command runs at once. Its reply waits in a queue until the earlier ones have been relayed, and from then on
-//! it is like any local reply: it leaves when its record has a quorum.
+//! Such a command runs at once. Its reply waits in a queue until the earlier ones have been
+//! relayed, and from then on it is like any local reply: it leaves when its record has a quorum.
 
 use std::sync::atomic::Ordering::Relaxed;
 

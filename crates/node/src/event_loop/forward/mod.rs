@@ -7,7 +7,8 @@
 //! Invariants:
 //! * Nothing is sent before the target has accepted the stream, and a command that was not sent
 //!   whole has not run.
-//! * The leader's replies are held back until a `SESSION TOKEN` after them has advanced the session.
+//! * The leader's replies are held back until a `SESSION TOKEN` after them has advanced the
+//!   session.
 //! * No command runs after one that failed to set its context, such as its database.
 //! * A command is kept until its reply is released to the client.
 
@@ -146,7 +147,8 @@ enum ReplyKind {
     Queued,
     /// The leader's position.
     Token,
-    /// The reply to a command that the later ones depend on, such as a change of the lane's [`Context`].
+    /// The reply to a command that the later ones depend on, such as a change of the lane's
+    /// [`Context`].
     Own,
     /// One node's part of a split command.
     Part,
@@ -237,8 +239,8 @@ impl Upstream {
         }
     }
 
-    /// The offset up to which a lane's commands may be sent. A node of release 0.2.0 carries on after it has refused
-    /// a change of context, so the later commands wait for that reply.
+    /// The offset up to which a lane's commands may be sent. A node of release 0.2.0 carries on
+    /// after it has refused a change of context, so the later commands wait for that reply.
     fn sendable_end(&self, lane: usize) -> u64 {
         let is_barrier = |it: &&Expected| it.lane == lane && matches!(it.kind, ReplyKind::Own);
         let barrier = match self.names {
@@ -354,7 +356,8 @@ impl Upstream {
         }
     }
 
-    /// Has the leader refuse the commands that follow if it lacks writes that the session has observed.
+    /// Has the leader refuse the commands that follow if it lacks writes that the session has
+    /// observed.
     fn resume_on_leader(&mut self, lane: usize, session: &Session, node: &Node) {
         if self.lanes[lane].target != Target::Leader
             // Release 0.2.0 would apply the user's ACL rules to SESSION RESUME.

@@ -71,8 +71,8 @@ impl Upstream {
         Ok(())
     }
 
-    /// Whether the client must read first. Held replies can't drain until more has been received, and a reply that waits
-    /// for its quorum can't time out while a later one is incomplete.
+    /// Whether the client must read first. Held replies can't drain until more has been received,
+    /// and a reply that waits for its quorum can't time out while a later one is incomplete.
     pub(super) fn is_paused(&self, client: &Connection) -> bool {
         client.is_behind()
             && self.held_from() == u64::MAX
@@ -102,7 +102,8 @@ impl Upstream {
         Some(expected)
     }
 
-    /// Handles a piece of a reply for the client. An error is buffered first, because it may be NOTDONE.
+    /// Handles a piece of a reply for the client. An error is buffered first, because it may be
+    /// NOTDONE.
     fn on_piece(
         &mut self,
         piece: &[u8],
@@ -233,8 +234,8 @@ impl Upstream {
         }
     }
 
-    /// Appends a piece of a reply to the client's output. The last piece of a leader's reply is held
-    /// back until the session's position covers it.
+    /// Appends a piece of a reply to the client's output. The last piece of a leader's reply is
+    /// held back until the session's position covers it.
     fn pass_on(&mut self, piece: &[u8], is_end: bool, client: &mut Connection) {
         // A pub/sub message must not land inside a reply.
         if client.session.record.is_marked(Mark::PUBSUB) {

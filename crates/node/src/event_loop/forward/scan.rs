@@ -46,8 +46,8 @@ impl ReplyScan {
         ReplyScan { left: 1, at: At::Type, outcome: None }
     }
 
-    /// Returns how many of the bytes belong to the current reply, and its kind if it ends there. The
-    /// next call then starts a new reply.
+    /// Returns how many of the bytes belong to the current reply, and its kind if it ends there.
+    /// The next call then starts a new reply.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<(usize, Option<Outcome>), Malformed> {
         let mut used = 0;
         while let Some(&byte) = bytes.get(used) {
@@ -137,7 +137,7 @@ impl ReplyScan {
         match kind {
             b'$' | b'=' | b'!' => self.at = At::Text { left: value + 2 },
             b'%' => self.left = (self.left - 1).saturating_add(value.saturating_mul(2)),
-            // They are about the reply behind them, and none by themselves.
+            // Attributes annotate the value that follows them, and do not count as a value.
             b'|' => self.left = self.left.saturating_add(value.saturating_mul(2)),
             _ => self.left = (self.left - 1).saturating_add(value),
         }

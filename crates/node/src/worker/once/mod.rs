@@ -1,7 +1,8 @@
 //! ONCE: runs a write at most once for each id, and repeats its reply (ADR 53).
 //!
-//! Invariant: looking for the stored reply, running the command and storing its reply happen in one transaction. The
-//! reply is in the slot of the command's first key, so the command's own locks cover it.
+//! Invariant: looking for the stored reply, running the command and storing its reply happen in one
+//! transaction. The reply is in the slot of the command's first key, so the command's own locks
+//! cover it.
 
 mod reserve;
 mod stored;
@@ -46,8 +47,8 @@ pub(super) struct Once<'a> {
 }
 
 impl Worker {
-    /// Refuses a call of ONCE before it is queued or forwarded. Another node might not know ONCE, or might allow a
-    /// command that is disabled here.
+    /// Refuses a call of ONCE before it is queued or forwarded. Another node might not know ONCE,
+    /// or might allow a command that is disabled here.
     pub(super) fn refusal_of_once(&self, entry: &Entry, args: Args<'_>) -> Option<String> {
         if !entry.spec.flags.has(Flags::WRAPS) {
             return None;
@@ -161,8 +162,8 @@ impl Worker {
         .map(drop)
     }
 
-    /// Repeats the stored reply, if there is one. Otherwise it fails with the error in `admitted`, or calls `run` and
-    /// stores the result.
+    /// Repeats the stored reply, if there is one. Otherwise it fails with the error in `admitted`,
+    /// or calls `run` and stores the result.
     pub(super) fn run_or_replay(
         &mut self,
         session: &mut Session,

@@ -1,7 +1,8 @@
 //! The key that holds the reply of a ONCE call, and its value (`docs/formats/once.md`).
 //!
-//! The value is encrypted with a digest of the user, the id and the command. A client that can read the key therefore
-//! cannot read the reply, and a value that does not decrypt belongs to another command.
+//! The value is encrypted with a digest of the user, the id and the command. A client that can read
+//! the key therefore cannot read the reply, and a value that does not decrypt belongs to another
+//! command.
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use trefoil_commands::{CommandError, Fingerprint};
@@ -48,7 +49,8 @@ impl ReplyKey {
 
     pub(super) fn new(user: &[u8], once @ Once { entry, args, sha, .. }: Once<'_>) -> ReplyKey {
         let (name, of_id) = ReplyKey::identify(user, once);
-        // EVAL and EVALSHA of one script are the same command, because clients fall back from one to the other.
+        // EVAL and EVALSHA of one script are the same command, because clients fall back from one
+        // to the other.
         let (command, rest) = match &sha {
             Some(sha) => (&sha[..], args.skip(2)),
             None => (entry.full_name.as_bytes(), args.skip(1)),

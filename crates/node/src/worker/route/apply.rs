@@ -1,4 +1,5 @@
-//! Carries out a [`Route`]: it writes the refusal, or hands the command to the event loop for forwarding.
+//! Carries out a [`Route`]: it writes the refusal, or hands the command to the event loop for
+//! forwarding.
 
 use std::sync::Arc;
 
@@ -101,7 +102,8 @@ impl Worker {
         })
     }
 
-    /// Whether the session has room for another forwarded command, and is not backing off from the target.
+    /// Whether the session has room for another forwarded command, and is not backing off from the
+    /// target.
     pub(super) fn may_send(&mut self, session: &Session, target: &Target) -> bool {
         if session.is_backing_off(target.node, self.writer.now_ms) {
             self.put_off();
@@ -140,7 +142,8 @@ impl Worker {
         Ran::independent(Flow::Forward)
     }
 
-    /// Refuses a command, and marks an open transaction as failed. A refused EXEC ends its transaction.
+    /// Refuses a command, and marks an open transaction as failed. A refused EXEC ends its
+    /// transaction.
     pub(in crate::worker) fn turn_down_or_abort(
         &mut self,
         session: &mut Session,

@@ -1,4 +1,5 @@
-//! Routing on a follower: it forwards writes and transactions to the leader, and serves reads once it is fresh enough.
+//! Routing on a follower: it forwards writes and transactions to the leader, and serves reads once
+//! it is fresh enough.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -69,7 +70,8 @@ impl Worker {
         }
     }
 
-    /// A read-only follower redirects a client that has sent CLIENT CAPA REDIRECT, as a Valkey replica does.
+    /// A read-only follower redirects a client that has sent CLIENT CAPA REDIRECT, as a Valkey
+    /// replica does.
     fn redirect_to_leader(&self, session: &Session, command: Command<'_>) -> Option<Route> {
         let is_redirected = session.record.follows_redirects.load(Relaxed)
             && self.node.settings.freshness.follower_writes() == FollowerWrites::Readonly
@@ -84,7 +86,7 @@ impl Worker {
         Some(Route::Redirect(format!("REDIRECT {}:{port}", link.host).into()))
     }
 
-    /// A read is answered here if it can be.
+    /// Routes a read, which this follower serves itself if it can.
     fn route_follower_read(&mut self, session: &mut Session, kind: Kind) -> Route {
         if self.node.proxy.get().is_some() {
             return self.route_to_leader(kind);

@@ -12,7 +12,7 @@ pub(in crate::worker) enum Kind {
     Read,
     /// A read that a proxy sends to a follower. No command has this kind by itself.
     FollowerRead,
-    /// SCAN: its cursor means something to this node only.
+    /// SCAN, whose cursor is valid only on the node that issued it.
     Scan,
     /// WATCH.
     Watch,
@@ -24,7 +24,7 @@ pub(in crate::worker) enum Kind {
     Unwatch,
     /// Needs an answer from the leader (WAIT, WAITAOF, SESSION ROUTE).
     Asks,
-    /// About this connection or this node.
+    /// Concerns only this connection or this node.
     Local,
 }
 
@@ -55,7 +55,8 @@ impl Kind {
     }
 }
 
-/// Whether a command acts on this node or this connection, and so cannot be part of a forwarded transaction.
+/// Whether a command acts on this node or this connection, and so cannot be part of a forwarded
+/// transaction.
 pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     if flags.has(Flags::ADMIN) {
@@ -81,7 +82,8 @@ pub(in crate::worker) fn needs_leader(session: &Session, entry: &Entry) -> bool 
     }
 }
 
-/// Whether all that a command changes is in one record, which can hold its reply. MIGRATE changes another server.
+/// Whether all that a command changes is in one record, which can hold its reply. MIGRATE changes
+/// another server.
 pub(super) fn is_recorded(entry: &Entry) -> bool {
     entry.runs_script()
         || entry.spec.flags.has(Flags::WRAPS)

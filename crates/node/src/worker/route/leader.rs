@@ -1,6 +1,7 @@
 //! Routing on a node that follows no leader: it leads, waits for an election, or cannot serve data.
 //!
-//! While there is no leader with a lease and enough followers, data commands wait for a limited time.
+//! While there is no leader with a lease and enough followers, data commands wait for a limited
+//! time.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,7 +18,7 @@ const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 const NO_LEADER: &str = "MASTERDOWN there is currently no leader; nothing was done";
 
 impl Worker {
-    /// What keeps a leader from running one of its own commands now.
+    /// The reason, if any, why this leader cannot run a command now.
     pub(super) fn leader_obstacle(
         &mut self,
         session: &mut Session,

@@ -1,12 +1,13 @@
 //! Routing: decides where a command runs.
 //!
-//! [`Worker::route`] asks, in this order, which shard owns the keys ([`slots`]), what the node's role allows
-//! ([`leader`], [`follower`]), which replica is the primary of a conditional command ([`primary`]), and which replicas
-//! store the keys ([`replicas`]). It writes no reply and sends nothing; [`apply`] does that with its answer. The only
-//! session state that it changes is that of watches, transactions and timeouts.
+//! [`Worker::route`] asks, in this order, which shard owns the keys ([`slots`]), what the node's
+//! role allows ([`leader`], [`follower`]), which replica is the primary of a conditional command
+//! ([`primary`]), and which replicas store the keys ([`replicas`]). It writes no reply and sends
+//! nothing; [`apply`] does that with its answer. The only session state that it changes is that of
+//! watches, transactions and timeouts.
 //!
-//! Invariants: only a leader changes data. Replies keep the order of the commands, so after a forwarded command,
-//! later ones are forwarded too or wait.
+//! Invariants: only a leader changes data. Replies keep the order of the commands, so after a
+//! forwarded command, later ones are forwarded too or wait.
 
 mod apply;
 mod conditional;
@@ -62,7 +63,8 @@ enum Route {
     Split(Vec<Part>),
     /// It is routed again later.
     Wait,
-    /// It fails with a MOVED or CROSSSLOT error. As in Redis Cluster, EXEC gets that error unchanged.
+    /// It fails with a MOVED or CROSSSLOT error. As in Redis Cluster, EXEC gets that error
+    /// unchanged.
     Redirect(Cow<'static, str>),
     /// It fails with this error. EXEC also discards its transaction.
     Refuse(Cow<'static, str>),
@@ -182,8 +184,8 @@ impl Worker {
         }
     }
 
-    /// Whether a role change ends a WAIT or WAITAOF. It is forwarded only if the new leader certainly has the awaited
-    /// record.
+    /// Whether a role change ends a WAIT or WAITAOF. It is forwarded only if the new leader
+    /// certainly has the awaited record.
     fn ends_wait(&self, session: &mut Session, command: Command<'_>) -> bool {
         let waiting = session.waiting.take_if(|_| command.kind == Kind::Asks);
         waiting.is_some_and(|it| it.target > self.node.replication.final_commit(it.role_generation))

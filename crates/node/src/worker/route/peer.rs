@@ -1,5 +1,5 @@
-//! Commands that another node has forwarded. They run only while this node is the leader. Otherwise the sender learns
-//! that nothing was executed, and can retry on the new leader.
+//! Commands that another node has forwarded. They run only while this node is the leader. Otherwise
+//! the sender learns that nothing was executed, and can retry on the new leader.
 //!
 //! Invariant: no command runs after a refused one on the same stream, because the stream is closed.
 
@@ -11,26 +11,26 @@ use crate::session::{Restrictions, Session};
 use crate::waiters::State;
 use crate::worker::{Flow, Ran, Worker};
 
-/// The error code that tells a forwarding node that neither this command nor any later one was executed. An optional
-/// session token gives a committed position that covers all earlier replies.
+/// The error code that tells a forwarding node that neither this command nor any later one was
+/// executed. An optional session token gives a committed position that covers all earlier replies.
 pub const NOT_DONE: &str = "NOTDONE";
 
 const STOPPED: &str =
     "UNKNOWN this node is shutting down; the command may or may not have been executed";
 
-/// How long forwarded commands wait while this node has no contact with a majority, in milliseconds. After that,
-/// another node may become the leader.
+/// How long forwarded commands wait while this node has no contact with a majority, in
+/// milliseconds. After that, another node may become the leader.
 const LAPSED_MS_MAX: u64 = 300;
 
 impl Worker {
-    /// Whether other nodes' commands are run here.
+    /// Whether this node runs the commands that other nodes forward to it.
     pub fn serves_peers(&self) -> bool {
         let lapsed_ms = self.node.control_plane.lease.expired_for_ms();
         self.node.replication.is_leading() && lapsed_ms.is_none_or(|ms| ms < LAPSED_MS_MAX)
     }
 
-    /// Refuses a forwarded command if this node is not the leader, or its role generation has changed since the stream
-    /// opened. Returns `None` if the command may run.
+    /// Refuses a forwarded command if this node is not the leader, or its role generation has
+    /// changed since the stream opened. Returns `None` if the command may run.
     #[cold]
     pub(in crate::worker) fn refuse_peer(
         &mut self,
@@ -58,7 +58,7 @@ impl Worker {
     }
 
     /// Like [`Worker::send_peer_away`], for a command on another shard's slot. If this node still
-    /// leads, the refusal waits for the earlier replies to commit, and vouches for them.
+    /// leads, the refusal waits for the earlier replies to commit, and confirms that they have.
     pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
         if let Some(ran) = self.refuse_peer(session, out) {
             return ran;
@@ -69,8 +69,8 @@ impl Worker {
         Ran { depends_on: last, ..Ran::independent(Flow::Close) }
     }
 
-    /// Tells a forwarding node that its unanswered commands will not run. Returns whether the session belongs to such a
-    /// node; if so, it must be closed.
+    /// Tells a forwarding node that its unanswered commands will not run. Returns whether the
+    /// session belongs to such a node; if so, it must be closed.
     pub fn dismiss_peer(&self, session: &mut Session, out: &mut ReplyBuf) -> bool {
         let Some(role_generation) = session.freshness.as_ref().and_then(|it| it.peer_generation)
         else {

@@ -1,7 +1,8 @@
-//! Lets a leaderless node, a shard's leader or a proxy have one client's pipeline in flight on several nodes.
+//! Lets a leaderless node, a shard's leader or a proxy have one client's pipeline in flight on
+//! several nodes.
 //!
-//! A session normally uses one node at a time. For plain commands on keys it only keeps each shard on one node; see
-//! [`crate::session::Routes`].
+//! A session normally uses one node at a time. For plain commands on keys it only keeps each shard
+//! on one node; see [`crate::session::Routes`].
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ impl Worker {
         (is_plain && !is_ordered && !shards.is_empty() && fans_out).then_some(shards)
     }
 
-    /// Forwards a command although other nodes have not answered earlier ones. Returns `None` if it runs here and now.
+    /// Forwards a command although other nodes have not answered earlier ones. Returns `None` if it
+    /// runs here and now.
     pub(super) fn fan_out(
         &mut self,
         session: &mut Session,
@@ -64,7 +66,8 @@ impl Worker {
                 set_scope(session, &route);
                 return (!may_run).then_some(Ran::independent(Flow::Retry));
             }
-            // A shard's leader forwards to itself, so that the outcome can be recovered if it is deposed.
+            // A shard's leader forwards to itself, so that the outcome can be recovered if it is
+            // deposed.
             _ => self.own_home(command).map(|home| Target {
                 node: home.node,
                 home: Some(home),
@@ -84,8 +87,9 @@ impl Worker {
         Some(send(&self.node, session, command.entry, target))
     }
 
-    /// Like [`Worker::run`], for a session with forwarded commands in flight. The caller delivers `out` after their
-    /// replies, so a leaderless node need not wait for them to run a command on its own shards.
+    /// Like [`Worker::run`], for a session with forwarded commands in flight. The caller delivers
+    /// `out` after their replies, so a leaderless node need not wait for them to run a command on
+    /// its own shards.
     pub fn run_behind_others(
         &mut self,
         session: &mut Session,

@@ -114,7 +114,8 @@ impl Worker {
             && session.claim().is_none()
             && !session.stays(self.writer.now_ms)
             && match session.consistency(settings) {
-                // The first command learns what the leader had acknowledged when the client connected.
+                // The first command learns what the leader had acknowledged when the client
+                // connected.
                 Consistency::Session => session.is_probe_done(),
                 Consistency::Eventual => true,
                 Consistency::Bounded(_) | Consistency::Linearizable => false,

@@ -1,7 +1,8 @@
 //! A follower's side of a proxy's read stream.
 //!
 //! The follower serves a read once it has the session's position. In every other case it answers
-//! NOTDONE, and the proxy asks the leader. So the stream never forwards or fails a client's command.
+//! NOTDONE, and the proxy asks the leader. So the stream never forwards or fails a client's
+//! command.
 
 use trefoil_replication::single_leader::Token;
 use trefoil_wire::Args;

@@ -1,7 +1,8 @@
-//! Routing under partial replication: a command on keys that this node does not store goes to a node that stores them
-//! all.
+//! Routing under partial replication: a command on keys that this node does not store goes to a
+//! node that stores them all.
 //!
-//! Invariants: a command runs here only if all its keys are stored here. Replies keep the order of the commands.
+//! Invariants: a command runs here only if all its keys are stored here. Replies keep the order of
+//! the commands.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Transactions on a follower. They are queued locally and forwarded whole at EXEC, so a leader change before EXEC does
-//! not affect them.
+//! Transactions on a follower. They are queued locally and forwarded whole at EXEC, so a leader
+//! change before EXEC does not affect them.
 //!
-//! Only WATCH is forwarded at once. If the session's forwarding stream is lost after that, EXEC aborts as if a watched
-//! key had changed.
+//! Only WATCH is forwarded at once. If the session's forwarding stream is lost after that, EXEC
+//! aborts as if a watched key had changed.
 
 use trefoil_commands::Flags;
 use trefoil_config::settings::FollowerWrites;

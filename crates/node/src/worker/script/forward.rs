@@ -63,8 +63,9 @@ impl Worker {
         None
     }
 
-    /// Appends a script's source to its digest, which is the argument at `digest_at`. Only a relayed
-    /// command may bring a source that this node does not know, because the next node loads it.
+    /// Appends a script's source to its digest, which is the argument at `digest_at`. Only a
+    /// relayed command may bring a source that this node does not know, because the next node loads
+    /// it.
     fn append_source(&self, args: Args<'_>, digest_at: usize, is_relay: bool) -> Option<OwnedArgs> {
         let (digest, attached) = args.get(digest_at).split_at_checked(size_of::<Sha>())?;
         let cached = self.node.scripting.cache.get(&parse_sha(digest)?);

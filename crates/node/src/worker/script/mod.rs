@@ -48,9 +48,11 @@ pub(super) struct Scripts {
     runtime: Option<Box<Runtime>>,
     /// Whether the command that runs now was called by a script.
     pub(super) is_running: bool,
-    /// The error for the current transaction's scripts if they write, because followers are lacking.
+    /// The error for the current transaction's scripts if they write, because followers are
+    /// lacking.
     pub(super) write_refusal: Option<&'static str>,
-    /// Connections that wait for [`Worker::run_supervised`]. `None` if the shell does not supervise.
+    /// Connections that wait for [`Worker::run_supervised`]. `None` if the event loop does not
+    /// supervise scripts.
     deferred: Option<Vec<Address>>,
     supervisor: Option<supervise::Attached>,
     /// The first and the last of the recent calls to unknown functions, in Unix milliseconds.
@@ -255,7 +257,8 @@ impl Worker {
             if self.defers_script(session) || !self.try_exclusive() {
                 return false;
             }
-            // The other workers wait for the end of this turn anyway, so its scripts share one claim.
+            // The other workers wait for the end of this turn anyway, so its scripts share one
+            // claim.
             self.pass.stay_exclusive(&self.node.exclusive);
             let is_paused = may_write && self.node.held(self.writer.now_ms).is_some();
             self.notice_role();
@@ -325,7 +328,8 @@ impl Worker {
         })
     }
 
-    /// Rolls the script's writes back if it has to start again. After an error they stay, as in Redis.
+    /// Rolls the script's writes back if it has to start again. After an error they stay, as in
+    /// Redis.
     fn execute_tentatively(
         &mut self,
         runtime: &mut Runtime,
@@ -336,7 +340,8 @@ impl Worker {
     ) -> Result<Ending, CommandError> {
         txn.tentatively(|txn| match self.execute_script(runtime, session, call, txn, out) {
             Ok(ending @ (Ending::Restart(_) | Ending::Postponed)) => {
-                // Its writes have ended a NOLOOP client's registrations without a message, and may not be repeated.
+                // Its writes have ended a NOLOOP client's registrations without a message, and may
+                // not be repeated.
                 let is_noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
                 if is_noloop && txn.stamp().is_some() {
                     session.on_untracked_read(None);

@@ -1,7 +1,7 @@
 //! Keeps a worker's other clients served while a busy script occupies its thread.
 //!
-//! A command that runs a script behind the exclusive gate is first deferred. The shell then runs it
-//! again outside its batch, at a point where it can lend its event loop to a standby worker.
+//! A command that runs a script behind the exclusive gate is first deferred. The event loop then
+//! runs it again outside its batch, at a point where a standby worker can take over the loop.
 
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 use crate::worker::{Flow, Ran, Worker};
 
-/// The shell's side of a supervised run.
+/// The event loop's side of a supervised run.
 pub trait Supervisor {
     /// Serves the worker's other connections without blocking.
     fn serve_clients(&mut self) -> Supervision;

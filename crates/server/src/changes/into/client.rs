@@ -1,4 +1,5 @@
-//! A slot's blocking connection to this node. Its commands are routed and committed like a client's.
+//! A slot's blocking connection to this node. Its commands are routed and committed like a
+//! client's.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::OwnedFd;

@@ -42,7 +42,8 @@ fn bind_path(path: &Path, mode: u32) -> Result<Listener> {
     if mode != 0 {
         fs::set_permissions(path, Permissions::from_mode(mode))?;
     }
-    // Listening already keeps another process from taking the socket for stale while the data loads.
+    // Listening already keeps another process from taking the socket for stale while the data
+    // loads.
     socket.listen(128)?;
     Ok(Listener {
         address: (Ipv4Addr::LOCALHOST, 0).into(),

@@ -51,7 +51,8 @@ impl Worker {
             != (self.slots.version, self.slots.holdings_version)
     }
 
-    /// Whether a follower's log has released slots, although its control plane does not know of any shards yet.
+    /// Whether a follower's log has released slots, although its control plane does not know of any
+    /// shards yet.
     pub(in crate::worker) fn lacks_slot_map(&self) -> bool {
         self.slots.lacks_map
     }

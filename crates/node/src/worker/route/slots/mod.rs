@@ -97,8 +97,8 @@ impl Worker {
         }
     }
 
-    /// Sends the client to a shard's leader, if it has to go there. As in Redis Cluster, a follower redirects
-    /// everything but the reads of a READONLY connection.
+    /// Sends the client to a shard's leader, if it has to go there. As in Redis Cluster, a follower
+    /// redirects everything but the reads of a READONLY connection.
     fn redirect(
         &self,
         session: &Session,
@@ -141,7 +141,8 @@ impl Worker {
         table.is_holding() || (is_leading && !has_logged_holdings(&self.node.keyspace, table))
     }
 
-    /// Delays a command until the migration's outcome is known, which needs a majority of the voters.
+    /// Delays a command until the migration's outcome is known, which needs a majority of the
+    /// voters.
     fn hold(&mut self, command: Command<'_>) -> Route {
         // Logging the holdings wakes no worker.
         match self.slots.table.as_ref().is_some_and(|table| table.is_holding()) {
