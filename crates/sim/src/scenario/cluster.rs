@@ -184,7 +184,8 @@ impl Cluster {
             .config
             .flags
             .retain(|flag| !flag.starts_with("join") && !flag.starts_with("replicaof"));
-        if self.plan.is_merging() {
+        let is_whole_member = self.plan.shard_size == 1 || host + 1 == self.plan.nodes;
+        if self.plan.is_merging() && is_whole_member {
             // A member's name is never used again.
             machine.config.flags.retain(|flag| !flag.starts_with("region "));
             machine.config.flags.push(format!("region r{host}-{}", machine.boots));

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use trefoil_clock::{NodeId, ShardId};
 use trefoil_log::FaultDisk;
 use trefoil_membership::View;
-use trefoil_membership::table::State;
+use trefoil_membership::table::{State, Table};
 
 use super::{Operator, Order, Stage, reach};
 use crate::scenario::Topology;
@@ -30,12 +31,11 @@ impl Operator {
                 .filter(|_| is_whole && cluster.plan.topology == Topology::Regions);
         }
         // The new node removes a predecessor whose name is recorded.
-        let unnamed =
+        let mut unnamed =
             cluster.checker.promises.lost.iter().filter(|it| !table.names.contains_key(it));
-        let mut lost = unnamed.filter_map(|node| table.member_of(*node));
-        if let Some((_, member)) = lost.find(|(_, member)| member.state != State::Removed) {
+        if let Some(order) = unnamed.find_map(|node| remove_lost(cluster, host, table, *node)) {
             cluster.world.coverage.note("members replaced");
-            return Some((host, format!("MEMBER REMOVE {} FORCE", member.name)));
+            return Some(order);
         }
         if acts && table.round.is_none() {
             self.wants_spares ^= true;
@@ -75,6 +75,28 @@ impl Operator {
     }
 }
 
+/// The next step of `trefoil cluster remove` for a node whose disk is lost.
+fn remove_lost(cluster: &Cluster, host: Host, table: &Table, node: NodeId) -> Option<Order> {
+    let member = table.member_of(node).map(|(_, it)| it).filter(|it| it.state != State::Removed);
+    if let Some(member) = member.filter(|it| it.nodes.len() == 1) {
+        return Some((host, format!("MEMBER REMOVE {} FORCE", member.name)));
+    }
+    let region = (0..cluster.plan.shards).find_map(|region| {
+        let leader = cluster.leader_of(ShardId(region as u32))?;
+        let view = reach(cluster, leader)?.control_plane.view()?;
+        let needs_removal =
+            view.state.members.contains_key(&node) && !view.state.names.superseded.contains(&node);
+        needs_removal.then_some((leader, view))
+    });
+    match region {
+        Some((leader, view)) if view.state.shards[&view.shard].electable.contains(&node) => {
+            Some((leader, format!("REPLICATION FORGET {node}")))
+        }
+        _ if member.is_some() => Some((host, format!("MEMBER REMOVE {node} FORCE"))),
+        _ => Some((region?.0, format!("CLUSTER FORGET {node}"))),
+    }
+}
+
 /// The newest member table of any node.
 fn newest_table(cluster: &Cluster) -> Option<Arc<View>> {
     let views = cluster
@@ -91,7 +113,7 @@ fn is_removed(cluster: &Cluster, view: &View) -> bool {
         .is_some_and(|node| view.table.state_of(node) == State::Removed && has_joined(view, node))
 }
 
-fn has_joined(view: &View, node: trefoil_clock::NodeId) -> bool {
+fn has_joined(view: &View, node: NodeId) -> bool {
     view.table.removed_nodes.contains(&node)
         || view.table.members.iter().any(|member| member.first_node == node)
 }
