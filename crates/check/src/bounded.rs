@@ -20,8 +20,8 @@ pub fn check(writes: &[Operation], reads: &[Operation], bound_us: u64) -> Findin
         let Some(writes) = newest.get(read.key.as_str()) else { continue };
         findings.count(1);
         // The read must reflect the newest write that was acknowledged before `known_until`.
-        let behind = writes.partition_point(|write| write.returned_us() < Some(known_until));
-        let Some(must_show) = behind.checked_sub(1).map(|at| writes[at]) else { continue };
+        let older_count = writes.partition_point(|write| write.returned_us() < Some(known_until));
+        let Some(must_show) = older_count.checked_sub(1).map(|at| writes[at]) else { continue };
         if read.number() < must_show.number() && !late.may_follow(read, must_show) {
             let late_ms = (known_until - must_show.returned_us().unwrap_or(0)).div_ceil(1000);
             findings.broken(

@@ -37,25 +37,25 @@ pub fn check(history: &[Operation], last: &BTreeMap<String, Option<String>>) -> 
 fn loss(key: &str, writes: &[&Operation], found: Option<&str>) -> Option<String> {
     let shown = Reply::Value(found.map(str::to_owned));
     // Find the writes that could have produced the final value.
-    let makes_it = |operation: &Operation| match &operation.action {
+    let writes_final_value = |operation: &Operation| match &operation.action {
         Action::Set(value) => found == Some(value),
         _ => found.is_none(),
     };
-    let makers: Vec<&Operation> =
-        writes.iter().copied().filter(|o| makes_it(o) && o.end != End::Refused).collect();
-    let untouched = found.is_none() && makers.is_empty();
-    if makers.is_empty() && !untouched {
+    let candidates: Vec<&Operation> =
+        writes.iter().copied().filter(|o| writes_final_value(o) && o.end != End::Refused).collect();
+    let untouched = found.is_none() && candidates.is_empty();
+    if candidates.is_empty() && !untouched {
         let around = excerpt(writes.iter().copied());
         return Some(format!("{key} holds {shown} in the end, which nobody wrote:{around}"));
     }
     // At least one of these writes must be able to follow every acknowledged write.
     let overwrites = |operation: &&&Operation| {
         operation.is_acknowledged_write()
-            && !makes_it(operation)
-            && makers.iter().all(|m| m.returned_us().is_some_and(|at| at < operation.invoked_us))
+            && !writes_final_value(operation)
+            && candidates.iter().all(|m| m.returned_us().is_some_and(|at| at < operation.invoked_us))
     };
     let lost = writes.iter().filter(overwrites).max_by_key(|operation| operation.invoked_us)?;
-    let around = excerpt(makers.iter().copied().rev().take(3).chain([*lost]));
+    let around = excerpt(candidates.iter().copied().rev().take(3).chain([*lost]));
     Some(format!("{key} holds {shown} in the end, an acknowledged write is lost:{around}"))
 }
 
@@ -106,7 +106,7 @@ pub fn check_suffix(
     {
         findings.broken(promise, hole("that the leader did later", lost, kept));
     }
-    for half in halves(writes) {
+    for half in partial_transactions(writes) {
         findings.broken(promise, half);
     }
     findings
@@ -119,7 +119,7 @@ fn hole(later: &str, lost: &Written<'_>, kept: &Written<'_>) -> String {
 }
 
 /// Describes each transaction that survived only in part.
-fn halves(writes: &[Written<'_>]) -> Vec<String> {
+fn partial_transactions(writes: &[Written<'_>]) -> Vec<String> {
     let mut transactions: BTreeMap<u64, Vec<&Written<'_>>> = BTreeMap::new();
     for write in writes {
         if let Some(transaction) = write.transaction {
@@ -216,7 +216,7 @@ mod tests {
         (operations, survived.to_vec())
     }
 
-    fn judge(operations: &[Operation], survived: &[bool], transaction: Option<u64>) -> Findings {
+    fn check_term(operations: &[Operation], survived: &[bool], transaction: Option<u64>) -> Findings {
         let written = |(operation, &survived): (_, &bool)| Written {
             operation,
             order: None,
@@ -230,9 +230,9 @@ mod tests {
     #[test]
     fn a_hole_is_caught_and_a_suffix_is_not() {
         let (operations, survived) = term(&[true, true, false, false]);
-        assert!(judge(&operations, &survived, None).holds());
+        assert!(check_term(&operations, &survived, None).holds());
         let (operations, survived) = term(&[true, false, true, false]);
-        let findings = judge(&operations, &survived, None);
+        let findings = check_term(&operations, &survived, None);
         assert!(findings.violations[0].text.contains("a hole, not a suffix"), "{findings}");
     }
 
@@ -252,8 +252,8 @@ mod tests {
     #[test]
     fn half_a_transaction_is_caught() {
         let operations = [set("a", "1", (1, 9)), set("b", "1", (1, 9))];
-        assert!(judge(&operations, &[false, false], Some(1)).holds());
-        let findings = judge(&operations, &[true, false], Some(1));
+        assert!(check_term(&operations, &[false, false], Some(1)).holds());
+        let findings = check_term(&operations, &[true, false], Some(1));
         assert!(findings.violations[0].text.contains("1 of 2"), "{findings}");
     }
 
@@ -291,7 +291,7 @@ mod tests {
             let end = operations.last().map(|_| (operations.len() - 1).to_string());
             prop_assert!(check(&operations, &last(end.as_deref())).holds());
             let survived: Vec<bool> = (0..operations.len()).map(|n| n < kept).collect();
-            let findings = judge(&operations, &survived, None);
+            let findings = check_term(&operations, &survived, None);
             prop_assert!(findings.holds(), "{}", findings);
         }
     }

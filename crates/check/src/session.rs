@@ -35,10 +35,10 @@ pub fn check(history: &[Operation]) -> Findings {
     let late = LateWrites::of(history.iter());
     for ((client, key), operations) in views {
         findings.count(operations.len());
-        if let Some(text) = step_back(client, key, &operations, &late) {
+        if let Some(text) = stale_read(client, key, &operations, &late) {
             findings.broken("P7", text);
         } else if !counted.contains(key)
-            && let Some(text) = out_of_nothing(key, &operations, &late)
+            && let Some(text) = unwritten_read(key, &operations, &late)
         {
             findings.broken("P7", text);
         }
@@ -47,7 +47,7 @@ pub fn check(history: &[Operation]) -> Findings {
 }
 
 /// Describes the first read that returns an older value than the session had read or written.
-fn step_back(
+fn stale_read(
     client: u32,
     key: &str,
     operations: &[&Operation],
@@ -81,7 +81,7 @@ fn step_back(
 }
 
 /// Describes the first read that returns a number whose write had not yet been invoked.
-fn out_of_nothing(key: &str, operations: &[&Operation], late: &LateWrites<'_>) -> Option<String> {
+fn unwritten_read(key: &str, operations: &[&Operation], late: &LateWrites<'_>) -> Option<String> {
     let foreign = operations.iter().find(|read| {
         let Some(number) = read.number() else { return true };
         let known = late.begun_us(read).is_some_and(|at_us| Some(at_us) <= read.returned_us());

@@ -100,7 +100,7 @@ impl Conditions {
 
 impl Timing {
     /// Parses the name of an expiry option of SET or GETEX.
-    pub(crate) fn announced_by(word: &[u8]) -> Option<Timing> {
+    pub(crate) fn from_option(word: &[u8]) -> Option<Timing> {
         [
             ("EX", Timing::InSeconds),
             ("PX", Timing::InMillis),
@@ -149,7 +149,7 @@ pub(crate) fn seconds(millis: u64) -> u64 {
 
 /// Sets or clears a key's deadline, and returns whether the key existed. If the deadline has
 /// already passed, the key is deleted immediately.
-pub(crate) fn give_deadline(txn: &mut Txn<'_>, key: &Key<'_>, deadline: Option<u64>) -> bool {
+pub(crate) fn set_deadline_or_expire(txn: &mut Txn<'_>, key: &Key<'_>, deadline: Option<u64>) -> bool {
     match deadline {
         Some(moment) if moment <= txn.expiry_ms() => txn.expire(key),
         _ => txn.set_deadline(key, deadline),

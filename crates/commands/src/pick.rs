@@ -13,11 +13,11 @@ use crate::error::CommandError;
 const COUNT_MAX: i64 = i64::MAX / 2;
 
 /// Samples indexes. It has its own generator because a collection view borrows the transaction.
-pub(crate) struct Dice(SplitMix64);
+pub(crate) struct Sampler(SplitMix64);
 
-impl Dice {
-    pub(crate) fn new(txn: &mut Txn<'_>) -> Dice {
-        Dice(SplitMix64::seed_from_u64(u64::from(txn.random()) << 32 | u64::from(txn.random())))
+impl Sampler {
+    pub(crate) fn new(txn: &mut Txn<'_>) -> Sampler {
+        Sampler(SplitMix64::seed_from_u64(u64::from(txn.random()) << 32 | u64::from(txn.random())))
     }
 
     /// Returns an approximately uniform random index below `len`.
@@ -26,7 +26,7 @@ impl Dice {
     }
 
     /// Returns `count` distinct indexes below `len` in ascending order, or all if there are fewer.
-    pub(crate) fn different(&mut self, len: u64, count: u64) -> Vec<u64> {
+    pub(crate) fn distinct(&mut self, len: u64, count: u64) -> Vec<u64> {
         if count >= len {
             return (0..len).collect();
         }
@@ -44,55 +44,55 @@ impl Dice {
 
 /// The size of the sample that a client requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wish {
+pub(crate) enum SampleSize {
     /// Up to this many distinct elements.
-    Different(u64),
+    Distinct(u64),
     /// Exactly this many elements, with repetitions allowed.
     Any(u64),
 }
 
-impl Wish {
+impl SampleSize {
     /// A negative count asks for repetitions.
-    pub(crate) fn of(count: i64) -> Wish {
+    pub(crate) fn of(count: i64) -> SampleSize {
         match count {
-            0.. => Wish::Different(count.unsigned_abs()),
-            _ => Wish::Any(count.unsigned_abs()),
+            0.. => SampleSize::Distinct(count.unsigned_abs()),
+            _ => SampleSize::Any(count.unsigned_abs()),
         }
     }
 
     /// Parses `key count [word]`, where `word` requests pairs (WITHVALUES or WITHSCORES). Also
     /// returns whether `word` was given.
-    pub(crate) fn parse(call: &Call<'_, '_>, word: &str) -> Result<(Wish, bool), CommandError> {
+    pub(crate) fn parse(call: &Call<'_, '_>, word: &str) -> Result<(SampleSize, bool), CommandError> {
         let count = call.negatable(2)?;
         let in_pairs = call.len() == 4 && call.is(3, word);
         if call.len() > 4 || (call.len() == 4 && !in_pairs) {
             return Err(CommandError::Syntax);
         }
-        let wish = if in_pairs { Wish::of_pairs(count)? } else { Wish::of(count) };
-        Ok((wish, in_pairs))
+        let size = if in_pairs { SampleSize::of_pairs(count)? } else { SampleSize::of(count) };
+        Ok((size, in_pairs))
     }
 
     /// Like `of`, for a reply of pairs. Twice the count must also fit in an `i64`.
-    fn of_pairs(count: i64) -> Result<Wish, CommandError> {
+    fn of_pairs(count: i64) -> Result<SampleSize, CommandError> {
         if count.unsigned_abs() > COUNT_MAX.unsigned_abs() {
             return Err(CommandError::OutOfRange);
         }
-        Ok(Wish::of(count))
+        Ok(SampleSize::of(count))
     }
 
     /// The size of the sample from a collection of `len` elements.
     pub(crate) fn count(self, len: u64) -> u64 {
         match self {
-            Wish::Different(count) => count.min(len),
-            Wish::Any(count) => count,
+            SampleSize::Distinct(count) => count.min(len),
+            SampleSize::Any(count) => count,
         }
     }
 
     /// Samples indexes from a collection of `len` elements, which must not be empty.
-    pub(crate) fn indexes(self, dice: &mut Dice, len: u64) -> Indexes<'_> {
+    pub(crate) fn indexes(self, sampler: &mut Sampler, len: u64) -> Indexes<'_> {
         match self {
-            Wish::Different(count) => Indexes::Drawn(dice.different(len, count).into_iter()),
-            Wish::Any(count) => Indexes::Drawing { dice, len, left: count },
+            SampleSize::Distinct(count) => Indexes::Drawn(sampler.distinct(len, count).into_iter()),
+            SampleSize::Any(count) => Indexes::Drawing { sampler, len, left: count },
         }
     }
 }
@@ -100,7 +100,7 @@ impl Wish {
 /// Yields sampled indexes lazily, because a client may request more than fit in memory.
 pub(crate) enum Indexes<'d> {
     Drawn(std::vec::IntoIter<u64>),
-    Drawing { dice: &'d mut Dice, len: u64, left: u64 },
+    Drawing { sampler: &'d mut Sampler, len: u64, left: u64 },
 }
 
 impl Indexes<'_> {
@@ -119,9 +119,9 @@ impl Iterator for Indexes<'_> {
     fn next(&mut self) -> Option<u64> {
         match self {
             Indexes::Drawn(indexes) => indexes.next(),
-            Indexes::Drawing { dice, len, left } => {
+            Indexes::Drawing { sampler, len, left } => {
                 *left = left.checked_sub(1)?;
-                Some(dice.index(*len))
+                Some(sampler.index(*len))
             }
         }
     }
@@ -133,16 +133,16 @@ mod tests {
 
     #[test]
     fn every_element_comes_as_often_as_the_others() {
-        let mut dice = Dice(SplitMix64::seed_from_u64(1));
+        let mut sampler = Sampler(SplitMix64::seed_from_u64(1));
         let mut seen = [0u32; 10];
         for _ in 0..10_000 {
-            let drawn = dice.different(10, 3);
+            let drawn = sampler.distinct(10, 3);
             assert!(drawn.len() == 3 && drawn.is_sorted_by(|a, b| a < b));
             drawn.into_iter().for_each(|index| seen[index as usize] += 1);
-            seen[dice.index(10) as usize] += 1;
+            seen[sampler.index(10) as usize] += 1;
         }
         assert!(seen.iter().all(|&count| (3_700..4_300).contains(&count)), "{seen:?}");
-        assert_eq!(dice.different(3, 9), [0, 1, 2]);
-        assert_eq!(Wish::of_pairs(-COUNT_MAX - 1), Err(CommandError::OutOfRange));
+        assert_eq!(sampler.distinct(3, 9), [0, 1, 2]);
+        assert_eq!(SampleSize::of_pairs(-COUNT_MAX - 1), Err(CommandError::OutOfRange));
     }
 }

@@ -83,7 +83,7 @@ impl Events {
 
 /// Returns the argument after the keys that `numkeys` at `at` counts, or an empty slice if there is
 /// none.
-pub(crate) fn behind_keys(args: Args<'_>, at: usize) -> &[u8] {
+pub(crate) fn arg_after_keys(args: Args<'_>, at: usize) -> &[u8] {
     let mut words = args.iter().skip(at);
     let count = words.next().and_then(parse_i64).and_then(|count| usize::try_from(count).ok());
     count.and_then(|count| words.nth(count)).unwrap_or_default()

@@ -42,9 +42,9 @@ pub(super) struct Search<'a> {
 
 /// The kind of an event. At equal times, requests sort before replies.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum What {
-    Asked,
-    Answered,
+enum EventKind {
+    Request,
+    Response,
 }
 
 impl<'a> Search<'a> {
@@ -63,20 +63,20 @@ impl<'a> Search<'a> {
     pub(super) fn run(mut self) -> Outcome {
         let mut events = Vec::new();
         for (index, operation) in (0..).zip(self.operations) {
-            events.push((operation.invoked_us, What::Asked, index));
+            events.push((operation.invoked_us, EventKind::Request, index));
             if let Some(at_us) = operation.returned_us() {
-                events.push((at_us.max(operation.invoked_us), What::Answered, index));
+                events.push((at_us.max(operation.invoked_us), EventKind::Response, index));
             }
         }
         events.sort();
         let mut answers = 0;
-        for (_, what, index) in events {
-            if what == What::Asked {
-                self.on_asked(index);
+        for (_, kind, index) in events {
+            if kind == EventKind::Request {
+                self.on_request(index);
                 continue;
             }
             let before = self.values();
-            if !self.on_answered(index) {
+            if !self.on_response(index) {
                 return Outcome::GaveUp { answers };
             }
             if self.configurations.is_empty() {
@@ -87,28 +87,28 @@ impl<'a> Search<'a> {
         Outcome::Explained
     }
 
-    fn on_asked(&mut self, index: u32) {
+    fn on_request(&mut self, index: u32) {
         self.open.push(index);
         let mut configurations = std::mem::take(&mut self.configurations);
         for configuration in &mut configurations {
-            self.settle(configuration, &[index]);
+            self.apply_no_ops(configuration, &[index]);
         }
         self.configurations = configurations;
     }
 
     /// Keeps the configurations that explain the reply. Returns `false` if the limit was reached.
-    fn on_answered(&mut self, index: u32) -> bool {
+    fn on_response(&mut self, index: u32) -> bool {
         let mut explained = Configurations::default();
         let mut seen = Configurations::default();
         let mut unexplained = Vec::new();
         for configuration in std::mem::take(&mut self.configurations) {
-            Self::sort_in(index, configuration, &mut explained, &mut seen, &mut unexplained);
+            Self::classify(index, configuration, &mut explained, &mut seen, &mut unexplained);
         }
         while let Some(configuration) = unexplained.pop() {
             for &next in &self.open {
                 let Some(after) = self.after(&configuration, next) else { continue };
                 self.visited += 1;
-                Self::sort_in(index, after, &mut explained, &mut seen, &mut unexplained);
+                Self::classify(index, after, &mut explained, &mut seen, &mut unexplained);
             }
             if self.visited > self.visited_max {
                 return false;
@@ -121,7 +121,7 @@ impl<'a> Search<'a> {
 
     /// Adds a configuration to `explained` if operation `index` has taken effect in it. Otherwise
     /// queues it in `unexplained` for further search, unless `seen` already covers it.
-    fn sort_in(
+    fn classify(
         index: u32,
         mut configuration: Configuration,
         explained: &mut Configurations,
@@ -155,13 +155,13 @@ impl<'a> Search<'a> {
         let mut after = Configuration { value, ..before.clone() };
         let list = if reply.is_some() { &mut after.answered } else { &mut after.unanswered };
         Configuration::take(list, next);
-        self.settle(&mut after, &self.open);
+        self.apply_no_ops(&mut after, &self.open);
         Some(after)
     }
 
     /// Applies the candidates that leave the value unchanged and whose replies match it. Applying
     /// these early never rules out a linearization.
-    fn settle(&self, configuration: &mut Configuration, candidates: &[u32]) {
+    fn apply_no_ops(&self, configuration: &mut Configuration, candidates: &[u32]) {
         for &open in candidates {
             let operation = self.operations[open as usize];
             let Some(reply) = operation.reply() else { continue };

@@ -6,12 +6,12 @@ use super::*;
 use crate::history::tests::{answered, by, get, set, unknown};
 use model::step;
 
-fn judge(history: &[Operation]) -> Findings {
+fn check_history(history: &[Operation]) -> Findings {
     check(history, Limits::default())
 }
 
 fn broken(history: &[Operation]) -> String {
-    let findings = judge(history);
+    let findings = check_history(history);
     assert_eq!(findings.violations.len(), 1, "{findings}");
     findings.violations[0].text.clone()
 }
@@ -50,7 +50,7 @@ fn overlapping_operations_may_go_in_any_order() {
         get("a", Some("2"), (2, 5)),
         get("a", Some("1"), (6, 8)),
     ];
-    assert!(judge(&history).holds());
+    assert!(check_history(&history).holds());
     let back_again = [&history[..], &[get("a", Some("2"), (9, 12))]].concat();
     broken(&back_again);
 }
@@ -60,8 +60,8 @@ fn a_write_without_an_answer_may_happen_late_or_never_but_not_twice() {
     let late = unknown(set("a", "2", (1, 2)));
     let first = set("a", "1", (3, 4));
     let reads = [get("a", Some("1"), (5, 6)), get("a", Some("2"), (7, 8))];
-    assert!(judge(&[late.clone(), first.clone(), reads[0].clone()]).holds());
-    assert!(judge(&[late.clone(), first.clone(), reads[0].clone(), reads[1].clone()]).holds());
+    assert!(check_history(&[late.clone(), first.clone(), reads[0].clone()]).holds());
+    assert!(check_history(&[late.clone(), first.clone(), reads[0].clone(), reads[1].clone()]).holds());
     let again = [set("a", "3", (9, 10)), get("a", Some("2"), (11, 12))];
     broken(&[vec![late, first], reads.to_vec(), again.to_vec()].concat());
 }
@@ -69,7 +69,7 @@ fn a_write_without_an_answer_may_happen_late_or_never_but_not_twice() {
 #[test]
 fn an_increment_that_was_done_twice_is_caught() {
     let add = |span, sum| answered("n", Action::Add(1), span, Reply::Number(sum));
-    assert!(judge(&[add((1, 2), 1), unknown(add((3, 4), 0)), add((5, 6), 3)]).holds());
+    assert!(check_history(&[add((1, 2), 1), unknown(add((3, 4), 0)), add((5, 6), 3)]).holds());
     broken(&[add((1, 2), 1), add((3, 4), 3)]);
     broken(&[add((1, 2), 1), add((3, 4), 1)]);
 }
@@ -86,8 +86,8 @@ fn pop(value: Option<&str>, span: (u64, u64)) -> Operation {
 fn a_value_that_is_popped_twice_lost_or_overtaken_is_caught() {
     let start = [push("a", (1, 2), 1), push("b", (3, 4), 2)];
     let then = |more: &[Operation]| [&start[..], more].concat();
-    assert!(judge(&then(&[pop(Some("a"), (5, 9)), pop(Some("b"), (5, 9))])).holds());
-    assert!(judge(&then(&[unknown(pop(None, (5, 0))), pop(Some("b"), (6, 7))])).holds());
+    assert!(check_history(&then(&[pop(Some("a"), (5, 9)), pop(Some("b"), (5, 9))])).holds());
+    assert!(check_history(&then(&[unknown(pop(None, (5, 0))), pop(Some("b"), (6, 7))])).holds());
     broken(&then(&[pop(Some("a"), (5, 6)), pop(Some("a"), (7, 8))]));
     broken(&then(&[pop(Some("b"), (5, 6))]));
     broken(&then(&[pop(Some("a"), (5, 6)), pop(None, (7, 8))]));
@@ -99,7 +99,7 @@ fn a_member_that_is_added_or_removed_twice_is_caught() {
     let insert = |span, added| answered("s", Action::Insert, span, Reply::Number(added));
     let remove = |span, removed| answered("s", Action::Delete, span, Reply::Number(removed));
     let start = [insert((1, 2), 1), insert((3, 4), 0), remove((5, 6), 1)];
-    assert!(judge(&start).holds());
+    assert!(check_history(&start).holds());
     broken(&[&start[..], &[remove((7, 8), 1)]].concat());
     broken(&[&start[..], &[insert((7, 8), 0)]].concat());
     broken(&[&start[..], &[get("s", Some("1"), (7, 8))]].concat());
@@ -111,7 +111,7 @@ fn a_deleted_key_that_comes_back_is_caught() {
     let start = [set("a", "1", (1, 2)), delete((3, 4), 1)];
     broken(&[&start[..], &[get("a", Some("1"), (5, 6))]].concat());
     broken(&[&start[..], &[delete((5, 6), 1)]].concat());
-    assert!(judge(&[&start[..], &[delete((5, 6), 0), get("a", None, (7, 8))]].concat()).holds());
+    assert!(check_history(&[&start[..], &[delete((5, 6), 0), get("a", None, (7, 8))]].concat()).holds());
 }
 
 #[test]
@@ -128,9 +128,9 @@ fn hundreds_of_writes_without_an_answer_do_not_blow_up_the_search() {
     }
     history.push(get("a", Some("u10"), (40_000, 40_001)));
     history.push(answered("n", Action::Add(1), (40_000, 40_001), Reply::Number(151)));
-    assert!(judge(&history).holds());
+    assert!(check_history(&history).holds());
     history.push(answered("n", Action::Add(1), (40_002, 40_003), Reply::Number(400)));
-    assert_eq!(judge(&history).violations.len(), 1);
+    assert_eq!(check_history(&history).violations.len(), 1);
 }
 
 #[test]
@@ -235,14 +235,14 @@ proptest! {
     #[test]
     fn correct_executions_pass(steps in steps(80), used_as in 0_usize..3) {
         let used_as = [Use::Register, Use::Counter, Use::Member][used_as];
-        let findings = judge(&execute(&steps, used_as));
+        let findings = check_history(&execute(&steps, used_as));
         prop_assert!(findings.holds(), "{}", findings);
     }
 
     // Each order of the pushes gives a different list, so the search space is much larger.
     #[test]
     fn correct_queues_pass(steps in steps(20)) {
-        let findings = judge(&execute(&steps, Use::Queue));
+        let findings = check_history(&execute(&steps, Use::Queue));
         prop_assert!(findings.holds(), "{}", findings);
     }
 
@@ -253,8 +253,8 @@ proptest! {
         let mut history = execute(&steps, Use::Register);
         history.push(set("k", "new", (1000, 1001)));
         history.push(set("k", "newer", (1002, 1003)));
-        prop_assert!(judge(&history).holds());
+        prop_assert!(check_history(&history).holds());
         history.push(get("k", Some("new"), (1004, 1005)));
-        prop_assert_eq!(judge(&history).violations.len(), 1);
+        prop_assert_eq!(check_history(&history).violations.len(), 1);
     }
 }

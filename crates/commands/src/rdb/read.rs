@@ -109,13 +109,13 @@ fn listpacks(input: &mut Input<'_>) -> Option<Words> {
 fn fields(
     input: &mut Input<'_>,
     before: impl Fn(&mut Input<'_>) -> Option<Option<u64>>,
-    behind: impl Fn(&mut Input<'_>) -> Option<Option<u64>>,
+    after_value: impl Fn(&mut Input<'_>) -> Option<Option<u64>>,
 ) -> Option<Fields> {
     let mut fields = Fields::default();
     for _ in 0..input.count()? {
         let deadline = before(input)?;
         let (name, value) = (input.string()?, input.string()?);
-        let deadline = deadline.or(behind(input)?);
+        let deadline = deadline.or(after_value(input)?);
         fields.push(Field { name: &name, value: &value, deadline });
     }
     Some(fields)

@@ -82,7 +82,7 @@ pub(crate) fn read(packed: &[u8], out: &mut Words) -> Option<()> {
         }
         element(head, &mut input, out)?;
         let len = len - input.len();
-        pass_len(&mut input, len)?;
+        skip_trailing_len(&mut input, len)?;
     }
 }
 
@@ -114,7 +114,7 @@ fn element(head: u8, input: &mut Input<'_>, out: &mut Words) -> Option<()> {
 /// Skips the length that follows an element, which has seven bits per byte, most significant first.
 /// Servers disagree on its width for the lengths 16,383 and 2,097,151, so this reads bytes until
 /// they decode to `len`.
-fn pass_len(input: &mut Input<'_>, len: usize) -> Option<()> {
+fn skip_trailing_len(input: &mut Input<'_>, len: usize) -> Option<()> {
     let mut read = 0;
     for _ in 0..LEN_WIDTH_MAX {
         read = read << 7 | usize::from(input.byte()? & 0x7f);

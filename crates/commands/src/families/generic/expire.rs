@@ -2,7 +2,7 @@
 
 use super::KEY;
 use crate::call::{Call, DataHandler};
-use crate::deadline::{CONDITION, Conditions, Timing, give_deadline};
+use crate::deadline::{CONDITION, Conditions, Timing, set_deadline_or_expire};
 use crate::error::CommandError;
 use crate::families::WRITES_FAST;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
@@ -73,7 +73,7 @@ fn expire(
     let key = call.key(1);
     let allowed = call.txn.peek(&key).is_some_and(|meta| conditions.allow(meta.deadline, moment));
     if allowed {
-        give_deadline(call.txn, &key, Some(moment));
+        set_deadline_or_expire(call.txn, &key, Some(moment));
     }
     call.out.integer(i64::from(allowed));
     Ok(())

@@ -14,7 +14,7 @@ use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 /// The reply for a field that does not exist.
 const ABSENT: i64 = -2;
 /// The reply for a field that does not expire.
-const LASTING: i64 = -1;
+const NO_EXPIRY: i64 = -1;
 
 const NUMFIELDS: CommandError = CommandError::Other(
     "ERR numfields should be greater than 0 and match the provided number of fields",
@@ -159,7 +159,7 @@ fn hpersist(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         let field = hash.view().get(name).map(|field| (field.value.to_vec(), field.deadline));
         call.out.integer(match field {
             None => ABSENT,
-            Some((_, None)) => LASTING,
+            Some((_, None)) => NO_EXPIRY,
             Some((value, Some(_))) => {
                 hash.set(name, &value);
                 1
@@ -169,7 +169,7 @@ fn hpersist(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-const TELLS: Spec = Spec {
+const READS_EXPIRY: Spec = Spec {
     arity: -5,
     flags: READS_FAST,
     since: "9.0.0",
@@ -179,38 +179,38 @@ const TELLS: Spec = Spec {
 };
 
 pub(super) const HTTL: Command<DataHandler> = Command::new(
-    Spec { name: "httl", summary: "Returns the time to live of hash fields in seconds.", ..TELLS },
-    |call| tell(call, |deadline, now_ms| seconds(deadline.saturating_sub(now_ms))),
+    Spec { name: "httl", summary: "Returns the time to live of hash fields in seconds.", ..READS_EXPIRY },
+    |call| reply_expiry(call, |deadline, now_ms| seconds(deadline.saturating_sub(now_ms))),
 );
 
 pub(super) const HPTTL: Command<DataHandler> = Command::new(
     Spec {
         name: "hpttl",
         summary: "Returns the time to live of hash fields in milliseconds.",
-        ..TELLS
+        ..READS_EXPIRY
     },
-    |call| tell(call, |deadline, now_ms| deadline.saturating_sub(now_ms)),
+    |call| reply_expiry(call, |deadline, now_ms| deadline.saturating_sub(now_ms)),
 );
 
 pub(super) const HEXPIRETIME: Command<DataHandler> = Command::new(
     Spec {
         name: "hexpiretime",
         summary: "Returns the expiry of hash fields as Unix times in seconds.",
-        ..TELLS
+        ..READS_EXPIRY
     },
-    |call| tell(call, |deadline, _| seconds(deadline)),
+    |call| reply_expiry(call, |deadline, _| seconds(deadline)),
 );
 
 pub(super) const HPEXPIRETIME: Command<DataHandler> = Command::new(
     Spec {
         name: "hpexpiretime",
         summary: "Returns the expiry of hash fields as Unix times in milliseconds.",
-        ..TELLS
+        ..READS_EXPIRY
     },
-    |call| tell(call, |deadline, _| deadline),
+    |call| reply_expiry(call, |deadline, _| deadline),
 );
 
-fn tell(call: &mut Call<'_, '_>, time: fn(u64, u64) -> u64) -> Result<(), CommandError> {
+fn reply_expiry(call: &mut Call<'_, '_>, time: fn(u64, u64) -> u64) -> Result<(), CommandError> {
     let names = fields(call, 2, 1).map_err(|error| match error {
         NUMFIELDS => CommandError::Syntax,
         other => other,
@@ -221,7 +221,7 @@ fn tell(call: &mut Call<'_, '_>, time: fn(u64, u64) -> u64) -> Result<(), Comman
     for name in names.map(|at| call.args.get(at)) {
         call.out.integer(match hash.and_then(|hash| hash.get(name)).map(|field| field.deadline) {
             None => ABSENT,
-            Some(None) => LASTING,
+            Some(None) => NO_EXPIRY,
             Some(Some(deadline)) => time(deadline, now_ms) as i64,
         });
     }

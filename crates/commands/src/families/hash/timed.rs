@@ -22,20 +22,20 @@ const GETS: Spec = Spec {
 
 /// The requested change to the fields' deadlines.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Expiry {
     /// No expiry option was given.
-    Open,
+    NotGiven,
     Kept,
-    Lasting,
+    Persist,
     /// The argument at this index gives the new expiry.
     Given(Timing, usize),
 }
 
-impl Fate {
+impl Expiry {
     /// Parses EX, PX, EXAT or PXAT at `at`, if present. Also returns the index of the next option.
-    fn parse(call: &Call<'_, '_>, at: usize) -> Result<Option<(Fate, usize)>, CommandError> {
-        match Timing::announced_by(call.arg(at)) {
-            Some(timing) if at + 1 < call.len() => Ok(Some((Fate::Given(timing, at + 1), at + 2))),
+    fn parse(call: &Call<'_, '_>, at: usize) -> Result<Option<(Expiry, usize)>, CommandError> {
+        match Timing::from_option(call.arg(at)) {
+            Some(timing) if at + 1 < call.len() => Ok(Some((Expiry::Given(timing, at + 1), at + 2))),
             Some(_) => Err(CommandError::Syntax),
             None => Ok(None),
         }
@@ -48,7 +48,7 @@ impl Fate {
         command: &'static str,
     ) -> Result<Option<u64>, CommandError> {
         match self {
-            Fate::Given(timing, at) => moment(call, at, timing, command).map(Some),
+            Expiry::Given(timing, at) => moment(call, at, timing, command).map(Some),
             _ => Ok(None),
         }
     }
@@ -119,24 +119,24 @@ pub(super) const HGETEX: Command<DataHandler> = Command::new(
 );
 
 fn hgetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-    let (mut wanted, mut at) = (Fate::Open, 2);
+    let (mut wanted, mut at) = (Expiry::NotGiven, 2);
     while at < call.len() && !call.is(at, "FIELDS") {
-        let (next, behind) = match Fate::parse(call, at)? {
+        let (next, next_at) = match Expiry::parse(call, at)? {
             Some(found) => found,
-            None if call.is(at, "PERSIST") => (Fate::Lasting, at + 1),
+            None if call.is(at, "PERSIST") => (Expiry::Persist, at + 1),
             None => return Err(CommandError::Syntax),
         };
-        if wanted != Fate::Open {
+        if wanted != Expiry::NotGiven {
             return Err(CommandError::Syntax);
         }
-        (wanted, at) = (next, behind);
+        (wanted, at) = (next, next_at);
     }
     let names = fields(call, at, 1)?;
     check_kind(call)?;
     let moment = wanted.moment(call, "hgetex")?;
     let (key, now_ms) = (call.key(1), call.txn.expiry_ms());
     let mut hash = call.txn.edit_hash(&key)?;
-    if wanted == Fate::Lasting || moment.is_some_and(|moment| moment > now_ms) {
+    if wanted == Expiry::Persist || moment.is_some_and(|moment| moment > now_ms) {
         hash.check_room(names.clone().map(|at| call.args.get(at)))?;
     }
     call.out.array(names.len());
@@ -151,7 +151,7 @@ fn hgetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             call.out.bulk(&value);
         }
         match moment {
-            None if wanted != Fate::Lasting => {}
+            None if wanted != Expiry::Persist => {}
             Some(moment) if moment <= now_ms => {
                 hash.remove(name);
             }
@@ -193,54 +193,54 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
 
 /// The conditions of HSETEX (FNX, FXX, NX and XX), which must hold before it sets any field.
 #[derive(Clone, Copy, Default)]
-struct Demands {
+struct SetConditions {
     no_field: bool,
     all_fields: bool,
     no_key: bool,
     key: bool,
 }
 
-fn hsetex_options(call: &Call<'_, '_>) -> Result<(Demands, Fate, Range<usize>), CommandError> {
-    let (mut demands, mut wanted, mut at) = (Demands::default(), Fate::Open, 2);
+fn hsetex_options(call: &Call<'_, '_>) -> Result<(SetConditions, Expiry, Range<usize>), CommandError> {
+    let (mut conditions, mut wanted, mut at) = (SetConditions::default(), Expiry::NotGiven, 2);
     while at < call.len() && !call.is(at, "FIELDS") {
-        if let Some((next, behind)) = Fate::parse(call, at)? {
-            if wanted != Fate::Open {
+        if let Some((next, next_at)) = Expiry::parse(call, at)? {
+            if wanted != Expiry::NotGiven {
                 return Err(CommandError::Syntax);
             }
-            (wanted, at) = (next, behind);
+            (wanted, at) = (next, next_at);
             continue;
         }
         match () {
-            () if call.is(at, "FNX") && !demands.all_fields => demands.no_field = true,
-            () if call.is(at, "FXX") && !demands.no_field => demands.all_fields = true,
-            () if call.is(at, "NX") && !demands.key => demands.no_key = true,
-            () if call.is(at, "XX") && !demands.no_key => demands.key = true,
-            () if call.is(at, "KEEPTTL") && wanted == Fate::Open => wanted = Fate::Kept,
+            () if call.is(at, "FNX") && !conditions.all_fields => conditions.no_field = true,
+            () if call.is(at, "FXX") && !conditions.no_field => conditions.all_fields = true,
+            () if call.is(at, "NX") && !conditions.key => conditions.no_key = true,
+            () if call.is(at, "XX") && !conditions.no_key => conditions.key = true,
+            () if call.is(at, "KEEPTTL") && wanted == Expiry::NotGiven => wanted = Expiry::Kept,
             () => return Err(CommandError::Syntax),
         }
         at += 1;
     }
-    Ok((demands, wanted, fields(call, at, 2)?))
+    Ok((conditions, wanted, fields(call, at, 2)?))
 }
 
 fn hsetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-    let (demands, wanted, words) = hsetex_options(call)?;
+    let (conditions, wanted, words) = hsetex_options(call)?;
     check_kind(call)?;
     let moment = wanted.moment(call, "hsetex")?;
     let (key, now_ms) = (call.key(1), call.txn.expiry_ms());
     let mut hash = call.txn.edit_hash(&key)?;
     let is_there = !hash.view().is_empty();
     let has = |at: usize| hash.view().get(call.args.get(at)).is_some();
-    let is_refused = demands.no_key && is_there
-        || demands.key && !is_there
-        || demands.no_field && words.clone().step_by(2).any(has)
-        || demands.all_fields && !words.clone().step_by(2).all(has);
+    let is_refused = conditions.no_key && is_there
+        || conditions.key && !is_there
+        || conditions.no_field && words.clone().step_by(2).any(has)
+        || conditions.all_fields && !words.clone().step_by(2).all(has);
     if !is_refused {
         for at in words.step_by(2) {
             let (name, value) = (call.args.get(at), call.args.get(at + 1));
             let kept = hash.view().get(name).and_then(|field| field.deadline);
-            let deadline = if wanted == Fate::Kept { kept } else { moment };
-            if wanted != Fate::Kept && deadline.is_some_and(|deadline| deadline <= now_ms) {
+            let deadline = if wanted == Expiry::Kept { kept } else { moment };
+            if wanted != Expiry::Kept && deadline.is_some_and(|deadline| deadline <= now_ms) {
                 hash.remove(name);
             } else {
                 hash.put(Field { name, value, deadline });

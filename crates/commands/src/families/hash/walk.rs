@@ -8,7 +8,7 @@ use super::{KEY, READ};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS;
-use crate::pick::{Dice, Wish};
+use crate::pick::{Sampler, SampleSize};
 use crate::scan::{SCAN_ARGS, Step, reply_step};
 use crate::spec::{Arg, ArgKind, Command, Spec};
 
@@ -76,26 +76,26 @@ pub(super) const HRANDFIELD: Command<DataHandler> = Command::new(
 const DRAWN_MIN: usize = 1_000;
 
 fn hrandfield(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-    let (key, mut dice) = (call.key(1), Dice::new(call.txn));
+    let (key, mut sampler) = (call.key(1), Sampler::new(call.txn));
     if call.len() == 2 {
         let hash = call.txn.hash(&key)?;
         let len = len(call.hold, hash)?;
-        let field = hash.and_then(|hash| hash.nth(dice.index(len)));
+        let field = hash.and_then(|hash| hash.nth(sampler.index(len)));
         match field {
             Some(field) => call.out.bulk(field.name),
             None => call.out.null(),
         }
         return Ok(());
     }
-    let (wish, with_values) = Wish::parse(call, "WITHVALUES")?;
+    let (size, with_values) = SampleSize::parse(call, "WITHVALUES")?;
     let hash = call.txn.hash(&key)?;
     let len = len(call.hold, hash)?;
     let Some(hash) = hash.filter(|_| len > 0) else {
         call.out.empty_array();
         return Ok(());
     };
-    call.hold.reads(wish.count(len))?;
-    let mut indexes = wish.indexes(&mut dice, len);
+    call.hold.reads(size.count(len))?;
+    let mut indexes = size.indexes(&mut sampler, len);
     let nests = with_values && call.out.protocol == Protocol::Resp3;
     let words = if with_values && !nests { 2 } else { 1 };
     call.out.array(indexes.count_left().saturating_mul(words));

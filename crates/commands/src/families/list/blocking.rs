@@ -3,12 +3,12 @@
 use trefoil_store::Kind;
 
 use super::carry::{LMOVE, RPOPLPUSH, carry};
-use super::ends::{LMPOP, Several, pop_one};
+use super::ends::{LMPOP, MultiPop, pop_one};
 use super::{End, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::WRITES;
-use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, behind_keys};
+use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, arg_after_keys};
 use crate::wait::Wait;
 
 const TIMEOUT: Arg = Arg::required("timeout", ArgKind::Double);
@@ -70,7 +70,7 @@ fn pop(call: &mut Call<'_, '_>, end: End) -> Result<(), CommandError> {
 pub(super) const BLMPOP: Command<DataHandler> = Command::new(
     Spec {
         name: "blmpop",
-        events: Some(|args| End::popped(behind_keys(args, 2))),
+        events: Some(|args| End::popped(arg_after_keys(args, 2))),
         arity: -5,
         flags: LMPOP.spec.flags.with(Flags::BLOCKING),
         keys: &[KeySpec::counted(2, Access::ReadDelete)],
@@ -79,9 +79,9 @@ pub(super) const BLMPOP: Command<DataHandler> = Command::new(
         ..LMPOP.spec
     },
     |call| {
-        let several = Several::parse(call, 2)?;
+        let request = MultiPop::parse(call, 2)?;
         let wait = Wait::parse(call.arg(1), call.txn.now_ms(), Kind::List)?;
-        if !several.pop(call)? {
+        if !request.pop(call)? {
             call.wait = Some(wait);
         }
         Ok(())

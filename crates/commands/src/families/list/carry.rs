@@ -61,11 +61,11 @@ pub(super) fn carry(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool,
     let value = list.get(index).expect("a list has a value at each end").to_vec();
     if source.bytes() == destination.bytes() {
         let mut list = call.txn.edit_list(&source)?;
-        list.insert(to.entrance(), &value);
+        list.insert(to.push_index(), &value);
         list.remove(from.index(list.len()), 1);
     } else {
         let mut list = call.txn.edit_list(&destination)?;
-        list.insert(to.entrance(), &value);
+        list.insert(to.push_index(), &value);
         drop(list);
         call.txn.edit_list(&source)?.remove(index, 1);
     }

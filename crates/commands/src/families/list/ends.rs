@@ -11,7 +11,7 @@ use super::{End, KEY, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES_FAST, WRITES, WRITES_FAST};
-use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, behind_keys};
+use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, arg_after_keys};
 
 pub(super) const LPUSH: Command<DataHandler> = Command::new(
     Spec {
@@ -64,7 +64,7 @@ fn push(call: &mut Call<'_, '_>, end: End, only_existing: bool) -> Result<(), Co
     let mut list = call.txn.edit_list(&key)?;
     if !only_existing || !list.is_empty() {
         for value in call.args.skip(2) {
-            list.insert(end.entrance(), value);
+            list.insert(end.push_index(), value);
         }
     }
     call.out.integer(list.len() as i64);
@@ -165,7 +165,7 @@ fn pop_several(
 pub(super) const LMPOP: Command<DataHandler> = Command::new(
     Spec {
         name: "lmpop",
-        events: Some(|args| End::popped(behind_keys(args, 1))),
+        events: Some(|args| End::popped(arg_after_keys(args, 1))),
         arity: -4,
         flags: WRITES.with(Flags::MOVABLE_KEYS),
         since: "7.0.0",
@@ -183,25 +183,25 @@ pub(super) const LMPOP: Command<DataHandler> = Command::new(
         ..about(&[KeySpec::counted(1, Access::ReadDelete)])
     },
     |call| {
-        Several::parse(call, 1)?.pop(call)?;
+        MultiPop::parse(call, 1)?.pop(call)?;
         Ok(())
     },
 );
 
 /// The parsed arguments of LMPOP and BLMPOP.
-pub(super) struct Several {
+pub(super) struct MultiPop {
     keys: Range<usize>,
     end: End,
     count: u64,
 }
 
-impl Several {
+impl MultiPop {
     /// Parses the arguments, starting with `numkeys` at `at`.
-    pub(super) fn parse(call: &Call<'_, '_>, at: usize) -> Result<Several, CommandError> {
+    pub(super) fn parse(call: &Call<'_, '_>, at: usize) -> Result<MultiPop, CommandError> {
         let keys = call.counted_keys(at)?;
         let end = End::parse(call, keys.end)?;
         let count = call.pop_count(keys.end + 1)?;
-        Ok(Several { keys, end, count })
+        Ok(MultiPop { keys, end, count })
     }
 
     /// Pops from the first existing list and replies. Returns `false` if none of the lists exists.

@@ -68,7 +68,7 @@ impl End {
     }
 
     /// Returns the index at which to insert an element at this end.
-    fn entrance(self) -> u64 {
+    fn push_index(self) -> u64 {
         match self {
             End::Left => 0,
             End::Right => u64::MAX,

@@ -16,7 +16,7 @@ use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
 
 /// How sets are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum How {
+enum SetOperation {
     Intersection,
     Union,
     Difference,
@@ -33,7 +33,7 @@ const SHOWS: Spec = Spec {
 
 pub(super) const SINTER: Command<DataHandler> = Command::new(
     Spec { name: "sinter", summary: "Computes the intersection of sets.", ..SHOWS },
-    |call| show(call, How::Intersection),
+    |call| show(call, SetOperation::Intersection),
 );
 
 pub(super) const SUNION: Command<DataHandler> = Command::new(
@@ -43,7 +43,7 @@ pub(super) const SUNION: Command<DataHandler> = Command::new(
         complexity: "O(N) in the number of members of all sets",
         ..SHOWS
     },
-    |call| show(call, How::Union),
+    |call| show(call, SetOperation::Union),
 );
 
 pub(super) const SDIFF: Command<DataHandler> = Command::new(
@@ -53,7 +53,7 @@ pub(super) const SDIFF: Command<DataHandler> = Command::new(
         complexity: "O(N) in the number of members of all sets",
         ..SHOWS
     },
-    |call| show(call, How::Difference),
+    |call| show(call, SetOperation::Difference),
 );
 
 const KEEPS: Spec = Spec {
@@ -72,7 +72,7 @@ pub(super) const SINTERSTORE: Command<DataHandler> = Command::new(
         summary: "Stores the result of SINTER.",
         ..KEEPS
     },
-    |call| store(call, How::Intersection),
+    |call| store(call, SetOperation::Intersection),
 );
 
 pub(super) const SUNIONSTORE: Command<DataHandler> = Command::new(
@@ -82,7 +82,7 @@ pub(super) const SUNIONSTORE: Command<DataHandler> = Command::new(
         summary: "Stores the result of SUNION.",
         ..KEEPS
     },
-    |call| store(call, How::Union),
+    |call| store(call, SetOperation::Union),
 );
 
 pub(super) const SDIFFSTORE: Command<DataHandler> = Command::new(
@@ -92,7 +92,7 @@ pub(super) const SDIFFSTORE: Command<DataHandler> = Command::new(
         summary: "Stores the result of SDIFF.",
         ..KEEPS
     },
-    |call| store(call, How::Difference),
+    |call| store(call, SetOperation::Difference),
 );
 
 pub(super) const SINTERCARD: Command<DataHandler> = Command::new(
@@ -114,21 +114,21 @@ pub(super) const SINTERCARD: Command<DataHandler> = Command::new(
 );
 
 /// Estimates the cost of [`combine`]: the number of member lookups, and the maximum result size.
-fn effort(how: How, sets: &[Option<Kept>]) -> (u64, u64) {
+fn effort(operation: SetOperation, sets: &[Option<Kept>]) -> (u64, u64) {
     let len = |set: &Option<Kept>| set.as_ref().map_or(0, Kept::len);
-    let (walked, looks_each) = match how {
-        How::Intersection => (sets.iter().map(len).min().unwrap_or(0), sets.len() as u64),
-        How::Difference => (sets.first().map_or(0, len), sets.len() as u64),
-        How::Union => (sets.iter().map(len).sum(), 1),
+    let (walked, looks_each) = match operation {
+        SetOperation::Intersection => (sets.iter().map(len).min().unwrap_or(0), sets.len() as u64),
+        SetOperation::Difference => (sets.first().map_or(0, len), sets.len() as u64),
+        SetOperation::Union => (sets.iter().map(len).sum(), 1),
     };
     (walked.saturating_mul(looks_each), walked)
 }
 
 /// Fetches the sets at these keys, with `None` for a missing key, and declares the read cost.
-fn pick_up(
+fn fetch_sources(
     call: &mut Call<'_, '_>,
     keys: Range<usize>,
-    how: How,
+    operation: SetOperation,
 ) -> Result<Vec<Option<Kept>>, CommandError> {
     let mut sets = Vec::with_capacity(keys.len());
     for at in keys {
@@ -139,19 +139,19 @@ fn pick_up(
         }
         sets.push(kept);
     }
-    call.hold.reads(effort(how, &sets).0)?;
+    call.hold.reads(effort(operation, &sets).0)?;
     Ok(sets)
 }
 
 /// Visits each member of the result once.
 fn combine<'t>(
-    how: How,
+    operation: SetOperation,
     sets: &[Option<TableView<'t>>],
     mut visit: impl FnMut(&'t [u8]) -> ControlFlow<()>,
 ) {
     let has = |set: &Option<TableView<'_>>, name| set.is_some_and(|set| set.get(name).is_some());
-    match how {
-        How::Intersection => {
+    match operation {
+        SetOperation::Intersection => {
             let Some(mut all) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return };
             all.sort_by_key(|set| set.len());
             let [smallest, others @ ..] = &all[..] else { return };
@@ -162,7 +162,7 @@ fn combine<'t>(
                 }
             });
         }
-        How::Union => {
+        SetOperation::Union => {
             let (mut seen, mut is_over) = (BTreeSet::new(), false);
             for set in sets.iter().flatten() {
                 set.walk(|member| {
@@ -173,7 +173,7 @@ fn combine<'t>(
                 });
             }
         }
-        How::Difference => {
+        SetOperation::Difference => {
             let [Some(first), others @ ..] = sets else { return };
             first.walk(|member| match others.iter().any(|other| has(other, member.name)) {
                 true => ControlFlow::Continue(()),
@@ -187,13 +187,13 @@ fn combine<'t>(
 fn members(
     call: &mut Call<'_, '_>,
     keys: Range<usize>,
-    how: How,
+    operation: SetOperation,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let kept = pick_up(call, keys, how)?;
-    call.hold.writes(effort(how, &kept).1)?;
+    let kept = fetch_sources(call, keys, operation)?;
+    call.hold.writes(effort(operation, &kept).1)?;
     let sets: Vec<_> = kept.iter().map(|kept| kept.as_ref()?.table(call.txn)).collect();
     let (mut members, mut budget) = (Vec::new(), call.txn.budget());
-    combine(how, &sets, |member| {
+    combine(operation, &sets, |member| {
         if !budget.add_element(member.len()) {
             return ControlFlow::Break(());
         }
@@ -204,11 +204,11 @@ fn members(
     Ok(members)
 }
 
-fn show(call: &mut Call<'_, '_>, how: How) -> Result<(), CommandError> {
-    let kept = pick_up(call, 1..call.args.len(), how)?;
+fn show(call: &mut Call<'_, '_>, operation: SetOperation) -> Result<(), CommandError> {
+    let kept = fetch_sources(call, 1..call.args.len(), operation)?;
     let sets: Vec<_> = kept.iter().map(|kept| kept.as_ref()?.table(call.txn)).collect();
     let mut members = Vec::new();
-    combine(how, &sets, |member| {
+    combine(operation, &sets, |member| {
         members.push(member);
         ControlFlow::Continue(())
     });
@@ -218,8 +218,8 @@ fn show(call: &mut Call<'_, '_>, how: How) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn store(call: &mut Call<'_, '_>, how: How) -> Result<(), CommandError> {
-    let members = members(call, 2..call.args.len(), how)?;
+fn store(call: &mut Call<'_, '_>, operation: SetOperation) -> Result<(), CommandError> {
+    let members = members(call, 2..call.args.len(), operation)?;
     call.txn.check_room(members.iter().map(Vec::len))?;
     let destination = call.key(1);
     call.txn.delete(&destination);
@@ -241,10 +241,10 @@ fn sintercard(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         return Err(CommandError::Other("ERR Number of keys can't be greater than number of args"));
     }
     let limit = limit(call, end)?;
-    let kept = pick_up(call, 2..end, How::Intersection)?;
+    let kept = fetch_sources(call, 2..end, SetOperation::Intersection)?;
     let sets: Vec<_> = kept.iter().map(|kept| kept.as_ref()?.table(call.txn)).collect();
     let mut count = 0;
-    combine(How::Intersection, &sets, |_| {
+    combine(SetOperation::Intersection, &sets, |_| {
         count += 1;
         if count == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });

@@ -4,7 +4,7 @@ use super::{IntsetOrder, KEY, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, WRITES_FAST};
-use crate::pick::{Dice, Wish};
+use crate::pick::{Sampler, SampleSize};
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const COUNT: Arg = Arg::optional("count", "", ArgKind::Integer);
@@ -28,14 +28,14 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if call.len() > 3 {
         return Err(CommandError::Syntax);
     }
-    let (key, mut dice) = (call.key(1), Dice::new(call.txn));
+    let (key, mut sampler) = (call.key(1), Sampler::new(call.txn));
     let count = if call.len() == 3 { Some(call.unsigned(2)?) } else { None };
     let mut len = 0;
     let mut drawn: Vec<Vec<u8>> = match call.txn.set(&key)? {
         Some(set) => {
             len = set.len();
             call.hold.writes(count.unwrap_or(1).min(len))?;
-            let indexes = dice.different(set.len(), count.unwrap_or(1));
+            let indexes = sampler.distinct(set.len(), count.unwrap_or(1));
             indexes
                 .iter()
                 .filter_map(|&at| set.nth(at))
@@ -85,29 +85,29 @@ fn srandmember(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if call.len() > 3 {
         return Err(CommandError::Syntax);
     }
-    let (key, mut dice) = (call.key(1), Dice::new(call.txn));
+    let (key, mut sampler) = (call.key(1), Sampler::new(call.txn));
     if call.len() == 2 {
-        match call.txn.set(&key)?.and_then(|set| set.nth(dice.index(set.len()))) {
+        match call.txn.set(&key)?.and_then(|set| set.nth(sampler.index(set.len()))) {
             Some(member) => call.out.bulk(member.name),
             None => call.out.null(),
         }
         return Ok(());
     }
-    let wish = Wish::of(call.negatable(2)?);
+    let size = SampleSize::of(call.negatable(2)?);
     let order = IntsetOrder::new(call.txn);
     let Some(set) = call.txn.set(&key)? else {
         call.out.empty_array();
         return Ok(());
     };
-    call.hold.reads(wish.count(set.len()))?;
-    if matches!(wish, Wish::Different(count) if count >= set.len())
+    call.hold.reads(size.count(set.len()))?;
+    if matches!(size, SampleSize::Distinct(count) if count >= set.len())
         && let Some(members) = order.ascending(set)
     {
         call.out.array(set.len() as usize);
         members.for_each(|member| call.out.bulk(member));
         return Ok(());
     }
-    let indexes = wish.indexes(&mut dice, set.len());
+    let indexes = size.indexes(&mut sampler, set.len());
     call.out.array(indexes.count_left());
     for member in indexes.filter_map(|index| set.nth(index)) {
         call.out.bulk(member.name);

@@ -4,12 +4,12 @@ use trefoil_store::Kind;
 use trefoil_store::collection::Direction;
 
 use super::about;
-use super::remove::{Several, ZMPOP, popped, take_out};
+use super::remove::{MultiPop, ZMPOP, popped, take_out};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::WRITES_FAST;
 use crate::part::Part;
-use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, behind_keys};
+use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, arg_after_keys};
 use crate::wait::Wait;
 
 const TIMEOUT: Arg = Arg::required("timeout", ArgKind::Double);
@@ -66,7 +66,7 @@ fn pop(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandError
 pub(super) const BZMPOP: Command<DataHandler> = Command::new(
     Spec {
         name: "bzmpop",
-        events: Some(|args| popped(behind_keys(args, 2))),
+        events: Some(|args| popped(arg_after_keys(args, 2))),
         arity: -5,
         flags: ZMPOP.spec.flags.with(Flags::BLOCKING),
         keys: &[KeySpec::counted(2, Access::ReadDelete)],
@@ -75,9 +75,9 @@ pub(super) const BZMPOP: Command<DataHandler> = Command::new(
         ..ZMPOP.spec
     },
     |call| {
-        let several = Several::parse(call, 2)?;
+        let request = MultiPop::parse(call, 2)?;
         let wait = Wait::parse(call.arg(1), call.txn.now_ms(), Kind::SortedSet)?;
-        if !several.pop(call)? {
+        if !request.pop(call)? {
             call.wait = Some(wait);
         }
         Ok(())

@@ -47,7 +47,7 @@ impl<'c> LexBound<'c> {
     }
 
     /// Whether this bound, used as the lower bound, excludes `member`.
-    fn begins_behind(self, member: &[u8]) -> bool {
+    fn excludes_as_min(self, member: &[u8]) -> bool {
         match self {
             LexBound::First => false,
             LexBound::Last => true,
@@ -57,7 +57,7 @@ impl<'c> LexBound<'c> {
     }
 
     /// Whether this bound, used as the upper bound, includes `member`.
-    fn ends_behind(self, member: &[u8]) -> bool {
+    fn includes_as_max(self, member: &[u8]) -> bool {
         match self {
             LexBound::First => false,
             LexBound::Last => true,
@@ -134,8 +134,8 @@ impl<'c> Range<'c> {
                 )
             }
             Form::Lex(low, high) => (
-                sorted.count_while(|ranked| low.begins_behind(ranked.member)),
-                sorted.count_while(|ranked| high.ends_behind(ranked.member)),
+                sorted.count_while(|ranked| low.excludes_as_min(ranked.member)),
+                sorted.count_while(|ranked| high.includes_as_max(ranked.member)),
             ),
         };
         if start >= end {

@@ -19,7 +19,7 @@ use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
 
 /// How sorted sets are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum How {
+enum SetOperation {
     Union,
     Intersection,
     Difference,
@@ -72,12 +72,12 @@ const SHOWS: Spec = Spec {
 
 pub(super) const ZUNION: Command<DataHandler> = Command::new(
     Spec { name: "zunion", summary: "Computes the union of sorted sets.", ..SHOWS },
-    |call| show(call, How::Union, "zunion"),
+    |call| show(call, SetOperation::Union, "zunion"),
 );
 
 pub(super) const ZINTER: Command<DataHandler> = Command::new(
     Spec { name: "zinter", summary: "Computes the intersection of sorted sets.", ..SHOWS },
-    |call| show(call, How::Intersection, "zinter"),
+    |call| show(call, SetOperation::Intersection, "zinter"),
 );
 
 pub(super) const ZDIFF: Command<DataHandler> = Command::new(
@@ -87,7 +87,7 @@ pub(super) const ZDIFF: Command<DataHandler> = Command::new(
         args: &[NUMKEYS, KEYS, WITHSCORES],
         ..SHOWS
     },
-    |call| show(call, How::Difference, "zdiff"),
+    |call| show(call, SetOperation::Difference, "zdiff"),
 );
 
 const KEEPS: Spec = Spec {
@@ -112,7 +112,7 @@ pub(super) const ZUNIONSTORE: Command<DataHandler> = Command::new(
         summary: "Stores the result of ZUNION.",
         ..KEEPS
     },
-    |call| store(call, How::Union, "zunionstore"),
+    |call| store(call, SetOperation::Union, "zunionstore"),
 );
 
 pub(super) const ZINTERSTORE: Command<DataHandler> = Command::new(
@@ -122,7 +122,7 @@ pub(super) const ZINTERSTORE: Command<DataHandler> = Command::new(
         summary: "Stores the result of ZINTER.",
         ..KEEPS
     },
-    |call| store(call, How::Intersection, "zinterstore"),
+    |call| store(call, SetOperation::Intersection, "zinterstore"),
 );
 
 pub(super) const ZDIFFSTORE: Command<DataHandler> = Command::new(
@@ -138,7 +138,7 @@ pub(super) const ZDIFFSTORE: Command<DataHandler> = Command::new(
         ],
         ..KEEPS
     },
-    |call| store(call, How::Difference, "zdiffstore"),
+    |call| store(call, SetOperation::Difference, "zdiffstore"),
 );
 
 pub(super) const ZINTERCARD: Command<DataHandler> = Command::new(
@@ -159,7 +159,7 @@ const CANDIDATE_BYTES: u64 = 48;
 struct Request {
     /// The input sets and sorted sets, with `None` for a missing key.
     sources: Vec<Option<Kept>>,
-    how: How,
+    operation: SetOperation,
     /// The weight of each input.
     weights: Vec<f64>,
     aggregate: Aggregate,
@@ -171,11 +171,11 @@ impl Request {
     fn parse(
         call: &mut Call<'_, '_>,
         at: usize,
-        how: How,
+        operation: SetOperation,
         name: &str,
     ) -> Result<Request, CommandError> {
         let may_show = at == 1;
-        let (mut request, mut at) = Request::plain(call, at, how, name)?;
+        let (mut request, mut at) = Request::plain(call, at, operation, name)?;
         while at < call.len() {
             at = request.option(call, at, may_show)?;
         }
@@ -186,7 +186,7 @@ impl Request {
     fn plain(
         call: &mut Call<'_, '_>,
         at: usize,
-        how: How,
+        operation: SetOperation,
         name: &str,
     ) -> Result<(Request, usize), CommandError> {
         let count = parse_i64(call.arg(at)).ok_or(CommandError::NotInteger)?;
@@ -198,9 +198,9 @@ impl Request {
         if end > call.len() {
             return Err(CommandError::Syntax);
         }
-        let sources = pick_up(call, at + 1..end)?;
+        let sources = fetch_sources(call, at + 1..end)?;
         let (weights, aggregate) = (vec![1.0; sources.len()], Aggregate::Sum);
-        Ok((Request { sources, how, weights, aggregate, with_scores: false }, end))
+        Ok((Request { sources, operation, weights, aggregate, with_scores: false }, end))
     }
 
     /// Parses one option, and returns the index of the next.
@@ -210,7 +210,7 @@ impl Request {
         at: usize,
         may_show: bool,
     ) -> Result<usize, CommandError> {
-        let combines = self.how != How::Difference;
+        let combines = self.operation != SetOperation::Difference;
         let count = self.sources.len();
         if combines && call.is(at, "WEIGHTS") && call.len() - at > count {
             for (weight, at) in self.weights.iter_mut().zip(at + 1..) {
@@ -246,11 +246,11 @@ impl Request {
                 if weighed.is_nan() { 0.0 } else { weighed }
             };
             let mut seen = BTreeMap::new();
-            for_each_member(source.as_ref(), txn, |member, score| match self.how {
-                How::Difference if nth > 0 => {
+            for_each_member(source.as_ref(), txn, |member, score| match self.operation {
+                SetOperation::Difference if nth > 0 => {
                     scores.remove(member);
                 }
-                How::Intersection if nth > 0 => {
+                SetOperation::Intersection if nth > 0 => {
                     if let Some(known) = scores.get(member) {
                         let united = self.aggregate.unite(*known, weigh(score));
                         seen.insert(member, united);
@@ -266,7 +266,7 @@ impl Request {
                     }
                 }
             });
-            if self.how == How::Intersection && nth > 0 {
+            if self.operation == SetOperation::Intersection && nth > 0 {
                 scores = seen;
             }
         }
@@ -284,7 +284,7 @@ impl Request {
 }
 
 /// Fetches the sets and sorted sets at these keys, with `None` for a missing key.
-fn pick_up(call: &mut Call<'_, '_>, keys: Range<usize>) -> Result<Vec<Option<Kept>>, CommandError> {
+fn fetch_sources(call: &mut Call<'_, '_>, keys: Range<usize>) -> Result<Vec<Option<Kept>>, CommandError> {
     let mut sources = Vec::with_capacity(keys.len());
     for at in keys {
         let key = call.key(at);
@@ -315,8 +315,8 @@ fn for_each_member<'t>(
     }
 }
 
-fn show(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandError> {
-    let request = Request::parse(call, 1, how, name)?;
+fn show(call: &mut Call<'_, '_>, operation: SetOperation, name: &str) -> Result<(), CommandError> {
+    let request = Request::parse(call, 1, operation, name)?;
     let mut budget = Budget::UNLIMITED;
     let members = request.run(call.txn, &mut budget);
     begin_members(&mut call.out, members.len() as u64, request.with_scores);
@@ -327,8 +327,8 @@ fn show(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandErro
     Ok(())
 }
 
-fn store(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandError> {
-    let request = Request::parse(call, 2, how, name)?;
+fn store(call: &mut Call<'_, '_>, operation: SetOperation, name: &str) -> Result<(), CommandError> {
+    let request = Request::parse(call, 2, operation, name)?;
     call.hold.writes(request.sources.iter().flatten().map(Kept::len).sum())?;
     let mut budget = call.txn.budget();
     let members = request.run(call.txn, &mut budget).into_iter();
@@ -359,7 +359,7 @@ pub(in crate::families) fn keep(
 }
 
 fn zintercard(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-    let (request, end) = Request::plain(call, 1, How::Intersection, "zintercard")?;
+    let (request, end) = Request::plain(call, 1, SetOperation::Intersection, "zintercard")?;
     let limit = limit(call, end)?;
     let mut budget = Budget::UNLIMITED;
     let count = request.run(call.txn, &mut budget).len() as u64;

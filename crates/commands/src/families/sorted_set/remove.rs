@@ -13,7 +13,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{WRITES, WRITES_FAST};
 use crate::part::Part;
-use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, KeySpec, Spec, behind_keys};
+use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, KeySpec, Spec, arg_after_keys};
 
 const REMOVES: Spec = about(&[KeySpec::one(1, Access::Remove)]);
 
@@ -166,7 +166,7 @@ fn pop(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandError
 pub(super) const ZMPOP: Command<DataHandler> = Command::new(
     Spec {
         name: "zmpop",
-        events: Some(|args| popped(behind_keys(args, 1))),
+        events: Some(|args| popped(arg_after_keys(args, 1))),
         arity: -4,
         flags: WRITES.with(Flags::MOVABLE_KEYS),
         since: "7.0.0",
@@ -184,7 +184,7 @@ pub(super) const ZMPOP: Command<DataHandler> = Command::new(
         ..about(&[KeySpec::counted(1, Access::ReadDelete)])
     },
     |call| {
-        Several::parse(call, 1)?.pop(call)?;
+        MultiPop::parse(call, 1)?.pop(call)?;
         Ok(())
     },
 );
@@ -195,15 +195,15 @@ pub(super) fn popped(word: &[u8]) -> Events {
 }
 
 /// The parsed arguments of ZMPOP and BZMPOP.
-pub(super) struct Several {
+pub(super) struct MultiPop {
     keys: Indexes<usize>,
     direction: Direction,
     part: Part,
 }
 
-impl Several {
+impl MultiPop {
     /// Parses the arguments, starting with `numkeys` at `at`.
-    pub(super) fn parse(call: &Call<'_, '_>, at: usize) -> Result<Several, CommandError> {
+    pub(super) fn parse(call: &Call<'_, '_>, at: usize) -> Result<MultiPop, CommandError> {
         let keys = call.counted_keys(at)?;
         let direction = match () {
             () if call.is(keys.end, "MIN") => Direction::Forward,
@@ -211,7 +211,7 @@ impl Several {
             () => return Err(CommandError::Syntax),
         };
         let part = Part { start: 0, count: call.pop_count(keys.end + 1)? };
-        Ok(Several { keys, direction, part })
+        Ok(MultiPop { keys, direction, part })
     }
 
     /// Pops from the first existing sorted set and replies. Returns `false` if none of them exists.

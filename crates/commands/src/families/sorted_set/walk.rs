@@ -7,7 +7,7 @@ use super::{KEY, READ};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS;
-use crate::pick::{Dice, Wish};
+use crate::pick::{Sampler, SampleSize};
 use crate::scan::{SCAN_ARGS, Step, reply_step};
 use crate::spec::{Arg, ArgKind, Command, Spec};
 
@@ -74,22 +74,22 @@ pub(super) const ZRANDMEMBER: Command<DataHandler> = Command::new(
 );
 
 fn zrandmember(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-    let (key, mut dice) = (call.key(1), Dice::new(call.txn));
+    let (key, mut sampler) = (call.key(1), Sampler::new(call.txn));
     if call.len() == 2 {
         let sorted = call.txn.sorted_set(&key)?;
-        match sorted.and_then(|sorted| sorted.nth(dice.index(sorted.len()))) {
+        match sorted.and_then(|sorted| sorted.nth(sampler.index(sorted.len()))) {
             Some(ranked) => call.out.bulk(ranked.member),
             None => call.out.null(),
         }
         return Ok(());
     }
-    let (wish, with_scores) = Wish::parse(call, "WITHSCORES")?;
+    let (size, with_scores) = SampleSize::parse(call, "WITHSCORES")?;
     let Some(sorted) = call.txn.sorted_set(&key)? else {
         call.out.empty_array();
         return Ok(());
     };
-    call.hold.reads(wish.count(sorted.len()))?;
-    let indexes = wish.indexes(&mut dice, sorted.len());
+    call.hold.reads(size.count(sorted.len()))?;
+    let indexes = size.indexes(&mut sampler, sorted.len());
     begin_members(&mut call.out, indexes.count_left() as u64, with_scores);
     for ranked in indexes.filter_map(|index| sorted.nth(index)) {
         reply_member(&mut call.out, ranked, with_scores);

@@ -2,7 +2,7 @@
 
 use super::reply_string;
 use crate::call::{Call, DataHandler};
-use crate::deadline::{EX, EXAT, PX, PXAT, Timing, give_deadline};
+use crate::deadline::{EX, EXAT, PX, PXAT, Timing, set_deadline_or_expire};
 use crate::error::CommandError;
 use crate::families::{READS_FAST, WRITES_FAST};
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
@@ -144,8 +144,8 @@ fn getex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (exists, had_deadline) = (view.is_some(), view.is_some_and(|view| view.deadline.is_some()));
     reply_string(&mut call.out, view);
     match wanted {
-        NewDeadline::Given(..) if exists => give_deadline(call.txn, &key, deadline),
-        NewDeadline::Removed if had_deadline => give_deadline(call.txn, &key, None),
+        NewDeadline::Given(..) if exists => set_deadline_or_expire(call.txn, &key, deadline),
+        NewDeadline::Removed if had_deadline => set_deadline_or_expire(call.txn, &key, None),
         _ => false,
     };
     Ok(())
@@ -155,7 +155,7 @@ fn getex_option(call: &Call<'_, '_>) -> Result<NewDeadline, CommandError> {
     let mut wanted = NewDeadline::Same;
     let mut at = 2;
     while at < call.len() {
-        wanted = match (wanted, Timing::announced_by(call.arg(at))) {
+        wanted = match (wanted, Timing::from_option(call.arg(at))) {
             (NewDeadline::Same, Some(timing)) if at + 1 < call.len() => {
                 NewDeadline::Given(timing, at + 1)
             }

@@ -104,7 +104,7 @@ impl<'c> Options<'c> {
     /// `None` if the option is unknown or conflicts with an earlier one.
     fn accept(&mut self, call: &Call<'c, '_>, at: usize) -> Option<usize> {
         let has_value = at + 1 < call.len();
-        if let Some(timing) = Timing::announced_by(call.arg(at)) {
+        if let Some(timing) = Timing::from_option(call.arg(at)) {
             let fits = match self.expiration {
                 Expiration::Never => true,
                 Expiration::Kept => false,

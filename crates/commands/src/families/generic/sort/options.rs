@@ -50,28 +50,28 @@ impl<'c> Options<'c> {
         at: usize,
         storing: Storing,
     ) -> Result<usize, CommandError> {
-        let behind = call.len() - at - 1;
+        let remaining = call.len() - at - 1;
         match () {
             () if call.is(at, "ASC") => self.is_descending = false,
             () if call.is(at, "DESC") => self.is_descending = true,
             () if call.is(at, "ALPHA") => self.is_alpha = true,
-            () if call.is(at, "LIMIT") && behind >= 2 => {
+            () if call.is(at, "LIMIT") && remaining >= 2 => {
                 let (start, count) = (call.integer(at + 1)?, call.integer(at + 2)?);
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
                 self.limit = (usize::try_from(start).unwrap_or(0), count);
                 return Ok(3);
             }
-            () if call.is(at, "STORE") && behind >= 1 && storing == Storing::Allowed => {
+            () if call.is(at, "STORE") && remaining >= 1 && storing == Storing::Allowed => {
                 self.store = Some(at + 1);
                 return Ok(2);
             }
-            () if call.is(at, "BY") && behind >= 1 => {
+            () if call.is(at, "BY") && remaining >= 1 => {
                 let pattern = call.arg(at + 1);
                 self.is_unsorted |= !pattern.contains(&b'*');
                 self.by = Some(Pattern::new(pattern));
                 return Ok(2);
             }
-            () if call.is(at, "GET") && behind >= 1 => {
+            () if call.is(at, "GET") && remaining >= 1 => {
                 self.gets.push(Pattern::new(call.arg(at + 1)));
                 return Ok(2);
             }
