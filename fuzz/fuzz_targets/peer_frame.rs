@@ -7,7 +7,7 @@ use trefoil_clock::{ClusterId, NodeId};
 use trefoil_fuzz::fuzz_target;
 use trefoil_wire::peer::{FrameReader, Handshaker, Hello, PEER_VERSIONS, SecretState, encode};
 
-fn greet(bytes: &[u8]) {
+fn handshake(bytes: &[u8]) {
     let hello = Hello {
         versions: PEER_VERSIONS,
         node: NodeId(1),
@@ -17,10 +17,10 @@ fn greet(bytes: &[u8]) {
         secret: SecretState::Unset,
     };
     let mut out = Vec::new();
-    let mut greeting = Handshaker::accept(hello, None);
-    if let Ok(greeted) = greeting.read(bytes, &mut out) {
-        assert!(greeted.used <= bytes.len());
-        assert!(greeted.peer.is_none() || matches!(Handshaker::requested_kind(bytes), Ok(Some(_))));
+    let mut handshaker = Handshaker::accept(hello, None);
+    if let Ok(progress) = handshaker.read(bytes, &mut out) {
+        assert!(progress.used <= bytes.len());
+        assert!(progress.peer.is_none() || matches!(Handshaker::requested_kind(bytes), Ok(Some(_))));
     }
 }
 
@@ -41,7 +41,7 @@ fn frames(bytes: &[u8], piece: usize) -> Vec<u8> {
 
 fuzz_target!(|bytes: &[u8]| {
     let _ = Handshaker::requested_kind(bytes);
-    greet(bytes);
+    handshake(bytes);
     let whole = frames(bytes, bytes.len().max(1));
     assert!(bytes.starts_with(&whole));
     assert_eq!(frames(bytes, 7), whole);

@@ -105,7 +105,7 @@ const SEEDS: u64 = 2_000;
 mod tests {
     use super::*;
 
-    fn told(seed: Option<u64>, seeds: Option<u64>, minutes: Option<u64>) -> String {
+    fn command_line(seed: Option<u64>, seeds: Option<u64>, minutes: Option<u64>) -> String {
         arguments_of(&Options { mode: "cluster".into(), seed, seeds, minutes }).join(" ")
     }
 
@@ -118,9 +118,9 @@ mod tests {
 
     #[test]
     fn a_single_seed_is_traced_and_the_default_is_two_thousand() {
-        assert_eq!(told(Some(7), None, None), "--mode cluster --seed 7 --trace");
-        assert_eq!(told(Some(7), Some(3), None), "--mode cluster --seed 7 --seeds 3");
-        assert_eq!(told(None, None, Some(2)), "--mode cluster --minutes 2");
-        assert_eq!(told(None, None, None), "--mode cluster --seeds 2000");
+        assert_eq!(command_line(Some(7), None, None), "--mode cluster --seed 7 --trace");
+        assert_eq!(command_line(Some(7), Some(3), None), "--mode cluster --seed 7 --seeds 3");
+        assert_eq!(command_line(None, None, Some(2)), "--mode cluster --minutes 2");
+        assert_eq!(command_line(None, None, None), "--mode cluster --seeds 2000");
     }
 }

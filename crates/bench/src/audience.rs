@@ -20,7 +20,7 @@ use crate::stats::Tally;
 const SCRATCH_BYTES: usize = 64 << 10;
 
 /// How often an idle loop checks whether publishing has ended.
-const LOOK_AROUND: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Tells the subscriber thread that publishing has ended, and how many messages to expect.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ struct Subscriber {
 
 impl Audience {
     /// Opens the connections and subscribes each.
-    pub(crate) fn gather(target: &Target, count: u32) -> anyhow::Result<Audience> {
+    pub(crate) fn subscribe(target: &Target, count: u32) -> anyhow::Result<Audience> {
         let poll = Poll::new()?;
         let mut subscribers = Vec::new();
         for index in 0..count as usize {
@@ -73,18 +73,18 @@ impl Audience {
     pub(crate) fn listen(mut self, published: &Published, timeout: Duration) -> anyhow::Result<()> {
         let mut events = Events::with_capacity(1024);
         let mut scratch = vec![0; SCRATCH_BYTES];
-        let mut last_sign = Instant::now();
+        let mut last_activity = Instant::now();
         loop {
-            match self.poll.poll(&mut events, Some(LOOK_AROUND)) {
+            match self.poll.poll(&mut events, Some(POLL_INTERVAL)) {
                 Err(err) if err.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
             }
             for event in &events {
                 self.subscribers[event.token().0].read(&mut scratch)?;
-                last_sign = Instant::now();
+                last_activity = Instant::now();
             }
             if !published.ended.load(Ordering::Acquire) {
-                last_sign = Instant::now();
+                last_activity = Instant::now();
                 continue;
             }
             let messages = published.messages.load(Ordering::Relaxed);
@@ -92,7 +92,7 @@ impl Audience {
             if behind == 0 {
                 return Ok(());
             }
-            if last_sign.elapsed() > timeout {
+            if last_activity.elapsed() > timeout {
                 bail!(
                     "{behind} subscribers did not get all of {messages} messages: did the server drop them for being slow?"
                 );

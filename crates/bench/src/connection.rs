@@ -113,7 +113,7 @@ pub(crate) struct Connection {
 
 /// The worker's state that a connection needs to read and record replies.
 #[derive(Debug)]
-pub(crate) struct Settling<'a> {
+pub(crate) struct ReadContext<'a> {
     pub(crate) clock: RunClock,
     /// Only batches that start at this time or later are measured.
     pub(crate) measure_from_ns: u64,
@@ -187,24 +187,24 @@ impl Connection {
     }
 
     /// Reads the available replies, matches them to batches, and returns their number.
-    pub(crate) fn on_readable(&mut self, settling: &mut Settling<'_>) -> Result<u32, WorkerFault> {
+    pub(crate) fn on_readable(&mut self, context: &mut ReadContext<'_>) -> Result<u32, WorkerFault> {
         let mut answered = 0;
         loop {
-            let len = match self.stream.read(settling.scratch) {
+            let len = match self.stream.read(context.scratch) {
                 Ok(0) => return Err(WorkerFault::Closed { outstanding: self.outstanding }),
                 Ok(len) => len,
                 Err(err) if err.kind() == ErrorKind::WouldBlock => break,
                 Err(err) if err.kind() == ErrorKind::Interrupted => continue,
                 Err(err) => return Err(err.into()),
             };
-            let now_ns = settling.clock.now_ns();
-            let stats = &mut *settling.stats;
+            let now_ns = context.clock.now_ns();
+            let stats = &mut *context.stats;
             stats.bytes_received += len as u64;
-            let replies = self.replies.feed(&settling.scratch[..len], &mut stats.tally)?;
-            self.settle(replies, now_ns, settling.measure_from_ns, stats)?;
+            let replies = self.replies.feed(&context.scratch[..len], &mut stats.tally)?;
+            self.settle(replies, now_ns, context.measure_from_ns, stats)?;
             answered += replies;
             // A short read has drained the socket. Further bytes raise a new event.
-            if len < settling.scratch.len() {
+            if len < context.scratch.len() {
                 break;
             }
         }

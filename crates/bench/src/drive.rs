@@ -22,7 +22,7 @@ use crate::worker::{Closing, OpenPacing, Pacing, Signals, Window, Worker};
 use crate::workload::{Workload, WorkloadStart};
 
 /// How often the main thread checks on the workers.
-const WATCH: Duration = Duration::from_millis(100);
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The raw measurements of a run, from which the report is built.
 pub(crate) struct Outcome {
@@ -52,7 +52,7 @@ pub(crate) fn drive(
     let audience = match load.subscribers {
         0 => None,
         // Subscribers use RESP2, because the reply counter skips RESP3 pushes.
-        count => Some(Audience::gather(&Target { resp: 2, ..target.clone() }, count)?),
+        count => Some(Audience::subscribe(&Target { resp: 2, ..target.clone() }, count)?),
     };
     let published = Published::default();
     let interrupt = Interrupt::listen()?;
@@ -84,8 +84,8 @@ pub(crate) fn drive(
         // Stop the remaining workers, whether or not one has failed.
         signals.stop.store(true, Ordering::Relaxed);
         published.end(signals.replies.load(Ordering::Relaxed));
-        let heard = audience.map_or(Ok(()), |thread| thread.join().expect("it does not panic"));
-        watched.and(heard)
+        let received = audience.map_or(Ok(()), |thread| thread.join().expect("it does not panic"));
+        watched.and(received)
     })?;
     let elapsed_ns = stats.last_reply_ns.saturating_sub(load.warmup_ns);
     Ok(Outcome { stats, elapsed_ns, server: server.finish()?, interrupted: interrupt.is_set() })
@@ -102,7 +102,7 @@ fn watch(
     stats: &mut Stats,
 ) -> anyhow::Result<()> {
     loop {
-        match results.recv_timeout(server.wait(clock).min(WATCH)) {
+        match results.recv_timeout(server.wait(clock).min(WATCH_INTERVAL)) {
             Ok(result) => stats.merge(&result?),
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
             Err(RecvTimeoutError::Timeout) => {}

@@ -13,7 +13,7 @@ use crate::replies::ReplyCounter;
 use crate::stats::Tally;
 
 /// The timeout for connecting, and for each read or write of the handshake.
-const PATIENCE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest accepted reply to a handshake command, in bytes.
 const REPLY_BYTES_MAX: usize = 64 << 10;
@@ -22,9 +22,9 @@ const REPLY_BYTES_MAX: usize = 64 << 10;
 pub(crate) fn open(target: &Target) -> anyhow::Result<TcpStream> {
     let mut stream = connect(target)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
-    for words in greetings(target) {
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    for words in handshake_commands(target) {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         ask(&mut stream, &words).with_context(|| {
             format!(
@@ -44,7 +44,7 @@ fn connect(target: &Target) -> anyhow::Result<TcpStream> {
         .with_context(|| format!("cannot resolve host `{}`; see --host", target.host))?;
     let mut last = None;
     for socket_address in found {
-        match TcpStream::connect_timeout(&socket_address, PATIENCE) {
+        match TcpStream::connect_timeout(&socket_address, HANDSHAKE_TIMEOUT) {
             Ok(stream) => return Ok(stream),
             Err(err) => last = Some(err),
         }
@@ -60,24 +60,24 @@ fn connect(target: &Target) -> anyhow::Result<TcpStream> {
 
 /// The handshake commands. There is at least a PING, so that a server that does not speak RESP is
 /// detected at once.
-fn greetings(target: &Target) -> Vec<Vec<String>> {
+fn handshake_commands(target: &Target) -> Vec<Vec<String>> {
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-    let mut greetings: Vec<Vec<String>> = Vec::new();
+    let mut commands: Vec<Vec<String>> = Vec::new();
     match (&target.user, &target.password) {
-        (Some(user), Some(password)) => greetings.push(words(&["AUTH", user, password])),
-        (None, Some(password)) => greetings.push(words(&["AUTH", password])),
+        (Some(user), Some(password)) => commands.push(words(&["AUTH", user, password])),
+        (None, Some(password)) => commands.push(words(&["AUTH", password])),
         (_, None) => {}
     }
     if target.resp == 3 {
-        greetings.push(words(&["HELLO", "3"]));
+        commands.push(words(&["HELLO", "3"]));
     }
     if target.db != 0 {
-        greetings.push(words(&["SELECT", &target.db.to_string()]));
+        commands.push(words(&["SELECT", &target.db.to_string()]));
     }
-    if greetings.is_empty() {
-        greetings.push(words(&["PING"]));
+    if commands.is_empty() {
+        commands.push(words(&["PING"]));
     }
-    greetings
+    commands
 }
 
 /// Sends one command and returns its raw reply. Fails if the reply is an error.

@@ -100,16 +100,16 @@ struct Zipf {
     /// Area coordinate of the right edge of the last bar.
     area_last: f64,
     /// A rank that exceeds its candidate by at most this much is accepted without the full test.
-    sure: f64,
+    quick_accept: f64,
 }
 
 impl Zipf {
     fn new(keys: u64, theta: f64) -> Self {
         let keys = keys as f64;
-        let mut zipf = Self { theta, keys, area_first: 0.0, area_last: 0.0, sure: 0.0 };
+        let mut zipf = Self { theta, keys, area_first: 0.0, area_last: 0.0, quick_accept: 0.0 };
         zipf.area_first = zipf.area(1.5) - 1.0;
         zipf.area_last = zipf.area(keys + 0.5);
-        zipf.sure = 2.0 - zipf.inverse_area(zipf.area(2.5) - zipf.height(2.0));
+        zipf.quick_accept = 2.0 - zipf.inverse_area(zipf.area(2.5) - zipf.height(2.0));
         zipf
     }
 
@@ -120,7 +120,7 @@ impl Zipf {
             let area = self.area_last + unit * (self.area_first - self.area_last);
             let x = self.inverse_area(area);
             let rank = x.round().clamp(1.0, self.keys);
-            if rank - x <= self.sure || area >= self.area(rank + 0.5) - self.height(rank) {
+            if rank - x <= self.quick_accept || area >= self.area(rank + 0.5) - self.height(rank) {
                 return rank as u64 - 1;
             }
         }

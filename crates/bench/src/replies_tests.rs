@@ -48,7 +48,7 @@ fn push_messages_answer_no_request() {
 }
 
 #[test]
-fn what_is_not_resp_is_refused() {
+fn invalid_resp_is_rejected() {
     assert_eq!(count(b"HTTP/1.1 400\r\n").err(), Some(ReplyFault::Type(b'H')));
     assert_eq!(count(b"\r\n").err(), Some(ReplyFault::Type(b'\r')));
     assert_eq!(count(b"+OK\n").err(), Some(ReplyFault::LineEnd));

@@ -273,7 +273,7 @@ impl Report {
             failure: None,
         };
         if outcome.is_some() {
-            report.warnings = report.doubts();
+            report.warnings = report.collect_warnings();
             report.failure = report.verdict(plan.expect_hits);
         }
         report
@@ -284,11 +284,11 @@ impl Report {
         self.requests > 0
     }
 
-    fn doubts(&self) -> Vec<String> {
-        let mut doubts = Vec::new();
+    fn collect_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
         let spins = self.open_loop.as_ref().is_some_and(|open| open.waiting == "spin");
         if self.client.core_share_max > CLIENT_CPU_SHARE_HIGH && !spins {
-            doubts.push(format!(
+            warnings.push(format!(
                 "a client thread used {:.0}% of its core, so the client limits throughput and \
                  latency: quote only CPU per request, or add --threads on a machine with more \
                  cores",
@@ -297,7 +297,7 @@ impl Report {
         }
         if let Some(open) = &self.open_loop {
             if open.unsent > 0 {
-                doubts.push(format!(
+                warnings.push(format!(
                     "{} requests were due and could not be sent in time: the server does not keep up with --rate, true latencies are higher",
                     open.unsent
                 ));
@@ -305,23 +305,23 @@ impl Report {
             let keeps_up = open.unsent == 0 && open.bound_hits == 0;
             if keeps_up && open.send_lag_us.p50 * 3.0 > self.latency_us.p50 {
                 let advice = if spins { "add --threads" } else { "see --spin" };
-                doubts.push(format!(
+                warnings.push(format!(
                     "requests were sent late by {:.0} us at the median, so much of the latency \
                      comes from the client: {advice}",
                     open.send_lag_us.p50
                 ));
             }
             if open.bound_hits > 0 {
-                doubts.push(format!(
+                warnings.push(format!(
                     "all connections were full {} times ({} requests each): see --outstanding and --connections",
                     open.bound_hits, open.outstanding_max
                 ));
             }
         }
         if self.errors_total > 0 {
-            doubts.push(format!("{} replies were errors", self.errors_total));
+            warnings.push(format!("{} replies were errors", self.errors_total));
         }
-        doubts
+        warnings
     }
 
     fn verdict(&self, expect_hits: bool) -> Option<String> {

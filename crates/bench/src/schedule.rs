@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_sent_can_be_counted() {
+    fn unsent_batches_are_counted() {
         let mut schedule = Schedule::new(Arrival::Constant, 1_000.0, 0.0, 1);
         assert_eq!(schedule.remaining_before(10_000), 10);
         schedule.advance();

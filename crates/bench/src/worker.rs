@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use mio::{Events, Poll, Token};
 
-use crate::connection::{Batch, Connection, RunClock, Settling, WorkerFault};
+use crate::connection::{Batch, Connection, RunClock, ReadContext, WorkerFault};
 use crate::cpu::thread_cpu_ns;
 use crate::plan::{ClosingTime, Waiting};
 use crate::schedule::Schedule;
@@ -26,7 +26,7 @@ use crate::workload::Workload;
 const SCRATCH_BYTES: usize = 128 << 10;
 
 /// How often an idle loop checks the stop flag and the timeout.
-const LOOK_AROUND: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most batches that an open loop sends in one turn before it reads replies again.
 const BATCHES_PER_TURN: usize = 128;
@@ -98,7 +98,7 @@ pub(crate) struct Closing {
 }
 
 /// The running state of a worker.
-struct Turns<'a> {
+struct EventLoop<'a> {
     worker: Worker<'a>,
     poll: Poll,
     wakeup: Option<Wakeup>,
@@ -112,7 +112,7 @@ struct Turns<'a> {
     cpu_from_ns: Option<u64>,
     /// When the last reply arrived, or a request was sent with none in flight. The timeout counts
     /// from here.
-    last_sign_ns: u64,
+    last_activity_ns: u64,
     /// Where the search for a connection with room starts.
     next_connection: usize,
     /// Whether all connections are at their limit. Each such period counts as one bound hit.
@@ -126,18 +126,18 @@ enum Due {
     },
     /// Not yet. The loop waits for events, for at most this long.
     Later {
-        patience: Duration,
+        poll_timeout: Duration,
     },
 }
 
 impl Worker<'_> {
     /// Runs to the end and returns what was measured.
     pub(crate) fn run(self) -> Result<Stats, WorkerFault> {
-        Turns::new(self)?.run()
+        EventLoop::new(self)?.run()
     }
 }
 
-impl<'a> Turns<'a> {
+impl<'a> EventLoop<'a> {
     fn new(mut worker: Worker<'a>) -> io::Result<Self> {
         let poll = Poll::new()?;
         for (index, connection) in worker.connections.iter_mut().enumerate() {
@@ -156,7 +156,7 @@ impl<'a> Turns<'a> {
             stats: Stats::new(),
             outstanding: 0,
             cpu_from_ns: None,
-            last_sign_ns: 0,
+            last_activity_ns: 0,
             next_connection: 0,
             at_bound: false,
         })
@@ -168,16 +168,16 @@ impl<'a> Turns<'a> {
         loop {
             let now_ns = self.worker.clock.now_ns();
             self.on_time(now_ns);
-            let patience = match self.worker.pacing {
+            let poll_timeout = match self.worker.pacing {
                 Pacing::Closed => self.send_to_idle(&mut idle)?,
                 Pacing::Open(_) => self.send_due(now_ns)?,
             };
             if self.outstanding == 0 && self.is_over(now_ns) {
                 return Ok(self.finish());
             }
-            self.check_silence(now_ns)?;
-            let patience = self.rested(patience);
-            match self.poll.poll(&mut events, Some(patience)) {
+            self.check_timeout(now_ns)?;
+            let poll_timeout = self.sleep_if_resting(poll_timeout);
+            match self.poll.poll(&mut events, Some(poll_timeout)) {
                 Err(err) if err.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
             }
@@ -187,15 +187,15 @@ impl<'a> Turns<'a> {
 
     /// With `--rest`, sleeps for the interval unless more work is ready. Returns the timeout for
     /// the next poll.
-    fn rested(&self, patience: Duration) -> Duration {
+    fn sleep_if_resting(&self, poll_timeout: Duration) -> Duration {
         match &self.worker.pacing {
             Pacing::Open(OpenPacing { waiting: Waiting::Rest(rest), .. })
-                if !patience.is_zero() =>
+                if !poll_timeout.is_zero() =>
             {
                 std::thread::sleep(*rest);
                 Duration::ZERO
             }
-            _ => patience,
+            _ => poll_timeout,
         }
     }
 
@@ -211,7 +211,7 @@ impl<'a> Turns<'a> {
             if !(event.is_readable() || event.is_read_closed() || event.is_error()) {
                 continue;
             }
-            let replies = connection.on_readable(&mut Settling {
+            let replies = connection.on_readable(&mut ReadContext {
                 clock: self.worker.clock,
                 measure_from_ns: self.worker.window.measure_from_ns,
                 scratch: &mut self.scratch,
@@ -230,7 +230,7 @@ impl<'a> Turns<'a> {
         }
         if answered > 0 {
             self.outstanding -= answered;
-            self.last_sign_ns = self.worker.clock.now_ns();
+            self.last_activity_ns = self.worker.clock.now_ns();
             self.worker.signals.replies.fetch_add(answered, Ordering::Relaxed);
         }
         Ok(())
@@ -253,7 +253,7 @@ impl<'a> Turns<'a> {
 
     /// Returns whether a batch of `count` requests that starts at `since_ns` may be sent. If it is
     /// a measured batch, its requests are deducted from the budget.
-    fn take_off_budget(&mut self, count: u32, since_ns: u64) -> bool {
+    fn try_spend_budget(&mut self, count: u32, since_ns: u64) -> bool {
         let window = &mut self.worker.window;
         let stopped = self.worker.signals.stop.load(Ordering::Relaxed);
         if count == 0 || stopped || since_ns >= window.end_ns {
@@ -283,11 +283,11 @@ impl<'a> Turns<'a> {
             let count = self.batch_size();
             self.encode(count);
             let now_ns = self.worker.clock.now_ns();
-            if self.take_off_budget(count, now_ns) {
+            if self.try_spend_budget(count, now_ns) {
                 self.send(index, count, now_ns)?;
             }
         }
-        Ok(LOOK_AROUND)
+        Ok(POLL_INTERVAL)
     }
 
     fn encode(&mut self, count: u32) {
@@ -300,7 +300,7 @@ impl<'a> Turns<'a> {
 
     fn send(&mut self, index: usize, count: u32, since_ns: u64) -> Result<(), WorkerFault> {
         if self.outstanding == 0 {
-            self.last_sign_ns = self.worker.clock.now_ns();
+            self.last_activity_ns = self.worker.clock.now_ns();
         }
         let batch = match self.worker.closing {
             None => Batch::open(count, since_ns),
@@ -318,19 +318,19 @@ impl<'a> Turns<'a> {
         for _ in 0..BATCHES_PER_TURN {
             let due_ns = match self.next_due(now_ns)? {
                 Due::Now { due_ns } => due_ns,
-                Due::Later { patience } => return Ok(patience),
+                Due::Later { poll_timeout } => return Ok(poll_timeout),
             };
             let Some(index) = self.connection_with_room() else {
                 self.stats.bound_hits += u64::from(!self.at_bound);
                 self.at_bound = true;
-                return Ok(LOOK_AROUND);
+                return Ok(POLL_INTERVAL);
             };
             self.at_bound = false;
             let count = self.batch_size();
             if is_too_late(now_ns, self.worker.window.end_ns)
-                || !self.take_off_budget(count, due_ns)
+                || !self.try_spend_budget(count, due_ns)
             {
-                return Ok(LOOK_AROUND);
+                return Ok(POLL_INTERVAL);
             }
             self.encode(count);
             if due_ns >= self.worker.window.measure_from_ns {
@@ -347,7 +347,7 @@ impl<'a> Turns<'a> {
 
     /// Checks whether the next batch is due. If it is not, arranges for the loop to wake in time.
     fn next_due(&mut self, now_ns: u64) -> io::Result<Due> {
-        let later = Due::Later { patience: LOOK_AROUND };
+        let later = Due::Later { poll_timeout: POLL_INTERVAL };
         let Pacing::Open(open) = &self.worker.pacing else { return Ok(later) };
         let due_ns = open.schedule.next_ns();
         if due_ns <= now_ns {
@@ -359,7 +359,7 @@ impl<'a> Turns<'a> {
         }
         match open.waiting {
             Waiting::Sleep => {}
-            Waiting::Spin => return Ok(Due::Later { patience: Duration::ZERO }),
+            Waiting::Spin => return Ok(Due::Later { poll_timeout: Duration::ZERO }),
             Waiting::Rest(_) => return Ok(later),
         }
         if let Some(wakeup) = &mut self.wakeup {
@@ -382,8 +382,8 @@ impl<'a> Turns<'a> {
         None
     }
 
-    fn check_silence(&self, now_ns: u64) -> Result<(), WorkerFault> {
-        let silent_ns = now_ns.saturating_sub(self.last_sign_ns);
+    fn check_timeout(&self, now_ns: u64) -> Result<(), WorkerFault> {
+        let silent_ns = now_ns.saturating_sub(self.last_activity_ns);
         if self.outstanding > 0 && u128::from(silent_ns) > self.worker.timeout.as_nanos() {
             return Err(WorkerFault::Silent {
                 seconds: self.worker.timeout.as_secs_f64(),

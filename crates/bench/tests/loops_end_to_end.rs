@@ -259,7 +259,7 @@ fn error_replies_are_reported_by_message() {
 }
 
 #[test]
-fn greetings_choose_protocol_user_and_database() {
+fn the_handshake_selects_protocol_user_and_database() {
     let (port, ledger) = serve();
     bench(port, "--resp 3 --db 5 --user joe --password sesame -n 3 -c 1 GET k").expect("runs");
     let ledger = ledger.lock().expect("server is idle");

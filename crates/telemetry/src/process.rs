@@ -25,8 +25,8 @@ pub struct Cpu {
 pub fn cpu() -> Cpu {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The name is in parentheses, and may contain any character.
-    let behind_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let columns: Vec<&str> = behind_name.split_whitespace().collect();
+    let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
+    let columns: Vec<&str> = after_name.split_whitespace().collect();
     let seconds = |at: usize| {
         let ticks: Option<f64> = columns.get(at).and_then(|ticks| ticks.parse().ok());
         ticks.unwrap_or(0.0) / TICKS_PER_SECOND

@@ -220,8 +220,8 @@ impl Connector {
         let transport = self.wrap_dialed(stream, host).map_err(LinkError::Refused)?;
         let mut hello = Vec::new();
         let own = self.hello(self.versions(kind));
-        let greeting = Handshaker::dial_for(kind, own, credentials, &mut hello);
-        let mut handshake = Handshake::new(transport, greeting, secrets, hello);
+        let handshaker = Handshaker::dial_for(kind, own, credentials, &mut hello);
+        let mut handshake = Handshake::new(transport, handshaker, secrets, hello);
         let deadline = Instant::now() + timeout;
         loop {
             if let Some(peer) = handshake.advance()? {
@@ -255,9 +255,9 @@ impl Connector {
             None => Transport::Plain(stream),
             Some(tls) => tls.accept(stream)?,
         };
-        let greeting =
+        let handshaker =
             Handshaker::accept(self.hello(VersionRange::since(self.required_level())), credentials);
-        Ok(Handshake::new(transport, greeting, secrets, Vec::new()))
+        Ok(Handshake::new(transport, handshaker, secrets, Vec::new()))
     }
 
     /// The cluster id is the one at startup. Protocols that depend on it carry it in each message.

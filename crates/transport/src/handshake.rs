@@ -82,8 +82,8 @@ impl From<HandshakeError> for LinkError {
 /// A connection that is not yet authenticated. Methods return `None` if the socket would block.
 pub(super) struct Handshake {
     pub(super) transport: Transport,
-    greeting: Handshaker,
-    /// The secrets that `greeting` was made with.
+    handshaker: Handshaker,
+    /// The secrets that `handshaker` was made with.
     secrets: Vec<Vec<u8>>,
     unread: Vec<u8>,
     unsent: Vec<u8>,
@@ -95,13 +95,13 @@ impl Handshake {
     /// `unsent` is the dialer's hello, or empty on the listening side.
     pub(super) fn new(
         transport: Transport,
-        greeting: Handshaker,
+        handshaker: Handshaker,
         secrets: Vec<Vec<u8>>,
         unsent: Vec<u8>,
     ) -> Handshake {
         Handshake {
             transport,
-            greeting,
+            handshaker,
             secrets,
             unread: Vec::new(),
             unsent,
@@ -123,19 +123,19 @@ impl Handshake {
 
     /// See [`Handshaker::offer`].
     pub(super) fn offer(&mut self, versions: VersionRange) {
-        self.greeting.offer(versions);
+        self.handshaker.offer(versions);
     }
 
     /// Continues the handshake, and returns the peer once it is complete.
     pub(super) fn advance(&mut self) -> Result<Option<Peer>, LinkError> {
         loop {
-            let greeted = self.greeting.read(&self.unread, &mut self.unsent);
+            let progress = self.handshaker.read(&self.unread, &mut self.unsent);
             // A refusal is sent before its error is returned.
             let flushed = self.flush();
-            let greeted = greeted?;
+            let progress = progress?;
             flushed?;
-            self.unread.drain(..greeted.used);
-            self.peer = self.peer.or(greeted.peer);
+            self.unread.drain(..progress.used);
+            self.peer = self.peer.or(progress.peer);
             if self.peer.is_some() || !self.receive()? {
                 let is_sent = self.unsent.is_empty() && !self.transport.holds_back();
                 return Ok(self.peer.filter(|_| is_sent));
@@ -144,7 +144,7 @@ impl Handshake {
     }
 
     pub(super) fn into_stream(self, peer: Peer) -> PeerStream {
-        let sealer = Sealer::new(self.greeting.secret_index().map(|at| &self.secrets[at][..]));
+        let sealer = Sealer::new(self.handshaker.secret_index().map(|at| &self.secrets[at][..]));
         PeerStream { transport: self.transport, unread: self.unread, peer, sealer }
     }
 

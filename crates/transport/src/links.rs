@@ -221,7 +221,7 @@ impl Links {
             self.pending = self.links.keys().copied().collect();
         }
         for token in std::mem::take(&mut self.pending) {
-            self.judge(now_ms, token);
+            self.check_identity(now_ms, token);
             let Some(link) = self.links.get_mut(&token) else { continue };
             let (node, mut messages) = (link.node, Vec::new());
             let result = link.framed.exchange(&mut messages);
@@ -275,7 +275,7 @@ impl Links {
                 for rival in self.rivals(token) {
                     self.send_link_message(rival, &LinkMessage::Ping);
                 }
-                self.judge(now_ms, token);
+                self.check_identity(now_ms, token);
             }
             LinkMessage::Ping => self.send_link_message(token, &LinkMessage::Pong),
             LinkMessage::Moves(news) => sightings::adopt(news),
@@ -293,7 +293,7 @@ impl Links {
     }
 
     /// Decides whether the process at the other end of a link may act as its node.
-    fn judge(&mut self, now_ms: u64, token: Token) {
+    fn check_identity(&mut self, now_ms: u64, token: Token) {
         let Some(Link { node, process: Some((process, _)), state, .. }) = self.links.get(&token)
         else {
             return;

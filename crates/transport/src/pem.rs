@@ -31,7 +31,7 @@ impl NamedFile {
         &self.path
     }
 
-    fn says(&self, what: &str) -> String {
+    fn error_message(&self, what: &str) -> String {
         format!("{} {}: {what}", self.parameter, self.path.display())
     }
 
@@ -39,22 +39,22 @@ impl NamedFile {
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
         let read: Result<Vec<_>, _> = CertificateDer::pem_file_iter(self.path())
             .and_then(|certificates| certificates.collect());
-        let certificates = read.with_context(|| self.says("can't be read"))?;
-        ensure!(!certificates.is_empty(), self.says("contains no certificate"));
+        let certificates = read.with_context(|| self.error_message("can't be read"))?;
+        ensure!(!certificates.is_empty(), self.error_message("contains no certificate"));
         Ok(certificates)
     }
 
     /// Reads the file's private key.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>> {
         PrivateKeyDer::from_pem_file(self.path())
-            .with_context(|| self.says("contains no readable private key"))
+            .with_context(|| self.error_message("contains no readable private key"))
     }
 
     /// Reads the file's certificates as trusted certificate authorities.
     pub fn authorities(&self) -> Result<RootCertStore> {
         let mut roots = RootCertStore::empty();
         for authority in self.certificates()? {
-            roots.add(authority).with_context(|| self.says("not a CA certificate"))?;
+            roots.add(authority).with_context(|| self.error_message("not a CA certificate"))?;
         }
         Ok(roots)
     }

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_short_for_any_message_says_so() {
+    fn a_short_datagram_is_a_length_error() {
         for secret in MODES {
             assert_eq!(opened(secret, b""), Err(NotSealed::Length(0)));
         }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_and_without_a_secret_do_not_hear_each_other() {
+    fn nodes_with_and_without_a_secret_reject_each_other() {
         assert_eq!(opened(None, &sealed(SECRET, b"a")), Err(NotSealed::SecretMissing));
         assert_eq!(opened(SECRET, &sealed(None, b"a")), Err(NotSealed::SecretUnused));
     }
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_neither_sealed_nor_opened() {
+    fn an_oversized_message_is_neither_sealed_nor_opened() {
         for secret in MODES {
             let mut out = b"left over".to_vec();
             let plain = vec![0; PLAIN_BYTES_MAX + 1];

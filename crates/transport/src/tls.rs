@@ -59,18 +59,18 @@ impl PeerTls {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
                 .context("peer-tls-ca-cert-file")?;
-        let apart = "peer-tls-key-file does not match peer-tls-cert-file";
+        let mismatch = "peer-tls-key-file does not match peer-tls-cert-file";
         let mut accepting = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
-            .context(apart)?;
+            .context(mismatch)?;
         accepting.send_tls13_tickets = 0;
         let mut dialling = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
-            .context(apart)?;
+            .context(mismatch)?;
         dialling.resumption = Resumption::disabled();
         Ok(Configs { certificate, accepting: Arc::new(accepting), dialling: Arc::new(dialling) })
     }

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arrow_that_points_up_is_caught() {
+    fn a_dependency_on_a_higher_layer_is_caught() {
         let text = "[dependencies]\ntrefoil-clock.workspace = true\ntrefoil-log.workspace = true\n";
         let found = violations("crates/store", text);
         assert_eq!((found.len(), found[0].line), (1, 3));

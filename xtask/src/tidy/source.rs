@@ -30,7 +30,7 @@ impl Source {
         let code: Vec<String> = masked.code.lines().map(str::to_owned).collect();
         let prose = masked.prose.lines().map(str::to_owned).collect();
         let in_test =
-            if lies_in_test_folder(path) { vec![true; code.len()] } else { test_lines(&code) };
+            if is_in_test_folder(path) { vec![true; code.len()] } else { test_lines(&code) };
         Source { path: path.to_owned(), text: text.to_owned(), code, prose, in_test }
     }
 
@@ -89,7 +89,7 @@ fn collect(root: &Path, folder: &Path, into: &mut BTreeSet<String>) -> Result<()
     Ok(())
 }
 
-fn lies_in_test_folder(path: &str) -> bool {
+fn is_in_test_folder(path: &str) -> bool {
     ["/tests/", "/benches/", "/examples/"].iter().any(|folder| path.contains(folder))
         || path.ends_with("/tests.rs")
 }

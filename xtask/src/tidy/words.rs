@@ -10,11 +10,11 @@ const UNFINISHED: [&str; 3] = ["TODO", "FIXME", "XXX"];
 const MACROS: [&str; 3] = ["todo!", "unimplemented!", "dbg!"];
 
 /// File and folder names that do not describe their contents.
-const EMPTY_NAMES: [&str; 6] = ["util", "utils", "common", "helpers", "manager", "misc"];
+const VAGUE_NAMES: [&str; 6] = ["util", "utils", "common", "helpers", "manager", "misc"];
 
 /// Code that parses bytes from the network or the disk, where bad input could make an `unwrap`
 /// crash the node.
-const FOREIGN_BYTES: [&str; 3] = ["crates/wire/", "crates/log/", "crates/store/src/record"];
+const UNTRUSTED_INPUT: [&str; 3] = ["crates/wire/", "crates/log/", "crates/store/src/record"];
 
 /// Checks one file.
 pub(super) fn check(source: &Source) -> Vec<Violation> {
@@ -22,7 +22,7 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
     let mut report = |line: usize, message: String| {
         violations.push(Violation::new(&source.path, line, message));
     };
-    if let Some(name) = empty_name(&source.path) {
+    if let Some(name) = vague_name(&source.path) {
         report(1, format!("`{name}` says nothing: name the file after what it does"));
     }
     if !source.text.starts_with("//!") {
@@ -48,7 +48,7 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
             "CI runs no documentation tests: mark this `text`, or write a test".to_owned(),
         );
     }
-    if FOREIGN_BYTES.iter().any(|prefix| source.path.starts_with(prefix)) {
+    if UNTRUSTED_INPUT.iter().any(|prefix| source.path.starts_with(prefix)) {
         for (line, _) in source.code_outside_tests().filter(|(_, text)| text.contains(".unwrap()"))
         {
             report(line, "`unwrap()` where foreign bytes are read: return an error".to_owned());
@@ -57,8 +57,8 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
     violations
 }
 
-fn empty_name(path: &str) -> Option<&str> {
-    path.split('/').map(|part| part.trim_end_matches(".rs")).find(|name| EMPTY_NAMES.contains(name))
+fn vague_name(path: &str) -> Option<&str> {
+    path.split('/').map(|part| part.trim_end_matches(".rs")).find(|name| VAGUE_NAMES.contains(name))
 }
 
 /// The language after a code fence in a documentation comment.
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn desk_macros_are_caught() {
+    fn debugging_macros_are_caught() {
         assert!(caught("    dbg!(a);", "dbg!"));
         assert!(caught("    todo!()", "todo!"));
         assert!(!caught("    my_todo!()", "todo!"));
@@ -137,14 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn empty_names_are_caught_for_files_and_folders() {
+    fn vague_names_are_caught_for_files_and_folders() {
         assert!(messages("crates/wire/src/utils.rs", "//! A.\n")[0].contains("utils"));
         assert!(messages("crates/wire/tests/common/mod.rs", "//! A.\n")[0].contains("common"));
         assert!(messages("crates/commands/src/a.rs", "//! A.\n").is_empty());
     }
 
     #[test]
-    fn unwrap_is_caught_where_foreign_bytes_are_read_outside_tests() {
+    fn unwrap_is_caught_where_untrusted_input_is_read_outside_tests() {
         assert!(caught("fn a() { b.unwrap() }", "unwrap"));
         assert!(!caught("#[cfg(test)]\nmod tests { fn a() { b.unwrap() } }", "unwrap"));
         let elsewhere = "//! A.\nfn a() { b.unwrap() }\n";

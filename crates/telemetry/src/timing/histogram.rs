@@ -89,13 +89,13 @@ impl Distribution {
 
     /// Cumulative counts at powers of two from 1,024 ns, omitting buckets that add nothing.
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> + use<'_> {
-        let (mut below, mut told) = (0, 0);
+        let (mut below, mut reported) = (0, 0);
         let powers = self.counts.chunks(STEPS).zip(FIRST_POWER + 1..);
         powers.filter_map(move |(steps, power)| {
             below += steps.iter().sum::<u64>();
-            let is_news = power >= 10 && below > told;
-            is_news.then(|| {
-                told = below;
+            let has_grown = power >= 10 && below > reported;
+            has_grown.then(|| {
+                reported = below;
                 (1 << power, below)
             })
         })
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_time_counts_where_the_bounds_say() {
+    fn a_duration_lies_within_its_buckets_bounds() {
         for nanos in (6..34).flat_map(|power| [1_u64 << power, (1 << power) + 1, (2 << power) - 1])
         {
             let at = index(nanos);

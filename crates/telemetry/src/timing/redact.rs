@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_cut_and_what_is_missing_counted() {
+    fn long_arguments_are_truncated_and_omitted_ones_counted() {
         let limits = Limits { args: 3, arg_len: 4, len: 100 };
         let spec = Spec::BASE;
         assert_eq!(texts(&spec, &["a", "bcde", "f"], limits), ["a", "bcde", "f"]);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_runs_within_a_command_counts_to_it_as_well() {
+    fn nested_commands_count_toward_the_outer_one() {
         let mut watch = Stopwatch::default();
         let outer = watch.last();
         let inner = watch.end(watch.last()) + watch.end(watch.last());

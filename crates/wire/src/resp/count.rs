@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses_is_refused() {
+    fn numbers_that_redis_rejects_are_rejected() {
         for text in ["", "-", "+5", "05", "-05", "-0", " 5", "5 ", "5a", "0x5", "5.0", "00", "--5"]
         {
             assert_eq!(strict_i64(text.as_bytes()), None, "{text:?}");

@@ -13,15 +13,15 @@ const SHARED_LEN_MIN: usize = 4096;
 /// The longest line that consists of a type byte and a number: `:-9223372036854775808\r\n`.
 const NUMBER_LINE_LEN_MAX: usize = 23;
 /// The `$N\r\n` line is precomputed for lengths below this.
-const READY_LINES: usize = 256;
+const PRECOMPUTED_LINES: usize = 256;
 
 /// The precomputed `$N\r\n` lines. The last byte of each entry is the line's length.
-static BULK_LINES: [[u8; 8]; READY_LINES] = bulk_lines();
+static BULK_LINES: [[u8; 8]; PRECOMPUTED_LINES] = bulk_lines();
 
-const fn bulk_lines() -> [[u8; 8]; READY_LINES] {
-    let mut lines = [[0; 8]; READY_LINES];
+const fn bulk_lines() -> [[u8; 8]; PRECOMPUTED_LINES] {
+    let mut lines = [[0; 8]; PRECOMPUTED_LINES];
     let mut n = 0;
-    while n < READY_LINES {
+    while n < PRECOMPUTED_LINES {
         let (hundreds, tens, ones) = (n / 100, n / 10 % 10, n % 10);
         let mut line = [b'$', 0, 0, 0, 0, 0, 0, 0];
         let mut at = 1;

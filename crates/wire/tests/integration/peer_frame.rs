@@ -128,7 +128,7 @@ fn a_head_and_its_payload_are_the_whole_frame() {
 }
 
 #[test]
-fn frames_that_cannot_be_are_refused() {
+fn invalid_frames_are_rejected() {
     let probe = frame(&Message::Probe { id: 1 });
     let with = |at: usize, bytes: &[u8]| {
         let mut frame = probe.clone();
@@ -180,7 +180,7 @@ fn a_broken_stream_stays_broken() {
 }
 
 #[test]
-fn memory_grows_with_what_came_not_with_what_was_announced() {
+fn memory_depends_on_received_bytes_not_on_the_declared_length() {
     let mut head = frame(&messages()[4]);
     head[..4].copy_from_slice(&(1u32 << 30).to_le_bytes());
     let mut reader = FrameReader::new();

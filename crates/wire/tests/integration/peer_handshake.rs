@@ -37,35 +37,35 @@ fn secret(key: u8) -> Option<ClusterSecret> {
 type Outcome = Result<Peer, HandshakeError>;
 
 /// Both ends of a handshake, with their output and results.
-struct Meeting {
+struct Exchange {
     ends: [Handshaker; 2],
     said: [Vec<u8>; 2],
-    heard: [usize; 2],
+    consumed: [usize; 2],
     outcomes: [Option<Outcome>; 2],
     transcript: Vec<String>,
 }
 
-impl Meeting {
-    fn new(dialer: Hello, key: Option<ClusterSecret>, listener: Handshaker) -> Meeting {
+impl Exchange {
+    fn new(dialer: Hello, key: Option<ClusterSecret>, listener: Handshaker) -> Exchange {
         let mut said = Vec::new();
         let dialer = Handshaker::dial(dialer, key, &mut said);
         let transcript = vec![format!("dialer {}", hex(&said))];
-        let (heard, outcomes) = ([0; 2], [None, None]);
-        Meeting { ends: [dialer, listener], said: [said, vec![]], heard, outcomes, transcript }
+        let (consumed, outcomes) = ([0; 2], [None, None]);
+        Exchange { ends: [dialer, listener], said: [said, vec![]], consumed, outcomes, transcript }
     }
 
     /// Passes at most `most` bytes on to each end, in turn, until neither sends more.
-    fn run(mut self, most: usize) -> Meeting {
+    fn run(mut self, most: usize) -> Exchange {
         let mut shown = [0usize; 2];
         loop {
-            let before = self.heard;
+            let before = self.consumed;
             for end in [1, 0] {
                 let from = 1 - end;
                 let until = self.said[from].len().min(shown[end].saturating_add(most));
                 shown[end] = until;
                 self.pass(end, until);
             }
-            if self.heard == before && (0..2).all(|end| shown[end] == self.said[1 - end].len()) {
+            if self.consumed == before && (0..2).all(|end| shown[end] == self.said[1 - end].len()) {
                 return self;
             }
         }
@@ -76,11 +76,11 @@ impl Meeting {
             return;
         }
         let mut out = Vec::new();
-        let input = &self.said[1 - end][self.heard[end]..until];
+        let input = &self.said[1 - end][self.consumed[end]..until];
         match self.ends[end].read(input, &mut out) {
-            Ok(greeted) => {
-                self.heard[end] += greeted.used;
-                self.outcomes[end] = greeted.peer.map(Ok);
+            Ok(progress) => {
+                self.consumed[end] += progress.used;
+                self.outcomes[end] = progress.peer.map(Ok);
             }
             Err(error) => self.outcomes[end] = Some(Err(error)),
         }
@@ -100,9 +100,9 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn meet(keys: [Option<ClusterSecret>; 2]) -> Meeting {
+fn meet(keys: [Option<ClusterSecret>; 2]) -> Exchange {
     let [dialer, listener] = keys;
-    Meeting::new(hello(1), dialer, Handshaker::accept(hello(2), listener)).run(usize::MAX)
+    Exchange::new(hello(1), dialer, Handshaker::accept(hello(2), listener)).run(usize::MAX)
 }
 
 fn peer(node: u128) -> Peer {
@@ -111,15 +111,15 @@ fn peer(node: u128) -> Peer {
 }
 
 #[test]
-fn the_bytes_of_greetings_are_pinned() {
+fn the_handshake_bytes_are_pinned() {
     let scripts = [
         ("no secret", meet([None, None])),
         ("one secret", meet([secret(5), secret(5)])),
         ("two secrets", meet([secret(5), secret(6)])),
     ];
     let mut actual = String::new();
-    for (title, meeting) in scripts {
-        actual += &format!("# {title}\n{}\n", meeting.transcript.join("\n"));
+    for (title, exchange) in scripts {
+        actual += &format!("# {title}\n{}\n", exchange.transcript.join("\n"));
     }
     assert_eq!(actual, GOLDEN);
 }
@@ -157,8 +157,8 @@ fn the_newest_common_version_is_spoken_or_none() {
     assert_eq!(range(4, 9).highest_common(range(1, 3)), None);
     let (own, other) = (range(2, 3), VERSION_1);
     let dialer = Hello { versions: own, ..hello(1) };
-    let meeting = Meeting::new(dialer, None, Handshaker::accept(hello(2), None)).run(usize::MAX);
-    let (dialer, listener) = meeting.outcomes();
+    let exchange = Exchange::new(dialer, None, Handshaker::accept(hello(2), None)).run(usize::MAX);
+    let (dialer, listener) = exchange.outcomes();
     assert_eq!(dialer, Err(HandshakeError::NoCommonVersion { own, other }));
     assert_eq!(listener, Err(HandshakeError::NoCommonVersion { own: other, other: own }));
     assert_eq!(
@@ -170,9 +170,9 @@ fn the_newest_common_version_is_spoken_or_none() {
 
 #[test]
 fn a_node_does_not_follow_itself() {
-    let meeting = Meeting::new(hello(1), None, Handshaker::accept(hello(1), None)).run(usize::MAX);
+    let exchange = Exchange::new(hello(1), None, Handshaker::accept(hello(1), None)).run(usize::MAX);
     let same = HandshakeError::SameNode { node: NodeId(1) };
-    assert_eq!(meeting.outcomes(), (Err(same.clone()), Err(same)));
+    assert_eq!(exchange.outcomes(), (Err(same.clone()), Err(same)));
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_dialer_without_the_magic_gets_no_reply() {
 }
 
 #[test]
-fn a_proof_of_another_link_is_worth_nothing() {
+fn a_replayed_proof_is_rejected() {
     let recorded = meet([secret(5), secret(5)]);
     let mut listener = Handshaker::accept(Hello { nonce: [77; 32], ..hello(2) }, secret(5));
     let refused = listener.read(&recorded.said[0], &mut Vec::new());
@@ -194,7 +194,7 @@ fn a_proof_of_another_link_is_worth_nothing() {
 }
 
 #[test]
-fn a_proof_sent_back_to_its_maker_is_worth_nothing() {
+fn a_reflected_proof_is_rejected() {
     let mut said = Vec::new();
     let mut dialer = Handshaker::dial(hello(1), secret(5), &mut said);
     let mut listener = Vec::new();
@@ -210,9 +210,9 @@ fn bytes_after_the_handshake_are_not_consumed() {
     let recorded = meet([secret(5), secret(5)]);
     let mut listener = Handshaker::accept(hello(2), secret(5));
     let input = [&recorded.said[0][..], b"frames"].concat();
-    let greeted = listener.read(&input, &mut Vec::new()).expect("a greeting");
-    assert_eq!(greeted.peer, Some(peer(1)));
-    assert_eq!(&input[greeted.used..], b"frames");
+    let progress = listener.read(&input, &mut Vec::new()).expect("a greeting");
+    assert_eq!(progress.peer, Some(peer(1)));
+    assert_eq!(&input[progress.used..], b"frames");
 }
 
 #[test]
@@ -226,8 +226,8 @@ fn a_hello_of_a_later_version_may_be_longer() {
     digest.update(&len.to_le_bytes());
     digest.update(&said[14..]);
     said[10..14].copy_from_slice(&(digest.finalize() as u32).to_le_bytes());
-    let greeted = Handshaker::accept(hello(2), None).read(&said, &mut Vec::new());
-    assert_eq!(greeted.map(|greeted| greeted.peer), Ok(Some(peer(1))));
+    let progress = Handshaker::accept(hello(2), None).read(&said, &mut Vec::new());
+    assert_eq!(progress.map(|progress| progress.peer), Ok(Some(peer(1))));
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
 fn a_later_release_falls_back_to_this_version() {
     let later = Hello { versions: VersionRange { min: 2, max: 9 }, ..hello(1) };
     let listener = Handshaker::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, secret(5));
-    let (dialer, listener) = Meeting::new(later, secret(5), listener).run(usize::MAX).outcomes();
+    let (dialer, listener) = Exchange::new(later, secret(5), listener).run(usize::MAX).outcomes();
     for outcome in [dialer, listener] {
         assert_eq!(outcome.map(|peer| peer.version), Ok(PEER_VERSIONS.max));
     }
@@ -265,7 +265,7 @@ fn a_listener_that_requires_a_level_refuses_older_releases_by_name() {
     let meet = |versions| {
         let mut listener = Handshaker::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, None);
         listener.offer(VersionRange { min: 3, max: 3 });
-        Meeting::new(Hello { versions, ..hello(1) }, None, listener).run(usize::MAX).outcomes()
+        Exchange::new(Hello { versions, ..hello(1) }, None, listener).run(usize::MAX).outcomes()
     };
     let (_, refused) = meet(VersionRange { min: 2, max: 2 });
     assert_eq!(
@@ -281,10 +281,10 @@ fn a_listener_that_requires_a_level_refuses_older_releases_by_name() {
 
 proptest! {
     #[test]
-    fn a_greeting_in_pieces_is_the_same(most in 1usize..200) {
+    fn a_split_handshake_has_the_same_result(most in 1usize..200) {
         let listener = Handshaker::accept(hello(2), secret(5));
-        let meeting = Meeting::new(hello(1), secret(5), listener).run(most);
-        prop_assert_eq!(meeting.outcomes(), (Ok(peer(2)), Ok(peer(1))));
+        let exchange = Exchange::new(hello(1), secret(5), listener).run(most);
+        prop_assert_eq!(exchange.outcomes(), (Ok(peer(2)), Ok(peer(1))));
     }
 
     #[test]
@@ -297,7 +297,7 @@ proptest! {
         let mut said = meet([key(), key()]).said[0].clone();
         let at = at.index(said.len());
         said[at] ^= 1u8 << bit;
-        let greeted = Handshaker::accept(hello(2), key()).read(&said, &mut Vec::new());
-        prop_assert!(!matches!(greeted, Ok(greeted) if greeted.peer.is_some()));
+        let progress = Handshaker::accept(hello(2), key()).read(&said, &mut Vec::new());
+        prop_assert!(!matches!(progress, Ok(progress) if progress.peer.is_some()));
     }
 }

@@ -64,7 +64,7 @@ fn nested() -> Value {
 }
 
 #[test]
-fn the_type_is_told_without_decoding() {
+fn the_type_is_found_without_decoding() {
     for (input, kind) in [
         (&b"+OK\r\n"[..], ReplyKind::Simple),
         (b"-MOVED 1 a:1\r\n", ReplyKind::Error),
@@ -77,7 +77,7 @@ fn the_type_is_told_without_decoding() {
 }
 
 #[test]
-fn what_is_no_reply_is_refused() {
+fn invalid_replies_are_rejected() {
     for (input, error) in [
         (&b"hello\r\n"[..], ReplyError::UnknownType(b'h')),
         (b"$x\r\n", ReplyError::InvalidLength),

@@ -52,7 +52,7 @@ fn lengths_of_any_number_of_digits_are_read() {
 }
 
 #[test]
-fn spans_are_appended_behind_those_of_earlier_commands() {
+fn spans_are_appended_after_those_of_earlier_commands() {
     let input = b"*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
     let (mut parser, mut spans) = (Parser::new(), Vec::new());
     let limits = Limits::default();
@@ -65,7 +65,7 @@ fn spans_are_appended_behind_those_of_earlier_commands() {
 }
 
 #[test]
-fn what_asks_for_nothing_is_skipped() {
+fn empty_requests_are_skipped() {
     for input in
         [&b"\r\n"[..], b"\n", b"   \t\r\n", b"*0\r\n", b"*-1\r\n", b"*-9223372036854775808\r\n"]
     {
@@ -100,7 +100,7 @@ fn an_incomplete_frame_says_how_much_it_needs() {
 }
 
 #[test]
-fn errors_are_redis_s_words() {
+fn error_messages_match_redis() {
     let limits = Limits::default();
     for count in
         ["", "+1", "01", " 1", "1 ", "x", "1x", "-", "-0", "2147483648", "99999999999999999999"]
@@ -149,7 +149,7 @@ fn lines_that_do_not_end_are_refused_beyond_their_limit_only() {
 }
 
 #[test]
-fn who_has_not_authenticated_may_send_little() {
+fn unauthenticated_clients_have_lower_limits() {
     let limits = Limits::unauthenticated();
     assert!(parse(b"*10\r\n", &limits).is_ok());
     assert!(parse(b"*1\r\n$16384\r\n", &limits).is_ok());
@@ -175,7 +175,7 @@ fn configured_limits_hold_for_whole_and_for_partial_frames() {
 }
 
 #[test]
-fn memory_follows_bytes_and_not_announcements() {
+fn memory_depends_on_received_bytes_not_on_declared_counts() {
     let (mut parser, mut spans) = (Parser::new(), Vec::new());
     let limits = Limits::default();
     let input = b"*2147483647\r\n$1\r\na\r\n$536870912\r\n";
