@@ -112,7 +112,7 @@ fn check_manifest(manifest: &Manifest) -> Vec<Violation> {
     let path = format!("{}/Cargo.toml", manifest.folder);
     let row = ALLOWED.iter().find(|(folder, _)| *folder == manifest.folder);
     let Some((folder, allowed)) = row else {
-        let message = "this crate has no row in xtask/src/tidy/arrows.rs: say what it may use";
+        let message = "no row for this crate in xtask/src/tidy/arrows.rs: list its dependencies";
         return vec![Violation::new(&path, 1, message)];
     };
     let table: toml::Table = match manifest.text.parse() {
@@ -126,11 +126,11 @@ fn check_manifest(manifest: &Manifest) -> Vec<Violation> {
             && ours != "workspace-hack"
             && !allowed.split(' ').any(|name| name == ours || name == "*")
         {
-            let message = format!("{folder} must not depend on {name}: arrows point down only");
+            let message = format!("{folder} must not depend on {name}: see tidy/arrows.rs");
             violations.push(Violation::new(&path, line, message));
         }
         if PURE.contains(folder) && EFFECTS.contains(&name.as_str()) {
-            let message = format!("{folder} lies below node and must not use {name}");
+            let message = format!("{folder} is deterministic and must not use {name}");
             violations.push(Violation::new(&path, line, message));
         }
     }
@@ -172,7 +172,7 @@ pub(super) fn check_effects(source: &Source) -> Vec<Violation> {
             has_word(line, &EFFECTS) || threads(line) || line.contains("std::thread")
         })
         .map(|(line, _)| {
-            let message = "below node there are no runtimes, threads and wall clocks: pass it in";
+            let message = "a deterministic crate may not use runtimes, threads or wall clocks";
             Violation::new(&source.path, line, message)
         })
         .collect()

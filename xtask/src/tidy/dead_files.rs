@@ -17,7 +17,7 @@ pub(super) fn check(sources: &[Source]) -> Vec<Violation> {
         .iter()
         .filter(|file| !is_included(file))
         .filter(|file| !is_root(file) && !sources.iter().any(|other| declares(other, &file.path)))
-        .map(|file| Violation::new(&file.path, 1, "no file declares this module: it is dead"))
+        .map(|file| Violation::new(&file.path, 1, "unused file: declare or delete it"))
         .collect()
 }
 

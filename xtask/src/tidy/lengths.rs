@@ -25,7 +25,7 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
     let mut violations = Vec::new();
     let lines = source.code.len();
     if lines > FILE_LIMIT {
-        let message = format!("{lines} lines, the limit is {FILE_LIMIT}: cut the file");
+        let message = format!("{lines} lines, the limit is {FILE_LIMIT}: split the file");
         violations.push(Violation::new(&source.path, lines, message));
     }
     for (at, line) in source.code.iter().enumerate() {
@@ -33,7 +33,7 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
         let length = item_end(&source.code, at) - at + 1;
         if length > FUNCTION_LIMIT {
             let message =
-                format!("fn {name} has {length} lines, the limit is {FUNCTION_LIMIT}: divide it");
+                format!("fn {name} has {length} lines, the limit is {FUNCTION_LIMIT}: split it");
             violations.push(Violation::new(&source.path, at + 1, message));
         }
     }

@@ -54,15 +54,15 @@ pub(crate) fn run() -> Result<()> {
     violations.sort();
 
     for (path, lines) in lengths::long_files(&sources) {
-        println!("{path}: {lines} lines, more than {}: consider a cut", lengths::FILE_WARN);
+        println!("{path}: {lines} lines, more than {}: consider a split", lengths::FILE_WARN);
     }
     for violation in &violations {
         println!("{violation}");
     }
     if !violations.is_empty() {
-        bail!("tidy: {} to mend (the rules and their reasons: xtask/src/tidy)", violations.len());
+        bail!("tidy: {} violations (xtask/src/tidy explains the rules)", violations.len());
     }
-    println!("tidy: {} files, nothing to mend", sources.len());
+    println!("tidy: {} files, no violations", sources.len());
     Ok(())
 }
 

@@ -23,17 +23,17 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
         violations.push(Violation::new(&source.path, line, message));
     };
     if let Some(name) = vague_name(&source.path) {
-        report(1, format!("`{name}` says nothing: name the file after what it does"));
+        report(1, format!("`{name}` is too vague: name the file after what it does"));
     }
     if !source.text.starts_with("//!") {
-        report(1, "a file starts with `//!`: what it is, is not, and keeps true".to_owned());
+        report(1, "start the file with a `//!` comment: purpose and invariants".to_owned());
     }
     for (at, line) in source.prose.iter().enumerate() {
         if has_word(line, &UNFINISHED) {
             report(at + 1, "unfinished work: finish it, or file an issue".to_owned());
         }
         if is_commented_out(line) {
-            report(at + 1, "code in a comment: delete it, git remembers".to_owned());
+            report(at + 1, "code in a comment: delete it".to_owned());
         }
     }
     for (at, line) in source.code.iter().enumerate() {
@@ -51,7 +51,7 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
     if UNTRUSTED_INPUT.iter().any(|prefix| source.path.starts_with(prefix)) {
         for (line, _) in source.code_outside_tests().filter(|(_, text)| text.contains(".unwrap()"))
         {
-            report(line, "`unwrap()` where foreign bytes are read: return an error".to_owned());
+            report(line, "`unwrap()` in code that parses input: return an error".to_owned());
         }
     }
     violations
