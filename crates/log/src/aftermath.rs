@@ -1,8 +1,8 @@
-//! What lies behind the place where valid frames end, and what that makes of it: a torn tail or damage.
+//! Examines the bytes after the last valid frame, to tell a torn tail from corruption.
 //!
-//! A bad frame is damage if a later frame says that it had been synced; without such a witness it is a
-//! tail that never reached the disk as a whole. A frame whose checksum holds but whose content does not
-//! follow is always damage.
+//! A bad frame is corrupt if a later frame records that it had been synced. Without that evidence
+//! it is a torn tail, which never fully reached the disk. A frame with a valid checksum is always
+//! corrupt if its body is malformed or leaves a gap in the LSNs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,35 +17,36 @@ use crate::position::{FrameSeq, Identity, Positions, SegmentNo, Stream};
 use crate::scan::{SegmentFile, Stop, find_frames, find_mix, find_number, read_header};
 use crate::segment::SEGMENT_HEADER_BYTES;
 
-/// A tail that was never synced as a whole, and is cut off.
+/// A tail that was never fully synced. Recovery truncates it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Torn {
-    /// The segment's file.
+    /// The segment's file name.
     pub file: String,
-    /// Where the good part ends, bytes.
+    /// The byte offset at which the valid frames end.
     pub offset: u64,
-    /// What is there.
+    /// Why no frame could be read at that offset.
     pub fault: Fault,
-    /// The last frame that stays.
+    /// The last frame that is kept.
     pub last_good: FrameSeq,
-    /// Bytes of frames that are cut off, as far as they can be told from unused space.
+    /// The size of the truncated frames in bytes, as far as they can be distinguished from unused
+    /// space.
     pub bytes_cut: u64,
-    /// Whole frames among them.
+    /// The number of intact frames in the truncated part.
     pub frames_cut: u64,
 }
 
-/// What stands at the end of the valid frames.
+/// The classification of the bytes after the last valid frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Nothing is there: the log simply ends.
+    /// The log ends there, with no further frame.
     End,
-    /// A frame that was being written; recovery cuts it.
+    /// A write was interrupted. Recovery truncates the tail.
     Torn(Torn),
-    /// Something that had been synced; recovery refuses it.
+    /// Synced data is corrupt. Recovery fails.
     Damaged(Box<Damage>),
 }
 
-/// What was found behind the stop.
+/// A summary of the intact frames found after the point where the scan stopped.
 #[derive(Default)]
 struct Aftermath {
     frames: u64,
@@ -83,7 +84,7 @@ impl Aftermath {
     }
 }
 
-/// Looks behind `stop` and judges. `identity`: whose log it is, if that is known.
+/// Searches the log after `stop` and classifies its tail. `identity` is the log's owner, if known.
 pub(crate) fn judge<D: Disk>(
     disk: &D,
     identity: Option<Identity>,
@@ -101,8 +102,8 @@ pub(crate) fn judge<D: Disk>(
             continue;
         };
         search(disk, file, known.mix, from, stop.expected, &mut after)?;
-        // The first frame shares a sector with the header: they reach the disk together, so a header that
-        // is bad in front of a frame that is good went bad later.
+        // The first frame shares a sector with the header, so they reach the disk together. A bad
+        // header before a valid first frame must have been corrupted later.
         header_decayed |= index == at && known.by_frame_at == Some(SEGMENT_HEADER_BYTES as u64);
         before = known.number.or(before);
     }
@@ -145,7 +146,8 @@ fn search<D: Disk>(
     Ok(())
 }
 
-/// Bytes of the frame that was begun at the stop: its header is there, the rest is not or not whole.
+/// Returns the size in bytes of the partly written frame at `stop`, whose header is present but
+/// whose body is missing or incomplete. Returns 0 if no frame starts there.
 fn started_bytes<D: Disk>(disk: &D, file: &SegmentFile, stop: &Stop) -> Result<u64, ScanError> {
     let read = || -> io::Result<u64> {
         let handle = disk.open(&file.name)?;
@@ -191,15 +193,16 @@ fn number_before<D: Disk>(
     Ok(header.ok().map(|header| header.number))
 }
 
-/// What is known of a segment's frames.
+/// The parameters for validating a segment's frames.
 struct Known {
     mix: FrameMix,
     number: Option<SegmentNo>,
-    /// Where the frame starts that told so; `None`: the header did.
+    /// The offset of the frame from which `mix` was derived, or `None` if it came from the header.
     by_frame_at: Option<u64>,
 }
 
-/// A segment's mix by its header or, if that is damaged, by the checksums of frames.
+/// Determines a segment's checksum mix from its header or, if that is damaged, from the checksums
+/// of its frames.
 fn mix_of<D: Disk>(
     disk: &D,
     identity: Option<Identity>,

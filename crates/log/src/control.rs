@@ -1,16 +1,20 @@
-//! The durable store of the control plane's consensus: one small file, `control.log`.
+//! Durable storage for the control plane's Raft state, in one small file, `control.log`.
 //!
-//! Knows opaque bytes and their indexes; does not know terms, votes or members. It isn't the
-//! write-ahead log: batches are few and small, each is synced by itself, and all that counts is also kept in memory.
+//! It stores opaque bytes and their indexes, and does not interpret terms, votes or members. It is
+//! separate from the write-ahead log: batches are few and small, each one is synced individually,
+//! and all live data is also kept in memory.
 //!
 //! Invariants:
-//! * A batch is recovered whole or not at all, and batches form a prefix of what was written.
-//! * A batch is written only after the one before it was synced. So a whole one behind a bad one proves
-//!   that something synced is damaged, and that is refused: a voter that forgot its vote must not vote.
-//! * Behind the last synced batch stands a mark that says so. It is not synced, so a power loss may take it,
-//!   but damage to the last batch that comes later finds it.
-//! * After a failed sync nothing is written any more.
-//! * The file is replaced by rename only, with its first batch synced: it is never without one.
+//! * A batch is recovered completely or not at all, and the recovered batches are a prefix of those
+//!   written.
+//! * A batch is written only after the previous one was synced. An intact batch after a bad one
+//!   therefore proves that synced data is corrupt. Opening then fails, because a voter that has
+//!   lost its vote must not vote.
+//! * A sync mark follows the last synced batch, so that later corruption of that batch is detected
+//!   too. The mark itself is not synced, and a power loss may remove it.
+//! * Nothing is written after a failed sync.
+//! * The file is only ever replaced by a rename, after the new file's first batch is synced. It
+//!   therefore always has at least one batch.
 
 mod batch;
 mod contents;
@@ -41,10 +45,10 @@ pub use self::record::{ControlRecord, decode_records, encode_records};
 /// The name of the file.
 pub const CONTROL_LOG: &str = "control.log";
 
-/// How the file grows and shrinks.
+/// Settings for preallocating and compacting the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ControlLogOptions {
-    /// A file shorter than this is never rewritten, bytes.
+    /// The size in bytes below which the file is never compacted.
     pub rewrite_bytes: u64,
     /// The file is allocated in steps of this many bytes, at least 1.
     pub preallocate_bytes: u64,
@@ -56,37 +60,40 @@ impl Default for ControlLogOptions {
     }
 }
 
-/// The number of a new store's first batch.
+/// The sequence number of a new store's first batch.
 const FIRST_SEQ: u64 = 1;
 
-/// A longer file than this many times what counts in it is rewritten.
+/// The file is rewritten once it exceeds this multiple of the size of its live data.
 const GARBAGE_FACTOR: u64 = 4;
 
-/// The open store. One process has one.
+/// An open control log. Each process has one.
 #[derive(Debug)]
 pub struct ControlLog<D: Disk> {
     disk: D,
     node: NodeId,
     options: ControlLogOptions,
     file: CurrentFile<D::File>,
-    /// What the batches in the file say.
+    /// The state that results from applying the file's batches.
     contents: Contents,
-    /// The next batch's number.
+    /// The next batch's sequence number.
     next_seq: u64,
-    /// Whether a failed write may have left something behind the last batch that is to be cut before the next.
+    /// Whether a failed write may have left bytes after the last batch. They must be truncated
+    /// before the next append.
     cut_due: bool,
-    /// A file that could not be rewritten is tried again when it is longer than this, bytes.
+    /// After a failed rewrite, the file size in bytes above which the rewrite is retried.
     rewrite_again_above: u64,
-    /// Set by a failed sync, for good.
+    /// Set permanently by a failed sync.
     stopped: bool,
 }
 
 impl<D: Disk> ControlLog<D> {
-    /// Opens the store of `node`, or creates an empty one. What is recovered is durable when it returns.
+    /// Opens the store of `node`, or creates an empty one. The recovered state is durable on
+    /// return.
     ///
     /// # Errors
-    /// [`ControlLogError::Damaged`], [`ControlLogError::Foreign`] and [`ControlLogError::Version`]: nothing
-    /// was changed. Otherwise it can be opened again.
+    /// After [`ControlLogError::Damaged`], [`ControlLogError::Foreign`] or
+    /// [`ControlLogError::Version`], the file is unchanged. After any other error, opening can be
+    /// retried.
     pub fn open(
         disk: &D,
         node: NodeId,
@@ -157,12 +164,13 @@ impl<D: Disk> ControlLog<D> {
         }
     }
 
-    /// Writes one batch and syncs it: after a power loss all of it is there or nothing. An empty batch is not
+    /// Writes and syncs one batch, which is atomic across a power loss. An empty batch is not
     /// written.
     ///
     /// # Errors
-    /// Nothing of the batch was taken, and it may be tried again. [`ControlLogError::SyncFailed`] is final: the batch is
-    /// there after a restart or not, and until then everything is refused.
+    /// The batch was not applied and can be retried. The exception is
+    /// [`ControlLogError::SyncFailed`], which is final: all writes fail until a restart, and the
+    /// batch may or may not be recovered then.
     pub fn write(&mut self, records: &[ControlRecord]) -> Result<(), ControlLogError> {
         if self.stopped {
             return Err(ControlLogError::Stopped);
@@ -202,7 +210,7 @@ impl<D: Disk> ControlLog<D> {
         Ok(self)
     }
 
-    /// The file's bytes in use.
+    /// The number of bytes in use in the file.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.file.end
@@ -220,7 +228,7 @@ impl<D: Disk> ControlLog<D> {
         }
         if let Err(partial) = write_all_at(&self.file.file, frame, self.file.end) {
             self.cut_due = true;
-            // If this fails, too, the next batch tries again before it is written.
+            // If this fails too, it is retried before the next batch is written.
             let _ = self.cut_back();
             return Err(ControlLogError::io(partial.source));
         }
@@ -231,7 +239,7 @@ impl<D: Disk> ControlLog<D> {
         self.stop_if_final(synced)
     }
 
-    /// Removes what a failed write left, and the mark that it overwrote comes back.
+    /// Truncates the remains of a failed write, and restores the sync mark that it overwrote.
     fn cut_back(&mut self) -> Result<(), ControlLogError> {
         self.file.file.truncate(self.file.end).map_err(ControlLogError::io)?;
         self.file.allocated = self.file.end;
@@ -240,8 +248,8 @@ impl<D: Disk> ControlLog<D> {
         Ok(())
     }
 
-    /// Says behind the last batch that it was synced. The next batch overwrites that, so whatever a failed write
-    /// leaves of it does no harm.
+    /// Writes the sync mark after the last batch. The next batch overwrites the mark, so a failed
+    /// or partial write of it is harmless.
     fn mark_synced(&mut self) {
         let mark = batch::mark(self.file.mix, self.next_seq);
         if write_all_at(&self.file.file, &mark, self.file.end).is_ok() {
@@ -249,7 +257,8 @@ impl<D: Disk> ControlLog<D> {
         }
     }
 
-    /// A rewrite that fails is put off, since the old file is as good as before, except after a failed sync.
+    /// Compacts the file if it is mostly garbage. A failed rewrite is postponed, since the old file
+    /// is still valid. Only a failed sync is returned as an error.
     fn rewrite_if_due(&mut self) -> Result<(), ControlLogError> {
         let least = self.options.rewrite_bytes.max(self.rewrite_again_above);
         if self.file.end <= least || self.file.end <= GARBAGE_FACTOR * self.contents.encoded_bytes()
@@ -262,7 +271,7 @@ impl<D: Disk> ControlLog<D> {
                 self.rewrite_again_above = self.file.end + self.options.rewrite_bytes;
                 match remove_part(&self.disk) {
                     Err(failed) if failed.is_final() => self.stop_if_final(Err(failed)),
-                    // What cannot be removed now is removed before the next attempt.
+                    // If it cannot be removed now, it is removed before the next attempt.
                     _ => Ok(()),
                 }
             }
@@ -292,10 +301,10 @@ impl<D: Disk> ControlLog<D> {
     }
 }
 
-/// Cuts the torn tail and makes the rest durable. Returns the file's length.
+/// Truncates any torn tail and makes the rest durable. Returns the file's length.
 ///
-/// An unmarked last batch may be in the kernel's memory only, and after a failed sync the kernel may hold it for
-/// written. So it is written once more, with the same bytes, before it is synced.
+/// A last batch without a sync mark may exist only in the page cache, and after a failed sync the
+/// kernel may consider its pages clean. The same bytes are therefore written again before the sync.
 fn settle<D: Disk>(
     disk: &D,
     file: &D::File,

@@ -1,6 +1,6 @@
-//! Reading little-endian numbers and varints from bytes of unknown quality, and writing them.
+//! Reads little-endian integers and varints from untrusted bytes, and writes varints.
 //!
-//! Every read is bounds-checked: `None` means "the bytes end here or make no sense".
+//! Every read is bounds-checked. `None` means that the input is truncated or malformed.
 
 /// A read position in a byte slice.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl<'a> Cursor<'a> {
         self.array().map(u128::from_le_bytes)
     }
 
-    /// LEB128, at most ten bytes, no bits beyond the 64th.
+    /// Reads a LEB128 value of at most ten bytes that fits in 64 bits.
     #[inline]
     pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut value = 0u64;
@@ -72,7 +72,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The longest varint of 64 bits.
+/// The maximum size of a 64-bit varint.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
 /// Appends `value` as LEB128.

@@ -1,13 +1,13 @@
-//! What the log and the snapshots need of a disk: one flat directory of files.
+//! The storage interface of the log and the snapshots: one flat directory of files.
 //!
-//! Not a file system: no paths, no permissions, no appends without an offset. Two implementations:
-//! [`crate::FsDisk`] for real directories, [`crate::FaultDisk`] for tests and simulation.
+//! It has no paths or permissions, and every write takes an offset. [`crate::FsDisk`] implements it
+//! for real directories, and [`crate::FaultDisk`] for tests and simulation.
 //!
-//! Invariants that an implementation keeps:
-//! * Bytes are durable after [`DiskFile::sync_data`], names after [`Disk::sync_dir`]; nothing else
-//!   promises anything about a power loss.
-//! * A full disk is `io::ErrorKind::StorageFull`, a missing file `NotFound`.
-//! * Bytes between the old and the new end of a grown file read as zeros.
+//! An implementation must guarantee:
+//! * Contents are durable after [`DiskFile::sync_data`], and names after [`Disk::sync_dir`]. No
+//!   other call guarantees anything across a power loss.
+//! * A full disk is reported as `io::ErrorKind::StorageFull`, and a missing file as `NotFound`.
+//! * When a file grows, the unwritten bytes after its old end read as zeros.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 /// The contents of the [mirrored](crate::mirror) files by name, each under its own lock.
 pub type FileMemory = Mutex<BTreeMap<String, Arc<Mutex<Option<Vec<u8>>>>>>;
 
-/// A directory of files that one process owns. Clones are the same directory.
+/// A directory of files that one process owns. Clones refer to the same directory.
 pub trait Disk: Clone + Send + Sync {
     /// An open file.
     type File: DiskFile;
@@ -41,22 +41,22 @@ pub trait Disk: Clone + Send + Sync {
     /// The names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Makes creations, renames and removals so far durable.
+    /// Makes all earlier creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// Bytes that can still be allocated.
+    /// The free space in bytes.
     fn available(&self) -> io::Result<u64>;
 
     /// The memory from which this directory's small files are repaired. Clones share it.
     fn memory(&self) -> &FileMemory;
 }
 
-/// An open file. Offsets and lengths are bytes.
+/// An open file. Offsets and lengths are in bytes.
 pub trait DiskFile: Send + Sync {
-    /// Reads at most `buf.len()` bytes; 0 at the end of the file.
+    /// Reads at most `buf.len()` bytes and returns the count, which is 0 at the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes a prefix of `bytes` and returns its length; grows the file if need be.
+    /// Writes a prefix of `bytes` and returns its length. Extends the file if necessary.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
 
     /// The file's length.
@@ -67,22 +67,23 @@ pub trait DiskFile: Send + Sync {
         false
     }
 
-    /// Allocates blocks so that the file is at least `size` long and writes below it cannot run out of space.
+    /// Allocates blocks so that the file is at least `size` bytes long and writes within that size
+    /// cannot run out of space.
     fn preallocate(&self, size: u64) -> io::Result<()>;
 
-    /// Cuts the file to `size` bytes.
+    /// Truncates the file to `size` bytes.
     fn truncate(&self, size: u64) -> io::Result<()>;
 
     /// Makes the file's bytes and length durable.
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// How far a write came before it failed.
+/// A write that failed, possibly after writing some of its bytes.
 #[derive(Debug)]
 pub struct PartialWrite {
-    /// Bytes that did reach the file.
+    /// The number of bytes that reached the file.
     pub written: usize,
-    /// Why the rest did not.
+    /// The error that stopped the write.
     pub source: io::Error,
 }
 
@@ -109,7 +110,7 @@ pub(crate) fn read_all(file: &impl DiskFile) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Fills as much of `buf` as the file has from `offset` on and returns how much that was.
+/// Reads from `offset` until `buf` is full or the file ends. Returns the number of bytes read.
 pub fn read_full_at(file: &impl DiskFile, buf: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buf.len() {

@@ -1,11 +1,12 @@
-//! Archives of tails that were cut off: records that a node had, and that its leader's history has not.
+//! Archives of diverged log tails: records that a node truncated because they are not in its
+//! leader's history.
 //!
-//! `diverged-<epoch of the last record>-<first LSN>-<last LSN>.log` in the format of a segment, number 0:
-//! a frame for each run, then a CleanStop note that says where it ends. Nothing reads it but people who
-//! want their writes back (`trefoil log diverged`).
+//! An archive is named `diverged-<epoch of the last record>-<first LSN>-<last LSN>.log` and has the
+//! format of a segment with number 0: one frame per run, then a CleanStop note with the last LSN.
+//! Only operators read it, to recover lost writes (`trefoil log diverged`).
 //!
 //! Invariants:
-//! * An archive has its name only once it is whole and synced.
+//! * An archive gets its final name only when it is complete and synced.
 //! * An archive is never overwritten, except by the same records.
 
 use std::io;
@@ -27,28 +28,28 @@ use crate::version::FormatVersion;
 const PART: &str = "diverged.part";
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// An archive that was not written, or cannot be read. Nothing was changed.
+/// An archive could not be written or read. Nothing was changed.
 #[derive(Debug, Error)]
 pub enum ArchiveError {
-    /// The log could not be brought up to date before.
+    /// The log's buffered frames could not be written first.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// The disk refused.
+    /// An I/O error.
     #[error("cannot read or write {file}: {source}")]
     Io {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// What should be in a file is not.
+    /// A segment or an archive is corrupt or incomplete.
     #[error("{file} is damaged at byte {offset}: {fault}")]
     Damaged {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Where in it, bytes.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// Why no frame could be read there.
         fault: Fault,
     },
 }
@@ -59,7 +60,7 @@ impl ArchiveError {
     }
 }
 
-/// An archive's file.
+/// An archive's file name, and the values that it encodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DivergedName {
     /// The file's name.
@@ -73,7 +74,7 @@ pub struct DivergedName {
 }
 
 impl DivergedName {
-    /// Reads a file's name. None: it is no archive's.
+    /// Parses a file name. Returns `None` if it is not an archive's name.
     #[must_use]
     pub fn parse(name: &str) -> Option<DivergedName> {
         parse_name(name.to_owned())
@@ -94,12 +95,12 @@ fn parse_name(name: String) -> Option<DivergedName> {
     })
 }
 
-/// All archives of tails, by name.
+/// Lists the archives, sorted by name.
 pub fn list_diverged<D: Disk>(disk: &D) -> io::Result<Vec<DivergedName>> {
     Ok(disk.list()?.into_iter().filter_map(parse_name).collect())
 }
 
-/// Removes an archive for good.
+/// Durably removes an archive.
 pub fn remove_diverged<D: Disk>(disk: &D, archive: &DivergedName) -> io::Result<()> {
     disk.remove(&archive.name)?;
     disk.sync_dir()
@@ -114,7 +115,7 @@ pub(crate) struct DivergedWriter<'a, D: Disk> {
     buffer: Vec<u8>,
     written_bytes: u64,
     last_seq: FrameSeq,
-    /// First record, last record, epoch of the last.
+    /// The first LSN, the last LSN, and the epoch of the last record.
     extent: Option<(Lsn, Lsn, Epoch)>,
 }
 
@@ -147,7 +148,7 @@ impl<'a, D: Disk> DivergedWriter<'a, D> {
         })
     }
 
-    /// Adds the next records.
+    /// Appends a run as one frame.
     pub(crate) fn add(&mut self, run: &Run<'_>) -> io::Result<()> {
         let mut head = 1u32.to_le_bytes().to_vec();
         put_run_prefix(run, &mut head);
@@ -177,7 +178,7 @@ impl<'a, D: Disk> DivergedWriter<'a, D> {
         Ok(())
     }
 
-    /// Completes the archive; `None` if it would be empty.
+    /// Syncs the archive and gives it its final name. Returns `None` if it has no records.
     pub(crate) fn finish(mut self) -> io::Result<Option<DivergedName>> {
         let Some((first, last, epoch)) = self.extent else {
             self.disk.remove(PART)?;
@@ -194,8 +195,8 @@ impl<'a, D: Disk> DivergedWriter<'a, D> {
         Ok(Some(DivergedName { name, epoch, first, last }))
     }
 
-    /// A name that is free, or that of an archive of the same bytes: a cut that was interrupted is done
-    /// again.
+    /// Returns an unused name, or the name of an identical archive. The latter exists when an
+    /// interrupted truncation is repeated.
     fn free_name(&self, first: Lsn, last: Lsn, epoch: Epoch) -> io::Result<String> {
         let stem = format!("diverged-{:020}-{:020}-{:020}", epoch.0, first.0, last.0);
         let (mut name, mut copy) = (format!("{stem}.log"), 2);
@@ -233,7 +234,7 @@ fn same_bytes<F: DiskFile>(one: &F, other: &F) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Reads an archive, run after run.
+/// Reads an archive one run at a time.
 pub struct DivergedReader<F> {
     archive: DivergedName,
     scan: SegmentScan<F>,
@@ -243,7 +244,7 @@ pub struct DivergedReader<F> {
 }
 
 impl<F: DiskFile> DivergedReader<F> {
-    /// Opens an archive of this node or, in a directory that was copied, of another one.
+    /// Opens an archive. It may belong to another node, as in a copied directory.
     pub fn open<D: Disk<File = F>>(
         disk: &D,
         archive: &DivergedName,
@@ -258,15 +259,15 @@ impl<F: DiskFile> DivergedReader<F> {
         Ok(DivergedReader { archive: archive.clone(), scan, last: None, ended: false })
     }
 
-    /// Whose records these were.
+    /// The node and cluster that wrote the archive.
     pub fn identity(&self) -> Identity {
         self.scan.identity()
     }
 
-    /// The next run, until all records that the archive's name promises were read.
+    /// Returns the next run, or `None` after the last LSN in the archive's name.
     ///
     /// # Errors
-    /// [`ArchiveError::Damaged`] also if records are missing.
+    /// Missing records are also reported as [`ArchiveError::Damaged`].
     #[allow(clippy::should_implement_trait, reason = "the run borrows from the reader")]
     pub fn next(&mut self) -> Result<Option<Run<'_>>, ArchiveError> {
         if self.ended {

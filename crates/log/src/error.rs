@@ -1,4 +1,4 @@
-//! What can be wrong with a log, and what then remains.
+//! Errors of the write-ahead log, and the state that each one leaves it in.
 
 use std::error::Error;
 use std::fmt;
@@ -14,10 +14,10 @@ use crate::position::{FrameSeq, Identity, Stream};
 pub const LOSS_ADVICE: &str = "Nothing was changed. Restore the files from a copy or a backup, or \
     accept the loss with `trefoil log repair --data-dir DIR`";
 
-/// Why no frame could be read at some place.
+/// The reason why no valid frame could be read at an offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Fault {
-    /// Zeros, an older file's bytes, or the end of the file.
+    /// The offset has zeros or the stale bytes of a recycled file, or is at the end of the file.
     #[error("the frame header is missing")]
     Absent,
     /// The header claims more bytes than the file has.
@@ -26,7 +26,7 @@ pub enum Fault {
     /// The checksum does not match.
     #[error("the frame's checksum does not match")]
     Checksum,
-    /// The checksum matches, the content makes no sense.
+    /// The checksum is valid, but the body is malformed.
     #[error("the frame's content is malformed")]
     Body,
     /// The segment's own header is damaged.
@@ -35,14 +35,14 @@ pub enum Fault {
     /// The frames are valid, but are not the ones that were written to this segment.
     #[error("another segment of the same name has replaced it")]
     Replaced,
-    /// Records are missing between two whole frames.
+    /// Records are missing between two intact frames.
     #[error("{stream}: expected record {expected}, found {found}")]
     LsnGap {
         /// The stream.
         stream: Stream,
-        /// The LSN that should follow.
+        /// The next LSN of the stream.
         expected: Lsn,
-        /// The LSN that does.
+        /// The LSN found instead.
         found: Lsn,
     },
 }
@@ -54,7 +54,7 @@ pub struct Lost {
     pub stream: Stream,
     /// The first record lost.
     pub from: Lsn,
-    /// The last record seen behind the damage; there may have been more.
+    /// The last record found after the corruption. More may have been lost.
     pub to: Lsn,
 }
 
@@ -64,24 +64,24 @@ impl fmt::Display for Lost {
     }
 }
 
-/// Damage to what was once synced. Nothing was changed.
+/// Corruption of data that had been synced. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
-    /// The segment's file.
+    /// The segment's file name.
     pub file: String,
-    /// Where in it, bytes.
+    /// The byte offset of the corruption.
     pub offset: u64,
-    /// What is wrong there.
+    /// Why no frame could be read there.
     pub fault: Fault,
     /// The last frame before the damage.
     pub last_good: FrameSeq,
     /// The last frame that is known to have been synced.
     pub synced: FrameSeq,
-    /// Whole frames behind the damage.
+    /// The number of intact frames after the damage.
     pub frames_behind: u64,
-    /// What a repair would cut off, as far as it can be seen.
+    /// The records that a repair would remove, as far as the intact frames show.
     pub lost: Vec<Lost>,
-    /// The highest epoch that anything behind the damage tells of.
+    /// The highest epoch in any frame after the damage.
     pub highest_epoch: Epoch,
 }
 
@@ -103,36 +103,36 @@ impl fmt::Display for Damage {
 /// A log that cannot be read.
 #[derive(Debug, Error)]
 pub enum ScanError {
-    /// The disk refused.
+    /// An I/O error.
     #[error("cannot read {file}: {source}")]
     Io {
-        /// The file, or `.` for the directory.
+        /// The file name, or `.` for the directory.
         file: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A segment of another node or cluster.
+    /// A segment belongs to another node or cluster.
     #[error(
         "{file} belongs to node {} of cluster {}, not to node {} of cluster {}; data directories must not be \
          mixed",
         found.node, found.cluster, expected.node, expected.cluster
     )]
     Foreign {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Whose it is.
+        /// The identity in its header.
         found: Identity,
-        /// Whose it should be.
+        /// The identity of this log.
         expected: Identity,
     },
-    /// A segment of a later format.
+    /// A segment has a newer format version.
     #[error(
         "{file} has format version {version}, which this program cannot read; use the newer program"
     )]
     Version {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Its version.
+        /// The segment's format version.
         version: u32,
     },
     /// The log ends before the position in `log.end`.
@@ -148,7 +148,7 @@ pub enum ScanError {
         /// The recorded end.
         required: Reach,
     },
-    /// The log does not reach back, or not forward, to where the snapshot needs it.
+    /// The log starts too late or ends too early for the snapshot.
     #[error(
         "{stream}: records from {needed} on are needed, the log has {found}; a segment or a newer snapshot \
          is missing from the data directory. {LOSS_ADVICE}"
@@ -172,70 +172,72 @@ impl ScanError {
 /// A log that could not be recovered.
 #[derive(Debug, Error)]
 pub enum RecoverError {
-    /// What was synced is damaged; nothing was changed.
+    /// Synced data is corrupt. Nothing was changed.
     #[error("{0}")]
     Damaged(Box<Damage>),
-    /// The log cannot be read; nothing was changed.
+    /// The log cannot be read. Nothing was changed.
     #[error(transparent)]
     Scan(#[from] ScanError),
-    /// The torn tail could not be cut; recover again.
+    /// The torn tail could not be truncated. Recovery can be retried.
     #[error("cannot truncate the torn tail of {file}: {source}")]
     Cut {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The receiver of the frames failed.
+    /// The caller's sink failed to apply a frame.
     #[error("frame {seq} in {file} at byte {offset} cannot be applied: {source}")]
     Sink {
         /// The frame.
         seq: FrameSeq,
-        /// The segment's file.
+        /// The segment's file name.
         file: String,
-        /// Where in it, bytes.
+        /// The frame's byte offset.
         offset: u64,
-        /// Why.
+        /// The sink's error.
         source: Box<dyn Error + Send + Sync>,
     },
 }
 
-/// A write that did not happen. Except after [`WriteError::SyncFailed`] nothing that was accepted is lost,
-/// and the call can be repeated.
+/// A failed write. Except after [`WriteError::SyncFailed`], no accepted frame is lost and the call
+/// can be retried.
 #[derive(Debug, Error)]
 pub enum WriteError {
-    /// The disk is full. The frame was not taken; earlier frames wait in memory or are written.
+    /// The disk is full. The frame was not accepted. Earlier frames are buffered or already
+    /// written.
     #[error(
         "the disk is full: {file} needs {bytes} more bytes; writes resume when space is available"
     )]
     NoSpace {
-        /// The file.
+        /// The file name.
         file: String,
         /// Bytes that were to be written or allocated.
         bytes: u64,
     },
-    /// The disk refused for another reason. The frame was not taken.
+    /// Any other I/O error. The frame was not accepted.
     #[error("cannot write {file}: {source}")]
     Io {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A frame's length would not fit its header.
+    /// The frame is too large for the length field of its header.
     #[error("a transaction of {bytes} bytes exceeds the limit of {max}")]
     TooLarge {
-        /// Its bytes.
+        /// The body's size in bytes.
         bytes: u64,
-        /// The limit.
+        /// The limit in bytes.
         max: u64,
     },
-    /// A sync failed: the kernel may have dropped what it could not write. Stop the node and recover.
+    /// A sync failed, and the kernel may have dropped the dirty pages. Stop the node and run
+    /// recovery.
     #[error(
         "syncing the log failed: {source}; nothing more is written, restart the node to recover"
     )]
     SyncFailed {
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The writer was stopped, cleanly or by a failed sync.

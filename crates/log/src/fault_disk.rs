@@ -1,12 +1,12 @@
-//! A disk in memory that forgets, tears, fills up and fails, for tests and simulation.
+//! An in-memory disk for tests and simulation. It can lose and tear writes, fill up, and fail.
 //!
-//! Without planned faults it is an honest disk. [`FaultDisk::crash`] is a power loss: of what was not
-//! synced, each 512-byte sector may or may not have reached the platter, in any order; the sector that was
-//! written last may be torn within; names that were not synced may or may not have changed.
+//! It behaves correctly unless faults are planned. [`FaultDisk::crash`] simulates a power loss:
+//! each unsynced 512-byte sector may or may not have been persisted, regardless of write order. The
+//! sector written last may be torn, and unsynced directory changes may be lost.
 //!
 //! Invariants:
-//! * What a successful `sync_data` or `sync_dir` covered survives every crash.
-//! * The same calls and seeds give the same bytes.
+//! * Everything covered by a successful `sync_data` or `sync_dir` survives any crash.
+//! * The same calls and seeds produce the same bytes.
 //! * A failed sync makes nothing durable.
 
 mod damage;
@@ -24,7 +24,7 @@ use crate::disk::{Disk, DiskFile, FileMemory};
 /// The error number of a failed read.
 const EIO: i32 = 5;
 
-/// A simulated disk. Clones are the same disk; so are handles that were opened before a crash.
+/// A simulated disk. Clones refer to the same disk, and so do handles opened before a crash.
 #[derive(Clone, Debug, Default)]
 pub struct FaultDisk {
     state: Arc<Mutex<State>>,
@@ -35,11 +35,11 @@ pub struct FaultDisk {
 struct State {
     /// Never shrinks: an inode without a name stays readable through its handles.
     inodes: Vec<Inode>,
-    /// What programs see.
+    /// The directory as programs see it.
     names: BTreeMap<String, usize>,
-    /// What a power loss leaves for certain.
+    /// The directory as of the last sync, which is what a power loss is sure to leave.
     durable_names: BTreeMap<String, usize>,
-    /// Changes of names since the last `sync_dir`, in order.
+    /// The directory changes since the last `sync_dir`, in order.
     pending: Vec<NameChange>,
     plan: FaultPlan,
     /// The next write to a file with this prefix is corrupted.
@@ -49,17 +49,18 @@ struct State {
     changes_done: u64,
 }
 
-/// The faults to come. All numbers count from the disk's first operation of that kind, starting at 1.
+/// The faults to inject. Operations are numbered per kind from the disk's creation, starting at 1.
 #[derive(Clone, Debug, Default)]
 pub struct FaultPlan {
-    /// Bytes that all files together may have; beyond it writes are short, then fail with `StorageFull`.
+    /// The limit on the total size of all files. At the limit, writes are short and then fail with
+    /// `StorageFull`.
     pub capacity_bytes: Option<u64>,
     /// The write that fails with an I/O error and changes nothing.
     pub fail_write: Option<u64>,
     /// The sync (of a file or of the directory) that fails with an I/O error.
     pub fail_sync: Option<u64>,
-    /// The change (write, sync, allocation, truncation, or change of a name) that is the last one to happen:
-    /// afterwards the power is off, and every change fails until [`FaultDisk::crash`].
+    /// The last change (write, sync, allocation, truncation or directory change) that succeeds. The
+    /// power then goes off, and every change fails until [`FaultDisk::crash`].
     pub power_off_after: Option<u64>,
     /// Every n-th write writes only half of its bytes.
     pub short_write_every: Option<u64>,
@@ -73,7 +74,7 @@ enum NameChange {
 }
 
 impl NameChange {
-    /// Does nothing if an earlier change that it builds on did not happen.
+    /// Does nothing if it depends on an earlier change that was lost.
     fn apply(&self, names: &mut BTreeMap<String, usize>) {
         match self {
             NameChange::Create { name, inode } => {
@@ -98,40 +99,41 @@ impl FaultDisk {
         FaultDisk::default()
     }
 
-    /// Replaces the faults to come.
+    /// Replaces the fault plan.
     pub fn plan(&self, plan: FaultPlan) {
         self.lock().plan = plan;
     }
 
-    /// Writes so far, to aim [`FaultPlan::fail_write`].
+    /// The number of writes so far, for setting [`FaultPlan::fail_write`].
     #[must_use]
     pub fn writes_done(&self) -> u64 {
         self.lock().writes_done
     }
 
-    /// Syncs so far, to aim [`FaultPlan::fail_sync`].
+    /// The number of syncs so far, for setting [`FaultPlan::fail_sync`].
     #[must_use]
     pub fn syncs_done(&self) -> u64 {
         self.lock().syncs_done
     }
 
-    /// Changes of any kind so far, to aim [`FaultPlan::power_off_after`].
+    /// The number of changes of any kind so far, for setting [`FaultPlan::power_off_after`].
     #[must_use]
     pub fn changes_done(&self) -> u64 {
         self.lock().changes_done
     }
 
-    /// Bytes of all files together.
+    /// The total size of all files.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.lock().used_bytes()
     }
 
-    /// Power loss and restart. Planned faults are forgotten, everything that survived is durable.
+    /// Simulates a power loss and a restart. Clears the fault plan. Everything that survives is
+    /// durable afterwards.
     pub fn crash(&self, seed: u64) {
         let dice = &mut Dice::new(seed);
         let state = &mut *self.lock();
-        // A journalled directory loses a suffix of the changes; others lose any of them.
+        // A journalled directory loses a suffix of the changes. Others may lose any subset.
         let journalled = dice.flip();
         let mut stopped = false;
         for change in std::mem::take(&mut state.pending) {
@@ -206,7 +208,7 @@ impl State {
         Ok(())
     }
 
-    /// How many of `wanted` bytes the next write may write.
+    /// Applies the fault plan to a write, and returns how many of the `wanted` bytes it may write.
     fn admit_write(&mut self, inode: usize, wanted: usize, offset: u64) -> io::Result<usize> {
         self.count_change()?;
         self.writes_done += 1;

@@ -1,14 +1,16 @@
-//! A frame: the atomic unit of the log. Either all of it is there after a crash or none of it.
+//! Frames, the atomic unit of the log. After a crash, a frame is either complete or absent.
 //!
-//! `crc u32 | len u32 | kind u8 | seq u64 | durable u64 | body (len bytes)`, little-endian. The checksum
-//! is CRC-32C over everything after it, mixed with who wrote it and the number of the segment. `durable` is the last frame
-//! that was known to be on disk when this one was written: it lets recovery tell a torn tail (nothing
-//! later claims the bad frame was synced) from damage (something does). See docs/formats/log.md.
+//! `crc u32 | len u32 | kind u8 | seq u64 | durable u64 | body (len bytes)`, little-endian. The
+//! checksum is CRC-32C over everything after it, mixed with the writer's identity and the segment
+//! number. `durable` is the last frame known to be synced when this one was written. It lets
+//! recovery tell corruption (a later frame records that the bad frame was synced) from a torn tail
+//! (none does). See docs/formats/log.md.
 //!
 //! Invariants:
-//! * `durable < seq`; sequence numbers in a segment are dense.
-//! * A checksum made for one segment number fails under every other near it. So a value of a client that
-//!   holds a frame, of a copy of this log or of another node's, is never taken for one.
+//! * `durable < seq`, and the sequence numbers in a segment are consecutive.
+//! * A checksum computed for one segment number is invalid for all nearby numbers. A client's value
+//!   that contains a frame, from a copy of this log or from another node's log, is therefore never
+//!   mistaken for a real frame.
 
 use crate::cursor::Cursor;
 use crate::frame_kind::FrameKind;
@@ -16,32 +18,32 @@ use crate::note::Note;
 use crate::position::{FrameSeq, Identity, SegmentNo};
 use crate::run::{Run, RunHeader};
 
-/// Bytes before the body.
+/// The size of a frame's header.
 pub const FRAME_HEADER_BYTES: usize = 25;
 
-/// The longest body.
+/// The maximum size of a body in bytes.
 pub const FRAME_BODY_MAX: u64 = u32::MAX as u64;
 
 const CRC_BYTES: usize = 4;
 
-/// Bytes in front of a run's payload: its header and the payload's length.
+/// The number of bytes before a run's payload: its header and the payload's length.
 pub(crate) const RUN_PREFIX_BYTES: usize = RunHeader::BYTES + 4;
 
 /// A frame's header without the checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameHeader {
-    /// Bytes of the body.
+    /// The body's size in bytes.
     pub len: u32,
-    /// What the body is.
+    /// The type of the body.
     pub kind: FrameKind,
-    /// The frame's number.
+    /// The frame's sequence number.
     pub seq: FrameSeq,
     /// The last frame that was known to be synced when this one was written.
     pub durable: FrameSeq,
 }
 
 impl FrameHeader {
-    /// The header with its checksum, for a body given in parts.
+    /// Encodes the header, with a checksum that covers the concatenated parts of `body`.
     pub(crate) fn seal(&self, mix: FrameMix, body: &[&[u8]]) -> [u8; FRAME_HEADER_BYTES] {
         let mut bytes = [0; FRAME_HEADER_BYTES];
         bytes[4..8].copy_from_slice(&self.len.to_le_bytes());
@@ -58,7 +60,8 @@ impl FrameHeader {
         bytes
     }
 
-    /// The header at the start of `bytes`, with its checksum unchecked. `None`: no such header exists.
+    /// Decodes the header at the start of `bytes` without verifying the checksum. Returns `None` if
+    /// it is truncated or invalid.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<FrameHeader> {
         let mut cursor = Cursor::new(bytes);
@@ -69,12 +72,12 @@ impl FrameHeader {
         (durable < seq).then_some(FrameHeader { len, kind, seq, durable })
     }
 
-    /// The number that header bytes hold, whatever the rest of them says.
+    /// Reads the sequence number field, even if the rest of the header is invalid.
     pub(crate) fn numbered(bytes: &[u8; FRAME_HEADER_BYTES]) -> Option<FrameSeq> {
         bytes.get(SEQ).and_then(|seq| seq.try_into().ok()).map(u64::from_le_bytes).map(FrameSeq)
     }
 
-    /// The header that these bytes would be with another number, and its bytes.
+    /// Replaces the sequence number in a copy of `bytes`. Returns the decoded header and the copy.
     pub(crate) fn renumbered(
         bytes: &[u8; FRAME_HEADER_BYTES],
         seq: FrameSeq,
@@ -84,14 +87,15 @@ impl FrameHeader {
         FrameHeader::decode(&bytes).map(|header| (header, bytes))
     }
 
-    /// Bytes of the whole frame.
+    /// The frame's size, including its header.
     #[must_use]
     pub fn frame_bytes(&self) -> u64 {
         FRAME_HEADER_BYTES as u64 + u64::from(self.len)
     }
 }
 
-/// What the checksums of a segment's frames are mixed with: who wrote them, and in which segment.
+/// The salt that is XORed into the checksums of a segment's frames. It is derived from the writer's
+/// identity and the segment number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameMix(u32);
 
@@ -102,19 +106,19 @@ impl FrameMix {
         FrameMix(identity_mix(identity) ^ (segment.0 as u32).wrapping_mul(MIX))
     }
 
-    /// The only mix under which the checksum of `frame`, exactly one frame's bytes, holds.
+    /// Returns the only mix under which the checksum is valid. `frame` must be exactly one frame.
     pub(crate) fn of_frame(frame: &[u8]) -> Option<FrameMix> {
         let (stored, covered) = frame.split_first_chunk::<CRC_BYTES>()?;
         Some(FrameMix(u32::from_le_bytes(*stored) ^ crc32c(covered)))
     }
 
-    /// The lower 32 bits of the only segment number that a node's frames have with this mix.
+    /// Recovers the lower 32 bits of the segment number, given the writer's identity.
     pub(crate) fn segment(self, identity: Identity) -> u32 {
         (self.0 ^ identity_mix(identity)).wrapping_mul(UNMIX)
     }
 }
 
-/// Whether `frame`, exactly one frame's bytes, carries the checksum of a frame with that mix.
+/// Whether the checksum of `frame` is valid under `mix`. `frame` must be exactly one frame.
 #[must_use]
 pub fn checksum_holds(frame: &[u8], mix: FrameMix) -> bool {
     FrameMix::of_frame(frame) == Some(mix)
@@ -125,10 +129,11 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// Where a header holds its frame's number.
+/// The position of the sequence number in a header.
 const SEQ: std::ops::Range<usize> = 9..17;
 
-/// An odd factor is a bijection modulo 2^32, so numbers closer than 2^32 never share a mix.
+/// Multiplication by an odd factor is a bijection modulo 2^32, so segment numbers less than 2^32
+/// apart never share a mix.
 const MIX: u32 = 0x9e37_79b1;
 const UNMIX: u32 = 0x0e8b_2f51;
 
@@ -144,12 +149,13 @@ fn identity_mix(identity: Identity) -> u32 {
 pub enum FrameBody<'a> {
     /// Records.
     Runs(Runs<'a>),
-    /// What the log says about itself.
+    /// Metadata about the log itself.
     Note(Note),
 }
 
 impl<'a> FrameBody<'a> {
-    /// Decodes a body. `None`: it is not what its kind says, although its checksum may hold.
+    /// Decodes a body. Returns `None` if it is malformed for `kind`, which is possible even with a
+    /// valid checksum.
     #[must_use]
     pub fn decode(kind: FrameKind, body: &'a [u8]) -> Option<FrameBody<'a>> {
         match kind {
@@ -207,9 +213,9 @@ pub(crate) fn decode_run<'a>(cursor: &mut Cursor<'a>) -> Option<Run<'a>> {
 pub struct Frame<'a> {
     /// Its header.
     pub header: FrameHeader,
-    /// The segment it is in.
+    /// The segment that contains it.
     pub segment: SegmentNo,
-    /// Where in the segment's file it starts, bytes.
+    /// Its byte offset in the segment's file.
     pub offset: u64,
     /// Its content.
     pub body: FrameBody<'a>,

@@ -1,10 +1,10 @@
 //! The byte in a frame's header that identifies its body. See docs/formats/log.md.
 
-/// What a frame's body is.
+/// The type of a frame's body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// One or more runs of records, all or nothing.
+    /// One or more runs of records, which are recovered atomically.
     Runs = 1,
     /// [`crate::Note::EpochStart`].
     EpochStart = 2,

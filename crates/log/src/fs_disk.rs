@@ -1,9 +1,10 @@
-//! A real directory. The only file of this crate that touches the operating system.
+//! The disk implementation for a real directory. No other file of this crate calls the operating
+//! system.
 //!
 //! Invariants:
-//! * While a [`FsDisk`] that was opened with [`FsDisk::open`] lives (or a clone of it), no other process
-//!   opens the directory that way: the `LOCK` file is locked exclusively.
-//! * `LOCK` and subdirectories are not files of the disk; they are never listed.
+//! * [`FsDisk::open`] locks the `LOCK` file exclusively. No other process can open the directory
+//!   that way until the [`FsDisk`] and all its clones are dropped.
+//! * `LOCK` and subdirectories are never listed as files of the disk.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -25,7 +26,7 @@ const DIRECT_READ_MAX: usize = 256 << 10;
 /// The data directory cannot be used.
 #[derive(Debug, Error)]
 pub enum DirError {
-    /// Another process has it.
+    /// Another process holds its lock.
     #[error(
         "the data directory {dir} is in use by another process; stop that server (its process id is in \
          {dir}/trefoil.pid) or choose another directory with --data-dir"
@@ -39,7 +40,7 @@ pub enum DirError {
     Unusable {
         /// The directory.
         dir: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -55,7 +56,7 @@ struct Inner {
     dir: PathBuf,
     handle: File,
     memory: FileMemory,
-    /// Held for its lock only; `None` for readers.
+    /// Kept open only to hold the lock. `None` for read-only users.
     _lock: Option<File>,
 }
 
@@ -84,7 +85,7 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 }
 
 impl FsDisk {
-    /// Creates the directory if need be and locks it for this process.
+    /// Creates the directory if necessary and locks it for this process.
     pub fn open(dir: &Path) -> Result<FsDisk, DirError> {
         let unusable = |source| DirError::Unusable { dir: dir.to_owned(), source };
         create_private_dir(dir).map_err(unusable)?;
@@ -102,7 +103,7 @@ impl FsDisk {
         FsDisk::with_lock(dir, Some(lock)).map_err(unusable)
     }
 
-    /// Opens an existing directory without locking it, for looking only.
+    /// Opens an existing directory without locking it, for read-only inspection.
     pub fn open_unlocked(dir: &Path) -> Result<FsDisk, DirError> {
         FsDisk::with_lock(dir, None)
             .map_err(|source| DirError::Unusable { dir: dir.to_owned(), source })
@@ -137,7 +138,7 @@ impl Disk for FsDisk {
         let path = self.path(name);
         let read_write = OpenOptions::new().read(true).write(true).open(&path);
         let file = match read_write {
-            // Somebody who may only look gets a handle that can only read.
+            // A user without write permission gets a read-only handle.
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => File::open(&path)?,
             other => other?,
         };
@@ -254,7 +255,7 @@ impl FsFile {
         Ok(count)
     }
 
-    /// Allocates on file systems that cannot do so without writing.
+    /// Allocates by writing zeros, for file systems without `fallocate`.
     fn fill_with_zeros(&self, size: u64) -> io::Result<()> {
         static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
         let mut at = self.size()?;

@@ -1,16 +1,19 @@
 //! The write-ahead log and the snapshot container.
 //!
-//! Knows files, frames and runs of records; does not know effects, keys or values: record bodies are
-//! opaque here and belong to the store. Starts no thread and reads no clock: one log thread of the shell
-//! drives it. All I/O goes through [`Disk`], so that the same code runs on a disk that loses and tears.
+//! This crate handles files, frames and runs of records. Record bodies are opaque here: effects,
+//! keys and values belong to the store. It starts no thread and reads no clock; the node's log
+//! thread drives it. All I/O goes through [`Disk`], so the same code also runs on a simulated disk
+//! that loses and tears writes.
 //!
 //! Invariants:
-//! * A frame is recovered whole or not at all, and frames form a prefix of what was written.
-//! * What was synced is recovered or its loss is refused loudly ([`RecoverError::Damaged`]); it is never
-//!   cut as if it were a torn tail once a later frame says that it was synced.
-//! * LSNs per stream are dense; a gap is damage.
-//! * After a failed sync nothing is written any more.
-//! * A segment number is used once, so a recycled file's old frames never come back.
+//! * A frame is recovered completely or not at all, and the recovered frames are a prefix of those
+//!   written.
+//! * Synced data is recovered, or else recovery fails with [`RecoverError::Damaged`]. Once a later
+//!   frame records that a frame was synced, that frame is never truncated as a torn tail.
+//! * The LSNs of a stream are consecutive. A gap is corruption.
+//! * Nothing is written after a failed sync.
+//! * Segment numbers are never reused, so the stale frames in a recycled file are never valid
+//!   again.
 
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,6 @@
-//! Frames that carry no records: what the log says about itself.
+//! Notes: frames that carry metadata about the log instead of records.
 //!
-//! Every note is small and owned; none changes a key.
+//! Notes are small and own their data. They never change a key.
 
 pub use trefoil_clock::EpochEntry;
 use trefoil_clock::{Epoch, Lsn, NodeId, Origin, ShardId};
@@ -21,7 +21,7 @@ pub enum EpochCause {
     CleanRestart = 3,
     /// The control plane granted leadership.
     Grant = 4,
-    /// The log was repaired: records behind the cut are archived, not applied.
+    /// The log was repaired. The records after the truncation point were archived, not applied.
     Repair = 5,
 }
 
@@ -34,7 +34,7 @@ impl EpochCause {
     }
 }
 
-/// What the log says about itself.
+/// A metadata frame of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
     /// From `entry.first_lsn` on, leader records of `shard` belong to `entry.epoch`.
@@ -46,16 +46,17 @@ pub enum Note {
         /// Why it began.
         cause: EpochCause,
     },
-    /// The node stopped with everything flushed. Counts only as the very last frame of the log.
+    /// The node stopped with everything flushed. Valid only as the last frame of the log.
     CleanStop {
-        /// Where each stream stood.
+        /// The last LSN of each stream.
         ends: Positions,
     },
-    /// Leader records of `shard` above `lsn` are void; the next one is `lsn + 1` of a later epoch.
+    /// The leader records of `shard` above `lsn` are void. The next record is `lsn + 1`, in a later
+    /// epoch.
     Truncate {
         /// The shard.
         shard: ShardId,
-        /// The last record that stays.
+        /// The last record that is kept.
         lsn: Lsn,
     },
     /// A snapshot of `shard` became valid.
@@ -64,7 +65,7 @@ pub enum Note {
         shard: ShardId,
         /// Replay from that snapshot starts after this record.
         start_lsn: Lsn,
-        /// Nothing is served from it before this record is applied.
+        /// The snapshot's data must not be served until this record is applied.
         end_lsn: Lsn,
     },
 }
@@ -108,7 +109,7 @@ impl Note {
         }
     }
 
-    /// The note in a frame's body; `None` if the body is not exactly such a note.
+    /// Decodes a frame's body. Returns `None` unless it is exactly one note of that kind.
     pub(crate) fn decode(kind: FrameKind, body: &[u8]) -> Option<Note> {
         let cursor = &mut Cursor::new(body);
         let note = match kind {

@@ -1,4 +1,4 @@
-//! Where things stand: in the sequence of frames, and per `(shard, origin)` in the sequence of records.
+//! Positions in the log: frame and segment numbers, and the LSN of each `(shard, origin)` stream.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,8 @@ use std::fmt;
 pub use trefoil_clock::{ClusterId, Identity};
 use trefoil_clock::{Lsn, Origin, ShardId};
 
-/// The number of a frame in a node's log. Dense, from 1; 0 means "before the first frame".
+/// The sequence number of a frame in a node's log. Numbers are consecutive from 1, and 0 means
+/// "before the first frame".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct FrameSeq(pub u64);
 
@@ -24,8 +25,8 @@ impl fmt::Display for FrameSeq {
     }
 }
 
-/// The number of a segment. Allotted once per node and never again, so that frames which an earlier
-/// life of a recycled file left behind never pass for frames of the present one.
+/// The number of a segment. A node never reuses one, so the stale frames in a recycled file are
+/// never mistaken for frames of the current segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct SegmentNo(pub u64);
 
@@ -43,12 +44,12 @@ impl fmt::Display for SegmentNo {
     }
 }
 
-/// One sequence of records: a shard's records of one origin.
+/// One sequence of records: those of one shard from one origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Stream {
     /// The shard.
     pub shard: ShardId,
-    /// Who numbered the records.
+    /// The origin that assigned the LSNs.
     pub origin: Origin,
 }
 
@@ -66,48 +67,48 @@ impl fmt::Display for Stream {
     }
 }
 
-/// The last LSN per stream. A stream that is not mentioned stands at [`Lsn::ZERO`].
+/// The last LSN of each stream. A stream without an entry is at [`Lsn::ZERO`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Positions {
     lsns: BTreeMap<Stream, Lsn>,
 }
 
 impl Positions {
-    /// No record of any stream.
+    /// Creates positions without any entry.
     #[must_use]
     pub fn new() -> Positions {
         Positions::default()
     }
 
-    /// Where `stream` stands.
+    /// The last LSN of `stream`.
     #[must_use]
     pub fn get(&self, stream: Stream) -> Lsn {
         self.lsns.get(&stream).copied().unwrap_or(Lsn::ZERO)
     }
 
-    /// Whether `stream` is mentioned at all.
+    /// Whether `stream` has an entry.
     #[must_use]
     pub fn contains(&self, stream: Stream) -> bool {
         self.lsns.contains_key(&stream)
     }
 
-    /// Sets where `stream` stands, also backwards.
+    /// Sets the last LSN of `stream`. It may move backwards.
     pub fn set(&mut self, stream: Stream, lsn: Lsn) {
         self.lsns.insert(stream, lsn);
     }
 
-    /// All streams that are mentioned, ascending.
+    /// The entries, sorted by stream.
     pub fn iter(&self) -> impl Iterator<Item = (Stream, Lsn)> + '_ {
         self.lsns.iter().map(|(stream, lsn)| (*stream, *lsn))
     }
 
-    /// How many streams are mentioned.
+    /// The number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lsns.len()
     }
 
-    /// Whether no stream is mentioned.
+    /// Whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.lsns.is_empty()

@@ -1,9 +1,11 @@
-//! From the files of a log to its longest valid prefix, and to the place where writing goes on.
+//! Crash recovery: replays the longest valid prefix of the log, and finds the position where
+//! writing resumes.
 //!
 //! Invariants:
-//! * Damage changes nothing on disk.
-//! * After success everything that was delivered is synced, and the files hold nothing else: a torn tail
-//!   is cut, so that nothing of it can ever validate again. A crash on the way leads to the same result.
+//! * If recovery finds corruption, it changes nothing on disk.
+//! * After a successful recovery, every delivered frame is synced and the files contain no later
+//!   frames. A torn tail is truncated, so that no part of it can ever become valid. A crash during
+//!   recovery leads to the same result.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -22,53 +24,56 @@ use crate::scan::{LogScan, SegmentFile, Stop, Tally, is_needed, read_header};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentInfo, parse_spare_name};
 use crate::voids::Voids;
 
-/// Where writing goes on.
+/// The end of the recovered log, where writing resumes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogEnd {
     /// The last frame.
     pub last_seq: FrameSeq,
-    /// The last LSN per stream, of the log or of the snapshot where the log has none.
+    /// The last LSN of each stream, from the log or, if the log has no record of it, from the
+    /// snapshot.
     pub positions: Positions,
-    /// The highest stamp of a record.
+    /// The highest HLC timestamp of any record.
     pub last_hlc: Hlc,
     /// The segments that exist, oldest first.
     pub segments: Vec<SegmentInfo>,
     /// A segment number that was never used.
     pub next_segment: SegmentNo,
-    /// The cuts of history that the log tells of: records that it holds and that do not count.
+    /// The truncations recorded in the log. The records that they void are still in the segments.
     pub voids: Voids,
 }
 
-/// What a recovery found.
+/// The result of a recovery.
 #[derive(Clone, Debug)]
 pub struct Recovered {
-    /// Where writing goes on.
+    /// The position where writing resumes.
     pub end: LogEnd,
-    /// Frames read.
+    /// The number of frames read.
     pub frames: u64,
-    /// Records in them.
+    /// The number of records in those frames.
     pub records: u64,
-    /// Bytes of those frames.
+    /// The total size of those frames.
     pub bytes: u64,
     /// Whether the log ends with a clean stop.
     pub clean_stop: bool,
-    /// The tail that was cut off, if there was one.
+    /// The torn tail that was truncated, if any.
     pub torn: Option<Torn>,
-    /// Per shard the epochs whose start is in the log, ascending. Earlier ones stand in the snapshot.
+    /// For each shard, the epochs that start in the log, in ascending order. Earlier ones are in
+    /// the snapshot.
     pub epochs: BTreeMap<ShardId, Vec<EpochEntry>>,
     /// The highest epoch of any record or note in the log, void ones included.
     pub highest_epoch: Epoch,
 }
 
-/// Reads the log of `identity`, hands every frame with records after `from` to `sink`, and cuts a torn tail.
+/// Reads the log of `identity`, passes every frame with records after `from` to `sink`, and
+/// truncates a torn tail.
 ///
-/// `from` is per stream the last record that is *not* needed, for instance a snapshot's start; streams that
-/// it does not mention are needed from their first record on. A frame is delivered whole if any of its runs
-/// ends above `from`; notes are always delivered.
+/// `from` has the last record of each stream that is *not* needed, such as a snapshot's start. A
+/// stream without an entry is needed from its first record. A frame is delivered in full if any of
+/// its runs ends above `from`. Notes are always delivered.
 ///
 /// # Errors
-/// [`RecoverError::Damaged`] if what was synced cannot be read; then nothing was changed, but frames before
-/// the damage have been delivered.
+/// [`RecoverError::Damaged`] if synced data cannot be read. No file was changed, but the frames
+/// before the corruption have been delivered.
 pub fn recover<D: Disk>(
     disk: &D,
     identity: Identity,
@@ -90,8 +95,8 @@ pub struct Required {
 /// Like [`recover`], but the log must reach as far as `required`.
 ///
 /// # Errors
-/// Also [`ScanError::Short`] or [`ScanError::Missing`] if it ends earlier, or before a position that
-/// its own notes record. Nothing was changed then.
+/// Also [`ScanError::Short`] or [`ScanError::Missing`] if it ends earlier, or before a position
+/// that its own notes record. Nothing was changed then.
 pub fn recover_up_to<D: Disk>(
     disk: &D,
     identity: Identity,
@@ -124,7 +129,7 @@ pub fn recover_up_to<D: Disk>(
     }
     for (stream, needed) in required.floor.iter().chain(scan.tally().claimed.iter()) {
         let positions = &scan.tally().positions;
-        // A log that does not mention the stream may have none of its records left to hold.
+        // A stream may be absent from the log because all its segments were removed.
         let mentions = if positions.contains(stream) { positions } else { from };
         let found = mentions.get(stream);
         if found < needed {
@@ -156,7 +161,7 @@ pub fn recover_up_to<D: Disk>(
     })
 }
 
-/// The log's positions, and `from` for streams that the log does not mention.
+/// Returns the log's positions, completed by `from` for the streams that are absent from the log.
 fn join(log: &Positions, from: &Positions) -> Result<Positions, ScanError> {
     let mut joined = log.clone();
     for (stream, needed) in from.iter() {
@@ -170,7 +175,8 @@ fn join(log: &Positions, from: &Positions) -> Result<Positions, ScanError> {
     Ok(joined)
 }
 
-/// One more than every number in use, also by files that are about to be removed.
+/// Returns one more than the highest segment number in use, including those of files that are about
+/// to be removed.
 pub(crate) fn unused_number<D: Disk>(disk: &D, files: &[SegmentFile]) -> io::Result<SegmentNo> {
     let mut last = SegmentNo::default();
     for name in disk.list()? {
@@ -184,10 +190,11 @@ pub(crate) fn unused_number<D: Disk>(disk: &D, files: &[SegmentFile]) -> io::Res
     Ok(last.next())
 }
 
-/// Removes everything behind the stop and syncs everything before it.
+/// Removes everything after `stop` and syncs everything before it.
 ///
-/// Later segments go first, the latest first, each for certain before the next, so that a crash between two
-/// steps leaves the beginning of the log and is judged the same way.
+/// Later segments are removed first, newest to oldest, with a directory sync after each. A crash
+/// between two steps then leaves a prefix of the log, which the next recovery classifies the same
+/// way.
 fn settle<D: Disk>(
     disk: &D,
     files: &[SegmentFile],
@@ -201,14 +208,14 @@ fn settle<D: Disk>(
         disk.remove(&file.name).map_err(|source| cut_error(&file.name, source))?;
         disk.sync_dir().map_err(|source| cut_error(".", source))?;
     }
-    // The names that stay may be as young as what the process wrote last.
+    // The names of the remaining segments may be as recent as the last write, and unsynced.
     disk.sync_dir().map_err(|source| cut_error(".", source))?;
     if !empty {
         let name = &files[at].name;
         cut_file(disk, name, stop.offset).map_err(|source| cut_error(name, source))?;
     }
-    // What the last durable mark does not cover may still be in the kernel's memory only: the process
-    // died, not the machine. From now on it counts as durable, so it has to be.
+    // If the process died but the machine did not, frames after the last durable mark may exist
+    // only in the page cache. The writer will treat them as durable, so they must be synced.
     let unsynced = |segment: &&SegmentInfo| segment.last_seq > tally.durable;
     for segment in tally
         .segments
@@ -227,7 +234,7 @@ fn cut_error(file: &str, source: io::Error) -> RecoverError {
     RecoverError::Cut { file: file.to_owned(), source }
 }
 
-/// Cuts a file and makes that durable.
+/// Durably truncates a file.
 pub(crate) fn cut_file<D: Disk>(disk: &D, name: &str, size: u64) -> io::Result<()> {
     let file = disk.open(name)?;
     if file.size()? > size {

@@ -1,9 +1,9 @@
-//! Cuts a log at its first damage. What is cut off is kept in `wal-<first frame>-at-<offset>.cut` files:
-//! nothing is discarded.
+//! Repairs a log by truncating it at the first corruption. Nothing is discarded: the removed bytes
+//! are archived in `wal-<first frame>-at-<offset>.cut` files.
 //!
 //! Invariants:
-//! * The archive is durable before the log loses the same bytes, so a crash on the way leaves both, and
-//!   repairing again completes the work.
+//! * An archive is durable before its bytes are removed from the log. A crash in between leaves
+//!   both copies, and another repair completes the work.
 //! * An archive is never overwritten.
 
 use std::io;
@@ -22,21 +22,21 @@ use crate::snapshot::SnapshotHeader;
 
 const COPY_BYTES: usize = 1 << 20;
 
-/// What a repair did.
+/// The result of a repair.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairReport {
-    /// Why there was something to cut; [`Verdict::End`] if there was nothing.
+    /// The reason for the truncation, or [`Verdict::End`] if none was needed.
     pub verdict: Verdict,
-    /// The last frame that stays.
+    /// The last frame that is kept.
     pub last_good: FrameSeq,
-    /// The files that hold what was cut off.
+    /// The names of the files that hold the removed bytes.
     pub archives: Vec<String>,
-    /// Their bytes, unused space included.
+    /// Their total size, including unused space.
     pub bytes_archived: u64,
 }
 
-/// Cuts the log at the first place that is not a valid frame, and archives what is behind it. Whose log it is
-/// its headers say; `known` helps where none of them can be read.
+/// Truncates the log after its valid prefix, and archives the rest. The log's identity is read from
+/// the segment headers. `known` is used if none of them is readable.
 pub fn repair<D: Disk>(disk: &D, known: Option<Identity>) -> Result<RepairReport, ScanError> {
     let mut scan = LogScan::open(disk).map_err(|source| ScanError::read(".", source))?;
     let stop = scan.drain()?;
@@ -45,7 +45,7 @@ pub fn repair<D: Disk>(disk: &D, known: Option<Identity>) -> Result<RepairReport
     let last_good = scan.tally().last_seq();
     let mut report = RepairReport { verdict, last_good, archives: Vec::new(), bytes_archived: 0 };
     if let Verdict::Damaged(damage) = &report.verdict {
-        // What is cut off was somebody's history: its epochs are not used for another one.
+        // The removed records used these epochs, so they must not be reused for other records.
         keep_used_epoch(disk, damage.highest_epoch)
             .map_err(|source| ScanError::read(".", source))?;
     }
@@ -129,7 +129,8 @@ pub fn rewrite_file<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
     copy_from(disk, name, 0, &[], name).map(drop)
 }
 
-/// Durably creates `target` from `prefix` and the bytes of `source` after `offset`. Returns its size.
+/// Durably creates `target` from `prefix` and the bytes of `source` after `offset`. Returns its
+/// size.
 fn copy_from<D: Disk>(
     disk: &D,
     source: &str,
@@ -164,7 +165,8 @@ fn archive_whole<D: Disk>(disk: &D, file: &SegmentFile) -> io::Result<String> {
     Ok(archive)
 }
 
-/// Frame numbers are used again after a cut, so an archive of that name may exist already.
+/// Returns an unused archive name. Frame numbers are reused after a repair, so the plain name may
+/// be taken.
 fn free_name<D: Disk>(disk: &D, file: &SegmentFile, offset: u64) -> io::Result<String> {
     let names = disk.list()?;
     let stem = format!("wal-{:020}-at-{offset}", file.first_seq.0);
@@ -185,7 +187,7 @@ struct Cut<'a, D: Disk> {
 type NamedError = (String, io::Error);
 
 impl<D: Disk> Cut<'_, D> {
-    /// Archives `files`, of the first one only what is behind `offset`.
+    /// Archives `files`. The first one keeps its frames before `offset`.
     fn run(mut self, files: &[SegmentFile], offset: u64) -> Result<(), NamedError> {
         let Some((first, later)) = files.split_first() else { return Ok(()) };
         let named = |name: &str| {

@@ -1,14 +1,19 @@
-//! Replaces all data of a node by a snapshot that it received, or by nothing.
+//! Reseeding: replaces all of a node's data with a received snapshot (a full sync), or with an
+//! empty data set.
 //!
-//! [`Reseed::begin`] checks the snapshot and writes down, in the file `reseed`, what is to be done. From
-//! then on it will be done: a start that finds that file goes on ([`resume_if_interrupted`]) before it
-//! looks at anything else. So the power may fail at any time: either all old data is there, or it is gone
-//! and the snapshot is there.
+//! [`Reseed::begin`] verifies the snapshot and records the plan in the marker file `reseed`. That
+//! is the commit point: a node that finds the marker at startup completes the plan
+//! ([`resume_if_interrupted`]) before it reads anything else. The replacement is therefore atomic
+//! across a power loss: either all the old data remains, or the snapshot has replaced it.
 //!
-//! In order: the old log and snapshots are renamed to `aside-<number>-<old name>` or removed; the snapshot
-//! gets its name, as a seed, and so does any older log that came with it; the node adopts the identity of
-//! the new history; the file `reseed` goes.
-//! Archives of earlier repairs and cuts stay.
+//! The steps, in order:
+//! * The old log and snapshots are renamed to `aside-<number>-<old name>`, or removed.
+//! * The snapshot is marked as a seed and gets its final name. Any log segments that came with it
+//!   then get theirs.
+//! * The node adopts the identity of the new history.
+//! * The marker is removed.
+//!
+//! Archives from earlier repairs and truncations are kept.
 
 mod aside;
 mod attachment;
@@ -33,35 +38,36 @@ use crate::snapshot::{SnapshotError, SnapshotName, own, place};
 
 const USED_EPOCH: &str = "used-epoch-";
 
-/// What becomes of the old log and snapshots.
+/// How to dispose of the old log and snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OldData {
-    /// They are put aside: they are of another history, which nobody else may have.
+    /// Set them aside. They belong to another history, and may be its only copy.
     Aside,
-    /// They are removed: they are an earlier state of the same history.
+    /// Remove them. They are an earlier state of the same history.
     Remove,
 }
 
-/// By what a node's data is replaced.
+/// The data and identity that replace a node's current ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replacement {
-    /// The file of a snapshot that was received whole, with any [`Attachment`]; `None`: by nothing.
+    /// The file name of a fully received snapshot, with any [`Attachment`]. `None` leaves the node
+    /// empty.
     pub part: Option<String>,
-    /// Who the node is from then on.
+    /// The node's identity after the replacement.
     pub identity: Identity,
-    /// The highest epoch that the node knows to have been used: it will not use it again.
+    /// The highest epoch that the node knows to have been used. It will not be reused.
     pub used_epoch: Epoch,
-    /// What becomes of what there was.
+    /// What to do with the existing files.
     pub old: OldData,
 }
 
 /// A replacement that did not begin, or was not completed.
 #[derive(Debug, Error)]
 pub enum ReseedError {
-    /// The received snapshot cannot be used. Nothing was changed but perhaps its header.
+    /// The received snapshot is unusable. Nothing was changed, except possibly its header.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The disk refused. If the replacement had begun, go on with it: [`resume_if_interrupted`].
+    /// An I/O error. If the replacement had begun, complete it with [`resume_if_interrupted`].
     #[error("the data could not be replaced: {0}")]
     Io(#[from] io::Error),
     /// The file `reseed` is damaged.
@@ -81,16 +87,19 @@ pub struct Reseed<D: Disk> {
 }
 
 impl<D: Disk> Reseed<D> {
-    /// Checks everything and begins. The writer of the old log, and whoever takes snapshots, is gone.
+    /// Verifies the snapshot and writes the marker. The old log's writer and any snapshot in
+    /// progress must have stopped.
     ///
     /// # Errors
-    /// Nothing has begun, unless the disk failed at the very last step; then a start completes it.
+    /// The replacement has not begun, unless the last step failed. In that case the next startup
+    /// completes it.
     pub fn begin(disk: &D, with: &Replacement) -> Result<Reseed<D>, ReseedError> {
         // An earlier attempt may have staged the log of another snapshot.
         staging::discard(disk)?;
         let begun = Reseed::stage_and_mark(disk, with);
         if begun.is_err() && !is_reseeding(disk).unwrap_or(true) {
-            // The first error is the one to report. The next start or attempt removes any files that remain.
+            // The first error is the one to report. The next start or attempt removes any files
+            // that remain.
             _ = staging::discard(disk);
         }
         begun
@@ -118,10 +127,11 @@ impl<D: Disk> Reseed<D> {
         &self.older
     }
 
-    /// Does it. `adopt` makes the new identity durable; it may be called again with the same one.
+    /// Performs the replacement. `adopt` must make the new identity durable. It must be idempotent,
+    /// because it may be called again with the same identity.
     ///
     /// # Errors
-    /// The old data may be gone: only [`resume_if_interrupted`] helps.
+    /// The old data may be gone. The only way forward is [`resume_if_interrupted`].
     pub fn finish(
         self,
         adopt: impl FnOnce(Identity) -> io::Result<()>,
@@ -133,12 +143,12 @@ impl<D: Disk> Reseed<D> {
         }
         let snapshot = marker.seed.as_ref().map(|(_, end_lsn)| SnapshotName::ending_at(*end_lsn));
         match &marker.seed {
-            // It has its name already, so the old data is gone for certain.
+            // The snapshot has its final name, so the old data is already gone.
             Some((part, _)) if !disk.list()?.contains(part) => {
                 let name = snapshot.as_ref().map_or("", |snapshot| &snapshot.name);
                 disk.open(name)?;
-                // The name may not be durable yet. If a crash undid it, the next start would take the published
-                // segments for old data.
+                // The name may not be durable yet. If a crash undid it, the next start would take
+                // the published segments for old data.
                 if staging::has_files(&disk)? {
                     disk.sync_dir()?;
                 }
@@ -157,22 +167,22 @@ impl<D: Disk> Reseed<D> {
     }
 }
 
-/// What a completed replacement left.
+/// The result of a completed replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reseeded {
-    /// The snapshot that is the node's data now.
+    /// The snapshot that holds the node's data, if any.
     pub snapshot: Option<SnapshotName>,
-    /// Who the node is now.
+    /// The node's new identity.
     pub identity: Identity,
 }
 
-/// Whether a replacement was begun and is not complete.
+/// Whether a replacement has begun and is unfinished.
 pub fn is_reseeding<D: Disk>(disk: &D) -> io::Result<bool> {
     Marker::is_there(disk)
 }
 
-/// Completes a replacement that was begun: the first thing that a start does. `None`: there was none, and
-/// any log that was staged for one is removed.
+/// Completes an interrupted replacement. This is the first step of startup. If there is none,
+/// removes any staged log and returns `None`.
 pub fn resume_if_interrupted<D: Disk>(
     disk: &D,
     adopt: impl FnOnce(Identity) -> io::Result<()>,
@@ -187,7 +197,8 @@ pub fn resume_if_interrupted<D: Disk>(
     Ok(Some(Reseeded { snapshot, identity }))
 }
 
-/// Notes that an epoch was used, for a time when nothing else tells of it.
+/// Durably records that `epoch` was used, so that it stays known after the data that mentions it is
+/// gone.
 pub fn keep_used_epoch<D: Disk>(disk: &D, epoch: Epoch) -> io::Result<()> {
     if used_epoch(disk)? >= epoch {
         return Ok(());
@@ -229,7 +240,7 @@ pub fn scrub_used_epoch<D: Disk>(disk: &D) -> Scrubbed {
     Scrubbed { was_damaged, error: result.err().map(|error| error.to_string()) }
 }
 
-/// The highest epoch that was used by data which is not there any more.
+/// The highest epoch used by data that has since been removed.
 pub fn used_epoch<D: Disk>(disk: &D) -> io::Result<Epoch> {
     let names = disk.list()?;
     let epochs = names.iter().filter_map(|name| digits_between(original(name), USED_EPOCH, ""));

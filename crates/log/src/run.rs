@@ -1,8 +1,10 @@
-//! A run: records with consecutive LSNs of one `(shard, origin, epoch)`, as a worker hands them to the log.
+//! Runs: records with consecutive LSNs and the same `(shard, origin, epoch)`, as a worker hands
+//! them to the log.
 //!
-//! The header says once what all records share; the payload holds the records one after another:
-//! `varint length of the body | body`, where body = `varint HLC delta | effects`. The delta counts from
-//! the record before, for the first record from `base_hlc`. Effects are opaque here.
+//! The header holds the fields that all records share. The payload is a sequence of records, each
+//! encoded as `varint length of the body | body`, where the body is `varint HLC delta | effects`.
+//! The delta is relative to the previous record, or to `base_hlc` for the first one. Effects are
+//! opaque here.
 //!
 //! Invariants:
 //! * `count` is at least 1 and the payload holds exactly `count` records.
@@ -14,25 +16,25 @@ use trefoil_clock::{Epoch, Hlc, Lsn, Origin, ShardId};
 use crate::cursor::{Cursor, put_varint, varint_len};
 use crate::position::Stream;
 
-/// What the records of a run share.
+/// The fields that the records of a run share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RunHeader {
-    /// The shard whose records these are.
+    /// The shard that the records belong to.
     pub shard: ShardId,
-    /// Who numbered them.
+    /// The origin that assigned their LSNs.
     pub origin: Origin,
-    /// The epoch in which they were made.
+    /// The epoch in which they were written.
     pub epoch: Epoch,
     /// LSN of the first record.
     pub base_lsn: Lsn,
-    /// Where HLC deltas start; usually the first record's HLC, never above it.
+    /// The base of the first HLC delta. Usually the first record's HLC, and never above it.
     pub base_hlc: Hlc,
     /// Number of records, at least 1.
     pub count: u32,
 }
 
 impl RunHeader {
-    /// Bytes of an encoded header.
+    /// The size of an encoded header.
     pub(crate) const BYTES: usize = 36;
 
     /// The stream that the records belong to.
@@ -73,15 +75,15 @@ impl RunHeader {
 /// A run as handed to the writer or found in a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run<'a> {
-    /// What the records share.
+    /// The fields that the records share.
     pub header: RunHeader,
-    /// The records, in the encoding described at the top of this file.
+    /// The records, each encoded by [`put_record`].
     pub payload: &'a [u8],
 }
 
 impl<'a> Run<'a> {
-    /// The records above `after` and not above `up_to`, as a run of the same bytes: nothing is copied.
-    /// `None` if there are none.
+    /// Returns the records above `after` and up to and including `up_to`, as a run that borrows the
+    /// same bytes. Returns `None` if there are none.
     pub fn between(&self, after: Lsn, up_to: Lsn) -> Result<Option<Run<'a>>, RunError> {
         let (first, last) = (self.header.base_lsn, self.header.last_lsn());
         if after < first && last <= up_to {
@@ -95,7 +97,7 @@ impl<'a> Run<'a> {
             reader.next().transpose()?;
         }
         header.base_lsn = reader.lsn;
-        // The first delta counts from the record before, which is not in the run any more.
+        // The first delta is relative to the previous record, which is not part of the result.
         header.base_hlc = reader.hlc;
         let start = self.payload.len() - reader.cursor.rest().len();
         while reader.lsn <= up_to && reader.left > 0 {
@@ -106,7 +108,7 @@ impl<'a> Run<'a> {
         Ok(Some(Run { header, payload: &self.payload[start..end] }))
     }
 
-    /// Walks the records.
+    /// Iterates over the records.
     #[must_use]
     pub fn records(&self) -> RunReader<'a> {
         RunReader {
@@ -123,13 +125,13 @@ impl<'a> Run<'a> {
 pub struct RecordView<'a> {
     /// Its position in its stream.
     pub lsn: Lsn,
-    /// Its stamp.
+    /// Its HLC timestamp.
     pub hlc: Hlc,
     /// Its effects, as the store encoded them.
     pub effects: &'a [u8],
 }
 
-/// A payload that does not hold what its header says.
+/// A run's payload does not match its header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum RunError {
     /// A length or delta is malformed, or the payload ends inside a record.
@@ -143,7 +145,7 @@ pub enum RunError {
     Trailing {
         /// The last record.
         lsn: Lsn,
-        /// Bytes too many.
+        /// The number of extra bytes.
         bytes: usize,
     },
 }
@@ -158,7 +160,7 @@ pub struct RunReader<'a> {
 }
 
 impl<'a> RunReader<'a> {
-    /// The bytes of the run behind the records that were read.
+    /// The part of the payload that has not been read yet.
     #[must_use]
     pub fn rest(&self) -> &'a [u8] {
         self.cursor.rest()
@@ -194,7 +196,7 @@ impl<'a> Iterator for RunReader<'a> {
     }
 }
 
-/// Appends one record to a run's payload. `hlc_delta` counts from the record before it.
+/// Appends one record to a run's payload. `hlc_delta` is relative to the previous record.
 #[inline]
 pub fn put_record(payload: &mut Vec<u8>, hlc_delta: u64, effects: &[u8]) {
     put_varint(payload, (varint_len(hlc_delta) + effects.len()) as u64);
@@ -225,7 +227,7 @@ impl RunBuilder {
         RunBuilder { header, last_hlc: base_hlc, payload: Vec::new() }
     }
 
-    /// Adds the next record and returns its LSN. Stamps do not decrease.
+    /// Adds the next record and returns its LSN. `hlc` must not be below the previous record's.
     pub fn push(&mut self, hlc: Hlc, effects: &[u8]) -> Lsn {
         assert!(hlc >= self.last_hlc, "stamps within a run do not decrease");
         put_record(&mut self.payload, hlc.0 - self.last_hlc.0, effects);
@@ -234,7 +236,7 @@ impl RunBuilder {
         self.header.last_lsn()
     }
 
-    /// The run so far; not to be logged while it is empty.
+    /// The run built so far. An empty run must not be logged.
     #[must_use]
     pub fn run(&self) -> Run<'_> {
         Run { header: self.header, payload: &self.payload }

@@ -1,4 +1,5 @@
-//! Runs outside of frames: one after another, each as it stands in a frame. So they travel to followers.
+//! A sequence of runs without a frame around it, as sent to followers. Each run has the same
+//! encoding as in a frame.
 
 use crate::cursor::Cursor;
 use crate::frame::{decode_run, put_run_prefix};
@@ -7,13 +8,13 @@ use crate::run::Run;
 /// Appends a run: header, length, payload.
 ///
 /// # Panics
-/// If the payload is 4 GiB or more; no frame is.
+/// If the payload is 4 GiB or more, which no frame can hold.
 pub fn put_run(run: &Run<'_>, out: &mut Vec<u8>) {
     put_run_prefix(run, out);
     out.extend_from_slice(run.payload);
 }
 
-/// Reads what [`put_run`] wrote, from bytes of unknown quality.
+/// Decodes the runs that [`put_run`] wrote, from untrusted bytes.
 #[derive(Clone, Debug)]
 pub struct RunList<'a> {
     all: usize,
@@ -22,19 +23,19 @@ pub struct RunList<'a> {
 }
 
 impl<'a> RunList<'a> {
-    /// Runs in exactly these bytes.
+    /// Creates a reader for `bytes`, which should contain only runs.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> RunList<'a> {
         RunList { all: bytes.len(), cursor: Cursor::new(bytes), broken: false }
     }
 
-    /// How many bytes are used up: right behind a run, where its payload ends.
+    /// The number of bytes consumed, which is where the payload of the last returned run ends.
     #[must_use]
     pub fn used(&self) -> usize {
         self.all - self.cursor.rest().len()
     }
 
-    /// Whether the bytes ended in the middle of a run, or made no sense.
+    /// Whether iteration stopped at a truncated or malformed run.
     #[must_use]
     pub fn is_broken(&self) -> bool {
         self.broken

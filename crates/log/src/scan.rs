@@ -1,12 +1,13 @@
-//! Reads frames in order, segment after segment, in bounded memory: what recovery, verification, repair
-//! and `log show` have in common.
+//! Reads frames in order across segments, in bounded memory. Recovery, verification, repair and
+//! `log show` share this code.
 //!
-//! A scan stops at the first place where no valid frame with the expected number follows. It does not
-//! judge that place (see `aftermath.rs`) and changes nothing.
+//! A scan stops at the first position that has no valid frame with the expected sequence number. It
+//! changes nothing, and leaves it to `aftermath.rs` to tell a torn tail from corruption.
 //!
 //! Invariants:
-//! * The frames that a scan yields are dense in sequence number, and their records dense per stream.
-//! * At most one frame or one window (1 MiB) is in memory, whichever is larger.
+//! * A scan yields frames with consecutive sequence numbers, and records with consecutive LSNs per
+//!   stream.
+//! * At most one frame or one read window (256 KiB) is in memory, whichever is larger.
 
 mod segment_scan;
 mod tally;
@@ -23,27 +24,27 @@ use crate::segment::{
     HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, parse_segment_name,
 };
 
-/// A segment's file as listed.
+/// A segment file from the directory listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentFile {
     pub(crate) name: String,
     pub(crate) first_seq: FrameSeq,
 }
 
-/// Where a scan stopped.
+/// The position at which a scan stopped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Stop {
     /// Index into the scan's files; `None` if there is no file.
     pub(crate) file: Option<usize>,
-    /// Where in that file, bytes.
+    /// The byte offset in that file.
     pub(crate) offset: u64,
-    /// The number of the frame that is missing there.
+    /// The sequence number of the frame that is missing there.
     pub(crate) expected: FrameSeq,
-    /// What is there instead.
+    /// Why it could not be read.
     pub(crate) fault: Fault,
 }
 
-/// Iterates the frames of a log. Lends each frame until the next call.
+/// Iterates over the frames of a log. Each frame is borrowed until the next call.
 pub struct LogScan<D: Disk> {
     disk: D,
     files: Vec<SegmentFile>,
@@ -56,12 +57,12 @@ pub struct LogScan<D: Disk> {
 }
 
 impl<D: Disk> LogScan<D> {
-    /// A scan from the first frame on, of whichever node's log is there.
+    /// Starts a scan at the first frame, accepting the log of any node.
     pub fn open(disk: &D) -> io::Result<LogScan<D>> {
         LogScan::start(disk, Tally::starting_anywhere())
     }
 
-    /// A scan that insists on every record after `from`.
+    /// Starts a scan that fails if any record after `from` is missing.
     pub(crate) fn open_after(disk: &D, from: &Positions) -> io::Result<LogScan<D>> {
         LogScan::start(disk, Tally::starting_after(from))
     }
@@ -72,7 +73,7 @@ impl<D: Disk> LogScan<D> {
         Ok(LogScan { disk, files, current: None, index: 0, identity: None, tally, stop: None })
     }
 
-    /// The next frame, or `None` where valid frames end.
+    /// Returns the next frame, or `None` at the end of the valid frames.
     #[allow(clippy::should_implement_trait, reason = "the frame borrows from the scan")]
     pub fn next(&mut self) -> Result<Option<Frame<'_>>, ScanError> {
         if self.stop.is_some() {
@@ -99,7 +100,8 @@ impl<D: Disk> LogScan<D> {
         self.take_frame()
     }
 
-    /// Where nothing more could be read in this segment: goes on to the next one if that continues.
+    /// Called when the current segment has no further frame. Moves to the next segment if it starts
+    /// with the expected frame, and stops the scan otherwise.
     fn follow(&mut self, offset: u64, fault: Fault) -> Result<bool, ScanError> {
         let next = self.index + 1;
         let continues =
@@ -154,7 +156,7 @@ impl<D: Disk> LogScan<D> {
         }
     }
 
-    /// Decodes and counts the frame that the segment's scan stands on.
+    /// Decodes the segment scan's current frame and adds it to the tally.
     fn take_frame(&mut self) -> Result<Option<Frame<'_>>, ScanError> {
         let current = self.current.as_ref().expect("a frame was found in an open segment");
         let offset = current.offset();
@@ -176,17 +178,17 @@ impl<D: Disk> LogScan<D> {
         self.stop = Some(Stop { file, offset, expected, fault });
     }
 
-    /// Insists that the log is this node's; to be called before the first frame.
+    /// Requires the log to belong to `identity`. Call it before reading the first frame.
     pub(crate) fn expect_identity(&mut self, identity: Identity) {
         self.identity = Some(identity);
     }
 
-    /// Whose log it is, as far as that is known.
+    /// The log's owner, if known.
     pub(crate) fn identity(&self) -> Option<Identity> {
         self.identity
     }
 
-    /// What has been read so far.
+    /// A summary of the frames read so far.
     pub fn tally(&self) -> &Tally {
         &self.tally
     }
@@ -195,7 +197,7 @@ impl<D: Disk> LogScan<D> {
         &self.files
     }
 
-    /// Reads to the end and says where that is.
+    /// Reads all remaining frames and returns the position at which they end.
     pub(crate) fn drain(&mut self) -> Result<Stop, ScanError> {
         while self.next()?.is_some() {}
         Ok(self.stopped())
@@ -205,7 +207,7 @@ impl<D: Disk> LogScan<D> {
         self.stop.clone().expect("a scan is asked for its end after it ended")
     }
 
-    /// The file that the scan is in.
+    /// The name of the current segment's file.
     pub(crate) fn file_name(&self) -> &str {
         self.files.get(self.index).map_or(".", |file| &file.name)
     }
@@ -215,7 +217,7 @@ impl<D: Disk> LogScan<D> {
     }
 }
 
-/// Whether any run of the frame ends above `from`; notes always count.
+/// Whether the frame is a note, or has a run that ends above `from`.
 pub(crate) fn is_needed(frame: &Frame<'_>, from: &Positions) -> bool {
     match &frame.body {
         FrameBody::Note(_) => true,
@@ -225,7 +227,7 @@ pub(crate) fn is_needed(frame: &Frame<'_>, from: &Positions) -> bool {
     }
 }
 
-/// All segments, by first frame.
+/// Lists the segments, sorted by first frame.
 pub(crate) fn list_segments<D: Disk>(disk: &D) -> io::Result<Vec<SegmentFile>> {
     let names = disk.list()?;
     let parse =

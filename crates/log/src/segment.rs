@@ -1,7 +1,8 @@
-//! Segment files: their names, their header, and what is known about each of them.
+//! Segment files: their names, their header, and their in-memory metadata.
 //!
-//! `wal-<first frame, 20 digits>.log` holds frames; `spare-<segment number, 20 digits>.log` is allocated
-//! ahead or recycled and becomes the segment of that number; `*.cut` is what a repair cut off.
+//! `wal-<first frame, 20 digits>.log` holds frames. `spare-<segment number, 20 digits>.log` is a
+//! preallocated or recycled file that will become the segment with that number. `*.cut` holds bytes
+//! that a repair removed.
 
 use thiserror::Error;
 use trefoil_clock::{Hlc, Lsn, NodeId};
@@ -11,34 +12,34 @@ use crate::frame::{FrameMix, crc32c};
 use crate::position::{ClusterId, FrameSeq, Identity, SegmentNo, Stream};
 use crate::version::FormatVersion;
 
-/// Bytes of a segment's header; the first frame starts here.
+/// The size of a segment's header, and the offset of its first frame.
 pub const SEGMENT_HEADER_BYTES: usize = 72;
 
 const MAGIC: [u8; 8] = *b"TREFOILW";
 const DIGITS: usize = 20;
 
-/// The first bytes of a segment.
+/// The header at the start of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
-    /// The effects that it may contain.
+    /// The format version, which determines the effects that the segment may contain.
     pub version: FormatVersion,
-    /// Whose log it belongs to.
+    /// The node and cluster that own the log.
     pub identity: Identity,
     /// Its number, which every frame's checksum is mixed with.
     pub number: SegmentNo,
     /// Its first frame, also in its name.
     pub first_seq: FrameSeq,
-    /// A stamp at or before its first record.
+    /// An HLC timestamp at or before its first record.
     pub created: Hlc,
 }
 
-/// Bytes that are not the header of a segment.
+/// The reason why a segment header could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum HeaderError {
-    /// Cut short, not ours, or its checksum fails.
+    /// It is truncated, or has the wrong magic or checksum.
     #[error("the segment header is missing or damaged")]
     Damaged,
-    /// Written by a later version.
+    /// It has a newer format version.
     #[error("the format version is {version}, this program reads versions 1 to {}", FormatVersion::NEWEST.0)]
     Version {
         /// The version found.
@@ -47,7 +48,7 @@ pub enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// The header's bytes.
+    /// Encodes the header with its checksum.
     #[must_use]
     pub fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
@@ -63,13 +64,13 @@ impl SegmentHeader {
         bytes
     }
 
-    /// What the checksums of the segment's frames are mixed with.
+    /// The salt for the checksums of the segment's frames.
     #[must_use]
     pub fn mix(&self) -> FrameMix {
         FrameMix::new(self.identity, self.number)
     }
 
-    /// The header at the start of `bytes`.
+    /// Decodes the header at the start of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderError> {
         let covered = bytes.get(..68).ok_or(HeaderError::Damaged)?;
         SegmentHeader::parse(bytes, crc32c(covered)).unwrap_or(Err(HeaderError::Damaged))
@@ -91,7 +92,7 @@ impl SegmentHeader {
         if cursor.u32()? != crc {
             return None;
         }
-        // Only a version whose checksum holds is believed: a flipped bit is damage, not a newer format.
+        // Check the version after the CRC, so that a flipped bit is not mistaken for a newer one.
         let is_known = header.version.is_known();
         Some(if is_known { Ok(header) } else { Err(HeaderError::Version { version }) })
     }
@@ -108,7 +109,7 @@ pub struct LsnRange {
     pub last: Lsn,
 }
 
-/// What is known about a segment without reading it.
+/// A segment's metadata, which is kept in memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentInfo {
     /// Its number.
@@ -119,7 +120,7 @@ pub struct SegmentInfo {
     pub last_seq: FrameSeq,
     /// Bytes in use: header and frames.
     pub bytes: u64,
-    /// Which records it holds, one entry per stream, sorted.
+    /// The LSN range of each stream in the segment, sorted by stream.
     pub ranges: Vec<LsnRange>,
 }
 
@@ -141,7 +142,7 @@ impl SegmentInfo {
         segment_name(self.first_seq)
     }
 
-    /// Which records of `stream` it holds.
+    /// The LSN range of `stream` in this segment, if it has any records of it.
     #[must_use]
     pub fn range(&self, stream: Stream) -> Option<LsnRange> {
         let found = self.ranges.binary_search_by_key(&stream, |range| range.stream);
@@ -170,7 +171,7 @@ pub(crate) fn spare_name(number: SegmentNo) -> String {
     format!("spare-{:020}.log", number.0)
 }
 
-/// The first frame of the segment of that name, if it is a segment's name.
+/// Returns the first frame from a segment's file name, or `None` for any other name.
 #[must_use]
 pub fn parse_segment_name(name: &str) -> Option<FrameSeq> {
     digits_between(name, "wal-", ".log").map(FrameSeq)
@@ -187,7 +188,7 @@ pub(crate) fn digits_between(name: &str, prefix: &str, suffix: &str) -> Option<u
     all_digits.then(|| digits.parse().ok())?
 }
 
-/// The number that stands at the start in as many digits as names have, and what follows it.
+/// Splits `name` into a leading 20-digit number and the rest.
 pub(crate) fn digits_at_start(name: &str) -> Option<(u64, &str)> {
     let (digits, rest) = name.split_at_checked(DIGITS)?;
     let all_digits = digits.bytes().all(|byte| byte.is_ascii_digit());

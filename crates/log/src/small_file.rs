@@ -7,7 +7,7 @@ use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
 /// Anything beyond this is not read.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a file of up to 1 MiB. None: it does not exist.
+/// Reads a file of up to 1 MiB. Returns `None` if it does not exist.
 pub fn read_small_file<D: Disk>(disk: &D, name: &str) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(name) {
         Ok(file) => file,

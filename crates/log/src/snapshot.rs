@@ -1,12 +1,13 @@
-//! The snapshot container: pieces of state, each with the position in the log at which it was taken.
+//! The snapshot container: pieces of state, each tagged with the LSN at which it was captured.
 //!
-//! Knows nothing of what is in a piece. Written as `snap-<start LSN>.part`, then renamed to
-//! `snap-<end LSN>.trefoil`. See docs/formats/snapshot.md.
+//! A piece's payload is opaque here. A snapshot is written as `snap-<start LSN>.part`, then renamed
+//! to `snap-<end LSN>.trefoil`. See docs/formats/snapshot.md.
 //!
 //! Invariants:
-//! * A `.trefoil` file is complete and synced: its footer is the last thing written before the rename.
-//! * A piece is valid or refused; a damaged piece never passes for another one.
-//! * Whether the log covers a snapshot's end LSN is for the caller to check.
+//! * A `.trefoil` file is complete and synced: its footer is the last thing written before the
+//!   rename.
+//! * A damaged piece is rejected. It is never mistaken for another piece.
+//! * The caller must check that the log covers a snapshot's end LSN.
 
 mod catalog;
 mod check;

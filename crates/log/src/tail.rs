@@ -1,14 +1,16 @@
-//! Reads a stream's records back from the segments while the writer goes on writing them: what a leader
-//! sends to its followers, near and far ones alike.
+//! Reads a stream's records from the segments while the writer appends to them. A leader uses this
+//! to feed its followers, however far they lag.
 //!
-//! Reads only what is known to be written, so the last segment's unused space is never looked at and the
-//! newest frames cost one read of exactly their bytes. Frames are checked as in recovery. Changes nothing.
+//! The reader reads only bytes that are known to be written. It never touches the last segment's
+//! unused space, and the newest frames cost one read of exactly their size. It validates frames as
+//! recovery does, and changes nothing.
 //!
 //! Invariants:
-//! * Runs are delivered in the order of the log, and their records are dense from the position asked for.
-//! * Nothing that a Truncate note voids is delivered after the note was written; a reader that delivered
-//!   such records before says [`TailError::Gone`].
-//! * A segment that is removed or recycled under the reader is noticed, never read as something else.
+//! * Runs are delivered in log order, with consecutive LSNs from the requested position.
+//! * Once a Truncate note is written, the records that it voids are not delivered. A reader that
+//!   has already delivered some of them fails with [`TailError::Gone`].
+//! * The reader detects a segment that is removed or recycled while it is open, and never returns
+//!   its new contents.
 
 use std::io;
 
@@ -25,20 +27,21 @@ use crate::scan::{SegmentScan, list_segments, read_header};
 use crate::segment::segment_name;
 use crate::writer::WrittenEnd;
 
-/// Bytes of frames that one call looks at: a far follower's place is found in slices.
+/// The limit on the frame bytes that one call scans, so that finding a lagging follower's position
+/// is spread over several calls.
 const LOOKED_AT_MAX: u64 = 16 << 20;
 
 /// Why records cannot be read from the log.
 #[derive(Debug, Error)]
 pub enum TailError {
-    /// The records behind the position are not in the log any more, or not as one history: retained away,
-    /// or history was cut. Compare histories anew and seek, or send a snapshot.
+    /// The records after the position were removed by retention, or the history was truncated.
+    /// Compare histories again and seek, or send a snapshot.
     #[error("the records after {after} are not in the log any more")]
     Gone {
         /// The position.
         after: Lsn,
     },
-    /// The position is behind the end of the log.
+    /// The position is past the end of the log.
     #[error("record {after} is past the end of the log, {end}")]
     Ahead {
         /// The position.
@@ -46,75 +49,76 @@ pub enum TailError {
         /// The last record written.
         end: Lsn,
     },
-    /// What was written cannot be read back.
+    /// Written data is corrupt.
     #[error("{file} is damaged at byte {offset}: {fault}")]
     Damaged {
-        /// The segment's file.
+        /// The segment's file name.
         file: String,
-        /// Where in it, bytes.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// Why no frame could be read there.
         fault: Fault,
     },
-    /// The disk refused.
+    /// An I/O error.
     #[error("cannot read {file}: {source}")]
     Io {
-        /// The file, or `.` for the directory.
+        /// The file name, or `.` for the directory.
         file: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// What one call of [`TailReader::read`] came to.
+/// The result of one call of [`TailReader::read`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TailRead {
-    /// Runs delivered.
+    /// The number of runs delivered.
     pub runs: u64,
-    /// Their bytes: headers and payloads.
+    /// Their total size, including headers.
     pub bytes: u64,
-    /// Whether there is more to read by another call with the same arguments.
+    /// Whether a limit ended the call, so that another call with the same arguments may deliver
+    /// more.
     pub more: bool,
 }
 
-/// Reads one stream behind a position. [`TailReader::seek`] first.
+/// Reads one stream's records after a position. Call [`TailReader::seek`] first.
 pub struct TailReader<D: Disk> {
     disk: D,
     identity: Identity,
     stream: Stream,
-    /// The last record that was delivered, or that the reader's user has anyway.
+    /// The last record that was delivered, or that the caller already has.
     after: Lsn,
-    /// The frame that is read next, or stood on.
+    /// The current frame, or the next one to read.
     next: FrameSeq,
-    /// The segment that is read; `None`: the next frame is the first of one.
+    /// The open segment. If it is `None`, the next frame starts a segment.
     place: Option<Place<D::File>>,
 }
 
 struct Place<F> {
     scan: SegmentScan<F>,
-    /// Whether its writer is known to be done with it.
+    /// Whether the writer is known to have moved on to a later segment.
     sealed: bool,
-    /// Whether the scan stands on a frame that may hold more to deliver.
+    /// Whether the scan is on a frame that may have more records to deliver.
     on_frame: bool,
 }
 
 impl<D: Disk> TailReader<D> {
-    /// A reader at no place yet: at the beginning of everything.
+    /// Creates a reader that is positioned before the log's first frame, with no segment open.
     pub fn new(disk: D, identity: Identity, stream: Stream) -> TailReader<D> {
         TailReader { disk, identity, stream, after: Lsn::ZERO, next: FrameSeq(1), place: None }
     }
 
-    /// The last record that was delivered, or the position that was sought.
+    /// The last record that was delivered, or the position of the last seek.
     pub fn after(&self) -> Lsn {
         self.after
     }
 
-    /// Goes to the place in the log from which the records after `after` are read. At the end of the log,
-    /// where a follower that is up to date stands, that reads next to nothing, and not far before it little;
-    /// elsewhere it looks at the beginnings of segments, the newest first.
+    /// Positions the reader to deliver the records after `after`. Seeking to the end of the log, as
+    /// for a follower that has caught up, reads almost nothing, and seeking near the end reads
+    /// little. Otherwise it reads the start of each segment, newest first.
     ///
     /// # Errors
-    /// The reader is at no place afterwards; seek again before reading.
+    /// The reader has no position afterwards. Seek again before reading.
     pub fn seek(&mut self, written: &WrittenEnd, after: Lsn) -> Result<(), TailError> {
         (self.after, self.place, self.next) = (after, None, FrameSeq::default());
         if after > written.lsn {
@@ -137,11 +141,13 @@ impl<D: Disk> TailReader<D> {
         self.seek_back(written, |first| first.base_lsn <= after.next()).map(|_| ())
     }
 
-    /// Goes to the beginning of the last segment whose records begin before this time, or to the first
-    /// record of all. What is made at that time or later comes behind it. Returns when the first record there was made.
+    /// Positions the reader at the start of the last segment whose records begin before `time`, or
+    /// at the stream's very first record. All records from `time` on follow that position. Returns
+    /// the base HLC of the first run there.
     ///
     /// # Errors
-    /// As [`TailReader::seek`]; the log holds nothing that is old enough any more.
+    /// As for [`TailReader::seek`]. [`TailError::Gone`] means that the log no longer has a record
+    /// that is old enough.
     pub fn seek_time(&mut self, written: &WrittenEnd, time: Hlc) -> Result<Hlc, TailError> {
         (self.after, self.place, self.next) = (Lsn::ZERO, None, FrameSeq::default());
         let is_old = |first: &RunHeader| first.base_hlc < time || first.base_lsn == Lsn(1);
@@ -150,8 +156,8 @@ impl<D: Disk> TailReader<D> {
         Ok(first.base_hlc)
     }
 
-    /// Goes to the beginning of the last segment whose first run is old enough, and returns that run's
-    /// header.
+    /// Positions the reader at the start of the last segment whose first run is old enough, and
+    /// returns that run's header.
     fn seek_back(
         &mut self,
         written: &WrittenEnd,
@@ -174,7 +180,7 @@ impl<D: Disk> TailReader<D> {
     }
 
     fn seek_end(&mut self, written: &WrittenEnd) -> Result<(), TailError> {
-        // Without a frame the segment need not exist; it will have the name of its first one.
+        // An empty segment need not exist yet. It will be named after its first frame.
         if written.segment <= written.seq {
             self.enter(written, written.segment)?;
             let place = self.place.as_mut().expect("a segment was entered");
@@ -184,8 +190,9 @@ impl<D: Disk> TailReader<D> {
         Ok(())
     }
 
-    /// Enters a segment, stands on its first frame with records of the stream that count, and says how
-    /// that begins. `continued`: the frame behind the segment's last one.
+    /// Opens a segment, moves to its first frame that has records of the stream and follows the
+    /// latest truncation, and returns the header of the first such run. `continued` is the frame
+    /// after the segment's last one.
     fn first_run(
         &mut self,
         written: &WrittenEnd,
@@ -211,12 +218,12 @@ impl<D: Disk> TailReader<D> {
         Ok(None)
     }
 
-    /// Delivers the runs behind the position, up to and with record `up_to` if that is written, until
-    /// about `bytes_max` bytes are delivered. Runs are whole, except where the position or `up_to` lies
-    /// inside one. Copies nothing; the runs last until `deliver` returns.
+    /// Delivers the written runs after the position, up to and including record `up_to`, and stops
+    /// after about `bytes_max` bytes. A run is split only at the position or at `up_to`. Nothing is
+    /// copied, so each run is valid only until `deliver` returns.
     ///
     /// # Errors
-    /// What was delivered before the error is good, and [`TailReader::after`] is behind it.
+    /// The runs delivered before the error are valid, and [`TailReader::after`] includes them.
     pub fn read(
         &mut self,
         written: &WrittenEnd,
@@ -236,8 +243,8 @@ impl<D: Disk> TailReader<D> {
                 break;
             }
             let stood = match self.stand(written) {
-                // Frames that were not read yet are gone, but they need not have held records of the
-                // stream: the next ones may still be there.
+                // Some unread frames are gone, but they may have had no records of this stream. Its
+                // next records may still be in the log.
                 Err(TailError::Gone { after }) => {
                     self.seek(written, after)?;
                     self.stand(written)?
@@ -252,8 +259,8 @@ impl<D: Disk> TailReader<D> {
         Ok(done)
     }
 
-    /// Delivers what the frame under the reader holds, and leaves it once nothing more is in it. Returns
-    /// the frame's bytes.
+    /// Delivers the current frame's runs, and leaves the frame once it is exhausted. Returns the
+    /// frame's size.
     fn deliver_frame(
         &mut self,
         up_to: Lsn,
@@ -284,7 +291,8 @@ impl<D: Disk> TailReader<D> {
         Ok(bytes)
     }
 
-    /// Stands on the next frame, if it is written.
+    /// Moves to the next frame unless the reader is on one. Returns `false` if that frame is not
+    /// written yet.
     fn stand(&mut self, written: &WrittenEnd) -> Result<bool, TailError> {
         loop {
             if self.place.as_ref().is_some_and(|place| place.on_frame) {
@@ -302,7 +310,7 @@ impl<D: Disk> TailReader<D> {
         }
     }
 
-    /// Steps onto the next frame of the segment, or says why there is none.
+    /// Moves to the segment's next frame, or returns the reason why there is none.
     fn advance(&mut self, written: &WrittenEnd) -> Result<Result<(), Fault>, TailError> {
         let place = self.place.as_mut().expect("a segment was entered");
         let first_seq = place.scan.first_seq();
@@ -326,7 +334,7 @@ impl<D: Disk> TailReader<D> {
         Ok(stepped)
     }
 
-    /// Where no more frames are in the segment: goes on to the one that continues it.
+    /// Called when the current segment has no further frame. Opens the segment that continues it.
     fn follow(&mut self, written: &WrittenEnd, fault: Fault) -> Result<(), TailError> {
         let place = self.place.as_ref().expect("a segment was entered");
         if !place.sealed || place.scan.first_seq() == self.next {
@@ -334,7 +342,7 @@ impl<D: Disk> TailReader<D> {
         }
         let ended = self.place.take();
         self.enter(written, self.next).map_err(|error| {
-            // Nothing continues it: then the frame should have been in it.
+            // No segment continues this one, so the frame should have been in it.
             self.place = ended;
             match error {
                 TailError::Gone { .. } => self.lost(fault),
@@ -343,7 +351,7 @@ impl<D: Disk> TailReader<D> {
         })
     }
 
-    /// Opens the segment that begins with a frame, which is written.
+    /// Opens the segment that starts with frame `first_seq`, which must already be written.
     fn enter(&mut self, written: &WrittenEnd, first_seq: FrameSeq) -> Result<(), TailError> {
         let gone = TailError::Gone { after: self.after };
         let name = segment_name(first_seq);
@@ -354,7 +362,7 @@ impl<D: Disk> TailReader<D> {
             opened => opened.map_err(|source| read_error(&name, source))?,
         };
         match scan {
-            // Another header: the file got another name, and content, after it was opened.
+            // The header differs, so the file was recycled after it was opened.
             Ok(scan) if scan.first_seq() != first_seq || scan.identity() != self.identity => {
                 Err(gone)
             }
@@ -363,7 +371,7 @@ impl<D: Disk> TailReader<D> {
                 Ok(())
             }
             Err(_) => match read_header(&self.disk, &name) {
-                // The file was about to become another segment.
+                // The file was being recycled.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Err(gone),
                 _ => Err(TailError::Damaged { file: name, offset: 0, fault: Fault::SegmentHeader }),
             },
@@ -383,7 +391,8 @@ impl<D: Disk> TailReader<D> {
         self.next = self.next.next();
     }
 
-    /// What it means that a written frame is not there: damage if its segment still is.
+    /// Returns the error for a written frame that cannot be read. It is corruption if its segment
+    /// still exists.
     fn lost(&self, fault: Fault) -> TailError {
         let place = self.place.as_ref().expect("a segment was entered");
         let name = segment_name(place.scan.first_seq());
@@ -401,7 +410,7 @@ impl<D: Disk> TailReader<D> {
     }
 }
 
-/// Delivers runs behind `after`, which moves along, and says whether all of them are delivered.
+/// Delivers the runs after `after`, and advances it. Returns whether all of them were delivered.
 fn deliver_runs<'a>(
     runs: impl Iterator<Item = Run<'a>>,
     after: &mut Lsn,

@@ -1,4 +1,4 @@
-//! Looks at a whole log and changes nothing.
+//! Verifies a whole log without changing it.
 
 use crate::aftermath::{Verdict, judge};
 use crate::disk::Disk;
@@ -7,21 +7,22 @@ use crate::position::Identity;
 use crate::scan::{LogScan, Tally};
 use crate::segment::parse_spare_name;
 
-/// What is in a log.
+/// The result of verifying a log.
 #[derive(Clone, Debug)]
 pub struct VerifyReport {
-    /// Everything up to the end of the valid frames: counts, positions, epochs, segments and their ranges.
+    /// A summary of the valid frames: counts, positions, epochs, and segments with their LSN
+    /// ranges.
     pub tally: Tally,
-    /// What stands there.
+    /// The classification of the bytes after the valid frames.
     pub verdict: Verdict,
-    /// Files allocated ahead or waiting to be reused.
+    /// The names of preallocated and recycled files.
     pub spares: Vec<String>,
-    /// What earlier repairs cut off.
+    /// The names of the archives from earlier repairs.
     pub archives: Vec<String>,
 }
 
-/// Reads every segment, frame and record length of a log that nobody is writing. Whose it is its headers say;
-/// `known` helps where none of them can be read.
+/// Checks every segment, frame and record length of a log that is not being written. The log's
+/// identity is read from the segment headers. `known` is used if none of them is readable.
 pub fn verify<D: Disk>(disk: &D, known: Option<Identity>) -> Result<VerifyReport, ScanError> {
     let mut scan = LogScan::open(disk).map_err(|source| ScanError::read(".", source))?;
     let stop = scan.drain()?;

@@ -1,9 +1,9 @@
-//! Which records of the log a later Truncate note voids.
+//! Tracks the records that later Truncate notes have voided.
 //!
-//! A cut of history leaves the records that it cuts off where they are and says behind them that they
-//! are void. So whoever reads the log from its start meets them first and the note later.
+//! A truncation leaves the records in place, and appends a note that declares them void. A reader
+//! that starts at the beginning of the log therefore sees those records before it sees the note.
 //!
-//! Invariant: ascending by the note's frame.
+//! Invariant: the notes are sorted by frame.
 
 use trefoil_clock::Lsn;
 
@@ -12,11 +12,11 @@ use crate::position::{FrameSeq, Stream};
 /// One Truncate note.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Void {
-    /// Whose records.
+    /// The truncated stream.
     pub stream: Stream,
-    /// The note's frame: records in earlier frames are void...
+    /// The note's frame. Only records in earlier frames are affected.
     pub seq: FrameSeq,
-    /// ...if they are above this one.
+    /// The last record that is kept. Those above it are void.
     pub lsn: Lsn,
 }
 
@@ -27,7 +27,7 @@ pub struct Voids {
 }
 
 impl Voids {
-    /// Whether history was never cut.
+    /// Whether the log has no Truncate note.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
@@ -38,14 +38,15 @@ impl Voids {
         self.list.iter()
     }
 
-    /// The last record of `stream` that is not void among those in frame `seq`; `u64::MAX` if all count.
+    /// The LSN above which the records of `stream` in frame `seq` are void, or `u64::MAX` if none
+    /// are.
     #[must_use]
     pub fn end_of(&self, stream: Stream, seq: FrameSeq) -> Lsn {
         let later = self.list.iter().filter(|void| void.stream == stream && void.seq > seq);
         later.map(|void| void.lsn).min().unwrap_or(Lsn(u64::MAX))
     }
 
-    /// The note about `stream` that was written last.
+    /// The latest note for `stream`.
     #[must_use]
     pub fn newest(&self, stream: Stream) -> Option<Void> {
         self.list.iter().rev().find(|void| void.stream == stream).copied()
@@ -56,7 +57,8 @@ impl Voids {
         self.list.push(void);
     }
 
-    /// Forgets the notes that are gone with their segments, and all that they voided with them.
+    /// Forgets the notes before `first_seq`. Their segments have been removed, and so have the
+    /// records that they voided.
     pub(crate) fn forget_before(&mut self, first_seq: FrameSeq) {
         self.list.retain(|void| void.seq >= first_seq);
     }

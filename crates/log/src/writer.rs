@@ -1,15 +1,18 @@
-//! Appends frames. One thread drives it: it appends what the workers handed over, writes once per batch,
-//! and syncs when the policy says so.
+//! Appends frames to the log. A single thread drives the writer: it appends the workers' runs,
+//! writes once per batch, and syncs as the fsync policy requires.
 //!
-//! Frames are encoded into one buffer (the only copy of a payload) and reach the file with one write;
-//! frames of 256 KiB and more are written from where they lie. Every process life starts a segment of its
-//! own with its first frame, so a segment's tail is never continued after a crash.
+//! Frames are encoded into one buffer, which is the only time that a payload is copied, and reach
+//! the file in one write. Frames of 256 KiB or more bypass the buffer. After every restart, the
+//! first frame starts a new segment, so the writer never appends to a segment that survived a
+//! crash.
 //!
 //! Invariants:
-//! * A frame is accepted whole or not at all; what was accepted is written in order, exactly once.
+//! * A frame is accepted completely or not at all. Accepted frames are written in order, exactly
+//!   once.
 //! * `durable <= written <= appended`, for frames and per stream.
-//! * A failed or short write leaves no gap: the next attempt writes the same bytes to the same place.
-//! * After a failed sync every call is refused.
+//! * A failed or short write leaves no gap: the next attempt writes the same bytes at the same
+//!   offset.
+//! * After a failed sync, every call is rejected.
 
 mod cut;
 mod discard;
@@ -55,43 +58,46 @@ use crate::segment::SegmentInfo;
 use crate::version::FormatVersion;
 use crate::voids::{Void, Voids};
 
-/// Frames from this size on are written without being copied.
+/// Frames of at least this size are written without being copied.
 const DIRECT_BYTES: u64 = 256 * 1024;
 
 const RUN_COUNT_BYTES: usize = 4;
 
-/// Places of a full segment that readers could begin at; the newest few are kept.
+/// The number of waypoints (positions where a reader can start) per full segment, at the middle one
+/// of their three spacings. Only the newest few are kept.
 const WAYPOINTS: u64 = 64;
 
-/// How the blocks of a new segment come to be.
+/// How the blocks of a new segment are allocated.
 ///
-/// Measured with writes of 300 and 5000 bytes, each followed by fdatasync (ext4 on a virtual disk, medians
-/// of three rounds of 400): over written blocks (zero-filled or recycled) a sync takes 107 to 131 us, over
-/// merely allocated ones 86 to 187 us, at a growing end 129 to 178 us. So written blocks are worth nothing
-/// while a write stays in one block and a factor of 1.2 to 1.7 once it reaches the next, because then the
-/// file system need not journal that the block has become valid. Recycled segments have that for free.
-/// A write with RWF_DSYNC instead of write and fdatasync gained nothing beyond the noise.
+/// Measured with writes of 300 and 5000 bytes, each followed by fdatasync (ext4 on a virtual disk,
+/// medians of three rounds of 400): a sync takes 107 to 131 us on previously written blocks
+/// (zero-filled or recycled), 86 to 187 us on blocks that are only allocated, and 129 to 178 us
+/// when the file grows. Previously written blocks gain nothing while a write stays within one
+/// block. Once it reaches the next block they are 1.2 to 1.7 times as fast, because the file system
+/// need not journal that the block has become valid. Recycled segments get that benefit for free.
+/// Writing with RWF_DSYNC instead of write and fdatasync made no measurable difference.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Allocate {
-    /// Reserve blocks. Cheap; for `everysec` and `no`.
+    /// Reserves blocks without writing them. This is cheap, and suits `everysec` and `no`.
     #[default]
     Fallocate,
-    /// Write zeros ahead, in slices while the log is idle. Faster syncs; for `always`.
+    /// Writes zeros ahead of time, in slices while the log is idle. Syncs are faster, which suits
+    /// `always`.
     ZeroFill,
 }
 
-/// How a log is laid out.
+/// Settings for a log's segments and write buffer.
 #[derive(Clone, Debug)]
 pub struct WriterOptions {
-    /// Bytes of a segment; a larger frame gets a segment of its own size.
+    /// The size of a segment. A larger frame gets a segment of its own size.
     pub segment_bytes: u64,
-    /// Bytes that a segment starts with while little has been written. It grows to `segment_bytes`.
+    /// The initial size of a segment while little has been written. It grows to `segment_bytes`.
     pub first_bytes: u64,
-    /// How segments are allocated ahead.
+    /// How segments are preallocated.
     pub allocate: Allocate,
-    /// How many used segments are kept to be overwritten.
+    /// The maximum number of retired segments that are kept for reuse.
     pub recycled_max: usize,
-    /// Bytes that are collected before `append` writes by itself.
+    /// The number of buffered bytes at which an append first writes the buffer.
     pub buffer_bytes: usize,
     /// The current boot, for a node. Offline tools have none, and keep no end mark.
     pub boot: Option<BootId>,
@@ -110,7 +116,7 @@ impl Default for WriterOptions {
     }
 }
 
-/// The end of the log.
+/// Appends frames to the log, and manages its segment files.
 pub struct Writer<D: Disk> {
     disk: D,
     identity: Identity,
@@ -122,7 +128,7 @@ pub struct Writer<D: Disk> {
     buffer: Vec<u8>,
     /// Segments before the current one, oldest first.
     sealed: VecDeque<SegmentInfo>,
-    /// Their files, as far as they hold frames that are not synced.
+    /// The files of sealed segments that still have unsynced frames.
     unsynced: Vec<Arc<D::File>>,
     spares: SparePool<D>,
     /// Whether an earlier segment showed that the log is [busy](Writer::is_busy).
@@ -133,7 +139,7 @@ pub struct Writer<D: Disk> {
     streams: StreamTable,
     /// The Truncate notes that are still in the log.
     voids: Voids,
-    /// Stamp for the next segment's header.
+    /// The HLC timestamp for the next segment's header.
     last_hlc: Hlc,
     highest_epoch: Epoch,
     marker: Option<Marker<D::File>>,
@@ -178,7 +184,7 @@ impl<D: Disk> Writer<D> {
         })
     }
 
-    /// Accepts the runs as one frame: after a crash all of them are there or none.
+    /// Accepts the runs as one frame, so that they survive a crash together or not at all.
     ///
     /// # Errors
     /// The frame was not accepted, and the call can be repeated.
@@ -244,7 +250,7 @@ impl<D: Disk> Writer<D> {
     /// Hands everything accepted so far to the operating system.
     ///
     /// # Errors
-    /// Nothing is lost; the next call tries again.
+    /// Nothing is lost, and the next call retries the write.
     pub fn write(&mut self) -> Result<(), WriteError> {
         self.check_running()?;
         if let Some(current) = &mut self.current
@@ -261,7 +267,8 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Syncs everything, marks the stop as clean, syncs the mark, and refuses everything from then on.
+    /// Syncs the log, then appends and syncs a CleanStop note. The writer rejects all further
+    /// writes.
     pub fn clean_stop(&mut self) -> Result<(), WriteError> {
         self.sync()?;
         self.append_note(&Note::CleanStop { ends: self.streams.appended_all() })?;
@@ -304,21 +311,22 @@ impl<D: Disk> Writer<D> {
         self.streams.get(stream).durable
     }
 
-    /// All segments, oldest first, and what they hold.
+    /// The metadata of all segments, oldest first.
     pub fn segments(&self) -> impl Iterator<Item = &SegmentInfo> {
         self.sealed.iter().chain(self.current.as_ref().map(|current| &current.info))
     }
 
-    /// Bytes that can be appended without allocating: what to hand out as reservations. A frame that does
-    /// not fit what is left of the current segment leaves that unused, so keep the largest frame in reserve.
+    /// The number of bytes that can be appended without allocating, which the caller may hand out
+    /// as reservations. A frame that does not fit in the rest of the current segment leaves that
+    /// space unused, so keep the size of the largest frame in reserve.
     pub fn room(&self) -> u64 {
         let current =
             self.current.as_ref().map_or(0, |current| current.capacity - current.info.bytes);
         current + self.spares.ready_bytes()
     }
 
-    /// Does a slice of the work of having a segment ready before the current one is full. To be called
-    /// while there is nothing else to do, until it says [`Prepared::Ready`].
+    /// Does one slice of the work of preparing the next segment before the current one is full.
+    /// Call it while idle, until it returns [`Prepared::Ready`].
     pub fn prepare(&mut self) -> Result<Prepared, WriteError> {
         self.grow_ahead()?;
         let Some(upkeep) = self.start_prepare()? else { return Ok(Prepared::Ready) };
@@ -346,7 +354,7 @@ impl<D: Disk> Writer<D> {
         if self.stopped { Err(WriteError::Stopped) } else { Ok(()) }
     }
 
-    /// Makes sure that the current segment has room for a frame with such a body.
+    /// Ensures that the current segment has room for a frame with a body of `body_bytes`.
     fn admit(&mut self, body_bytes: u64) -> Result<(), WriteError> {
         self.check_running()?;
         if body_bytes > FRAME_BODY_MAX {
@@ -383,7 +391,7 @@ impl<D: Disk> Writer<D> {
         current.info.bytes += header.frame_bytes();
     }
 
-    /// Writes a large frame from where it lies. The buffer is empty.
+    /// Writes a large frame without copying its payloads. The buffer must be empty.
     fn write_direct(&mut self, header: &FrameHeader, runs: &[Run<'_>]) -> Result<(), WriteError> {
         let current = self.current.as_mut().expect("a frame was admitted to a segment");
         let mut prefixes = vec![Vec::new(); runs.len()];

@@ -1,8 +1,8 @@
-//! The frame around a batch, and the mark behind the last one.
+//! The framing of a batch, and the sync mark that follows the last one.
 //!
-//! `crc u32 | len u32 | kind u8 | seq u64 | body (len bytes)`, little-endian. The checksum is CRC-32C over
-//! everything after it, mixed with the node and with the file's first number, so that a frame of another file is
-//! never taken for one of this. See docs/formats/control.md.
+//! `crc u32 | len u32 | kind u8 | seq u64 | body (len bytes)`, little-endian. The checksum is
+//! CRC-32C over everything after it, mixed with the node ID and the file's first sequence number,
+//! so that a frame from another file is never accepted. See docs/formats/control.md.
 
 use trefoil_clock::NodeId;
 
@@ -10,25 +10,26 @@ use super::error::ControlLogError;
 use crate::cursor::Cursor;
 use crate::frame::crc32c;
 
-/// Bytes before the body.
+/// The size of a frame's header.
 pub(super) const HEADER_BYTES: usize = 17;
 
-/// The longest body.
+/// The maximum size of a body in bytes.
 const BODY_MAX: u64 = u32::MAX as u64;
 
 const CRC_BYTES: usize = 4;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// Records, all or nothing.
+    /// Records that are applied atomically.
     Batch = 1,
-    /// Without a body: everything before it was synced. The next batch has its number and its place.
+    /// A sync mark, which has no body and records that everything before it was synced. The next
+    /// batch overwrites it and takes its sequence number.
     Mark = 2,
 }
 
-/// What the checksums of a file's frames are mixed with.
+/// The per-file salt that is XORed into every frame's checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Mix(u32);
 
@@ -41,7 +42,7 @@ impl Mix {
     }
 }
 
-/// A whole frame.
+/// A complete frame with a valid checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Frame<'a> {
     pub(super) kind: Kind,
@@ -50,7 +51,8 @@ pub(super) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// The frame at the start of `bytes`, if its checksum holds and `wanted` says yes to its number.
+    /// Decodes the frame at the start of `bytes`, if its checksum is valid and `wanted` accepts its
+    /// sequence number.
     pub(super) fn decode(
         bytes: &'a [u8],
         mix: Mix,
@@ -69,13 +71,13 @@ impl<'a> Frame<'a> {
         (crc32c(covered) ^ mix.0 == crc).then_some(Frame { kind, seq, body })
     }
 
-    /// Bytes of the whole frame.
+    /// The frame's size, including its header.
     pub(super) fn frame_bytes(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 }
 
-/// A frame's bytes.
+/// Encodes a frame.
 pub(super) fn encode(
     mix: Mix,
     kind: Kind,
@@ -93,7 +95,7 @@ pub(super) fn encode(
     Ok(frame)
 }
 
-/// The bytes of the mark in front of batch `seq`.
+/// Encodes the sync mark that precedes batch `seq`.
 pub(super) fn mark(mix: Mix, seq: u64) -> [u8; HEADER_BYTES] {
     let mut frame = header(Kind::Mark, seq, 0);
     seal(mix, &mut frame);

@@ -1,8 +1,9 @@
-//! What the batches say so far, in memory.
+//! The in-memory state that results from applying the batches.
 //!
 //! Invariants:
-//! * Entries are dense. They begin at most one behind the snapshot and don't end before it.
-//! * Without entries the next index is one behind the snapshot.
+//! * Entry indexes are consecutive. The first is at most the snapshot's index plus one, and the
+//!   last is at least the snapshot's index.
+//! * Without entries, the next index is the snapshot's index plus one.
 
 use std::collections::VecDeque;
 
@@ -11,54 +12,56 @@ use thiserror::Error;
 use super::header::CONTROL_LOG_VERSION;
 use super::record::{ControlRecord, put_entry, put_hard, put_snapshot};
 
-/// Bytes of a record without its content, at most.
+/// The maximum encoded size of a record in bytes, excluding its payload.
 const RECORD_OVERHEAD: u64 = 21;
 
-/// One less than the highest number, so that there is always a next one.
+/// One less than `u64::MAX`, so that every index has a successor.
 const INDEX_MAX: u64 = u64::MAX - 1;
 
-/// What the store held when it was opened.
+/// The contents of the store when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
     /// The file's format version, which determines how the bytes below are encoded.
     pub version: u32,
     /// The hard state.
     pub hard: Option<Vec<u8>>,
-    /// The snapshot and the index of the last entry that it stands for.
+    /// The index of the last entry that the snapshot covers, and the snapshot.
     pub snapshot: Option<(u64, Vec<u8>)>,
-    /// The entries with their indexes, dense.
+    /// The entries with their indexes, which are consecutive.
     pub entries: Vec<(u64, Vec<u8>)>,
-    /// Whether there was no file. A node that has run before and finds that has lost its votes.
+    /// Whether the file was missing. If the node has run before, this means that it has lost its
+    /// votes.
     pub created: bool,
-    /// Bytes of a torn tail that were cut; 0 if there was none, at most 17 if only the mark was torn.
+    /// The size of the truncated torn tail in bytes: 0 if there was none, and at most 17 if only
+    /// the sync mark was torn.
     pub torn_bytes: u64,
 }
 
-/// Records that do not follow from what is there.
+/// The reason why a record cannot be applied to the current state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Disorder {
-    /// An entry is not the next one.
+    /// An entry does not have the next index.
     #[error("expected entry {expected}, found {found}")]
     EntryGap {
-        /// The index that should follow.
+        /// The next index.
         expected: u64,
-        /// The index that does.
+        /// The entry's index.
         found: u64,
     },
-    /// A snapshot is older than the one before.
+    /// A snapshot is older than the current one.
     #[error("a snapshot at {found} would replace the one at {have}")]
     SnapshotBack {
-        /// The snapshot that is there.
+        /// The current snapshot's index.
         have: u64,
-        /// The one that should replace it.
+        /// The new snapshot's index.
         found: u64,
     },
-    /// Entries between a snapshot and what is kept behind it would be missing.
+    /// There would be a gap between the snapshot and the retained entries.
     #[error("the snapshot ends at {index}, but the first entry kept would be {first}")]
     SnapshotGap {
         /// The snapshot's index.
         index: u64,
-        /// The first entry that stays.
+        /// The first retained entry.
         first: u64,
     },
     /// An index has no successor.
@@ -66,11 +69,12 @@ pub enum Disorder {
     Spent(u64),
 }
 
-/// Which indexes are there.
+/// The indexes of the snapshot and the entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Bounds {
     snapshot: Option<u64>,
-    /// The first entry. `1 <= first <= next`, unless a foreign header says otherwise.
+    /// The first entry. `1 <= first <= next`, unless the file's header is not one that Trefoil
+    /// wrote.
     first: u64,
     /// One more than the last entry.
     next: u64,
@@ -124,7 +128,8 @@ impl Bounds {
         Ok(bounds)
     }
 
-    /// Entries that end before the snapshot go, and without entries the next one follows the snapshot.
+    /// Drops the entries if they end before the snapshot. Without entries, the next index follows
+    /// the snapshot.
     fn settled(self) -> Bounds {
         match self.snapshot {
             Some(index) if self.is_empty() || self.next <= index => {
@@ -135,13 +140,13 @@ impl Bounds {
     }
 }
 
-/// Everything that counts.
+/// The live data: hard state, snapshot and entries.
 #[derive(Clone, Debug)]
 pub(super) struct Contents {
     pub(super) version: u32,
     bounds: Bounds,
     hard: Option<Vec<u8>>,
-    /// There is one if the bounds say so.
+    /// Present if `bounds.snapshot` is.
     snapshot: Option<Vec<u8>>,
     /// The entries of `bounds.first..bounds.next`.
     entries: VecDeque<Vec<u8>>,
@@ -152,7 +157,7 @@ impl Contents {
         Contents::starting_at(1)
     }
 
-    /// Nothing, but the first entry will have this index.
+    /// Empty contents whose first entry will have the index `first`.
     pub(super) fn starting_at(first: u64) -> Contents {
         let bounds = Bounds::starting_at(first);
         Contents {
@@ -168,12 +173,12 @@ impl Contents {
         self.bounds.first
     }
 
-    /// Whether all of `records` could be applied, one after another.
+    /// Checks that all of `records` could be applied in order.
     pub(super) fn check(&self, records: &[ControlRecord]) -> Result<(), Disorder> {
         records.iter().try_fold(self.bounds, Bounds::after).map(drop)
     }
 
-    /// Changes nothing if the record does not follow.
+    /// Applies a record. Changes nothing on error.
     pub(super) fn apply(&mut self, record: ControlRecord) -> Result<(), Disorder> {
         let after = self.bounds.after(&record)?;
         match record {
@@ -193,7 +198,8 @@ impl Contents {
         Ok(())
     }
 
-    /// Appends records that make these contents out of nothing that starts at [`Contents::first_index`].
+    /// Appends records that rebuild these contents when applied to empty contents that start at
+    /// [`Contents::first_index`].
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         if let Some(hard) = &self.hard {
             put_hard(out, hard);
@@ -206,7 +212,7 @@ impl Contents {
         }
     }
 
-    /// At least the bytes that [`Contents::encode`] appends.
+    /// An upper bound on the number of bytes that [`Contents::encode`] appends.
     pub(super) fn encoded_bytes(&self) -> u64 {
         let all = self.hard.iter().chain(&self.snapshot).chain(&self.entries);
         all.map(|bytes| bytes.len() as u64 + RECORD_OVERHEAD).sum()

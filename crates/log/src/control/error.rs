@@ -1,4 +1,4 @@
-//! What can be wrong with the store, and what then remains.
+//! Errors of the control log, and the state that each one leaves it in.
 
 use std::io;
 
@@ -8,27 +8,27 @@ use trefoil_clock::NodeId;
 use super::CONTROL_LOG;
 use super::contents::Disorder;
 
-/// How it is known that something synced is damaged.
+/// The evidence that synced data is corrupt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ControlFault {
-    /// The file had its header before it had its name.
+    /// The header is invalid. It cannot be torn, because it was synced before the file was renamed.
     #[error("the file's header is damaged")]
     Header,
-    /// The file had its first batch before it had its name.
+    /// The first batch is invalid. It too was synced before the file was renamed.
     #[error("the file's first batch is damaged")]
     FirstBatch,
-    /// A later frame is whole, and it was written after this one had been synced.
+    /// A later frame is intact, and it was written only after the bad batch had been synced.
     #[error("batch {missing} is damaged, but the later batch {found} is intact")]
     Batch {
-        /// The number that should be there.
+        /// The sequence number of the bad batch.
         missing: u64,
-        /// The number that is found behind it.
+        /// The sequence number of the intact frame after it.
         found: u64,
     },
-    /// The checksum matches, the content makes no sense.
+    /// The checksum is valid, but the records cannot be decoded or applied.
     #[error("batch {seq} is malformed")]
     Malformed {
-        /// Its number.
+        /// The batch's sequence number.
         seq: u64,
     },
 }
@@ -36,60 +36,61 @@ pub enum ControlFault {
 /// Why the store could not be opened or written.
 #[derive(Debug, Error)]
 pub enum ControlLogError {
-    /// What was synced is damaged. Nothing was changed.
+    /// Synced data is corrupt. Nothing was changed.
     #[error(
         "{CONTROL_LOG} is damaged at byte {offset}: {fault}. Nothing was changed. The node may \
          have lost a Raft vote, so it must not vote again under the same ID: remove it from \
          its cluster, then join it again with an empty data directory"
     )]
     Damaged {
-        /// Where, bytes.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// The evidence for it.
         fault: ControlFault,
     },
-    /// The file is another node's. Nothing was changed.
+    /// The file belongs to another node. Nothing was changed.
     #[error(
         "{CONTROL_LOG} belongs to node {found}, not to node {expected}; data directories must not be mixed"
     )]
     Foreign {
-        /// Whose it is.
+        /// The node ID in the file.
         found: NodeId,
-        /// Whose it should be.
+        /// This node's ID.
         expected: NodeId,
     },
-    /// The file is of a later format. Nothing was changed.
+    /// The file has a newer format version. Nothing was changed.
     #[error(
         "{CONTROL_LOG} has format version {version}, which this program cannot read; use the newer program"
     )]
     Version {
-        /// Its version.
+        /// The file's format version.
         version: u32,
     },
-    /// The caller's records do not follow from what is there. Nothing was changed.
+    /// The caller's records cannot be applied to the current state. Nothing was changed.
     #[error("the records were not written to {CONTROL_LOG}: {0}")]
     Disorder(#[from] Disorder),
-    /// The batch's length would not fit its header. Nothing was changed.
+    /// The batch is too large for the length field of its header. Nothing was changed.
     #[error("a batch of {bytes} bytes exceeds the limit of {max}")]
     TooLarge {
-        /// Its bytes.
+        /// The batch's size in bytes.
         bytes: u64,
-        /// The limit.
+        /// The limit in bytes.
         max: u64,
     },
-    /// The disk is full. Nothing was changed, and the batch can be tried again.
+    /// The disk is full. Nothing was changed, and the batch can be retried.
     #[error("the disk is full: {CONTROL_LOG} cannot grow; make space")]
     NoSpace,
-    /// The disk refused for another reason. Nothing was changed, and the batch can be tried again.
+    /// Any other I/O error. Nothing was changed, and the batch can be retried.
     #[error("cannot read or write {CONTROL_LOG}: {source}")]
     Io {
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A sync failed: the kernel may have dropped what it could not write. Stop the node and open again.
+    /// A sync failed, and the kernel may have dropped the dirty pages. Stop the node and reopen the
+    /// store.
     #[error("syncing {CONTROL_LOG} failed: {source}; nothing more is written, restart the node")]
     SyncFailed {
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// An earlier sync failed.
@@ -98,7 +99,7 @@ pub enum ControlLogError {
 }
 
 impl ControlLogError {
-    /// Whether the store refuses everything from now on.
+    /// Whether the store rejects all further writes.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(self, ControlLogError::SyncFailed { .. } | ControlLogError::Stopped)

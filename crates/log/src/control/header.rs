@@ -1,4 +1,4 @@
-//! The first bytes of the file: whose it is, and where its numbers begin.
+//! The file header: the owning node, and the first batch number and entry index.
 
 use trefoil_clock::NodeId;
 
@@ -6,7 +6,7 @@ use super::error::{ControlFault, ControlLogError};
 use crate::cursor::Cursor;
 use crate::frame::crc32c;
 
-/// Bytes of the header; the first batch starts here.
+/// The size of the header, and the offset of the first batch.
 pub(super) const FILE_HEADER_BYTES: usize = 48;
 
 const MAGIC: [u8; 8] = *b"TREFOILC";
@@ -19,9 +19,9 @@ const COVERED: usize = FILE_HEADER_BYTES - 4;
 pub(super) struct FileHeader {
     pub(super) version: u32,
     pub(super) node: NodeId,
-    /// The first batch's number, at least 1. Numbers go on when the file is rewritten.
+    /// The first batch's sequence number, at least 1. Numbering continues across rewrites.
     pub(super) first_seq: u64,
-    /// The index of the first entry that a record of this file may bring.
+    /// The index at which this file's entries start.
     pub(super) first_index: u64,
 }
 
@@ -38,7 +38,7 @@ impl FileHeader {
         bytes
     }
 
-    /// The header at the start of `bytes`.
+    /// Decodes the header at the start of `bytes`.
     pub(super) fn decode(bytes: &[u8]) -> Result<FileHeader, ControlLogError> {
         let damaged = ControlLogError::Damaged { offset: 0, fault: ControlFault::Header };
         FileHeader::parse(bytes).unwrap_or(Err(damaged))
@@ -57,7 +57,7 @@ impl FileHeader {
             first_seq: cursor.u64()?,
             first_index: cursor.u64()?,
         };
-        // A flipped bit is damage, not a newer format.
+        // Check the CRC first, so that a flipped bit is not mistaken for a newer version.
         if cursor.u32()? != crc {
             return None;
         }

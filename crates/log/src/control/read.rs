@@ -1,4 +1,4 @@
-//! Reading the file: which batches count, where they end, and whether that end is torn or damaged.
+//! Reads the file, finds the end of its valid batches, and tells a torn tail from corruption.
 
 use std::ops::Range;
 
@@ -10,34 +10,35 @@ use super::decode_records;
 use super::error::{ControlFault, ControlLogError};
 use super::header::{FILE_HEADER_BYTES, FileHeader};
 
-/// What a file holds.
+/// The result of scanning a file.
 pub(super) struct Scanned {
     pub(super) mix: Mix,
     pub(super) contents: Contents,
     pub(super) next_seq: u64,
-    /// Where the last batch ends.
+    /// The offset at which the last batch ends.
     pub(super) end: usize,
-    /// The bytes of the last batch's frame; never empty.
+    /// The byte range of the last batch's frame. Never empty.
     pub(super) last: Range<usize>,
-    /// Whether the mark behind the last batch says that it was synced.
+    /// Whether a sync mark follows the last batch.
     marked: bool,
-    /// Whether there is more than zeros behind the last batch and its mark.
+    /// Whether any nonzero bytes follow the last batch and its mark.
     pub(super) has_tail: bool,
-    /// From the last batch, or its mark, to the last byte that is not zero.
+    /// The number of bytes from the end of the last batch, or of its mark, to the last nonzero
+    /// byte.
     pub(super) torn_bytes: u64,
 }
 
 impl Scanned {
-    /// Whether nothing has to be cut or synced.
+    /// Whether the file needs neither truncation nor a sync.
     pub(super) fn is_settled(&self) -> bool {
         self.marked && !self.has_tail
     }
 }
 
-/// Reads a whole file of `node`.
+/// Parses the complete contents of a file that should belong to `node`.
 ///
 /// # Errors
-/// If it is damaged, foreign, or of a later version.
+/// The file is corrupt, belongs to another node, or has a newer format version.
 pub(super) fn scan(bytes: &[u8], node: NodeId) -> Result<Scanned, ControlLogError> {
     let header = FileHeader::decode(bytes)?;
     if header.node != node {
@@ -82,7 +83,8 @@ fn apply(contents: &mut Contents, frame: &Frame<'_>, at: usize) -> Result<(), Co
     Ok(())
 }
 
-/// The length without trailing zeros. Most of the file is preallocated, so blocks are compared first.
+/// The length without trailing zeros. Most of the file is preallocated, so blocks are compared
+/// first.
 fn used_bytes(mut bytes: &[u8]) -> usize {
     while let Some(rest) = bytes.strip_suffix(&[0; 512]) {
         bytes = rest;
@@ -90,9 +92,11 @@ fn used_bytes(mut bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
-/// The number of a frame that could only be written after `missing` had been synced.
+/// Searches for an intact frame that can only have been written after batch `missing` was synced,
+/// and returns its sequence number.
 fn whole_frame_behind(bytes: &[u8], mix: Mix, missing: u64) -> Option<u64> {
-    // More batches than that do not fit, so most bytes that look like a number are not worth a checksum.
+    // No more batches fit in the remaining bytes. The bound avoids computing a checksum for most
+    // false candidates.
     let most = missing.saturating_add((bytes.len() / HEADER_BYTES) as u64 + 1);
     let later = |seq| seq > missing && seq <= most;
     (0..used_bytes(bytes))

@@ -1,35 +1,37 @@
-//! What a batch says, and its bytes.
+//! The records in a batch, and their encoding.
 
 use crate::cursor::Cursor;
 
-/// One change of the store. The bytes are the caller's.
+/// One change to the store. Only the caller interprets the payloads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ControlRecord {
     /// Replaces the hard state.
     Hard(Vec<u8>),
-    /// Entries from this index on are void.
+    /// Removes the entries from an index on.
     Truncate {
-        /// The first void index.
+        /// The first index to remove.
         from: u64,
     },
-    /// The next entry.
+    /// Appends an entry.
     Entry {
-        /// One more than the last entry's; with none, one more than the snapshot's, or 1.
+        /// The last entry's index plus one. Without entries, the snapshot's index plus one, or 1 if
+        /// there is no snapshot either.
         index: u64,
-        /// Its content.
+        /// The entry's payload.
         bytes: Vec<u8>,
     },
-    /// Replaces the snapshot. Entries that end below its index are dropped whole, since none could follow them.
+    /// Replaces the snapshot. If the entries end before its index, all of them are dropped, since
+    /// no entry could follow them.
     Snapshot {
-        /// The last entry that the snapshot stands for; never goes back.
+        /// The last entry that the snapshot covers. It never decreases.
         index: u64,
-        /// Entries below this index are dropped, also those behind the snapshot. Those that stay begin at most
-        /// one behind `index`; `u64::MAX` keeps none.
+        /// Entries below this index are dropped, even those after the snapshot. Any that remain
+        /// must start at or before `index + 1`. `u64::MAX` keeps none.
         keep_from: u64,
-        /// Its content.
+        /// The snapshot's payload.
         bytes: Vec<u8>,
     },
-    /// Everything before is void: the node joins another cluster.
+    /// Discards all earlier state, because the node joins another cluster.
     Reset,
 }
 
@@ -39,7 +41,7 @@ const ENTRY: u8 = 3;
 const SNAPSHOT: u8 = 4;
 const RESET: u8 = 5;
 
-/// Appends a batch's body.
+/// Appends the encoded records, which form a batch's body, to `out`.
 pub fn encode_records(records: &[ControlRecord], out: &mut Vec<u8>) {
     for record in records {
         match record {
@@ -57,7 +59,7 @@ pub fn encode_records(records: &[ControlRecord], out: &mut Vec<u8>) {
     }
 }
 
-/// The records of a batch's body. `None`: it is not one.
+/// Decodes a batch's body. Returns `None` if it is malformed.
 #[must_use]
 pub fn decode_records(body: &[u8]) -> Option<Vec<ControlRecord>> {
     let mut cursor = Cursor::new(body);
@@ -101,7 +103,8 @@ pub(super) fn put_snapshot(out: &mut Vec<u8>, index: u64, keep_from: u64, bytes:
     put_bytes(out, bytes);
 }
 
-/// A length that does not fit makes a body that does not fit, and that is refused before it is written.
+/// If the length overflows `u32`, the batch is too large as well, and is rejected before it is
+/// written.
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(bytes);

@@ -1,7 +1,9 @@
-//! A new file that holds only what counts: written beside the old one, synced, then renamed.
+//! Compaction: the live data is written to a temporary file, which is synced and renamed over the
+//! old one.
 //!
-//! Invariant: a leftover of an earlier attempt is gone for certain before a new one begins, so a rename that
-//! survives a power loss without the file that it renamed has nothing to rename.
+//! Invariant: the temporary file of an earlier attempt is durably removed before a new attempt
+//! starts. If the rename survives a power loss but the new file does not, it cannot publish a stale
+//! file.
 
 use std::io;
 
@@ -14,21 +16,21 @@ use super::error::ControlLogError;
 use super::header::FileHeader;
 use crate::disk::{Disk, DiskFile, write_all_at};
 
-/// The name of a file that is being written.
+/// The name of the temporary file.
 const PART: &str = "control.log.part";
 
-/// The file in use, or one that is going to be.
+/// The file in use, or its replacement.
 #[derive(Debug)]
 pub(super) struct CurrentFile<F> {
     pub(super) file: F,
     pub(super) mix: Mix,
-    /// Where its last batch ends, bytes.
+    /// The byte offset at which its last batch ends.
     pub(super) end: u64,
-    /// Its length, bytes; at least `end`.
+    /// Its length in bytes, at least `end`.
     pub(super) allocated: u64,
 }
 
-/// Removes the leftover of an earlier attempt.
+/// Durably removes the temporary file of an earlier attempt.
 pub(super) fn remove_part<D: Disk>(disk: &D) -> Result<(), ControlLogError> {
     match disk.remove(PART) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -37,7 +39,8 @@ pub(super) fn remove_part<D: Disk>(disk: &D) -> Result<(), ControlLogError> {
     }
 }
 
-/// Writes and syncs a new file whose first batch has the number `first_seq` and holds all of `contents`.
+/// Writes and syncs a new file whose first batch has the number `first_seq` and holds all of
+/// `contents`.
 pub(super) fn write_part<D: Disk>(
     disk: &D,
     node: NodeId,

@@ -38,7 +38,8 @@ impl FaultDisk {
         state.sync_names();
     }
 
-    /// Flips a bit in the next write to a file whose name starts with `prefix`. That write succeeds.
+    /// Flips a bit in the next write to a file whose name starts with `prefix`. That write
+    /// succeeds.
     pub fn corrupt_next_write(&self, prefix: &str) {
         self.lock().corrupted_prefix = Some(prefix.to_owned());
     }

@@ -1,4 +1,4 @@
-//! One file of the simulated disk: what programs see and what a power loss leaves.
+//! One file of the simulated disk: its visible contents, and those that survive a power loss.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::dice::Dice;
 
 const SECTOR_BYTES: usize = 512;
 
-/// A file's bytes, twice.
+/// A file's current and durable contents.
 #[derive(Debug, Default)]
 pub(super) struct Inode {
     live: Vec<u8>,
@@ -52,7 +52,8 @@ impl Inode {
         }
     }
 
-    /// The sector around a changed end; sectors beyond both ends need no mark.
+    /// Marks the sector at a changed end of the file as dirty. Sectors beyond both the old and the
+    /// new end need no mark.
     fn mark_from(&mut self, end: usize) {
         self.dirty.insert(end / SECTOR_BYTES);
     }
@@ -79,10 +80,11 @@ impl Inode {
         count == 0 || !self.unreadable.iter().any(|sector| sectors.contains(sector))
     }
 
-    /// Draws what the platter holds. A length that was not synced is either the old or the new one.
+    /// Randomly chooses the contents that survive a power loss. An unsynced length becomes either
+    /// the old or the new one.
     pub(super) fn crash(&mut self, dice: &mut Dice) {
         let size = if dice.flip() { self.live.len() } else { self.durable.len() };
-        // Where the old file ended, unwritten blocks read as zeros.
+        // Unwritten blocks past the old end of the file read as zeros.
         let mut platter = std::mem::take(&mut self.durable);
         platter.resize(size, 0);
         self.live.resize(size, 0);

@@ -1,4 +1,5 @@
-//! Old data makes room: it is put aside under a number, for people who want it back, or removed.
+//! Clears the old data for a reseed. It is either removed, or set aside under a number so that an
+//! operator can restore it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,15 +10,15 @@ use crate::snapshot::{is_seed_mark, is_snapshot_name, is_unfinished_name};
 
 const PREFIX: &str = "aside-";
 
-/// A log and snapshots that were put aside. Renaming its files back, in an empty directory with the old
-/// `node.id`, makes them a node's data again.
+/// A log and its snapshots that were set aside. To restore them, give the files their old names in
+/// an empty directory that has the old `node.id`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Aside {
-    /// Its number, from 1.
+    /// The number in the file names, starting at 1.
     pub number: u64,
-    /// Its files' present names.
+    /// The current names of the files.
     pub names: Vec<String>,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: u64,
 }
 
@@ -26,7 +27,7 @@ fn parse(name: &str) -> Option<u64> {
     rest.starts_with('-').then_some(number)
 }
 
-/// Everything that was put aside, oldest first.
+/// Lists the data sets that were set aside, oldest first.
 pub fn list_aside<D: Disk>(disk: &D) -> io::Result<Vec<Aside>> {
     let mut found = BTreeMap::<u64, Aside>::new();
     for name in disk.list()? {
@@ -39,7 +40,7 @@ pub fn list_aside<D: Disk>(disk: &D) -> io::Result<Vec<Aside>> {
     Ok(found.into_values().collect())
 }
 
-/// Removes what was put aside under a number for good.
+/// Durably removes the files that were set aside under `number`.
 pub fn remove_aside<D: Disk>(disk: &D, number: u64) -> io::Result<()> {
     for name in disk.list()?.iter().filter(|name| parse(name) == Some(number)) {
         disk.remove(name)?;
@@ -51,8 +52,8 @@ pub(super) fn unused_number<D: Disk>(disk: &D) -> io::Result<u64> {
     Ok(disk.list()?.iter().filter_map(|name| parse(name)).max().unwrap_or_default() + 1)
 }
 
-/// Puts the log and the snapshots aside under a number, or removes them; what is of use only to a process
-/// that writes them goes in any case. Durable when it returns.
+/// Durably sets the log and the snapshots aside under `number`, or removes them if it is `None`.
+/// Spares, unfinished snapshots and seed marks are always removed. The file `spared` is left alone.
 pub(super) fn clear<D: Disk>(
     disk: &D,
     number: Option<u64>,

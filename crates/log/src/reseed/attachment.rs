@@ -1,7 +1,8 @@
-//! Log segments that are sent behind a snapshot, so that the receiver also has records from before its start.
+//! Log segments that are sent after a snapshot, so that the receiver also has records from before
+//! the snapshot's start.
 //!
-//! The transferred file is the snapshot, the segments' bytes, and a trailer that lists them. The format is in
-//! docs/formats/snapshot.md.
+//! The transferred file is the snapshot, the segments' bytes, and a trailer that lists them. The
+//! format is in docs/formats/snapshot.md.
 
 use std::io;
 use std::ops::Range;
@@ -32,8 +33,8 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Selects the segments with the records after `after` up to `start`, the snapshot's start. Returns `None` if
-    /// the log has no such records. `layout` must not be older than `written`.
+    /// Selects the segments with the records after `after` up to `start`, the snapshot's start.
+    /// Returns `None` if the log has no such records. `layout` must not be older than `written`.
     #[must_use]
     pub fn select(
         layout: &LogLayout,
@@ -80,8 +81,8 @@ impl Attachment {
 
     /// Reads from `offset` on, at most to the end of a segment, and returns the number of bytes.
     ///
-    /// A segment that cannot be read is sent as zeros, so that the snapshot still arrives. The receiver then
-    /// reports the missing records.
+    /// A segment that cannot be read is sent as zeros, so that the snapshot still arrives. The
+    /// receiver then reports the missing records.
     pub fn read<D: Disk>(&self, disk: &D, buffer: &mut [u8], mut offset: u64) -> usize {
         for (name, bytes) in &self.segments {
             if offset < *bytes {

@@ -1,4 +1,4 @@
-//! The file `reseed`: what is to be done. It exists whole or not at all.
+//! The marker file `reseed`, which records the plan of a replacement. It is created atomically.
 
 use std::io;
 
@@ -20,9 +20,9 @@ const BYTES_MAX: usize = 1024;
 pub(super) struct Marker {
     pub(super) identity: Identity,
     pub(super) used_epoch: Epoch,
-    /// The received file, and where its snapshot ends.
+    /// The name of the received file, and its snapshot's end LSN.
     pub(super) seed: Option<(String, Lsn)>,
-    /// The number under which old data is put aside; `None`: it is removed.
+    /// The number under which the old data is set aside, or `None` to remove it.
     pub(super) aside: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ impl Marker {
         Some(Marker { identity, used_epoch, seed, aside })
     }
 
-    /// Durable when it returns.
+    /// Durably creates the marker.
     pub(super) fn write<D: Disk>(&self, disk: &D) -> io::Result<()> {
         match disk.remove(PART) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
@@ -86,7 +86,7 @@ impl Marker {
         Ok(disk.list()?.iter().any(|name| name == NAME))
     }
 
-    /// Durable when it returns.
+    /// Durably removes the marker.
     pub(super) fn remove<D: Disk>(disk: &D) -> io::Result<()> {
         disk.remove(NAME)?;
         disk.sync_dir()

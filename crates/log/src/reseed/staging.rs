@@ -1,7 +1,7 @@
 //! Turns the segments that came with a snapshot into this node's own log.
 //!
-//! The log is staged as `incoming-wal-*.log`, which recovery ignores. The files get their final names while the file
-//! `reseed` exists, so they replace the old data together with the snapshot.
+//! The log is staged as `incoming-wal-*.log`, which recovery ignores. The files get their final
+//! names while the file `reseed` exists, so they replace the old data together with the snapshot.
 //!
 //! Invariant: a staged log is synced, has no gap, and ends exactly at the snapshot's start.
 
@@ -26,7 +26,8 @@ use crate::writer::{Writer, WriterOptions};
 const PREFIX: &str = "incoming-";
 const SEGMENT_BYTES_MIN: u64 = 4096;
 
-/// The result of installing the records from before a snapshot's start. The snapshot is usable without them.
+/// The result of installing the records from before a snapshot's start. The snapshot is usable
+/// without them.
 #[derive(Debug, Default)]
 pub struct OlderRecords {
     /// The first record of the new log, if it has any.
@@ -35,7 +36,8 @@ pub struct OlderRecords {
     pub error: Option<io::Error>,
 }
 
-/// Stages the log that is attached to the received file `part`, if there is one, and cuts it off that file.
+/// Stages the log that is attached to the received file `part`, if there is one, and cuts it off
+/// that file.
 pub(super) fn detach<D: Disk>(
     disk: &D,
     part: &str,
@@ -142,7 +144,8 @@ impl<D: Disk> Stager<'_, D> {
         Ok(scan.offset() == bytes)
     }
 
-    /// Appends a run. After a gap the log starts again, because only the newest records connect to the snapshot.
+    /// Appends a run. After a gap the log starts again, because only the newest records connect to
+    /// the snapshot.
     fn append(&mut self, run: Run<'_>) -> io::Result<()> {
         let (stream, first, epoch) = (self.stream(), run.header.base_lsn, run.header.epoch);
         let last = run.header.last_lsn();

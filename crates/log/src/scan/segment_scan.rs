@@ -1,4 +1,5 @@
-//! Frames of one segment: in order from the start, or searched for behind a bad place.
+//! Reads the frames of one segment, either in order from its start or by searching past a bad
+//! frame.
 
 use std::io;
 use std::ops::Range;
@@ -15,17 +16,17 @@ const WINDOW_BYTES: usize = 256 << 10;
 /// Enough for the header and the first frames of most segments.
 const GLANCE_BYTES: usize = 4 << 10;
 
-/// A part of a file in memory.
+/// A read buffer over part of a file.
 struct Window<F> {
     file: F,
     /// Where the segment starts in the file. All other offsets count from there.
     base: u64,
-    /// Nothing is read from here on: the file's length when it was opened, or where its writer is.
+    /// The read limit: the file's length when it was opened, or the writer's position.
     end: u64,
-    /// Bytes that are read at once.
+    /// The read-ahead size.
     ahead_bytes: usize,
     bytes: Vec<u8>,
-    /// Where in the file `bytes` starts.
+    /// The offset at which `bytes` starts.
     start: u64,
 }
 
@@ -35,7 +36,8 @@ impl<F: DiskFile> Window<F> {
         Ok(Window { file, base: 0, end, ahead_bytes: WINDOW_BYTES, bytes: Vec::new(), start: 0 })
     }
 
-    /// The range in `bytes` of `count` bytes at `offset`, read if need be; `None` beyond the end.
+    /// Loads `count` bytes at `offset` unless they are buffered, and returns their range in
+    /// `bytes`. Returns `None` if they extend past the end.
     fn load(&mut self, offset: u64, count: usize) -> io::Result<Option<Range<usize>>> {
         if offset.checked_add(count as u64).is_none_or(|end| end > self.end) {
             return Ok(None);
@@ -76,7 +78,7 @@ pub(crate) struct SegmentScan<F> {
     /// Where the current frame starts, or where the next one is expected.
     offset: u64,
     expected: FrameSeq,
-    /// The frame that the scan stands on.
+    /// The current frame, and its range in the window.
     found: Option<(FrameHeader, Range<usize>)>,
 }
 
@@ -94,8 +96,8 @@ impl<F: DiskFile> SegmentScan<F> {
         SegmentScan::start(Window { base, end, ..Window::open(file)? })
     }
 
-    /// A scan of a segment that is being written, or of which not much may be wanted: reads little at
-    /// once and nothing from `end` on, until [`SegmentScan::read_to`].
+    /// Starts a scan of a segment that is still being written, or of which little may be needed.
+    /// Until [`SegmentScan::read_to`] is called, it uses small reads and stops at `end`.
     pub(crate) fn glance(file: F, end: u64) -> io::Result<Result<SegmentScan<F>, HeaderError>> {
         SegmentScan::start(Window {
             file,
@@ -121,19 +123,21 @@ impl<F: DiskFile> SegmentScan<F> {
         }))
     }
 
-    /// From now on reads much at once, up to `end`; what was read before lies below the old end.
+    /// Moves the read limit to `end` and switches to large reads. The buffer stays valid, because
+    /// it has only bytes from before the old limit.
     pub(crate) fn read_to(&mut self, end: u64) {
         self.window.end = end;
         self.window.ahead_bytes = WINDOW_BYTES;
     }
 
-    /// [`SegmentScan::read_to`] the end of the file: its writer is done with it.
+    /// Calls [`SegmentScan::read_to`] with the file's length, for a segment that is no longer
+    /// written.
     pub(crate) fn read_to_file_end(&mut self) -> io::Result<()> {
         self.read_to(self.window.file.size()?);
         Ok(())
     }
 
-    /// Goes on at a place where a frame is known to start.
+    /// Continues at an offset where frame `expected` is known to start.
     pub(crate) fn skip_to(&mut self, offset: u64, expected: FrameSeq) {
         (self.offset, self.expected, self.found) = (offset, expected, None);
     }
@@ -159,7 +163,7 @@ impl<F: DiskFile> SegmentScan<F> {
         self.offset + self.found.as_ref().map_or(0, |(header, _)| header.frame_bytes())
     }
 
-    /// Steps onto the next frame, or says why there is none.
+    /// Moves to the next frame, or returns the reason why there is none.
     pub(crate) fn advance(&mut self) -> io::Result<Result<(), Fault>> {
         if let Some((header, _)) = self.found.take() {
             self.offset += header.frame_bytes();
@@ -183,14 +187,15 @@ impl<F: DiskFile> SegmentScan<F> {
         Ok(Ok(()))
     }
 
-    /// Frees the memory of a large frame that is no longer needed. The next frame may be long in coming.
+    /// Frees the memory of a large frame that is no longer needed. The next frame may be long in
+    /// coming.
     pub(crate) fn release_frame(&mut self) {
         if self.window.bytes.len() > 2 * WINDOW_BYTES {
             self.window.bytes = Vec::new();
         }
     }
 
-    /// The frame that the scan stands on; `None` if its body cannot be decoded.
+    /// The current frame, or `None` if its body cannot be decoded.
     pub(crate) fn frame(&self) -> Option<Frame<'_>> {
         let (header, range) = self.found.as_ref()?;
         let body = self.window.bytes.get(range.start + FRAME_HEADER_BYTES..range.end)?;
@@ -199,8 +204,8 @@ impl<F: DiskFile> SegmentScan<F> {
     }
 }
 
-/// Calls `found` with every whole frame of a segment with that mix from `offset` on, wherever it starts, whose
-/// sequence number is at least `from_seq`. Returns where the last of them ended.
+/// Searches at every byte from `offset` on, and calls `found` for each frame that is valid under
+/// `mix` and whose sequence number is at least `from_seq`. Returns the end offset of the last one.
 pub(crate) fn find_frames<F: DiskFile>(
     file: F,
     mix: FrameMix,
@@ -223,8 +228,8 @@ pub(crate) fn find_frames<F: DiskFile>(
     Ok(last_end)
 }
 
-/// The number of a segment of `identity` whose header is damaged: the one, starting at `lowest`, under which
-/// the checksum of some frame holds; and where that frame starts.
+/// Recovers the number of a segment of `identity` whose header is damaged. Returns a number, from
+/// `lowest` up, under which the checksum of some frame is valid, and that frame's offset.
 pub(crate) fn find_number<F: DiskFile>(
     file: F,
     identity: Identity,
@@ -246,8 +251,8 @@ pub(crate) fn find_number<F: DiskFile>(
     Ok(None)
 }
 
-/// The mix of a segment of whoever, whose header is damaged: the one under which the checksums of two frames
-/// hold that follow each other; and where the first of them starts.
+/// Recovers the mix of a segment whose header is damaged and whose owner is unknown. Returns the
+/// mix under which two consecutive frames have valid checksums, and the offset of the first one.
 pub(crate) fn find_mix<F: DiskFile>(
     file: F,
     from_seq: FrameSeq,
@@ -268,7 +273,8 @@ pub(crate) fn find_mix<F: DiskFile>(
 }
 
 impl<F: DiskFile> Window<F> {
-    /// The bytes of what looks like frame `seq` at a place.
+    /// Loads the frame at `offset` if its header has the sequence number `seq`. Does not verify the
+    /// checksum.
     fn frame_at(&mut self, offset: u64, seq: FrameSeq) -> io::Result<Option<Range<usize>>> {
         let Some(range) = self.load(offset, FRAME_HEADER_BYTES)? else { return Ok(None) };
         match FrameHeader::decode(&self.bytes[range]) {
@@ -279,8 +285,9 @@ impl<F: DiskFile> Window<F> {
         }
     }
 
-    /// The first place from `offset` on that looks like a whole frame not below `from_seq`: where it is,
-    /// its header, and its bytes. Its checksum is not looked at.
+    /// Finds the first plausible, complete frame from `offset` on whose sequence number is at least
+    /// `from_seq`. Returns its offset, its header and its range in `bytes`. Does not verify the
+    /// checksum.
     fn find_candidate(
         &mut self,
         mut offset: u64,
@@ -302,10 +309,10 @@ impl<F: DiskFile> Window<F> {
     }
 }
 
-/// The first place in `bytes` that looks like the header of a frame not below `from_seq`.
+/// Finds the first plausible frame header in `bytes` whose sequence number is at least `from_seq`.
 fn plausible(bytes: &[u8], from_seq: FrameSeq) -> Option<(usize, FrameHeader)> {
     const KIND_AT: usize = 8;
-    /// No log gets that far ahead of itself.
+    /// No real frame is this far ahead of the expected sequence number.
     const SEQ_AHEAD_MAX: u64 = 1 << 40;
     /// Most of a preallocated segment is zeros, which are skipped a block at a time.
     static ZEROS: [u8; 4096] = [0; 4096];

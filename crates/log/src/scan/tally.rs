@@ -1,8 +1,8 @@
-//! What a scan has seen: counts, positions, epochs, and what each segment holds.
+//! The summary of a scan: counts, positions, epochs, and the contents of each segment.
 //!
 //! Invariants:
-//! * A frame is counted whole or not at all.
-//! * `positions` only moves by one record at a time, or back by a Truncate note.
+//! * A frame is counted completely or not at all.
+//! * `positions` advances without gaps, and only a Truncate note moves it back.
 
 use std::collections::BTreeMap;
 
@@ -16,37 +16,39 @@ use crate::position::{FrameSeq, Positions, Stream};
 use crate::segment::SegmentInfo;
 use crate::voids::{Void, Voids};
 
-/// The sum of the frames read so far.
+/// A summary of the frames read so far.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// Frames read.
+    /// The number of frames read.
     pub frames: u64,
-    /// Records in them.
+    /// The number of records in those frames.
     pub records: u64,
-    /// Bytes of those frames.
+    /// The total size of those frames.
     pub bytes: u64,
     /// The last LSN per stream.
     pub positions: Positions,
-    /// The highest stamp of a record.
+    /// The highest HLC timestamp of any record.
     pub last_hlc: Hlc,
-    /// Per shard the epochs whose start was read, ascending by first LSN.
+    /// For each shard, the epochs whose EpochStart note was read, sorted by first LSN.
     pub epochs: BTreeMap<ShardId, Vec<EpochEntry>>,
     /// The highest epoch of any record or note, void ones included.
     pub highest_epoch: Epoch,
-    /// The cuts of history that were read.
+    /// The Truncate notes that were read.
     pub voids: Voids,
-    /// The segments read, the last one perhaps in part.
+    /// The segments read. The last one may be only partly read.
     pub segments: Vec<SegmentInfo>,
     /// Whether the frame read last is a clean stop that agrees with `positions`.
     pub clean_stop: bool,
-    /// How far notes say that streams had got: a log that ends below that has lost records.
+    /// The LSNs that the streams had reached according to notes. A log that ends below them has
+    /// lost records.
     pub claimed: Positions,
     /// The durable mark of the frame read last.
     pub durable: FrameSeq,
     last_seq: FrameSeq,
-    /// Where each stream may start at the latest; `None`: anywhere.
+    /// Each stream must start no later than the record after its position here. `None` allows any
+    /// start.
     from: Option<Positions>,
-    /// The frame under inspection, not counted yet: last LSN per stream.
+    /// The last LSN of each run in the frame that is being checked and is not counted yet.
     staged: Vec<(Stream, Lsn)>,
 }
 
@@ -80,7 +82,8 @@ impl Tally {
         self.segments.push(segment);
     }
 
-    /// Takes the frame into account, unless its records do not follow what came before.
+    /// Adds a frame to the tally, unless its records are malformed or do not continue their
+    /// streams.
     pub(crate) fn count(&mut self, frame: &Frame<'_>) -> Result<Result<(), Fault>, ScanError> {
         let counted = match &frame.body {
             FrameBody::Runs(runs) => self.count_runs(runs)?,
@@ -132,7 +135,8 @@ impl Tally {
         Ok(Ok(()))
     }
 
-    /// The LSN with which `stream` has to go on; `None`: its first record may be any.
+    /// The LSN with which `stream` must continue, or `None` if this is its first run and may start
+    /// anywhere.
     fn expected(&self, stream: Stream, base: Lsn) -> Result<Option<Lsn>, ScanError> {
         let staged = self.staged.iter().rev().find(|(other, _)| *other == stream);
         if let Some((_, last)) = staged {

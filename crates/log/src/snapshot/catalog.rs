@@ -1,4 +1,4 @@
-//! Which snapshots a directory holds.
+//! Lists, selects and invalidates the snapshots in a directory.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use crate::segment::digits_between;
 /// A completed snapshot's file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotName {
-    /// Where it ends, by its name.
+    /// The end LSN in its name.
     pub end_lsn: Lsn,
     /// The file's name.
     pub name: String,
@@ -45,10 +45,12 @@ pub fn list_snapshots<D: Disk>(disk: &D) -> io::Result<Vec<SnapshotName>> {
     Ok(found)
 }
 
-/// The newest snapshot of `shard` that ends at or before `up_to`, and what was wrong with newer ones.
+/// Returns the newest valid snapshot of `shard` that ends at or before `up_to`, and the errors of
+/// newer ones that were rejected.
 ///
-/// Header, footer and piece heads are checked; payloads are checked when they are read. `up_to` is the last
-/// record of the log that is known to be durable ([`Lsn`] `u64::MAX` if the caller checks later).
+/// Header, footer and piece heads are checked; payloads are checked when they are read. `up_to` is
+/// the last record of the log that is known to be durable ([`Lsn`] `u64::MAX` if the caller checks
+/// later).
 #[allow(clippy::type_complexity, reason = "a pair of the answer and the rejected candidates")]
 pub fn newest_valid<D: Disk>(
     disk: &D,
@@ -86,8 +88,9 @@ fn open_valid<D: Disk>(
     Ok(reader)
 }
 
-/// Renames the snapshots that end after `end` to `<name>.void`: what they hold of later records must never
-/// be taken for records that get the same numbers. Durable when it returns. Returns the new names.
+/// Durably renames the snapshots that end after `end` to `<name>.void`, and returns the new names.
+/// They contain effects of truncated records, which must never be mistaken for those of later
+/// records with the same LSNs.
 pub fn void_snapshots_after<D: Disk>(disk: &D, end: Lsn) -> io::Result<Vec<String>> {
     let names = disk.list()?;
     let mut voided = Vec::new();
@@ -106,8 +109,8 @@ pub fn void_snapshots_after<D: Disk>(disk: &D, end: Lsn) -> io::Result<Vec<Strin
     Ok(voided)
 }
 
-/// The highest epoch that any snapshot's header tells of, void and unusable snapshots included: an epoch
-/// that was ever used must not be used again for other records. Headers that cannot be read tell nothing.
+/// Returns the highest epoch in any snapshot header, including void and unusable snapshots, because
+/// an epoch must never be reused for other records. Unreadable headers are skipped.
 pub fn highest_snapshot_epoch<D: Disk>(disk: &D) -> io::Result<Epoch> {
     let mut highest = Epoch::default();
     for name in disk.list()?.iter().filter(|name| name.starts_with("snap-")) {
@@ -123,7 +126,7 @@ pub fn highest_snapshot_epoch<D: Disk>(disk: &D) -> io::Result<Epoch> {
     Ok(highest)
 }
 
-/// Removes what unfinished snapshots left behind and returns how many there were.
+/// Removes the files of unfinished snapshots and returns their number.
 pub fn remove_unfinished<D: Disk>(disk: &D) -> io::Result<usize> {
     let names = disk.list()?;
     let parts = names.iter().filter(|name| is_unfinished_name(name));

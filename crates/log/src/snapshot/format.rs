@@ -1,4 +1,5 @@
-//! Bytes of a snapshot: header, pieces, footer. All numbers little-endian, all checksums CRC-32C.
+//! The snapshot file format: a header, pieces and a footer. Numbers are little-endian, and
+//! checksums are CRC-32C.
 
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
 
@@ -10,42 +11,42 @@ use crate::version::FormatVersion;
 
 const MAGIC: [u8; 8] = *b"TREFOILS";
 
-/// Magic, version, length of the rest.
+/// The size of the header's fixed part: the magic, the version and the length of the rest.
 pub(super) const HEADER_FIXED_BYTES: usize = 16;
 const HEADER_BODY_BYTES: usize = 56;
 const EPOCH_BYTES: usize = 32;
-/// A table of a million epochs is not one that we wrote.
+/// A header with over a million epochs is treated as corrupt.
 const HEADER_REST_MAX: usize = HEADER_BODY_BYTES + 4 + (EPOCH_BYTES << 20);
 
-/// Bytes in front of a piece's payload.
+/// The size of the head that precedes a piece's payload.
 pub(super) const PIECE_HEAD_BYTES: usize = 42;
-/// Bytes of the footer, the last ones of the file.
+/// The size of the footer, which ends the file.
 pub(super) const FOOTER_BYTES: usize = 37;
 
 const TAG_PIECE: u8 = 1;
 const TAG_FOOTER: u8 = 2;
 
-/// What a snapshot says about itself at its start.
+/// The metadata at the start of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotHeader {
-    /// The effects that it may contain.
+    /// The format version, which determines the effects that the snapshot may contain.
     pub version: FormatVersion,
-    /// Who wrote it.
+    /// The node and cluster that own the snapshot.
     pub identity: Identity,
-    /// Whose state it is.
+    /// The shard whose state it holds.
     pub shard: ShardId,
-    /// No piece is older: replay starts after this record.
+    /// Replay starts after this record. No piece is older.
     pub start_lsn: Lsn,
-    /// The stamp of that moment.
+    /// The HLC timestamp at the snapshot's start.
     pub start_hlc: Hlc,
     /// The shard's epochs up to then, ascending.
     pub epochs: Vec<EpochEntry>,
 }
 
-/// What stands in front of a piece's payload.
+/// The metadata that precedes a piece's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PieceHead {
-    /// Which of the store's tables the piece is of.
+    /// The store table that the piece belongs to.
     pub table: u8,
     /// First position of the range that the piece covers, in the store's order.
     pub lo: u64,
@@ -55,27 +56,27 @@ pub struct PieceHead {
     pub lsn: Lsn,
     /// Entries in the payload.
     pub records: u32,
-    /// Bytes that the payload stands for once decoded; its own length if it is not compressed.
+    /// The payload's uncompressed size in bytes, which is its length if it is not compressed.
     pub raw_len: u32,
 }
 
-/// Where a snapshot ends.
+/// The log position at which a snapshot ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotEnd {
-    /// No piece is younger: nothing is served before this record is applied.
+    /// The snapshot's data must not be served until this record is applied. No piece is newer.
     pub lsn: Lsn,
-    /// The stamp of that moment.
+    /// The HLC timestamp at the snapshot's end.
     pub hlc: Hlc,
 }
 
-/// What a snapshot says about itself at its end.
+/// The metadata at the end of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotFooter {
-    /// Where it ends.
+    /// The log position at which the snapshot ends.
     pub end: SnapshotEnd,
-    /// Pieces in the file.
+    /// The number of pieces in the file.
     pub pieces: u64,
-    /// Entries in all of them.
+    /// The total number of entries in all pieces.
     pub records: u64,
 }
 
@@ -102,8 +103,8 @@ impl SnapshotHeader {
         out
     }
 
-    /// Bytes that follow the fixed part; `None` if that is not a snapshot's, `Err` with its version if it
-    /// is one that this program cannot read.
+    /// Returns the length of the header after its fixed part. Returns `None` if `fixed` is not from
+    /// a snapshot, and `Err` with the version if this release cannot read it.
     pub(super) fn rest_len(fixed: &[u8]) -> Option<Result<usize, u32>> {
         let mut cursor = Cursor::new(fixed);
         if cursor.take(MAGIC.len())? != MAGIC {
@@ -117,7 +118,7 @@ impl SnapshotHeader {
         (HEADER_BODY_BYTES + 4..=HEADER_REST_MAX).contains(&rest).then_some(Ok(rest))
     }
 
-    /// The header in exactly its bytes.
+    /// Decodes a header. `bytes` must be exactly the header.
     pub(super) fn decode(bytes: &[u8]) -> Option<SnapshotHeader> {
         let (covered, crc) = bytes.split_last_chunk::<4>()?;
         if u32::from_le_bytes(*crc) != crc32c(covered) {
@@ -141,7 +142,8 @@ impl SnapshotHeader {
 }
 
 impl PieceHead {
-    /// The head with its checksum. Panics beyond 4 GiB of payload.
+    /// Encodes the head, with a checksum that covers `payload`. Panics if the payload is 4 GiB or
+    /// more.
     pub(super) fn seal(&self, payload: &[u8]) -> [u8; PIECE_HEAD_BYTES] {
         let len = u32::try_from(payload.len()).expect("a piece's payload is below 4 GiB");
         let mut bytes = [0; PIECE_HEAD_BYTES];
@@ -161,7 +163,8 @@ impl PieceHead {
         bytes
     }
 
-    /// The head at the start of `bytes` and the payload's length; the checksum is not looked at.
+    /// Decodes the head at the start of `bytes` and the payload's length, without verifying the
+    /// checksum.
     pub(super) fn decode(bytes: &[u8]) -> Option<(PieceHead, u32)> {
         let mut cursor = Cursor::new(bytes);
         cursor.u32()?;
@@ -180,7 +183,7 @@ impl PieceHead {
         Some((head, len))
     }
 
-    /// Whether `piece`, exactly one piece's bytes, carries its checksum.
+    /// Whether the checksum of `piece` is valid. `piece` must be exactly one piece.
     pub(super) fn checksum_holds(piece: &[u8]) -> bool {
         let Some((stored, covered)) = piece.split_first_chunk::<4>() else { return false };
         u32::from_le_bytes(*stored) == crc32c(covered)

@@ -1,12 +1,13 @@
-//! A snapshot that was received from another node becomes our own.
+//! Installs a snapshot that was received from another node. Such a snapshot is called a seed.
 //!
-//! Its state is the other node's: our log knows nothing of it. A file `seeded-<end LSN>` says so: the
-//! records from the snapshot's start to its end are yet to come, from that node as well, and nothing is
-//! served before they have (rule 13). Without that file a log which ends before a snapshot does has lost
-//! records.
+//! The local log has none of the records that produced a seed's state. The marker file
+//! `seeded-<end LSN>` records that those from the snapshot's start to its end are still to be
+//! replicated from the same node. Nothing is served until they have arrived (safety rule 13).
+//! Without the marker, a log that ends before a snapshot's end has lost records.
 //!
-//! Invariants: the mark is durable before the snapshot has its name; a file gets that name only if every
-//! piece of it is whole.
+//! Invariants:
+//! * The marker is durable before the snapshot gets its final name.
+//! * A file gets that name only if all its pieces are intact.
 
 use std::io;
 
@@ -28,11 +29,11 @@ pub(crate) fn is_seed_mark(name: &str) -> bool {
     digits_between(name, MARK, "").is_some()
 }
 
-/// Checks a received file wholly, makes it ours, and puts it in its place as a seed. Doing it again does
-/// no harm.
+/// Verifies a received file in full, writes `identity` into its header, and installs it as a seed.
+/// It is safe to retry.
 ///
 /// # Errors
-/// The file is still there under its old name, and may have to be received again.
+/// The file keeps its old name, and may have to be received again.
 pub fn import_snapshot<D: Disk>(
     disk: &D,
     part: &str,
@@ -43,7 +44,7 @@ pub fn import_snapshot<D: Disk>(
     Ok(snapshot)
 }
 
-/// Checks a received file wholly and writes our identity into it, durably.
+/// Verifies a received file in full, and durably writes `identity` into its header.
 pub(crate) fn own<D: Disk>(
     disk: &D,
     part: &str,
@@ -53,14 +54,14 @@ pub(crate) fn own<D: Disk>(
     reader.verify()?;
     let header = super::SnapshotHeader { identity, ..reader.header().clone() };
     let file = disk.open(part)?;
-    // The identity has a fixed length, so nothing behind the header moves.
+    // The identity has a fixed length, so nothing after the header moves.
     write_all_at(&file, &header.encode(), 0).map_err(|partial| partial.source)?;
     file.sync_data()?;
     let end_lsn = reader.footer().end.lsn;
     Ok(SnapshotName { end_lsn, name: snapshot_name(end_lsn) })
 }
 
-/// Gives a file that is ours its name, as a seed.
+/// Creates the seed marker, then gives a verified file its final name.
 pub(crate) fn place<D: Disk>(disk: &D, part: &str, snapshot: &SnapshotName) -> io::Result<()> {
     match disk.create(&mark_name(snapshot.end_lsn)) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
@@ -70,13 +71,13 @@ pub(crate) fn place<D: Disk>(disk: &D, part: &str, snapshot: &SnapshotName) -> i
     disk.sync_dir()
 }
 
-/// The end of the snapshot that was received last, if records up to there may still be missing.
+/// The end LSN of the latest seed, if records up to it may still be missing.
 pub fn seeded_until<D: Disk>(disk: &D) -> io::Result<Option<Lsn>> {
     let names = disk.list()?;
     Ok(names.iter().filter_map(|name| digits_between(name, MARK, "")).max().map(Lsn))
 }
 
-/// Forgets seeds: the log is durable up to their end.
+/// Removes the seed markers. Call it once the log is durable up to their end LSNs.
 pub fn forget_seeds<D: Disk>(disk: &D) -> io::Result<()> {
     let names = disk.list()?;
     let marks: Vec<_> = names.iter().filter(|name| is_seed_mark(name)).collect();

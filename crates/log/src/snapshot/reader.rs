@@ -1,4 +1,4 @@
-//! Reads a snapshot, its pieces in any order and from several threads.
+//! Reads a snapshot. Pieces can be read in any order and from several threads.
 
 use std::io;
 
@@ -11,28 +11,28 @@ use super::format::{
 use crate::disk::{Disk, DiskFile, read_full_at};
 use crate::position::Identity;
 
-/// A snapshot that cannot be used. Older ones may be.
+/// The reason why a snapshot is unusable. An older snapshot may still be usable.
 #[derive(Debug, Error)]
 pub enum SnapshotError {
-    /// The disk refused.
+    /// An I/O error.
     #[error("cannot read the snapshot: {0}")]
     Io(#[from] io::Error),
-    /// The header is damaged or not a snapshot's.
+    /// The header is damaged, or the file is not a snapshot.
     #[error("the snapshot's header is damaged")]
     Header,
-    /// Written by a later version.
+    /// The snapshot has a newer format version.
     #[error("the snapshot's format version is {0}, which this program cannot read")]
     Version(u32),
-    /// The footer is missing: the file was not completed, or was cut.
+    /// The footer is missing or damaged, for example because the file is unfinished or truncated.
     #[error("the snapshot's footer is missing or damaged")]
     Footer,
     /// A piece is damaged.
     #[error("the snapshot's piece at byte {offset} is damaged")]
     Piece {
-        /// Where it starts, bytes.
+        /// The piece's byte offset.
         offset: u64,
     },
-    /// Pieces and footer disagree.
+    /// The counts in the footer do not match the pieces.
     #[error("the snapshot's contents do not match its footer")]
     Count,
     /// It belongs to another node or cluster.
@@ -40,12 +40,12 @@ pub enum SnapshotError {
     Foreign(Identity),
 }
 
-/// Where a piece is.
+/// The location and head of a piece.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PieceRef {
-    /// Where its head starts, bytes.
+    /// The byte offset of its head.
     pub offset: u64,
-    /// Bytes of its payload.
+    /// The size of its payload in bytes.
     pub len: u32,
     /// Its head.
     pub head: PieceHead,
@@ -57,9 +57,9 @@ pub struct SnapshotReader<F> {
     pub(super) file: F,
     header: SnapshotHeader,
     footer: SnapshotFooter,
-    /// Where the first piece starts, bytes.
+    /// The byte offset of the first piece.
     pub(super) pieces_start: u64,
-    /// Where the footer starts, bytes.
+    /// The byte offset of the footer.
     pub(super) pieces_end: u64,
 }
 
@@ -84,7 +84,7 @@ impl<F: DiskFile> SnapshotReader<F> {
         Ok(SnapshotReader { file, header, footer, pieces_start, pieces_end })
     }
 
-    /// A file's header and its bytes.
+    /// Reads a file's header, and returns it with its size in bytes.
     pub(crate) fn read_header(file: &F) -> Result<(SnapshotHeader, u64), SnapshotError> {
         let fixed = read_exactly(file, 0, HEADER_FIXED_BYTES)?.ok_or(SnapshotError::Header)?;
         let rest = SnapshotHeader::rest_len(&fixed).ok_or(SnapshotError::Header)?;
@@ -94,7 +94,8 @@ impl<F: DiskFile> SnapshotReader<F> {
         Ok((header.ok_or(SnapshotError::Header)?, header_bytes as u64))
     }
 
-    /// The size of the snapshot at the start of a file that may have further bytes. Reads the heads of the pieces only.
+    /// The size of the snapshot at the start of a file that may have further bytes. Reads the heads
+    /// of the pieces only.
     ///
     /// # Errors
     /// The file does not reach the snapshot's footer, or is damaged.
@@ -112,12 +113,12 @@ impl<F: DiskFile> SnapshotReader<F> {
         }
     }
 
-    /// What it says about itself at its start.
+    /// The snapshot's header.
     pub fn header(&self) -> &SnapshotHeader {
         &self.header
     }
 
-    /// What it says about itself at its end.
+    /// The snapshot's footer.
     pub fn footer(&self) -> &SnapshotFooter {
         &self.footer
     }
@@ -127,12 +128,12 @@ impl<F: DiskFile> SnapshotReader<F> {
         super::snapshot_name(self.footer.end.lsn)
     }
 
-    /// Bytes of all pieces together, to show progress.
+    /// The total size of all pieces, for reporting progress.
     pub fn pieces_bytes(&self) -> u64 {
         self.pieces_end - self.pieces_start
     }
 
-    /// Where all pieces are, in the order in which they were written. Reads their heads only.
+    /// Lists the pieces in the order in which they were written. Reads only their heads.
     pub fn index(&self) -> Result<Vec<PieceRef>, SnapshotError> {
         let mut index = Vec::new();
         let (mut offset, mut records) = (self.pieces_start, 0);
@@ -186,7 +187,8 @@ impl<F: DiskFile> SnapshotReader<F> {
     }
 }
 
-/// A piece in exactly its bytes; `None` if it is damaged.
+/// Decodes and verifies a piece, or returns `None` if it is damaged. `bytes` must be exactly one
+/// piece.
 #[must_use]
 pub fn decode_piece(bytes: &[u8]) -> Option<(PieceHead, &[u8])> {
     let (head, len) = PieceHead::decode(bytes)?;

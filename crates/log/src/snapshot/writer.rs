@@ -8,17 +8,18 @@ use super::catalog::{part_name, snapshot_name};
 use super::format::{PieceHead, SnapshotEnd, SnapshotFooter, SnapshotHeader};
 use crate::disk::{Disk, DiskFile, write_all_at};
 
-/// Bytes between two syncs, so that the disk's queue and the last sync stay short.
+/// The number of bytes between two syncs, which keeps the disk's queue and the final sync short.
 const SYNC_BYTES: u64 = 8 << 20;
 
 /// The same after [`SnapshotWriter::sync_often`].
 const SYNC_OFTEN_BYTES: u64 = 1 << 20;
 
-/// Bytes that are collected before they are written; a larger payload is written from where it lies. Never more at once: a
-/// kernel may not let others have the core before it has taken them.
+/// The size of the write buffer. A larger payload is written without being copied. No single write
+/// is larger either, because the kernel may not yield the core until it has copied all of it.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// A snapshot being written. Dropping it leaves a `.part` file that [`super::remove_unfinished`] removes.
+/// A snapshot being written. Dropping it leaves a `.part` file that [`super::remove_unfinished`]
+/// removes.
 pub struct SnapshotWriter<D: Disk> {
     disk: D,
     file: D::File,
@@ -33,7 +34,7 @@ pub struct SnapshotWriter<D: Disk> {
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    /// Begins a snapshot. A leftover of the same start is replaced.
+    /// Starts a snapshot, replacing any unfinished one with the same start LSN.
     pub fn create(disk: D, header: &SnapshotHeader) -> io::Result<SnapshotWriter<D>> {
         let part = part_name(header.start_lsn);
         match disk.remove(&part) {
@@ -58,7 +59,7 @@ impl<D: Disk> SnapshotWriter<D> {
     /// Adds a piece.
     ///
     /// # Errors
-    /// The snapshot is to be abandoned.
+    /// The caller must abandon the snapshot.
     /// # Panics
     /// If the piece is older than the snapshot's start, or its payload is 4 GiB or more.
     pub fn piece(&mut self, head: &PieceHead, payload: &[u8]) -> io::Result<()> {
@@ -78,20 +79,21 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(())
     }
 
-    /// Keeps less unsynced data from now on. That is slower, but a sync of the log waits behind less.
+    /// Syncs more often from here on. That is slower, but a sync of the log then queues behind less
+    /// data.
     pub fn sync_often(&mut self) {
         self.unsynced_bytes_max = SYNC_OFTEN_BYTES;
     }
 
-    /// Bytes so far.
+    /// The number of bytes added so far, including buffered ones.
     pub fn bytes(&self) -> u64 {
         self.written_bytes + self.buffer.len() as u64
     }
 
-    /// Completes the snapshot and returns its name. The log has to be flushed up to `end` before.
+    /// Completes the snapshot and returns its name. The log must already be flushed up to `end`.
     ///
     /// # Errors
-    /// There is no snapshot then, or only one whose name may not survive a power loss.
+    /// The snapshot does not exist, or its name may not survive a power loss.
     pub fn finish(mut self, end: SnapshotEnd) -> io::Result<String> {
         self.seal(end)?;
         self.publish(end)
@@ -114,7 +116,7 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(name)
     }
 
-    /// Gives up and removes the file.
+    /// Abandons the snapshot and removes its file.
     pub fn abandon(self) -> io::Result<()> {
         self.disk.remove(&self.part)
     }

@@ -1,12 +1,13 @@
-//! Cutting off the end of a stream's history, because its leader's history is another one from there on.
+//! Truncates the end of a stream that has diverged from its leader's history.
 //!
-//! In this order: [`Writer::archive_tail`], then [`Writer::truncate_stream`], then whoever holds the
-//! records in memory throws them away and recovers.
+//! Call [`Writer::archive_tail`], then [`Writer::truncate_stream`]. The caller must then discard
+//! its in-memory state and run recovery.
 //!
 //! Invariants:
-//! * What is cut off is archived before, unless nobody asked for that.
-//! * No snapshot ends behind a cut: it is void before the note that cuts is written. A crash on the way
-//!   leaves the whole history, to be recovered from an older snapshot.
+//! * Records are archived before they are truncated, unless the caller skips that step.
+//! * No snapshot ends after the truncation point: such snapshots are voided before the Truncate
+//!   note is written. A crash in between leaves the whole history, which is recovered from an older
+//!   snapshot.
 
 use std::io;
 
@@ -26,11 +27,11 @@ use crate::snapshot::{
 };
 
 impl<D: Disk> Writer<D> {
-    /// Copies the records of `stream` above `above`, as far as they count and are still in the log, to an
-    /// archive. Returns `None` if there are none.
+    /// Copies the records of `stream` above `above` to an archive, skipping those that are void or
+    /// no longer in the log. Returns `None` if there are none.
     ///
     /// # Errors
-    /// There is no archive then; the log is as it was.
+    /// No archive was created, and the log is unchanged.
     pub fn archive_tail(
         &mut self,
         stream: Stream,
@@ -84,13 +85,14 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Whether the history of a shard can be cut behind `lsn`: something is left to recover the rest from,
-    /// the log from its first record on or an older snapshot. Otherwise only a reseed helps.
+    /// Whether a shard's history can be truncated after `lsn`. The remaining state must be
+    /// recoverable, either from a log that starts at the first record or from a snapshot that ends
+    /// at or before `lsn`. Otherwise the node needs a reseed.
     pub fn can_truncate(&self, shard: ShardId, lsn: Lsn) -> io::Result<bool> {
         let stream = Stream::leader(shard);
         let oldest = self.segments().find_map(|segment| segment.range(stream));
         let from_first = oldest.map_or(self.appended(stream) == Lsn::ZERO, |r| r.first <= Lsn(1));
-        // A seed is not whole before the records up to its end have come.
+        // A seed is inconsistent until the records up to its end have arrived.
         let seeded = seeded_until(&self.disk)?;
         if seeded.is_some_and(|end| lsn < end) {
             return Ok(false);
@@ -99,15 +101,15 @@ impl<D: Disk> Writer<D> {
         Ok(from_first || list_snapshots(&self.disk)?.iter().any(is_older))
     }
 
-    /// Cuts the history of a shard: its leader records above `lsn` are void, the next one is `lsn + 1`.
-    /// Snapshots that end above it are void as well, and one that is being taken will not be completed.
-    /// Returns the void snapshots' new names. Durable when it returns.
+    /// Durably truncates a shard's history. Its leader records above `lsn` become void, and the
+    /// next one is `lsn + 1`. Snapshots that end above `lsn` become void too, and a snapshot in
+    /// progress will not be completed. Returns the new names of the voided snapshots.
     ///
-    /// Only if [`Writer::can_truncate`] says so.
+    /// Call it only if [`Writer::can_truncate`] returns true.
     ///
     /// # Errors
-    /// The history may be cut or not; the records are still there. After
-    /// [`WriteError::SyncFailed`] the writer refuses everything.
+    /// The truncation may or may not have happened, but the records are still on disk. After
+    /// [`WriteError::SyncFailed`] the writer rejects all calls.
     pub fn truncate_stream(&mut self, shard: ShardId, lsn: Lsn) -> Result<Vec<String>, WriteError> {
         self.check_running()?;
         let failed = |source| WriteError::new(".", 0, source);

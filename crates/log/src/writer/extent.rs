@@ -1,5 +1,5 @@
-//! How far the log reaches, for those who read it while it is written: where the written bytes end,
-//! from which record on it can be streamed, and how much of it lies behind a position.
+//! The extent of the log, for concurrent readers: where the written bytes end, the first record
+//! that can be streamed, and the log's size.
 
 use trefoil_clock::Lsn;
 
@@ -9,15 +9,16 @@ use crate::position::{FrameSeq, SegmentNo, Stream};
 use crate::segment::SegmentInfo;
 use crate::voids::{Void, Voids};
 
-/// From where on the records of a stream can be read from the log as one history.
+/// The lower bound of the records that can be read from a stream as one linear history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StreamFloor {
-    /// The first record that can be streamed; one behind the last record if none can.
+    /// The first record that can be streamed, or the last record plus one if there is none.
     pub lsn: Lsn,
-    /// The newest Truncate note about the stream, 0 if there is none: only later frames count.
+    /// The frame of the stream's newest Truncate note, or 0 if there is none. Only later frames are
+    /// streamed.
     pub cut_by: FrameSeq,
-    /// The oldest record that is in the log and not void. If it precedes a Truncate note, reading it needs
-    /// [`WrittenEnd::branch_after`].
+    /// The oldest record that is in the log and not void. If it precedes a Truncate note, reading
+    /// it needs [`WrittenEnd::branch_after`].
     pub oldest: Lsn,
 }
 
@@ -30,28 +31,30 @@ pub struct LogLayout {
     pub voids: Voids,
 }
 
-/// How far the log is written, that is, handed to the operating system: all of it can be read back.
+/// The end of the data that was handed to the operating system. Everything before it can be read
+/// back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WrittenEnd {
-    /// The first frame of the segment in which it ends, which is the segment's name. If it is above
-    /// `seq`, that segment has no frame yet and need not exist.
+    /// The first frame of the last segment, which is also in the segment's name. If it is above
+    /// `seq`, that segment is still empty and need not exist.
     pub segment: FrameSeq,
     /// That segment's number.
     pub number: SegmentNo,
-    /// Where in it, bytes.
+    /// The byte offset at which the written data ends in that segment.
     pub bytes: u64,
     /// The last frame.
     pub seq: FrameSeq,
     /// The last record of the stream.
     pub lsn: Lsn,
-    /// From where on the stream's records can be read.
+    /// The lower bound of the stream's readable records.
     pub floor: StreamFloor,
     pub(crate) waypoints: Waypoints,
 }
 
 impl WrittenEnd {
-    /// The part of the log that has the valid record following `after`. It lies between two Truncate notes, and
-    /// ends before any record that they void. A reader must seek again when its `floor.cut_by` changes.
+    /// The part of the log that has the valid record following `after`. It lies between two
+    /// Truncate notes, and ends before any record that they void. A reader must seek again when its
+    /// `floor.cut_by` changes.
     #[must_use]
     pub fn branch_after(&self, voids: &Voids, stream: Stream, after: Lsn) -> WrittenEnd {
         if after.next() >= self.floor.lsn || after.next() < self.floor.oldest {
@@ -79,8 +82,8 @@ impl<D: Disk> Writer<D> {
         LogLayout { segments: self.segments().cloned().collect(), voids: self.voids.clone() }
     }
 
-    /// How far the log is written, for a [`crate::TailReader`] of `stream`. Ends only grow, except that a
-    /// Truncate note takes `lsn` back.
+    /// The end of the written log, for a [`crate::TailReader`] of `stream`. It only advances,
+    /// except that a Truncate note moves `lsn` back.
     pub fn written_end(&self, stream: Stream) -> WrittenEnd {
         let seq = self.written;
         let (segment, number, bytes) = match (&self.current, self.sealed.back()) {
@@ -95,8 +98,8 @@ impl<D: Disk> Writer<D> {
         WrittenEnd { segment, number, bytes, seq, lsn, floor, waypoints }
     }
 
-    /// From where on records of `stream` can be streamed: behind the newest cut of its history, and not
-    /// before the oldest record that is still there.
+    /// The position from which `stream` can be streamed: after its newest truncation, and no
+    /// earlier than its oldest retained record.
     pub fn stream_floor(&self, stream: Stream) -> StreamFloor {
         let first = self.segments().find_map(|segment| segment.range(stream));
         let end = self.streams.get(stream).appended.next();
@@ -111,7 +114,7 @@ impl<D: Disk> Writer<D> {
         StreamFloor { lsn: cut.lsn.next(), cut_by: cut.seq, oldest }
     }
 
-    /// Bytes of all segments, as far as they are used.
+    /// The total number of bytes in use in all segments.
     pub fn log_bytes(&self) -> u64 {
         self.segments().map(|segment| segment.bytes).sum()
     }

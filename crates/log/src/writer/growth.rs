@@ -1,8 +1,9 @@
 //! Keeps a small log small on disk.
 //!
-//! A writer's first segment starts with `first_bytes` and doubles in place whenever it is half full. Spares are kept only
-//! once half a regular segment has been written, so a busy log has the same files as if it had started at full size.
-//! Until there is a first segment, its file is kept ready, so that an idle follower can be promoted on a full disk.
+//! A writer's first segment starts with `first_bytes` and doubles in place whenever it is half
+//! full. Spares are kept only once half a regular segment has been written, so a busy log has the
+//! same files as if it had started at full size. Until there is a first segment, its file is kept
+//! ready, so that an idle follower can be promoted on a full disk.
 
 use super::Writer;
 use crate::disk::{Disk, DiskFile};
@@ -27,8 +28,8 @@ impl<D: Disk> Writer<D> {
         })
     }
 
-    /// Extends the current segment if it is small and half full, or reserves the first one. This allocates, but does not
-    /// sync.
+    /// Extends the current segment if it is small and half full, or reserves the first one. This
+    /// allocates, but does not sync.
     ///
     /// # Errors
     /// The segment is as it was, and the call can be repeated.

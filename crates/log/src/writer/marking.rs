@@ -85,7 +85,8 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Rewrites `log.end` if it is damaged, missing or outdated, and then returns whether that worked.
+    /// Rewrites `log.end` if it is damaged, missing or outdated, and then returns whether that
+    /// worked.
     pub fn repair_end_mark(&mut self) -> Option<bool> {
         let marker = self.marker.as_mut().filter(|it| !it.is_stored(&self.disk))?;
         marker.reopen(&self.disk);

@@ -1,4 +1,4 @@
-//! Letting go of segments that nobody needs any more.
+//! Retention: removes or recycles segments that are no longer needed.
 
 use super::{Upkeep, Writer};
 use crate::disk::Disk;
@@ -6,23 +6,24 @@ use crate::error::WriteError;
 use crate::position::Positions;
 use crate::segment::SegmentInfo;
 
-/// What a [`Writer::retain`] did.
+/// The result of [`Writer::retain`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Retained {
-    /// Segments removed.
+    /// The number of segments removed.
     pub removed: u64,
-    /// Segments kept to be overwritten.
+    /// The number of segments kept for reuse.
     pub recycled: u64,
 }
 
 impl<D: Disk> Writer<D> {
-    /// Removes or recycles the oldest segments, up to the first one that still holds a record after
-    /// `needed_after` (a stream that is not mentioned needs all its records), or frames not yet synced.
+    /// Removes or recycles the oldest segments, stopping at the first one that has unsynced frames
+    /// or a record after `needed_after`. All records of a stream without an entry in `needed_after`
+    /// are kept.
     ///
     /// Each step is durable before the next, so a crash never leaves a hole in the log.
     ///
     /// # Errors
-    /// The segments that could not be removed stay and are tried again by the next call, except after
+    /// Segments that could not be removed remain, and the next call retries them. The exception is
     /// [`WriteError::SyncFailed`], which is final.
     pub fn retain(&mut self, needed_after: &Positions) -> Result<Retained, WriteError> {
         let mut retained = Retained::default();

@@ -1,4 +1,4 @@
-//! From one segment to the next.
+//! Segment rotation: seals the current segment and starts the next one.
 
 use std::io;
 use std::sync::Arc;
@@ -12,26 +12,28 @@ use crate::version::FormatVersion;
 /// The segment being written.
 pub(super) struct Current<F> {
     pub(super) file: Arc<F>,
-    /// What it holds, frames in the buffer included.
+    /// Its metadata, including the buffered frames.
     pub(super) info: SegmentInfo,
-    /// Bytes that are written; the buffer comes next.
+    /// The number of bytes written, which is the offset for the buffer's contents.
     pub(super) written_bytes: u64,
-    /// Bytes that are allocated. Invariant: `written_bytes <= info.bytes <= capacity`.
+    /// The number of bytes allocated. Invariant: `written_bytes <= info.bytes <= capacity`.
     pub(super) capacity: u64,
     pub(super) version: FormatVersion,
 }
 
 impl<D: Disk> Writer<D> {
-    /// Sets the format version that the next frames need. A segment of an older version takes no more of them.
+    /// Sets the format version that the next frames need. A segment of an older version takes no
+    /// more of them.
     pub fn set_version(&mut self, version: FormatVersion) {
         self.version = version;
     }
 
     /// Starts a segment with room for a frame of `frame_bytes`.
     ///
-    /// The old segment's bytes need not be synced first: what is lost of them takes the new one's frames
-    /// along, since recovery keeps a prefix. Its name has to be: a log that lacks its first segment does
-    /// not show it. The new name becomes durable with the next sync.
+    /// The old segment's contents need not be synced first: recovery keeps a prefix, so losing any
+    /// of them also discards the new segment's frames. Its name must be synced, because recovery
+    /// cannot detect that the first segment is missing. The new name becomes durable with the next
+    /// sync.
     pub(super) fn rotate(&mut self, frame_bytes: u64) -> Result<(), WriteError> {
         self.write()?;
         if self.name_unsynced {
@@ -83,7 +85,7 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Makes all names durable now.
+    /// Syncs the directory, which makes all file names durable.
     pub(super) fn sync_names(&mut self) -> Result<(), WriteError> {
         self.on_names_synced(self.disk.sync_dir(), self.current_first())
     }

@@ -1,9 +1,9 @@
-//! Files that wait to become segments: allocated ahead, or used before and no longer needed.
+//! Spares: preallocated or recycled files that will become segments.
 //!
 //! Invariants:
-//! * A spare is named after the segment number that it will carry; no other segment ever had that number,
-//!   so whatever the file contains is never valid in it.
-//! * Such a name is durable before the file is used, if the file was used before.
+//! * A spare is named after the segment number that it will have. No other segment ever had that
+//!   number, so the file's old contents are never valid in the new segment.
+//! * A recycled file's new name is durable before the file is reused.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,15 +15,15 @@ use crate::error::WriteError;
 use crate::position::SegmentNo;
 use crate::segment::{SEGMENT_HEADER_BYTES, parse_spare_name, spare_name};
 
-/// Zeros written per call of `prepare`.
+/// The number of zero bytes that one call of `prepare` writes.
 const SLICE_BYTES: u64 = 4 << 20;
 
-/// How far preallocation is.
+/// The progress of preallocation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Prepared {
     /// The next segment is ready.
     Ready,
-    /// A slice of work was done, there is more.
+    /// One slice of work was done, and more may remain.
     More,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct SparePool<D: Disk> {
     disk: D,
     /// Ready to be used, ascending by number, of the regular size unless one was put back.
     ready: VecDeque<Spare<D::File>>,
-    /// Being filled with zeros; `size` is how far.
+    /// The spare that is being filled with zeros. Its `size` is the progress so far.
     filling: Option<Spare<D::File>>,
     next_number: SegmentNo,
     /// The number of the newest segment that came from this pool.
@@ -53,9 +53,9 @@ pub(super) struct SparePool<D: Disk> {
 }
 
 impl<D: Disk> SparePool<D> {
-    /// An empty pool. What an earlier life of this log left behind is removed: a spare whose renaming to a
-    /// segment was lost in a crash holds that segment's header and frames, which were never confirmed and
-    /// must not come back when the file is named like that again.
+    /// Creates an empty pool, and removes the spares of earlier runs. If a crash undid the rename
+    /// of a spare to a segment, the file holds that segment's header and frames. Those were never
+    /// acknowledged, and must not reappear when the file gets the same name again.
     pub(super) fn clear(disk: D, next_number: SegmentNo) -> Result<SparePool<D>, WriteError> {
         let failed = |source| WriteError::new(".", 0, source);
         let names = disk.list().map_err(failed)?;
@@ -82,7 +82,8 @@ impl<D: Disk> SparePool<D> {
         number
     }
 
-    /// Takes back a number that no file has, so that a disk that is full for long leaves no large gap in the numbers.
+    /// Takes back a number that no file has, so that a disk that is full for long leaves no large
+    /// gap in the numbers.
     pub(super) fn release(&mut self, unused: Option<SegmentNo>) {
         if let Some(number) = unused.filter(|number| number.next() == self.next_number) {
             self.next_number = number;
@@ -103,12 +104,14 @@ impl<D: Disk> SparePool<D> {
         Some(Step::Prepare(number, filling))
     }
 
-    /// The step that retires a used segment. It recycles the file if fewer than `ready_max` are ready.
+    /// The step that retires a used segment. It recycles the file if fewer than `ready_max` are
+    /// ready.
     pub(super) fn start_retire(&mut self, name: String, ready_max: usize) -> Step<D::File> {
         Step::Retire(name, (self.ready.len() < ready_max).then(|| self.allot()))
     }
 
-    /// A file of at least `needed` bytes. If none is ready, it is allocated now, with at least `usual` bytes.
+    /// A file of at least `needed` bytes. If none is ready, it is allocated now, with at least
+    /// `usual` bytes.
     pub(super) fn take(&mut self, needed: u64, usual: u64) -> Result<Spare<D::File>, WriteError> {
         if self.ready.front().is_some_and(|spare| spare.size >= needed)
             && let Some(spare) = self.ready.pop_front()
@@ -128,8 +131,9 @@ impl<D: Disk> SparePool<D> {
         Ok(spare)
     }
 
-    /// The number of the segment that `spare` becomes. Numbers must ascend, because recovery searches upwards for that
-    /// of a damaged header. A spare that was overtaken while it was prepared therefore gets a new one.
+    /// The number of the segment that `spare` becomes. Numbers must ascend, because recovery
+    /// searches upwards for that of a damaged header. A spare that was overtaken while it was
+    /// prepared therefore gets a new one.
     pub(super) fn number_for(&mut self, spare: &Spare<D::File>) -> SegmentNo {
         self.last_used = if spare.number >= self.last_used { spare.number } else { self.allot() };
         self.last_used
@@ -155,7 +159,8 @@ impl<D: Disk> SparePool<D> {
         self.ready.push_front(spare);
     }
 
-    /// Adds a file that was prepared, perhaps only in part, or a retired one whose new name is durable.
+    /// Adds a file that was prepared, perhaps only in part, or a retired one whose new name is
+    /// durable.
     pub(super) fn add(&mut self, spare: Spare<D::File>, options: &WriterOptions) {
         if spare.size == options.segment_bytes {
             self.ready.push_back(spare);
@@ -165,7 +170,8 @@ impl<D: Disk> SparePool<D> {
     }
 }
 
-/// Allocates and syncs a spare, or its next slice of zeros. Creates the file unless `filling` holds it.
+/// Allocates and syncs a spare, or its next slice of zeros. Creates the file unless `filling` holds
+/// it.
 pub(super) fn fill<D: Disk>(
     disk: &D,
     number: SegmentNo,
@@ -188,13 +194,13 @@ pub(super) fn fill<D: Disk>(
             spare.size += count;
         }
     }
-    // Blocks and length are settled here, so that no sync of a frame has to carry them.
+    // Sync the allocation and length now, so that no later sync of a frame has to.
     spare.file.sync_data()?;
     Ok(spare)
 }
 
-/// Removes a spare that could not be allocated, so that it does not keep the disk full. Returns its number if no file
-/// has that any more.
+/// Removes a spare that could not be allocated, so that it does not keep the disk full. Returns its
+/// number if no file has that any more.
 pub(super) fn discard<D: Disk>(disk: &D, number: SegmentNo) -> Option<SegmentNo> {
     match disk.remove(&spare_name(number)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => None,
@@ -202,8 +208,8 @@ pub(super) fn discard<D: Disk>(disk: &D, number: SegmentNo) -> Option<SegmentNo>
     }
 }
 
-/// Renames a used segment to the spare `number`, or removes it if there is no number or its size is irregular. The
-/// caller must sync the directory before the file holds anything new.
+/// Renames a used segment to the spare `number`, or removes it if there is no number or its size is
+/// irregular. The caller must sync the directory before the file holds anything new.
 pub(super) fn retire<D: Disk>(
     disk: &D,
     name: &str,

@@ -1,4 +1,4 @@
-//! How far each stream's records have come: accepted, written, synced.
+//! Tracks the last accepted, written and synced LSN of each stream.
 
 use trefoil_clock::Lsn;
 
@@ -12,7 +12,7 @@ pub(super) struct Progress {
     pub(super) appended: Lsn,
     pub(super) written: Lsn,
     pub(super) durable: Lsn,
-    /// What will be durable when the sync that is running succeeds.
+    /// The LSN that will be durable if the running sync succeeds.
     syncing: Lsn,
     pub(super) waypoints: Waypoints,
 }
@@ -76,7 +76,7 @@ impl StreamTable {
         }
     }
 
-    /// All that was accepted is written, and ends there.
+    /// Records that all accepted frames are written, and that they end at `end`.
     pub(super) fn mark_written(&mut self, end: Place, apart_bytes: u64) {
         for (_, progress) in &mut self.rows {
             progress.written = progress.appended;

@@ -1,4 +1,4 @@
-//! Making frames durable, in one step or with the slow part on another thread.
+//! Makes frames durable, either in one call or with the fsync on another thread.
 
 use std::io;
 use std::sync::Arc;
@@ -8,11 +8,12 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::WriteError;
 use crate::position::FrameSeq;
 
-/// A sync that was begun. [`SyncTicket::run`] may run on any thread while the writer goes on appending.
+/// A sync that has been started. [`SyncTicket::run`] may run on any thread while the writer keeps
+/// appending.
 #[must_use = "a sync that is begun has to be run and finished"]
 pub struct SyncTicket<D: Disk> {
     files: Vec<Arc<D::File>>,
-    /// Set if names have to be synced too.
+    /// Set if the directory must be synced too.
     dir: Option<D>,
     up_to: FrameSeq,
     /// The first frame of the segment that was current when the sync began.
@@ -30,7 +31,7 @@ pub struct SyncDone {
 }
 
 impl<D: Disk> SyncTicket<D> {
-    /// Waits for the disk.
+    /// Syncs the files and, if necessary, the directory. Blocks until the disk is done.
     pub fn run(self) -> SyncDone {
         let sync = || {
             for file in &self.files {
@@ -46,16 +47,16 @@ impl<D: Disk> Writer<D> {
     /// Writes and syncs everything accepted so far.
     ///
     /// # Errors
-    /// [`WriteError::SyncFailed`] is final: the writer refuses everything afterwards.
+    /// [`WriteError::SyncFailed`] is final: the writer rejects all further calls.
     pub fn sync(&mut self) -> Result<(), WriteError> {
         let ticket = self.start_sync()?;
         self.finish_sync(ticket.run())
     }
 
-    /// Writes everything accepted so far and begins to sync it. One sync at a time.
+    /// Writes everything accepted so far and starts a sync of it. Only one sync may run at a time.
     ///
     /// # Panics
-    /// If a sync was begun and not finished.
+    /// If an earlier sync has not been finished.
     pub fn start_sync(&mut self) -> Result<SyncTicket<D>, WriteError> {
         self.write()?;
         Ok(self.start_sync_written())
@@ -77,10 +78,10 @@ impl<D: Disk> Writer<D> {
         SyncTicket { files, dir, up_to: self.written, named: self.current_first() }
     }
 
-    /// Takes note of how a sync ended.
+    /// Applies the result of a sync.
     ///
     /// # Errors
-    /// [`WriteError::SyncFailed`] is final: the writer refuses everything afterwards.
+    /// [`WriteError::SyncFailed`] is final: the writer rejects all further calls.
     pub fn finish_sync(&mut self, done: SyncDone) -> Result<(), WriteError> {
         self.sync_running = false;
         if let Err(source) = done.result {
@@ -90,7 +91,7 @@ impl<D: Disk> Writer<D> {
         self.durable = self.durable.max(done.up_to);
         self.streams.mark_durable();
         self.marker.iter_mut().for_each(Marker::on_synced);
-        // A segment that was begun while the sync ran has a name of its own to be synced.
+        // If a segment was started during the sync, its name still needs one.
         if done.named == self.current_first() {
             self.name_unsynced = false;
         }

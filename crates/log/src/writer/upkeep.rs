@@ -1,7 +1,8 @@
-//! File maintenance that waits for the disk: preparing the next segment, retiring an old one, and syncing the directory.
+//! File maintenance that waits for the disk: preparing the next segment, retiring an old one, and
+//! syncing the directory.
 //!
-//! Each step can run on another thread while the writer goes on appending. Only one step may be outstanding, and it must
-//! be finished before the log is truncated.
+//! Each step can run on another thread while the writer goes on appending. Only one step may be
+//! outstanding, and it must be finished before the log is truncated.
 
 use std::io;
 
@@ -44,7 +45,8 @@ pub struct UpkeepDone<D: Disk> {
 
 enum Outcome<F> {
     Prepared(Spare<F>),
-    /// The oldest segment is gone. Holds its file if that was recycled, and the result of the directory sync.
+    /// The oldest segment is gone. Holds its file if that was recycled, and the result of the
+    /// directory sync.
     Retired(Option<Spare<F>>, io::Result<()>),
     NamesSynced(io::Result<()>),
     Failed(WriteError),
@@ -88,7 +90,8 @@ impl<D: Disk> Writer<D> {
         Upkeep { disk, options, step, current: self.current_first() }
     }
 
-    /// Starts the next step of [`Writer::prepare`], unless a spare is ready or the log is still small.
+    /// Starts the next step of [`Writer::prepare`], unless a spare is ready or the log is still
+    /// small.
     pub fn start_prepare(&mut self) -> Result<Option<Upkeep<D>>, WriteError> {
         self.check_running()?;
         if !self.is_busy() {
@@ -97,7 +100,8 @@ impl<D: Disk> Writer<D> {
         Ok(self.spares.start_prepare().map(|step| self.upkeep(step)))
     }
 
-    /// Starts making the current segment's name durable, unless it is. The next rotation would otherwise wait for that.
+    /// Starts making the current segment's name durable, unless it is. The next rotation would
+    /// otherwise wait for that.
     pub fn start_sync_names(&self) -> Option<Upkeep<D>> {
         self.name_unsynced.then(|| self.upkeep(Step::SyncNames))
     }
@@ -131,7 +135,8 @@ impl<D: Disk> Writer<D> {
         Ok(retained)
     }
 
-    /// Applies the result of a directory sync that began while the segment starting at frame `current` was in use.
+    /// Applies the result of a directory sync that began while the segment starting at frame
+    /// `current` was in use.
     pub(super) fn on_names_synced(
         &mut self,
         synced: io::Result<()>,

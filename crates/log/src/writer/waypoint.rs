@@ -1,35 +1,38 @@
-//! Places not far before the end of the log, where a reader that is a little behind can begin: after a failover
-//! each follower is, and looking at a segment from its first frame on takes longer than all the rest.
+//! Waypoints: positions near the end of the log at which a slightly lagging reader can start. After
+//! a failover every follower is such a reader, and scanning a segment from its first frame would
+//! take longer than all the other steps together.
 
 use trefoil_clock::Lsn;
 
 use crate::position::FrameSeq;
 
-/// A place between two frames.
+/// A position between two frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Place {
     /// The first frame of the segment.
     pub(crate) segment: FrameSeq,
-    /// Where in it, bytes.
+    /// The byte offset in that segment.
     pub(crate) bytes: u64,
     /// The frame that begins there.
     pub(crate) next: FrameSeq,
 }
 
-/// A place, and a stream's last record before it.
+/// A position, and a stream's last record before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Waypoint {
     pub(crate) lsn: Lsn,
     pub(crate) place: Place,
 }
 
-/// At each of three distances, the two newest waypoints of a stream, the older one first: that one stays at least as far behind the end as
-/// they are apart. Those that are not set yet are before the first frame.
+/// The two newest waypoints of a stream at each of three spacings, the older one first. The older
+/// one always trails the end of the log by at least the distance between the two. Unset waypoints
+/// are before the first frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Waypoints([[Waypoint; 2]; 3]);
 
 impl Waypoints {
-    /// All up to `lsn` is written, which ends at `place`. `apart_bytes` is the middle one of the distances.
+    /// Records that the stream is written up to `lsn`, and that the log ends at `place`.
+    /// `apart_bytes` is the middle one of the three spacings.
     pub(super) fn pass(&mut self, lsn: Lsn, place: Place, apart_bytes: u64) {
         for (pair, apart_bytes) in
             self.0.iter_mut().zip([apart_bytes / 8, apart_bytes, 8 * apart_bytes])
@@ -43,7 +46,8 @@ impl Waypoints {
         }
     }
 
-    /// The place that is nearest to the record behind `after`, and behind frame `cut_by`.
+    /// Returns the latest position that precedes the record following `after`, and that follows
+    /// frame `cut_by`.
     pub(crate) fn before(&self, after: Lsn, cut_by: FrameSeq) -> Option<Place> {
         let serves = |point: &&Waypoint| point.lsn <= after && point.place.next > cut_by;
         self.0

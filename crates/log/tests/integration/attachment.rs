@@ -1,5 +1,5 @@
-//! A snapshot can bring the log from before its start. That log is installed together with the snapshot, and
-//! never keeps the snapshot from being installed.
+//! A snapshot can be sent with the log from before its start. That log is installed together with
+//! the snapshot, and never prevents the snapshot's installation.
 
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
 use trefoil_log::{

@@ -1,5 +1,5 @@
-//! Whatever is written to a control log and whenever the power fails: it holds exactly what was synced, and at
-//! most the one batch whose sync was under way.
+//! Crash tests of the control log. After any writes and a power loss at any point, it holds exactly
+//! the synced batches, plus at most the one whose sync was in progress.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,17 @@ use crate::control_fixture::{open, options, try_open};
 
 const MARK_BYTES: u64 = 17;
 
-/// A record in terms of what is there.
+/// A record to write, described relative to the current state.
 #[derive(Clone, Debug)]
 enum Step {
     Hard(usize),
     Append(usize),
-    /// Cuts so many entries off, as far as the snapshot allows.
+    /// Truncates this many entries, but none that the snapshot covers.
     CutBack(u64),
-    /// A snapshot so far before the end that keeps so many entries before it.
+    /// Compacts: the snapshot's distance from the last entry, and the number of covered entries to
+    /// keep.
     Compact(u64, u64),
-    /// A snapshot so far behind the end.
+    /// Installs a snapshot this many entries past the last one.
     Install(u64),
     Reset,
 }
@@ -37,13 +38,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a store should hold, kept in another way than the store does.
+/// The expected contents of the store, implemented independently of it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Model {
     hard: Option<Vec<u8>>,
     snapshot: Option<(u64, Vec<u8>)>,
     entries: BTreeMap<u64, Vec<u8>>,
-    /// Makes contents differ.
+    /// A counter that makes each payload unique.
     steps: u64,
 }
 
@@ -100,7 +101,7 @@ impl Model {
     }
 }
 
-/// One life of the process: its batches, what fails, and how it ends.
+/// One run of the process: its batches, the injected faults, and how it ends.
 #[derive(Clone, Debug)]
 struct Life {
     batches: Vec<Vec<Step>>,
@@ -110,7 +111,7 @@ struct Life {
     fail_write: u64,
     short_write_every: Option<u64>,
     crash_seed: u64,
-    /// Whether the machine loses its power at the end, not only the process.
+    /// Whether the run ends with a power loss, as opposed to a process crash.
     power_loss: bool,
 }
 
@@ -134,7 +135,7 @@ fn life() -> impl Strategy<Value = Life> {
     )
 }
 
-/// What the disk may hold: what was synced, and the batch whose sync failed.
+/// The allowed disk contents: the synced state, with or without the batch whose sync failed.
 #[derive(Default)]
 struct Expected {
     synced: Model,
@@ -174,7 +175,7 @@ impl Expected {
 }
 
 fn live_and_die(disk: &FaultDisk, expected: &mut Expected, life: &Life) {
-    // An opening that is itself cut short must not change the outcome of the next one.
+    // An interrupted open must not change the outcome of the next one.
     let power_off_after = Some(disk.changes_done() + life.opening_power_off_after);
     disk.plan(FaultPlan { power_off_after, ..FaultPlan::default() });
     let _ = try_open(disk);
@@ -186,7 +187,7 @@ fn live_and_die(disk: &FaultDisk, expected: &mut Expected, life: &Life) {
         disk.crash(life.crash_seed);
     }
     expected.check(&open(disk).1);
-    // What open has returned is durable.
+    // The state that `open` returned must be durable.
     disk.crash(life.crash_seed ^ 2);
     let again = open(disk).1;
     assert!(again.torn_bytes <= MARK_BYTES, "only the mark may be torn");

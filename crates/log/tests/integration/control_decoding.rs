@@ -1,4 +1,5 @@
-//! Bytes of any quality never panic a control log, and what it accepts it accepts for good.
+//! Arbitrary bytes never make the control log panic, and a file that it accepts once is accepted
+//! again.
 
 use proptest::prelude::*;
 use trefoil_log::FaultDisk;
@@ -19,7 +20,7 @@ fn record() -> impl Strategy<Value = ControlRecord> {
     ]
 }
 
-/// Opens a file with these bytes. If that works, it works again, with the same outcome.
+/// Opens a file with these bytes. If that succeeds, a second open must give the same result.
 fn open_twice(bytes: &[u8]) {
     let disk = disk_with(bytes);
     match try_open(&disk) {

@@ -1,4 +1,4 @@
-//! Single faults of the control log, one after another: what it says and what it keeps.
+//! Injects one fault at a time into the control log, and checks the error and the surviving data.
 
 use trefoil_clock::NodeId;
 use trefoil_log::control::{
@@ -50,7 +50,7 @@ fn records_that_do_not_follow_are_refused_as_a_whole() {
 #[test]
 fn every_flipped_bit_in_a_synced_batch_is_refused_and_nothing_is_changed() {
     let disk = FaultDisk::new();
-    // Not opened again before the bits flip: that would write the mark once more.
+    // Don't reopen before flipping the bits, because that would rewrite the sync mark.
     let end = small(&disk).used_bytes();
     for byte in 0..end {
         for bit in 0..8 {
@@ -159,7 +159,7 @@ fn a_failed_write_changes_nothing_and_can_be_repeated() {
             let first = log.write(&[hard(b"term 9"), entry(4, 100)]);
             disk.plan(FaultPlan::default());
             match first {
-                // The second or third write was the mark's, which may fail.
+                // The second or third write was the sync mark, which is allowed to fail.
                 Ok(()) => assert!(nth > 1 && short_write_every.is_none()),
                 Err(ControlLogError::Io { .. }) => {
                     let recovered = open(&disk).1;

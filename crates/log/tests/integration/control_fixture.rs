@@ -1,4 +1,4 @@
-//! A small control log to play with, and what every test of it needs.
+//! Shared helpers for the control log's tests.
 
 use trefoil_clock::NodeId;
 use trefoil_log::control::{
@@ -8,7 +8,7 @@ use trefoil_log::{Disk, DiskFile, FaultDisk, write_all_at};
 
 pub(crate) const NODE: NodeId = NodeId(0x1111);
 
-/// So small that a few batches need more space and a few more a rewrite.
+/// Limits so small that a few batches grow the file, and a few more trigger a rewrite.
 pub(crate) fn options() -> ControlLogOptions {
     ControlLogOptions { rewrite_bytes: 2048, preallocate_bytes: 1024 }
 }
@@ -27,7 +27,7 @@ pub(crate) fn hard(bytes: &[u8]) -> ControlRecord {
     ControlRecord::Hard(bytes.to_vec())
 }
 
-/// An entry whose content only it has.
+/// An entry whose payload is derived from its index.
 pub(crate) fn entry(index: u64, bytes: usize) -> ControlRecord {
     let content = index.to_le_bytes().into_iter().cycle().take(bytes);
     ControlRecord::Entry { index, bytes: content.map(|byte| byte ^ 0x5a).collect() }
@@ -55,7 +55,7 @@ pub(crate) fn contents(disk: &FaultDisk) -> Vec<u8> {
     disk.contents(CONTROL_LOG).expect("there is a file")
 }
 
-/// A disk that holds just this as a synced file.
+/// A disk whose only file is a synced control log with these bytes.
 pub(crate) fn disk_with(bytes: &[u8]) -> FaultDisk {
     let disk = FaultDisk::new();
     let file = disk.create(CONTROL_LOG).expect("created");

@@ -1,6 +1,7 @@
-//! A control log of a released format is read for ever, and written byte for byte as before.
+//! Golden files of the control log: every released format stays readable, and the written bytes
+//! never change.
 //!
-//! A format change is a new version and a new golden file; the old ones stay.
+//! A format change needs a new version and a new golden file. The old files are kept.
 
 use std::path::PathBuf;
 
@@ -19,7 +20,7 @@ fn options() -> ControlLogOptions {
     ControlLogOptions { rewrite_bytes: 512, preallocate_bytes: 512 }
 }
 
-/// A file that was rewritten, with every record once, a mark, and unused space.
+/// Writes a compacted file with one record of each kind, a sync mark, and unused space.
 fn write() -> Vec<u8> {
     let disk = FaultDisk::new();
     let mut log = ControlLog::open(&disk, NODE, options()).expect("opened").0;

@@ -1,4 +1,5 @@
-//! A small log to play with: records whose content tells their LSN, and what of them was recovered.
+//! Shared helpers for the log's tests. Each record's payload is derived from its LSN, so recovered
+//! records can be checked.
 
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
 use trefoil_log::{
@@ -20,7 +21,7 @@ pub(crate) fn options() -> WriterOptions {
     WriterOptions { segment_bytes: SEGMENT_BYTES, ..WriterOptions::default() }
 }
 
-/// Effects of `bytes` bytes that only this record has.
+/// Effects of `bytes` bytes that are derived from `lsn`.
 pub(crate) fn effects(lsn: Lsn, bytes: usize) -> Vec<u8> {
     lsn.0.to_le_bytes().into_iter().cycle().take(bytes).map(|byte| byte ^ 0x5a).collect()
 }
@@ -53,12 +54,12 @@ pub(crate) fn open(disk: &FaultDisk, recovered: Recovered) -> Writer<FaultDisk> 
     Writer::open(disk.clone(), identity(), recovered.end, options()).expect("the writer opens")
 }
 
-/// A writer on what the disk holds.
+/// Recovers the log and opens a writer on it.
 pub(crate) fn reopen(disk: &FaultDisk) -> Writer<FaultDisk> {
     open(disk, recover_all(disk).1)
 }
 
-/// Everything that is recovered from the first record on, as `(lsn, effects)`.
+/// Recovers the log from its first record, and returns the records as `(lsn, effects)`.
 pub(crate) fn recover_all(disk: &FaultDisk) -> (Vec<(Lsn, Vec<u8>)>, Recovered) {
     let mut records = Vec::new();
     let recovered = recover(disk, identity(), &Positions::new(), |frame| {

@@ -1,4 +1,4 @@
-//! The same log on a real directory.
+//! Tests of the log on a real directory.
 
 use trefoil_clock::{Epoch, Hlc, Lsn};
 use trefoil_log::{

@@ -1,6 +1,7 @@
-//! Files of released formats are read for ever, and written byte for byte as before.
+//! Golden files of the log and snapshots: every released format stays readable, and the written
+//! bytes never change.
 //!
-//! A format change is a new version and a new golden file; the old ones stay.
+//! A format change needs a new version and a new golden file. The old files are kept.
 
 use std::path::PathBuf;
 
@@ -31,7 +32,7 @@ fn epoch_start() -> Note {
     Note::EpochStart { shard: ShardId(0), entry, cause: EpochCause::FirstStart }
 }
 
-/// Every kind of frame once, and a frame of two runs.
+/// Writes one frame of each kind, and a frame with two runs.
 fn write_log(version: FormatVersion) -> Vec<u8> {
     let disk = FaultDisk::new();
     let (_, recovered) = recover_all(&disk);

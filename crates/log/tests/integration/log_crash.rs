@@ -1,5 +1,5 @@
-//! Whatever is done to a log and whenever the power fails: what is recovered is a prefix of what was
-//! appended, and it contains everything that was synced.
+//! Crash tests of the log. After any operations and a power loss at any point, the recovered log is
+//! a prefix of the appended one, and includes everything that was synced.
 
 use proptest::prelude::*;
 use trefoil_clock::{Epoch, Hlc, Lsn};
@@ -12,12 +12,12 @@ use crate::fixture::{SEGMENT_BYTES, effects, identity, options, records_of, stre
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Frames of one run each: number of records and their size.
+    /// Appends a frame with one run: the number of records, and their size.
     Append(u32, usize),
     Write,
     Sync,
     Prepare,
-    /// Lets go of everything up to this many records before the last durable one.
+    /// Applies retention up to this many records before the last durable one.
     Retain(u64),
 }
 
@@ -32,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// One life of the process: what it does, when the power fails, and with which luck.
+/// One run of the process: its steps, the time of the power loss, and the crash seed.
 #[derive(Clone, Debug)]
 struct Life {
     steps: Vec<Step>,
@@ -67,10 +67,10 @@ fn life() -> impl Strategy<Value = Life> {
     )
 }
 
-/// What the log should hold.
+/// The expected contents of the log.
 #[derive(Default)]
 struct Model {
-    /// Per accepted frame the LSNs in it and the size of its records.
+    /// For each accepted frame, its LSNs and the size of its records.
     frames: Vec<(std::ops::Range<u64>, usize)>,
     durable: Lsn,
     retained_after: Lsn,
@@ -105,7 +105,7 @@ impl Model {
         }
     }
 
-    /// Compares with what was recovered, and forgets what was lost.
+    /// Checks the recovered records against the model, and drops the lost ones from the model.
     fn check(&mut self, records: &[(Lsn, Vec<u8>)], recovered: &Recovered) {
         let last = recovered.end.positions.get(stream());
         assert!(
@@ -119,7 +119,7 @@ impl Model {
         let kept = self.frames.iter().flat_map(|(lsns, bytes)| {
             lsns.clone().map(|lsn| (Lsn(lsn), effects(Lsn(lsn), *bytes)))
         });
-        // What lies behind the retention point may be gone or not.
+        // Records up to the retention point may or may not still exist.
         let expected: Vec<_> = kept.filter(|(lsn, _)| *lsn > self.retained_after).collect();
         let found: Vec<_> =
             records.iter().filter(|(lsn, _)| *lsn > self.retained_after).cloned().collect();
@@ -145,7 +145,7 @@ fn live_and_crash(disk: &FaultDisk, model: &mut Model, life: &Life) {
         let short_write_every = life.short_write_every;
         disk.plan(FaultPlan { power_off_after, short_write_every, ..FaultPlan::default() });
     };
-    // A recovery that is itself cut short must not change the outcome of the next one.
+    // An interrupted recovery must not change the outcome of the next one.
     power_off(life.recovery_power_off_after);
     let _ = recover_after(disk, model.retained_after);
     disk.crash(life.crash_seed ^ 1);

@@ -1,4 +1,4 @@
-//! Bytes of any quality never panic, and only what was written passes.
+//! Arbitrary bytes never make the log panic, and only data that was really written is accepted.
 
 use proptest::prelude::*;
 use trefoil_clock::{Epoch, Hlc, Lsn};
@@ -9,7 +9,7 @@ use trefoil_log::{
 
 use crate::fixture::{self, effects, identity, recover_all, reopen, segments, stream};
 
-/// Reads everything that the frame at the start of `bytes` could hold.
+/// Decodes the frame at the start of `bytes` as far as possible.
 fn decode(bytes: &[u8]) -> usize {
     let Some(header) = FrameHeader::decode(bytes) else { return 0 };
     let end = bytes.len().min(FRAME_HEADER_BYTES + header.len as usize);
@@ -90,7 +90,7 @@ proptest! {
         for (i, (record, (_, effects))) in found.iter().zip(&records).enumerate() {
             prop_assert_eq!((record.lsn, record.effects), (Lsn(17 + i as u64), &effects[..]));
         }
-        // One byte less or more is noticed, once.
+        // A missing or extra byte causes exactly one error.
         let cut = Run { payload: &run.payload[..run.payload.len() - 1], ..run };
         prop_assert_eq!(cut.records().filter(|record| record.is_err()).count(), 1);
         let longer = [run.payload, &[0]].concat();

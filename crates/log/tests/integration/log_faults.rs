@@ -1,4 +1,4 @@
-//! Single faults, one after another: what the log says and what it keeps.
+//! Injects one fault at a time into the log, and checks the error and the surviving data.
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Origin, ShardId};
 use trefoil_log::{
@@ -12,7 +12,8 @@ use crate::fixture::{
     segments, stream,
 };
 
-/// Three synced frames of ten records in one segment; the last one's mark says that the second was synced.
+/// Writes three synced frames of ten records in one segment. The last one's durable mark covers the
+/// second.
 fn three_synced_frames(disk: &FaultDisk) -> Writer<FaultDisk> {
     let mut writer = reopen(disk);
     for _ in 0..3 {
@@ -50,7 +51,7 @@ fn every_flipped_bit_in_synced_frames_is_noticed() {
     drop(three_synced_frames(&disk));
     let name = &segments(&disk)[0];
     let tally = verify(&disk, Some(identity())).expect("readable").tally;
-    // The last frame has no witness; every byte before it has.
+    // No later frame proves that the last one was synced. Every byte before it has such proof.
     let last_frame = tally.segments[0].bytes - tally.bytes / 3;
     for byte in 0..last_frame {
         let bit = (byte % 8) as u8;
@@ -414,14 +415,14 @@ fn a_sync_on_the_side_covers_what_was_written_before_it_began() {
 fn a_segment_whose_renaming_was_interrupted_is_no_segment() {
     let disk = FaultDisk::new();
     drop(three_synced_frames(&disk));
-    // The name is there, the header never was.
+    // The file exists, but its header was never written.
     let next = "wal-00000000000000000004.log";
     let file = disk.create(next).expect("created");
     file.preallocate(options().segment_bytes).expect("allocated");
     let (records, recovered) = recover_all(&disk);
     assert_eq!((records.len(), recovered.torn), (30, None));
     assert!(!segments(&disk).contains(&next.to_owned()));
-    // Half a header was.
+    // Only part of the header was written.
     let file = disk.create(next).expect("created");
     write_all_at(&file, b"TREFOILW\x01\0\0\0", 0).expect("written");
     assert_eq!(recover_all(&disk).0.len(), 30);
@@ -441,7 +442,7 @@ fn a_missing_segment_is_damage() {
     assert_eq!(damage_of(&disk).file, names[0]);
 }
 
-/// A frame as that node writes it: the third of its first segment, which says that the second is synced.
+/// The third frame of the first segment as node `of` writes it. Its durable mark covers the second.
 fn third_frame(of: Identity) -> Vec<u8> {
     let disk = FaultDisk::new();
     let end = recover(&disk, of, &Positions::new(), |_| Ok(())).expect("empty").end;

@@ -1,4 +1,4 @@
-//! A node's data is replaced by a snapshot of another node: wholly or not at all, whenever the power fails.
+//! Replacing a node's data with another node's snapshot is atomic across a power loss at any point.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use crate::fixture::{append, files, identity, recover_all, reopen, segments};
 const SHARD: ShardId = ShardId(0);
 const PART: &str = "incoming.part";
 
-/// Who the node is as a follower.
+/// The node's identity as a follower.
 fn adopted() -> Identity {
     Identity { cluster: ClusterId(0x3333), ..identity() }
 }
@@ -44,7 +44,8 @@ fn write_snapshot(disk: &FaultDisk, identity: Identity, start: u64, end: u64) ->
     writer.finish(SnapshotEnd { lsn: Lsn(end), hlc: Hlc(end) }).expect("finished")
 }
 
-/// A node with a log and a snapshot, which has received the leader's snapshot of records 1000 to 1010.
+/// A node with a log and a snapshot. It has also received the leader's snapshot, which spans
+/// records 1000 to 1010.
 fn node() -> FaultDisk {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
@@ -68,7 +69,7 @@ fn replacement(old: OldData) -> Replacement {
     Replacement { part: Some(PART.into()), identity: adopted(), used_epoch: Epoch(6), old }
 }
 
-/// Keeps the identity in a file, as a node does.
+/// Stores the identity in a file, as a real node does.
 fn adopt(disk: &FaultDisk, identity: Identity) -> io::Result<()> {
     if disk.list()?.iter().any(|name| name == "adopted") {
         disk.remove("adopted")?;
@@ -118,7 +119,7 @@ fn check_new(disk: &FaultDisk, old: OldData) {
     let aside = list_aside(disk).expect("a listing");
     assert_eq!(aside.len(), usize::from(old == OldData::Aside));
     for aside in aside {
-        // What was put aside is the old state, once it has its names again.
+        // Renaming the set-aside files back restores the old state.
         for name in &aside.names {
             disk.rename(name, &name["aside-".len() + 21..]).expect("there");
         }
@@ -165,7 +166,7 @@ fn the_power_may_fail_at_every_step() {
             off_after(power);
             let _ = replace(&disk, &replacement(old));
             disk.crash(seed);
-            // The start that goes on is interrupted as well.
+            // The restart that resumes the reseed is interrupted too.
             off_after(seed * 2);
             let _ = resume(&disk);
             disk.crash(seed + 1);

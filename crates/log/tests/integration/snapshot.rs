@@ -1,4 +1,4 @@
-//! Snapshots: complete ones are read from several threads, everything else is refused.
+//! Complete snapshots can be read from several threads. Incomplete or damaged ones are rejected.
 
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
 use trefoil_log::{

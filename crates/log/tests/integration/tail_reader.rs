@@ -1,5 +1,5 @@
-//! The log is read back while it is written: what a reader delivers is what was written, in order and
-//! once, whatever the writer does meanwhile.
+//! Reads the log while it is written. A reader delivers the written records in order and exactly
+//! once, whatever the writer does in the meantime.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;
@@ -163,7 +163,7 @@ fn a_recycled_segment_under_the_reader_is_gone() {
         append(&mut writer, 3, 600).expect("appended");
     }
     writer.sync().expect("synced");
-    // By what the reader knew, everything is still there.
+    // The reader uses an outdated end, according to which all the records still exist.
     let mut read = |reader: &mut TailReader<FaultDisk>| {
         reader.read(&before, Lsn(30), u64::MAX, |run| {
             records.extend(
@@ -293,9 +293,9 @@ enum Step {
     Restart,
     Retain(u64),
     Truncate(u64),
-    /// Reads up to so many records from the end, and so many bytes.
+    /// Reads up to this many records before the end, with this byte limit.
     Read(u64, u64),
-    /// Seeks a position so far from the end.
+    /// Seeks to this many records before the end.
     Seek(u64),
 }
 
@@ -314,18 +314,18 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The history as it should be read, and the reader's place in it.
+/// The expected history, and the reader's position in it.
 struct Model {
     disk: FaultDisk,
     writer: Writer<FaultDisk>,
     reader: TailReader<FaultDisk>,
-    /// Of each record that counts the bytes.
+    /// The size of each record that is not void, by LSN.
     records: BTreeMap<u64, usize>,
-    /// Up to where each stream's records are not needed any more.
+    /// The last record of each stream that is no longer needed.
     retained: Positions,
-    /// The reader's position; `None`: it has to seek.
+    /// The reader's position, or `None` if it must seek first.
     at: Option<u64>,
-    /// History was cut before that position since it was sought.
+    /// Whether the history was truncated below that position since the last seek.
     is_cut: bool,
 }
 
@@ -347,7 +347,8 @@ impl Model {
                 self.writer.sync().expect("synced");
                 let recovered = recover(&self.disk, identity(), &self.retained, |_| Ok(()));
                 self.writer = open(&self.disk, recovered.expect("whole"));
-                // Readers end with their writer: with an empty log even frames count from one again.
+                // A reader cannot outlive its writer: if the log is empty, even the frame numbers
+                // restart at 1.
                 self.reader = reader(&self.disk);
                 if let Some(at) = self.at.take().filter(|_| !self.is_cut) {
                     self.seek(at);
@@ -362,7 +363,7 @@ impl Model {
             }
             Step::Truncate(back) => {
                 let lsn = self.writer.appended(stream()).0.saturating_sub(back);
-                // Below that no snapshot would be left to start from.
+                // Below the retention point, there would be no snapshot to recover from.
                 if Lsn(lsn) >= self.retained.get(stream()) {
                     let note = Note::Truncate { shard: ShardId(0), lsn: Lsn(lsn) };
                     self.writer.append_note(&note).expect("appended");

@@ -1,5 +1,5 @@
-//! History is cut, and goes on otherwise: what counts afterwards is the new branch, whenever the power
-//! fails; what was cut off is kept in an archive.
+//! Truncates the history and continues it on a new branch. After a power loss at any point,
+//! recovery follows the new branch. The truncated records are kept in an archive.
 
 use proptest::prelude::*;
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
@@ -15,7 +15,7 @@ use crate::fixture::{
 
 const SHARD: ShardId = ShardId(0);
 
-/// The records that count, as `(lsn, effects)`.
+/// Recovers the records that are not void, as `(lsn, effects)`.
 fn recover_counting(disk: &FaultDisk) -> (Vec<(Lsn, Vec<u8>)>, Recovered) {
     let mut all = Vec::new();
     let recovered = recover(disk, identity(), &Positions::new(), |frame| {
@@ -84,7 +84,7 @@ fn the_tail_is_archived_and_read_back() {
     assert_eq!(writer.archive_tail(stream(), Lsn(50)).expect("archived"), Some(archive.clone()));
     assert_eq!(list_diverged(&disk).expect("a listing"), [archive], "the same archive once");
     assert_eq!(writer.archive_tail(stream(), Lsn(120)).expect("archived"), None);
-    // The branch that follows is cut off below the first cut.
+    // The new branch is then truncated below the first truncation point.
     writer.truncate_stream(SHARD, Lsn(50)).expect("cut");
     append(&mut writer, 70, 20).expect("appended");
     let second = writer.archive_tail(stream(), Lsn(40)).expect("archived").expect("a tail");
@@ -115,7 +115,8 @@ fn every_flipped_bit_of_an_archive_is_noticed() {
         disk.flip_bit(&name, byte, 3);
         match archived(&disk, 0) {
             Err(ArchiveError::Damaged { .. }) => {}
-            // The header's own fields are not the records'.
+            // Only a flip in the segment header may go unnoticed, and it must not affect the
+            // records.
             Ok(read) => assert!(byte < SEGMENT_HEADER_BYTES as u64 && read == whole),
             Err(other) => panic!("byte {byte}: {other}"),
         }
@@ -167,7 +168,7 @@ enum Step {
     Large,
     Write,
     Sync,
-    /// Archives and cuts so many records from the end.
+    /// Archives and truncates this many records at the end.
     Cut(u64),
 }
 
@@ -183,12 +184,12 @@ fn step() -> impl Strategy<Value = Step> {
 
 #[derive(Default)]
 struct Model {
-    /// The size of each record that counts; its LSN is its index + 1.
+    /// The size of each record that is not void. Its LSN is its index plus one.
     history: Vec<usize>,
     durable: usize,
-    /// A cut that may have happened: the power failed meanwhile.
+    /// A truncation that was interrupted by a power loss, and may have taken effect.
     perhaps_cut_to: Option<usize>,
-    /// Sizes that tell one branch from another.
+    /// The next record size. Sizes differ so that the branches can be told apart.
     next_bytes: usize,
 }
 
