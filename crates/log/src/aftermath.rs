@@ -48,7 +48,7 @@ pub enum Verdict {
 
 /// A summary of the intact frames found after the point where the scan stopped.
 #[derive(Default)]
-struct Aftermath {
+struct TailEvidence {
     frames: u64,
     bytes: u64,
     synced: FrameSeq,
@@ -56,8 +56,8 @@ struct Aftermath {
     highest_epoch: Epoch,
 }
 
-impl Aftermath {
-    fn witness(&mut self, header: &FrameHeader, body: &[u8]) {
+impl TailEvidence {
+    fn add_frame(&mut self, header: &FrameHeader, body: &[u8]) {
         self.frames += 1;
         self.synced = self.synced.max(header.durable);
         match FrameBody::decode(header.kind, body) {
@@ -85,7 +85,7 @@ impl Aftermath {
 }
 
 /// Searches the log after `stop` and classifies its tail. `identity` is the log's owner, if known.
-pub(crate) fn judge<D: Disk>(
+pub(crate) fn classify_tail<D: Disk>(
     disk: &D,
     identity: Option<Identity>,
     files: &[SegmentFile],
@@ -93,9 +93,9 @@ pub(crate) fn judge<D: Disk>(
     positions: &Positions,
 ) -> Result<Verdict, ScanError> {
     let Some(at) = stop.file else { return Ok(Verdict::End) };
-    let mut after = Aftermath::default();
+    let mut after = TailEvidence::default();
     let mut before = number_before(disk, files, at)?;
-    let mut header_decayed = false;
+    let mut header_corrupted = false;
     for (index, file) in files.iter().enumerate().skip(at) {
         let from = if index == at { stop.offset } else { 0 };
         let Some(known) = mix_of(disk, identity, file, before, stop.expected)? else {
@@ -104,20 +104,20 @@ pub(crate) fn judge<D: Disk>(
         search(disk, file, known.mix, from, stop.expected, &mut after)?;
         // The first frame shares a sector with the header, so they reach the disk together. A bad
         // header before a valid first frame must have been corrupted later.
-        header_decayed |= index == at && known.by_frame_at == Some(SEGMENT_HEADER_BYTES as u64);
+        header_corrupted |= index == at && known.derived_from == Some(SEGMENT_HEADER_BYTES as u64);
         before = known.number.or(before);
     }
     let file = files[at].name.clone();
     let last_good = FrameSeq(stop.expected.0 - 1);
     let inconsistent = matches!(stop.fault, Fault::Body | Fault::LsnGap { .. });
-    if inconsistent || header_decayed || after.synced >= stop.expected {
+    if inconsistent || header_corrupted || after.synced >= stop.expected {
         return Ok(Verdict::Damaged(Box::new(Damage {
             file,
             offset: stop.offset,
             fault: stop.fault,
             last_good,
             synced: after.synced.max(last_good),
-            frames_behind: after.frames,
+            frames_after: after.frames,
             lost: after.lost(positions),
             highest_epoch: after.highest_epoch,
         })));
@@ -136,12 +136,12 @@ fn search<D: Disk>(
     mix: FrameMix,
     from: u64,
     expected: FrameSeq,
-    after: &mut Aftermath,
+    after: &mut TailEvidence,
 ) -> Result<(), ScanError> {
     let read_error = |source| ScanError::read(&file.name, source);
     let handle = disk.open(&file.name).map_err(read_error)?;
     let end =
-        find_frames(handle, mix, from, expected, |_, header, body| after.witness(header, body));
+        find_frames(handle, mix, from, expected, |_, header, body| after.add_frame(header, body));
     after.bytes += end.map_err(read_error)?.map_or(0, |end| end - from);
     Ok(())
 }
@@ -194,11 +194,11 @@ fn number_before<D: Disk>(
 }
 
 /// The parameters for validating a segment's frames.
-struct Known {
+struct SegmentMix {
     mix: FrameMix,
     number: Option<SegmentNo>,
     /// The offset of the frame from which `mix` was derived, or `None` if it came from the header.
-    by_frame_at: Option<u64>,
+    derived_from: Option<u64>,
 }
 
 /// Determines a segment's checksum mix from its header or, if that is damaged, from the checksums
@@ -209,23 +209,23 @@ fn mix_of<D: Disk>(
     file: &SegmentFile,
     before: Option<SegmentNo>,
     expected: FrameSeq,
-) -> Result<Option<Known>, ScanError> {
+) -> Result<Option<SegmentMix>, ScanError> {
     let read_error = |source| ScanError::read(&file.name, source);
     if let Ok(header) = read_header(disk, &file.name).map_err(read_error)? {
         let (mix, number) = (header.mix(), Some(header.number));
-        return Ok(Some(Known { mix, number, by_frame_at: None }));
+        return Ok(Some(SegmentMix { mix, number, derived_from: None }));
     }
     let handle = disk.open(&file.name).map_err(read_error)?;
     let Some(identity) = identity else {
         let found = find_mix(handle, expected).map_err(read_error)?;
-        let known = |(mix, at)| Known { mix, number: None, by_frame_at: Some(at) };
+        let known = |(mix, at)| SegmentMix { mix, number: None, derived_from: Some(at) };
         return Ok(found.map(known));
     };
     let lowest = before.unwrap_or_default().next();
     let found = find_number(handle, identity, lowest, expected).map_err(read_error)?;
-    Ok(found.map(|(number, at)| Known {
+    Ok(found.map(|(number, at)| SegmentMix {
         mix: FrameMix::new(identity, number),
         number: Some(number),
-        by_frame_at: Some(at),
+        derived_from: Some(at),
     }))
 }

@@ -79,7 +79,7 @@ pub struct ControlLog<D: Disk> {
     next_seq: u64,
     /// Whether a failed write may have left bytes after the last batch. They must be truncated
     /// before the next append.
-    cut_due: bool,
+    needs_truncate: bool,
     /// After a failed rewrite, the file size in bytes above which the rewrite is retried.
     rewrite_again_above: u64,
     /// Set permanently by a failed sync.
@@ -108,13 +108,13 @@ impl<D: Disk> ControlLog<D> {
         };
         let bytes = read_all(&file).map_err(ControlLogError::io)?;
         let scanned = read::scan(&bytes, node)?;
-        let settled = scanned.is_settled();
-        let allocated = settle(disk, &file, &bytes, &scanned)?;
+        let was_clean = scanned.is_clean();
+        let allocated = truncate_and_sync(disk, &file, &bytes, &scanned)?;
         let recovered = scanned.contents.recovered(scanned.torn_bytes);
         let file = CurrentFile { file, mix: scanned.mix, end: scanned.end as u64, allocated };
         let mut log = ControlLog::with(disk, node, options, file, scanned.contents);
         log.next_seq = scanned.next_seq;
-        if !settled {
+        if !was_clean {
             log.mark_synced();
         }
         Ok((log, recovered))
@@ -158,7 +158,7 @@ impl<D: Disk> ControlLog<D> {
             file,
             contents,
             next_seq: FIRST_SEQ + 1,
-            cut_due: false,
+            needs_truncate: false,
             rewrite_again_above: 0,
             stopped: false,
         }
@@ -217,8 +217,8 @@ impl<D: Disk> ControlLog<D> {
     }
 
     fn append(&mut self, frame: &[u8]) -> Result<(), ControlLogError> {
-        if self.cut_due {
-            self.cut_back()?;
+        if self.needs_truncate {
+            self.truncate_failed_write()?;
         }
         let needed = self.file.end + frame.len() as u64 + batch::HEADER_BYTES as u64;
         if needed > self.file.allocated {
@@ -227,9 +227,9 @@ impl<D: Disk> ControlLog<D> {
             self.file.allocated = size;
         }
         if let Err(partial) = write_all_at(&self.file.file, frame, self.file.end) {
-            self.cut_due = true;
+            self.needs_truncate = true;
             // If this fails too, it is retried before the next batch is written.
-            let _ = self.cut_back();
+            let _ = self.truncate_failed_write();
             return Err(ControlLogError::io(partial.source));
         }
         if is_planted(Defect::VoteNotSynced) {
@@ -240,10 +240,10 @@ impl<D: Disk> ControlLog<D> {
     }
 
     /// Truncates the remains of a failed write, and restores the sync mark that it overwrote.
-    fn cut_back(&mut self) -> Result<(), ControlLogError> {
+    fn truncate_failed_write(&mut self) -> Result<(), ControlLogError> {
         self.file.file.truncate(self.file.end).map_err(ControlLogError::io)?;
         self.file.allocated = self.file.end;
-        self.cut_due = false;
+        self.needs_truncate = false;
         self.mark_synced();
         Ok(())
     }
@@ -286,7 +286,7 @@ impl<D: Disk> ControlLog<D> {
         publish(&self.disk)?;
         self.file = file;
         self.next_seq += 1;
-        self.cut_due = false;
+        self.needs_truncate = false;
         self.rewrite_again_above = 0;
         self.mark_synced();
         Ok(())
@@ -305,14 +305,14 @@ impl<D: Disk> ControlLog<D> {
 ///
 /// A last batch without a sync mark may exist only in the page cache, and after a failed sync the
 /// kernel may consider its pages clean. The same bytes are therefore written again before the sync.
-fn settle<D: Disk>(
+fn truncate_and_sync<D: Disk>(
     disk: &D,
     file: &D::File,
     bytes: &[u8],
     scanned: &Scanned,
 ) -> Result<u64, ControlLogError> {
     let mut size = bytes.len() as u64;
-    if !scanned.is_settled() {
+    if !scanned.is_clean() {
         if scanned.has_tail {
             size = scanned.end as u64;
             file.truncate(size).map_err(ControlLogError::io)?;

@@ -78,7 +78,7 @@ pub struct Damage {
     /// The last frame that is known to have been synced.
     pub synced: FrameSeq,
     /// The number of intact frames after the damage.
-    pub frames_behind: u64,
+    pub frames_after: u64,
     /// The records that a repair would remove, as far as the intact frames show.
     pub lost: Vec<Lost>,
     /// The highest epoch in any frame after the damage.
@@ -91,7 +91,7 @@ impl fmt::Display for Damage {
             f,
             "the log is damaged in {} at byte {}: {}; frames up to {} are good, frames up to {} had been \
              synced, {} whole frames follow the damage",
-            self.file, self.offset, self.fault, self.last_good, self.synced, self.frames_behind
+            self.file, self.offset, self.fault, self.last_good, self.synced, self.frames_after
         )?;
         for lost in &self.lost {
             write!(f, "; unreachable: {lost}")?;

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use self::dice::Dice;
+use self::dice::CrashRng;
 use self::file::Inode;
 use crate::disk::{Disk, DiskFile, FileMemory};
 
@@ -131,13 +131,13 @@ impl FaultDisk {
     /// Simulates a power loss and a restart. Clears the fault plan. Everything that survives is
     /// durable afterwards.
     pub fn crash(&self, seed: u64) {
-        let dice = &mut Dice::new(seed);
+        let rng = &mut CrashRng::new(seed);
         let state = &mut *self.lock();
         // A journalled directory loses a suffix of the changes. Others may lose any subset.
-        let journalled = dice.flip();
+        let journalled = rng.flip();
         let mut stopped = false;
         for change in std::mem::take(&mut state.pending) {
-            stopped |= dice.flip();
+            stopped |= rng.flip();
             if !stopped {
                 change.apply(&mut state.durable_names);
             }
@@ -145,7 +145,7 @@ impl FaultDisk {
         }
         state.names.clone_from(&state.durable_names);
         for inode in &mut state.inodes {
-            inode.crash(dice);
+            inode.crash(rng);
         }
         state.plan = FaultPlan::default();
     }

@@ -13,7 +13,7 @@ use std::io;
 
 use trefoil_clock::{Epoch, Hlc, ShardId};
 
-use crate::aftermath::{Torn, Verdict, judge};
+use crate::aftermath::{Torn, Verdict, classify_tail};
 use crate::disk::{Disk, DiskFile};
 use crate::end_mark::Reach;
 use crate::error::{RecoverError, ScanError};
@@ -116,7 +116,7 @@ pub fn recover_up_to<D: Disk>(
         }
     }
     let stop = scan.stopped();
-    let torn = match judge(disk, scan.identity(), scan.files(), &stop, &scan.tally().positions)? {
+    let torn = match classify_tail(disk, scan.identity(), scan.files(), &stop, &scan.tally().positions)? {
         Verdict::End => None,
         Verdict::Torn(torn) => Some(torn),
         Verdict::Damaged(damage) => return Err(RecoverError::Damaged(damage)),
@@ -137,7 +137,7 @@ pub fn recover_up_to<D: Disk>(
         }
     }
     let next_segment = unused_number(disk, scan.files()).map_err(list_error)?;
-    settle(disk, scan.files(), &stop, scan.tally())?;
+    truncate_and_sync(disk, scan.files(), &stop, scan.tally())?;
     let mut tally = scan.into_tally();
     tally.segments.retain(|segment| segment.last_seq >= segment.first_seq);
     let positions = join(&tally.positions, from)?;
@@ -195,7 +195,7 @@ pub(crate) fn unused_number<D: Disk>(disk: &D, files: &[SegmentFile]) -> io::Res
 /// Later segments are removed first, newest to oldest, with a directory sync after each. A crash
 /// between two steps then leaves a prefix of the log, which the next recovery classifies the same
 /// way.
-fn settle<D: Disk>(
+fn truncate_and_sync<D: Disk>(
     disk: &D,
     files: &[SegmentFile],
     stop: &Stop,

@@ -8,7 +8,7 @@
 
 use std::io;
 
-use crate::aftermath::{Verdict, judge};
+use crate::aftermath::{Verdict, classify_tail};
 use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
 use crate::error::ScanError;
 use crate::frame::{FrameBody, FrameMix};
@@ -41,7 +41,7 @@ pub fn repair<D: Disk>(disk: &D, known: Option<Identity>) -> Result<RepairReport
     let mut scan = LogScan::open(disk).map_err(|source| ScanError::read(".", source))?;
     let stop = scan.drain()?;
     let identity = scan.identity().or(known);
-    let verdict = judge(disk, identity, scan.files(), &stop, &scan.tally().positions)?;
+    let verdict = classify_tail(disk, identity, scan.files(), &stop, &scan.tally().positions)?;
     let last_good = scan.tally().last_seq();
     let mut report = RepairReport { verdict, last_good, archives: Vec::new(), bytes_archived: 0 };
     if let Verdict::Damaged(damage) = &report.verdict {

@@ -85,7 +85,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_put_is_read(
+        fn runs_round_trip(
             sizes in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..4), 0..5),
             cut in any::<prop::sample::Index>(),
         ) {

@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back_and_strangers_are_not() {
+    fn names_round_trip_and_malformed_ones_are_rejected() {
         assert_eq!(parse_segment_name(&segment_name(FrameSeq(42))), Some(FrameSeq(42)));
         assert_eq!(parse_spare_name(&spare_name(SegmentNo(7))), Some(SegmentNo(7)));
         for name in ["wal-1.log", "wal-+0000000000000000042.log", "wal-99999999999999999999.log"] {

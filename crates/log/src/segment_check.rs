@@ -34,7 +34,7 @@ impl<F: DiskFile> SegmentCheck<F> {
             return Err(damaged(size, Fault::Length));
         }
         let header = (identity, expected.number, expected.first_seq);
-        let scan = SegmentScan::glance(file, expected.bytes).map_err(failed)?.ok();
+        let scan = SegmentScan::open_bounded(file, expected.bytes).map_err(failed)?.ok();
         let mut scan = scan
             .filter(|it| (it.identity(), it.number(), it.first_seq()) == header)
             .ok_or_else(|| damaged(0, Fault::SegmentHeader))?;

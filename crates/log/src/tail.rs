@@ -29,7 +29,7 @@ use crate::writer::WrittenEnd;
 
 /// The limit on the frame bytes that one call scans, so that finding a lagging follower's position
 /// is spread over several calls.
-const LOOKED_AT_MAX: u64 = 16 << 20;
+const SCAN_BYTES_MAX: u64 = 16 << 20;
 
 /// Why records cannot be read from the log.
 #[derive(Debug, Error)]
@@ -236,25 +236,25 @@ impl<D: Disk> TailReader<D> {
             return Err(TailError::Gone { after: self.after });
         }
         let up_to = up_to.min(written.lsn);
-        let (mut done, mut looked_at) = (TailRead::default(), 0);
+        let (mut done, mut scanned) = (TailRead::default(), 0);
         while self.after < up_to {
-            if done.bytes >= bytes_max || looked_at >= LOOKED_AT_MAX {
+            if done.bytes >= bytes_max || scanned >= SCAN_BYTES_MAX {
                 done.more = true;
                 break;
             }
-            let stood = match self.stand(written) {
+            let loaded = match self.load_frame(written) {
                 // Some unread frames are gone, but they may have had no records of this stream. Its
                 // next records may still be in the log.
                 Err(TailError::Gone { after }) => {
                     self.seek(written, after)?;
-                    self.stand(written)?
+                    self.load_frame(written)?
                 }
-                stood => stood?,
+                loaded => loaded?,
             };
-            if !stood {
+            if !loaded {
                 break;
             }
-            looked_at += self.deliver_frame(up_to, bytes_max, &mut done, &mut deliver)?;
+            scanned += self.deliver_frame(up_to, bytes_max, &mut done, &mut deliver)?;
         }
         Ok(done)
     }
@@ -293,7 +293,7 @@ impl<D: Disk> TailReader<D> {
 
     /// Moves to the next frame unless the reader is on one. Returns `false` if that frame is not
     /// written yet.
-    fn stand(&mut self, written: &WrittenEnd) -> Result<bool, TailError> {
+    fn load_frame(&mut self, written: &WrittenEnd) -> Result<bool, TailError> {
         loop {
             if self.place.as_ref().is_some_and(|place| place.on_frame) {
                 return Ok(true);
@@ -356,7 +356,7 @@ impl<D: Disk> TailReader<D> {
         let gone = TailError::Gone { after: self.after };
         let name = segment_name(first_seq);
         let end = if first_seq == written.segment { written.bytes } else { u64::MAX };
-        let opened = self.disk.open(&name).and_then(|file| SegmentScan::glance(file, end));
+        let opened = self.disk.open(&name).and_then(|file| SegmentScan::open_bounded(file, end));
         let scan = match opened {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(gone),
             opened => opened.map_err(|source| read_error(&name, source))?,

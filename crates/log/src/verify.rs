@@ -1,6 +1,6 @@
 //! Verifies a whole log without changing it.
 
-use crate::aftermath::{Verdict, judge};
+use crate::aftermath::{Verdict, classify_tail};
 use crate::disk::Disk;
 use crate::error::ScanError;
 use crate::position::Identity;
@@ -27,7 +27,7 @@ pub fn verify<D: Disk>(disk: &D, known: Option<Identity>) -> Result<VerifyReport
     let mut scan = LogScan::open(disk).map_err(|source| ScanError::read(".", source))?;
     let stop = scan.drain()?;
     let identity = scan.identity().or(known);
-    let verdict = judge(disk, identity, scan.files(), &stop, &scan.tally().positions)?;
+    let verdict = classify_tail(disk, identity, scan.files(), &stop, &scan.tally().positions)?;
     let names = disk.list().map_err(|source| ScanError::read(".", source))?;
     let spares = names.iter().filter(|name| parse_spare_name(name).is_some()).cloned().collect();
     let archives = names.into_iter().filter(|name| name.ends_with(".cut")).collect();

@@ -66,7 +66,7 @@ pub enum Disorder {
     },
     /// An index has no successor.
     #[error("index {0} is out of range")]
-    Spent(u64),
+    IndexOverflow(u64),
 }
 
 /// The indexes of the snapshot and the entries.
@@ -94,7 +94,7 @@ impl Bounds {
             ControlRecord::Hard(_) => Ok(self),
             ControlRecord::Reset => Ok(Bounds::starting_at(1)),
             ControlRecord::Truncate { from } => {
-                Ok(Bounds { next: from.clamp(self.first, self.next), ..self }.settled())
+                Ok(Bounds { next: from.clamp(self.first, self.next), ..self }.normalized())
             }
             ControlRecord::Entry { index, .. } => self.with_entry(index),
             ControlRecord::Snapshot { index, keep_from, .. } => {
@@ -108,7 +108,7 @@ impl Bounds {
             return Err(Disorder::EntryGap { expected: self.next, found: index });
         }
         if index > INDEX_MAX {
-            return Err(Disorder::Spent(index));
+            return Err(Disorder::IndexOverflow(index));
         }
         Ok(Bounds { next: index + 1, ..self })
     }
@@ -118,10 +118,10 @@ impl Bounds {
             return Err(Disorder::SnapshotBack { have, found: index });
         }
         if index > INDEX_MAX {
-            return Err(Disorder::Spent(index));
+            return Err(Disorder::IndexOverflow(index));
         }
         let first = keep_from.clamp(self.first, self.next);
-        let bounds = Bounds { snapshot: Some(index), first, ..self }.settled();
+        let bounds = Bounds { snapshot: Some(index), first, ..self }.normalized();
         if bounds.first > index + 1 {
             return Err(Disorder::SnapshotGap { index, first: bounds.first });
         }
@@ -130,7 +130,7 @@ impl Bounds {
 
     /// Drops the entries if they end before the snapshot. Without entries, the next index follows
     /// the snapshot.
-    fn settled(self) -> Bounds {
+    fn normalized(self) -> Bounds {
         match self.snapshot {
             Some(index) if self.is_empty() || self.next <= index => {
                 Bounds { first: index + 1, next: index + 1, ..self }
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_follow_changes_nothing() {
+    fn a_rejected_record_changes_nothing() {
         let records = [entry(1), entry(2), entry(3), entry(4), snapshot(2, 2)];
         let mut contents = applied(&records);
         let before = contents.recovered(0);
@@ -282,7 +282,7 @@ mod tests {
             (entry(4), Disorder::EntryGap { expected: 5, found: 4 }),
             (snapshot(1, 1), Disorder::SnapshotBack { have: 2, found: 1 }),
             (snapshot(2, 4), Disorder::SnapshotGap { index: 2, first: 4 }),
-            (snapshot(u64::MAX, 0), Disorder::Spent(u64::MAX)),
+            (snapshot(u64::MAX, 0), Disorder::IndexOverflow(u64::MAX)),
         ];
         for (record, disorder) in refused {
             assert_eq!(contents.check(std::slice::from_ref(&record)), Err(disorder));

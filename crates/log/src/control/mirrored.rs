@@ -59,7 +59,7 @@ impl<D: Disk> Mirrored<D> {
         let was_damaged = match other {
             Ok(other) if other.bytes == best.bytes => return Ok(None),
             Ok(other) => {
-                let under_way = u64::from(!best.scanned.is_settled());
+                let under_way = u64::from(!best.scanned.is_clean());
                 best.scanned.next_seq - other.scanned.next_seq > under_way
             }
             Err(error) => name == CONTROL_LOG || !is_missing(&error),

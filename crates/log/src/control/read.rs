@@ -30,7 +30,7 @@ pub(super) struct Scanned {
 
 impl Scanned {
     /// Whether the file needs neither truncation nor a sync.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_clean(&self) -> bool {
         self.marked && !self.has_tail
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn scan(bytes: &[u8], node: NodeId) -> Result<Scanned, ControlLogErro
     if last.is_empty() {
         return Err(damaged(ControlFault::FirstBatch));
     }
-    if let Some(found) = whole_frame_behind(&bytes[at..], mix, seq) {
+    if let Some(found) = find_later_frame(&bytes[at..], mix, seq) {
         return Err(damaged(ControlFault::Batch { missing: seq, found }));
     }
     let tail = &bytes[if marked { at + HEADER_BYTES } else { at }..];
@@ -94,7 +94,7 @@ fn used_bytes(mut bytes: &[u8]) -> usize {
 
 /// Searches for an intact frame that can only have been written after batch `missing` was synced,
 /// and returns its sequence number.
-fn whole_frame_behind(bytes: &[u8], mix: Mix, missing: u64) -> Option<u64> {
+fn find_later_frame(bytes: &[u8], mix: Mix, missing: u64) -> Option<u64> {
     // No more batches fit in the remaining bytes. The bound avoids computing a checksum for most
     // false candidates.
     let most = missing.saturating_add((bytes.len() / HEADER_BYTES) as u64 + 1);

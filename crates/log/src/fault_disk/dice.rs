@@ -3,11 +3,11 @@
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
-pub(super) struct Dice(SplitMix64);
+pub(super) struct CrashRng(SplitMix64);
 
-impl Dice {
-    pub(super) fn new(seed: u64) -> Dice {
-        Dice(SplitMix64::seed_from_u64(seed))
+impl CrashRng {
+    pub(super) fn new(seed: u64) -> CrashRng {
+        CrashRng(SplitMix64::seed_from_u64(seed))
     }
 
     pub(super) fn flip(&mut self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::dice::Dice;
+use super::dice::CrashRng;
 
 const SECTOR_BYTES: usize = 512;
 
@@ -82,8 +82,8 @@ impl Inode {
 
     /// Randomly chooses the contents that survive a power loss. An unsynced length becomes either
     /// the old or the new one.
-    pub(super) fn crash(&mut self, dice: &mut Dice) {
-        let size = if dice.flip() { self.live.len() } else { self.durable.len() };
+    pub(super) fn crash(&mut self, rng: &mut CrashRng) {
+        let size = if rng.flip() { self.live.len() } else { self.durable.len() };
         // Unwritten blocks past the old end of the file read as zeros.
         let mut platter = std::mem::take(&mut self.durable);
         platter.resize(size, 0);
@@ -91,11 +91,11 @@ impl Inode {
         let dirty = std::mem::take(&mut self.dirty);
         for sector in dirty {
             let range = sector * SECTOR_BYTES..((sector + 1) * SECTOR_BYTES).min(size);
-            if range.is_empty() || dice.flip() {
+            if range.is_empty() || rng.flip() {
                 continue;
             }
-            let torn = self.last_written == Some(sector) && dice.flip();
-            let kept = if torn { dice.up_to(range.len()) } else { range.len() };
+            let torn = self.last_written == Some(sector) && rng.flip();
+            let kept = if torn { rng.up_to(range.len()) } else { range.len() };
             let range = range.start..range.start + kept;
             platter[range.clone()].copy_from_slice(&self.live[range]);
         }

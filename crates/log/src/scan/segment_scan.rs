@@ -14,7 +14,7 @@ use crate::segment::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 const WINDOW_BYTES: usize = 256 << 10;
 
 /// Enough for the header and the first frames of most segments.
-const GLANCE_BYTES: usize = 4 << 10;
+const SMALL_READ_BYTES: usize = 4 << 10;
 
 /// A read buffer over part of a file.
 struct Window<F> {
@@ -98,12 +98,12 @@ impl<F: DiskFile> SegmentScan<F> {
 
     /// Starts a scan of a segment that is still being written, or of which little may be needed.
     /// Until [`SegmentScan::read_to`] is called, it uses small reads and stops at `end`.
-    pub(crate) fn glance(file: F, end: u64) -> io::Result<Result<SegmentScan<F>, HeaderError>> {
+    pub(crate) fn open_bounded(file: F, end: u64) -> io::Result<Result<SegmentScan<F>, HeaderError>> {
         SegmentScan::start(Window {
             file,
             base: 0,
             end,
-            ahead_bytes: GLANCE_BYTES,
+            ahead_bytes: SMALL_READ_BYTES,
             bytes: Vec::new(),
             start: 0,
         })

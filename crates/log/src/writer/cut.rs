@@ -41,9 +41,9 @@ impl<D: Disk> Writer<D> {
         let failed = |source| ArchiveError::io("diverged.part", source);
         let mut archive = DivergedWriter::create(&self.disk, self.identity, stream, self.version)
             .map_err(failed)?;
-        let is_behind = |info: &&SegmentInfo| info.range(stream).is_some_and(|r| r.last > above);
+        let has_tail = |info: &&SegmentInfo| info.range(stream).is_some_and(|r| r.last > above);
         let mut last = None;
-        for segment in self.segments().filter(is_behind) {
+        for segment in self.segments().filter(has_tail) {
             self.archive_segment(segment, stream, above, &mut last, &mut archive)?;
         }
         archive.finish().map_err(failed)
@@ -59,7 +59,7 @@ impl<D: Disk> Writer<D> {
     ) -> Result<(), ArchiveError> {
         let file = segment.name();
         let opened =
-            self.disk.open(&file).and_then(|opened| SegmentScan::glance(opened, segment.bytes));
+            self.disk.open(&file).and_then(|opened| SegmentScan::open_bounded(opened, segment.bytes));
         let opened = opened.map_err(|source| ArchiveError::io(&file, source))?;
         let damaged = |offset, fault| ArchiveError::Damaged { file: file.clone(), offset, fault };
         let mut scan = opened.map_err(|_| damaged(0, Fault::SegmentHeader))?;

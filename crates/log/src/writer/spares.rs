@@ -76,7 +76,7 @@ impl<D: Disk> SparePool<D> {
         })
     }
 
-    fn allot(&mut self) -> SegmentNo {
+    fn allocate_number(&mut self) -> SegmentNo {
         let number = self.next_number;
         self.next_number = number.next();
         number
@@ -100,14 +100,14 @@ impl<D: Disk> SparePool<D> {
             return None;
         }
         let filling = self.filling.take();
-        let number = filling.as_ref().map_or_else(|| self.allot(), |spare| spare.number);
+        let number = filling.as_ref().map_or_else(|| self.allocate_number(), |spare| spare.number);
         Some(Step::Prepare(number, filling))
     }
 
     /// The step that retires a used segment. It recycles the file if fewer than `ready_max` are
     /// ready.
     pub(super) fn start_retire(&mut self, name: String, ready_max: usize) -> Step<D::File> {
-        Step::Retire(name, (self.ready.len() < ready_max).then(|| self.allot()))
+        Step::Retire(name, (self.ready.len() < ready_max).then(|| self.allocate_number()))
     }
 
     /// A file of at least `needed` bytes. If none is ready, it is allocated now, with at least
@@ -119,7 +119,7 @@ impl<D: Disk> SparePool<D> {
             return Ok(spare);
         }
         let size = needed.max(usual);
-        let number = self.allot();
+        let number = self.allocate_number();
         let name = spare_name(number);
         let failed = |source| WriteError::new(&name, size, source);
         let file = self.disk.create(&name).map_err(failed)?;
@@ -135,7 +135,7 @@ impl<D: Disk> SparePool<D> {
     /// searches upwards for that of a damaged header. A spare that was overtaken while it was
     /// prepared therefore gets a new one.
     pub(super) fn number_for(&mut self, spare: &Spare<D::File>) -> SegmentNo {
-        self.last_used = if spare.number >= self.last_used { spare.number } else { self.allot() };
+        self.last_used = if spare.number >= self.last_used { spare.number } else { self.allocate_number() };
         self.last_used
     }
 

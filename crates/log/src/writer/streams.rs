@@ -77,10 +77,10 @@ impl StreamTable {
     }
 
     /// Records that all accepted frames are written, and that they end at `end`.
-    pub(super) fn mark_written(&mut self, end: Place, apart_bytes: u64) {
+    pub(super) fn mark_written(&mut self, end: Place, spacing_bytes: u64) {
         for (_, progress) in &mut self.rows {
             progress.written = progress.appended;
-            progress.waypoints.pass(progress.written, end, apart_bytes);
+            progress.waypoints.pass(progress.written, end, spacing_bytes);
         }
     }
 

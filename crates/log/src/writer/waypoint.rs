@@ -32,14 +32,14 @@ pub(crate) struct Waypoints([[Waypoint; 2]; 3]);
 
 impl Waypoints {
     /// Records that the stream is written up to `lsn`, and that the log ends at `place`.
-    /// `apart_bytes` is the middle one of the three spacings.
-    pub(super) fn pass(&mut self, lsn: Lsn, place: Place, apart_bytes: u64) {
-        for (pair, apart_bytes) in
-            self.0.iter_mut().zip([apart_bytes / 8, apart_bytes, 8 * apart_bytes])
+    /// `spacing_bytes` is the middle one of the three spacings.
+    pub(super) fn pass(&mut self, lsn: Lsn, place: Place, spacing_bytes: u64) {
+        for (pair, spacing_bytes) in
+            self.0.iter_mut().zip([spacing_bytes / 8, spacing_bytes, 8 * spacing_bytes])
         {
             let [_, newest] = *pair;
             let is_near = newest.place.segment == place.segment
-                && place.bytes < newest.place.bytes.saturating_add(apart_bytes);
+                && place.bytes < newest.place.bytes.saturating_add(spacing_bytes);
             if !is_near {
                 *pair = [newest, Waypoint { lsn, place }];
             }
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_begins_near_the_end_and_never_behind_its_place() {
+    fn a_reader_starts_near_the_end_and_never_past_its_position() {
         let place = |bytes: u64| Place { segment: FrameSeq(1), bytes, next: FrameSeq(bytes) };
         let mut waypoints = Waypoints::default();
         for bytes in 1..=250 {

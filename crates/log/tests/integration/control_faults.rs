@@ -69,7 +69,7 @@ fn every_flipped_bit_in_a_synced_batch_is_refused_and_nothing_is_changed() {
 }
 
 #[test]
-fn a_flipped_bit_behind_the_last_batch_does_no_harm() {
+fn a_flipped_bit_after_the_last_batch_is_harmless() {
     let end = small(&FaultDisk::new()).used_bytes();
     for byte in end..end + FRAME_BYTES + 20 {
         let disk = FaultDisk::new();
@@ -271,7 +271,7 @@ fn due(disk: &FaultDisk) -> (ControlLog<FaultDisk>, u64) {
 }
 
 #[test]
-fn a_rewrite_that_finds_no_space_is_put_off() {
+fn a_rewrite_is_postponed_on_a_full_disk() {
     let disk = FaultDisk::new();
     let (mut log, last) = due(&disk);
     let before = log.used_bytes();
@@ -323,7 +323,7 @@ fn a_rewrite_that_is_interrupted_at_any_step_keeps_everything() {
 }
 
 #[test]
-fn a_creation_that_is_interrupted_begins_anew() {
+fn an_interrupted_creation_is_restarted() {
     for changes in 0..8 {
         for seed in 0..8 {
             let disk = FaultDisk::new();
@@ -340,7 +340,7 @@ fn a_creation_that_is_interrupted_begins_anew() {
 }
 
 #[test]
-fn a_half_file_of_an_interrupted_creation_never_gets_the_name() {
+fn a_partial_file_of_an_interrupted_creation_is_never_published() {
     for (first, second) in (0..6).flat_map(|first| (0..8).map(move |second| (first, second))) {
         for seed in 0..24 {
             let disk = FaultDisk::new();
@@ -356,7 +356,7 @@ fn a_half_file_of_an_interrupted_creation_never_gets_the_name() {
 }
 
 #[test]
-fn a_half_file_of_a_failed_rewrite_never_gets_the_name() {
+fn a_partial_file_of_a_failed_rewrite_is_never_published() {
     for (changes, seed) in (0..12).flat_map(|changes| (0..24).map(move |seed| (changes, seed))) {
         let disk = FaultDisk::new();
         let (mut log, mut last) = due(&disk);

@@ -71,7 +71,7 @@ fn a_power_loss_during_an_upgrade_leaves_the_old_file_or_the_new_one() {
 }
 
 #[test]
-fn a_later_version_is_refused_and_called_so() {
+fn a_newer_version_is_reported_as_a_version_error() {
     let mut bytes = std::fs::read(path()).expect("the golden file");
     // The header of version 3 with its own checksum.
     bytes[8] = 3;

@@ -200,7 +200,7 @@ fn short_and_failing_writes_leave_no_gap() {
 }
 
 #[test]
-fn large_frames_are_written_from_where_they_lie_and_survive_failures() {
+fn large_frames_bypass_the_buffer_and_survive_failures() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     append(&mut writer, 1, 10).expect("appended");
@@ -281,7 +281,7 @@ fn segments_go_only_when_no_stream_needs_them() {
 }
 
 #[test]
-fn records_that_the_snapshot_does_not_cover_are_missed() {
+fn a_gap_after_the_snapshot_is_reported() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     for _ in 0..20 {
@@ -302,7 +302,7 @@ fn records_that_the_snapshot_does_not_cover_are_missed() {
 }
 
 #[test]
-fn a_log_of_notes_alone_tells_which_records_are_missed() {
+fn a_log_with_only_notes_reports_missing_records() {
     let shard = stream().shard;
     for clean in [true, false] {
         let disk = FaultDisk::new();
@@ -394,7 +394,7 @@ fn epochs_and_truncations_are_replayed() {
 }
 
 #[test]
-fn a_sync_on_the_side_covers_what_was_written_before_it_began() {
+fn a_background_sync_covers_the_frames_written_before_it() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     append(&mut writer, 10, 100).expect("appended");
@@ -457,7 +457,7 @@ fn third_frame(of: Identity) -> Vec<u8> {
 }
 
 #[test]
-fn a_value_that_holds_another_nodes_frame_does_not_speak_for_the_log() {
+fn a_foreign_frame_inside_a_value_is_not_taken_for_a_frame() {
     let stranger = Identity { node: NodeId(9), ..identity() };
     for (of, is_believed) in [(identity(), true), (stranger, false)] {
         let disk = FaultDisk::new();
@@ -482,13 +482,13 @@ fn a_value_that_holds_another_nodes_frame_does_not_speak_for_the_log() {
 }
 
 #[test]
-fn a_decayed_header_is_noticed_by_who_does_not_know_the_node() {
+fn a_corrupt_header_is_detected_without_the_node_identity() {
     let disk = FaultDisk::new();
     drop(three_synced_frames(&disk));
     disk.flip_bit(&segments(&disk)[0], 20, 3);
     let Verdict::Damaged(damage) = verify(&disk, None).expect("readable").verdict else {
         panic!("a good frame stands behind the header");
     };
-    assert_eq!((damage.fault, damage.frames_behind), (Fault::SegmentHeader, 3));
-    assert_eq!(damage_of(&disk).frames_behind, 3, "by who knows it as well");
+    assert_eq!((damage.fault, damage.frames_after), (Fault::SegmentHeader, 3));
+    assert_eq!(damage_of(&disk).frames_after, 3, "by who knows it as well");
 }

@@ -178,7 +178,7 @@ fn a_recycled_segment_under_the_reader_is_gone() {
 }
 
 #[test]
-fn damage_is_told_from_what_is_gone() {
+fn corruption_is_distinguished_from_retention() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     for _ in 0..10 {
@@ -439,7 +439,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 800, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_reader_delivers_the_history_as_it_counts(steps in prop::collection::vec(step(), 1..120)) {
+    fn a_reader_delivers_exactly_the_valid_history(steps in prop::collection::vec(step(), 1..120)) {
         let disk = FaultDisk::new();
         let writer = reopen(&disk);
         let reader = reader(&disk);

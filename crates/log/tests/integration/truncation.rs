@@ -125,7 +125,7 @@ fn every_flipped_bit_of_an_archive_is_noticed() {
 }
 
 #[test]
-fn snapshots_that_end_behind_a_cut_are_void_but_their_epochs_are_remembered() {
+fn truncation_voids_later_snapshots_but_keeps_their_epochs() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     append(&mut writer, 30, 10).expect("appended");
@@ -295,7 +295,7 @@ fn the_power_may_fail_at_every_step_of_a_cut() {
 }
 
 #[test]
-fn a_writer_goes_on_behind_a_cut_after_a_restart() {
+fn a_writer_continues_after_a_truncation_and_a_restart() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     append(&mut writer, 9, 10).expect("appended");
