@@ -1,8 +1,10 @@
-//! `cargo xtask chaos`: a real cluster, real faults, real clients, and judges over what they recorded.
+//! `cargo xtask chaos`: injects faults into a real cluster, and checks the histories that its
+//! clients record.
 //!
-//! Simulators have blind spots (pitfall 35): here are processes that are killed and stopped, sockets
-//! that are cut and stalled, and clients that know nothing of the insides. A broken promise ends the
-//! run with the seed and leaves the history and the nodes' folders behind.
+//! Simulators have blind spots (pitfall 35). This test therefore kills and pauses real processes,
+//! cuts and stalls real sockets, and uses clients that know nothing of the server's internals. If a
+//! guarantee is violated, the run fails, prints its seed, and keeps the history and the nodes'
+//! directories.
 
 mod agreed;
 mod archive;
@@ -86,17 +88,17 @@ impl Options {
     }
 }
 
-/// Longer than anything lives that is to expire, and than followers take to learn the time.
+/// Longer than any TTL in the workload, and than followers take to learn the leader's time.
 const EXPIRY: Duration = Duration::from_secs(1);
 
-/// What a run left behind.
+/// The results of a run.
 struct Outcome {
     findings: Vec<(&'static str, Findings)>,
-    /// Nodes that died by themselves or disagree: no promise has a number for that.
+    /// Failures that no numbered guarantee covers, such as crashed or diverged nodes.
     broken: Vec<String>,
 }
 
-/// Runs chaos once.
+/// Runs one chaos test.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let seed = options.seed.unwrap_or_else(rand::random);
     let binary = match &options.binary {
@@ -137,7 +139,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     );
 }
 
-/// Starts the cluster, plagues it, mends it, keeps the history beside the nodes' folders, and judges.
+/// Starts the cluster, injects and repairs faults, saves the history beside the nodes' directories,
+/// and checks it.
 fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outcome> {
     let lossy = options.acks == Acks::Async;
     let nodes = Arc::new(Nodes::new(binary, dir, options)?);
@@ -166,7 +169,7 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
     nodes.clear_links();
     let (seen, epochs) = observer.end();
     tell_numbers(&entries, &nemesis, &arena, seen);
-    // Before it is judged, which may take minutes.
+    // Save the history first, because checking it may take minutes.
     record::save(&dir.with_extension("jsonl"), &entries)?;
     let mut findings = vec![("epochs (P9)", epochs)];
     if broken.is_empty() && has_groups {
@@ -175,7 +178,7 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
             Err(error) => broken.push(format!("{error:#}")),
         }
     } else if broken.is_empty() {
-        // What was to expire has, on all nodes.
+        // Let all pending expirations take effect on every node.
         std::thread::sleep(EXPIRY);
         let last = agree(&nodes, &mut broken);
         let archived = archive::read(&nodes)?;
@@ -217,7 +220,8 @@ fn forbidden_errors(arena: &Arena, topology: Topology) -> Vec<String> {
     kinds.into_iter().filter_map(describe).collect()
 }
 
-/// Node 0 leads, the others join it over their links; clients come when all have caught up.
+/// Starts node 0 as the leader and the others as its followers. Waits until all have caught up, so
+/// that the clients can start.
 fn start(nodes: &Nodes) -> Result<()> {
     nodes.start(0, None)?;
     let answers = |node| move || nodes.ask(node, &["PING"]).map(|_| Some(()));
@@ -232,7 +236,8 @@ fn start(nodes: &Nodes) -> Result<()> {
     if nodes.by_hand() { Ok(()) } else { agreed::wait_for_voters(nodes) }
 }
 
-/// Waits until all nodes hold the same, and returns it.
+/// Waits for the followers to catch up, and returns the leader's data. Any difference between the
+/// nodes is added to `broken`.
 fn agree(nodes: &Nodes, broken: &mut Vec<String>) -> Option<contents::Contents> {
     let leader = nodes.leader();
     let read = |node| contents::read(nodes, node);
@@ -269,7 +274,7 @@ fn progress() -> ProgressBar {
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()))
 }
 
-/// What happened.
+/// Prints the counts of operations, faults, cluster states and errors.
 fn tell_numbers(
     entries: &[Entry],
     nemesis: &Nemesis,

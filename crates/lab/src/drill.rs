@@ -1,10 +1,10 @@
-//! `cargo xtask drill`: two regions lose sight of each other for 43 seconds while clients write on both
-//! sides; then the network heals, and every write is accounted for.
+//! `cargo xtask drill`: partitions two regions for 43 seconds while clients write on both sides,
+//! then heals the network and accounts for every write.
 //!
-//! It is the course of GitHub's incident of October 2018: there a new leader came up across the country
-//! while the old one held writes that nobody else had, and it took a day to tell who had what. Here the
-//! report at the end is the tale: what each side took and refused, who led when, what was cut off and
-//! archived, and how soon all was well.
+//! This replays GitHub's incident of October 2018. There, a new leader was promoted across the
+//! country while the old one held unreplicated writes, and reconciling the two sides took a day.
+//! The drill's report shows the writes that each side accepted and refused, the leaders over time,
+//! the records that were truncated and archived, and the time to recovery.
 
 mod regions;
 mod report;
@@ -26,9 +26,9 @@ use crate::hosts::{Hosts, between};
 use regions::{LeaderSide, Regions};
 use tale::{Phases, Tale};
 
-/// Clients write so long before the cut and after everything is well again.
+/// How long the clients write before the partition, and again after the recovery.
 const LEAD: Duration = Duration::from_secs(3);
-/// What was under way when clients are told to rest has ended after so long.
+/// The time allowed for writes in flight to finish after the clients are paused.
 const LEAD_OUT: Duration = Duration::from_millis(1_500);
 
 /// Options of `cargo xtask drill`.
@@ -95,7 +95,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     bail!("{} things are wrong; nodes: {}", wrong.len(), dir.display());
 }
 
-/// Cuts, heals, reports; returns what is wrong.
+/// Partitions and heals the cluster under load, prints the report, and returns the problems found.
 fn play(cluster: &mut Cluster, regions: &Regions, options: &Options) -> Result<Vec<String>> {
     found(cluster)?;
     let addresses = cluster.addresses();
@@ -123,7 +123,8 @@ fn play(cluster: &mut Cluster, regions: &Regions, options: &Options) -> Result<V
     Ok(report::wrong(&tale))
 }
 
-/// The cut and the way back. An outage that does not end is told by the report.
+/// Partitions the regions for `seconds`, heals the network, and waits for the recovery. Fails if
+/// the cluster does not recover in time.
 fn part_and_heal(
     cluster: &mut Cluster,
     regions: &Regions,

@@ -1,8 +1,9 @@
-//! `cargo xtask failover`: takes the leader away from a real cluster, again and again, and measures how
-//! long clients cannot write. Every acknowledged write is looked for afterwards.
+//! `cargo xtask failover`: repeatedly fails the leader of a real cluster, and measures how long
+//! clients cannot write. Afterwards it checks that every acknowledged write exists.
 //!
-//! It knows nothing of how a new leader is found: it asks nodes for their role and reads the clients'
-//! books. What chaos proves under many faults at once is measured here under one.
+//! The harness knows nothing about how a leader is elected. It only asks the nodes for their roles
+//! and reads the clients' records. While `chaos` checks the guarantees under many kinds of fault,
+//! this measures the effect of a single kind.
 
 mod archive;
 mod audit;
@@ -43,11 +44,11 @@ pub(crate) use rounds::{WHOLE_PATIENCE, to_ms, wait_until_whole};
 pub(crate) use views::whole;
 pub(crate) use watch::{Change, SILENT, Watch, check as check_epochs, leaders};
 
-/// A leadership that changes often is held back by default, which is not what is measured here.
+/// Disables the default limit on the rate of failovers, which would distort the measurement.
 const UNLIMITED: [&str; 2] = ["--failover-per-minute-max", "0"];
-/// A client that tries again gives a write up after so long.
+/// A client that retries gives up on a write after this long.
 const RETRY_FOR: Duration = Duration::from_secs(10);
-/// The first start of a cluster may take so long.
+/// How long the first node may take to start.
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Options of `cargo xtask failover`.
@@ -143,7 +144,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     bail!("{} things are wrong; nodes: {}, seed {seed}", wrong.len(), dir.display());
 }
 
-/// The given executable, or one that is built now.
+/// Returns the absolute path of the given executable, or builds one.
 pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
     if let Some(binary) = given {
         return std::path::absolute(binary).context("the executable has no path");
@@ -151,7 +152,7 @@ pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
     workspace::build_dist()
 }
 
-/// Node 0 founds the cluster, the others join; returns when it is whole.
+/// Starts node 0, lets the others join it, and waits until the cluster is healthy.
 pub(crate) fn found(cluster: &mut Cluster) -> Result<()> {
     cluster.start(0, None)?;
     let first = cluster.address(0);
@@ -165,7 +166,7 @@ pub(crate) fn found(cluster: &mut Cluster) -> Result<()> {
     wait_until_whole(cluster).map(drop)
 }
 
-/// All rounds, figures and checks; returns what is wrong.
+/// Runs all rounds, prints the results, and returns the failed checks and missed targets.
 fn measure(
     cluster: &mut Cluster,
     options: &Options,
@@ -236,7 +237,7 @@ fn play_all(
     Ok(())
 }
 
-/// A round in a line.
+/// Summarizes a round in one line.
 fn line(fault: Fault, round: &Round, audit: &Audit) -> String {
     let Round { victim, leader, epoch, whole_ms, acked, .. } = round;
     let Round { longest_ms, longest_node, longest_after_ms, .. } = round;

@@ -1,7 +1,9 @@
-//! `cargo xtask gossip`: how fast gossip is, measured on simulated clusters of 3 to 1,000 nodes.
+//! `cargo xtask gossip`: measures how fast gossip converges in simulated clusters of 3 to 1,000
+//! nodes.
 //!
-//! Nothing here takes real time into account: one seed makes one page, on any machine. A curve up to 300
-//! nodes or more rewrites docs/gossip.md and docs/gossip-rounds.svg, a shorter one is only printed.
+//! The simulation uses virtual time, so a seed yields the same page on any machine. A run that goes
+//! up to at least 300 nodes rewrites docs/gossip.md and docs/gossip-rounds.svg. A smaller run only
+//! prints its results.
 
 mod page;
 mod plot;
@@ -28,7 +30,8 @@ pub(crate) struct Options {
     seed: u64,
 }
 
-/// Nodes, runs, and how long each is watched while nothing happens.
+/// The cluster sizes: the number of nodes, the number of runs, and how many milliseconds each run
+/// observes the idle cluster.
 const SIZES: [(usize, u64, u64); 6] = [
     (3, 40, 60_000),
     (10, 40, 60_000),
@@ -38,24 +41,24 @@ const SIZES: [(usize, u64, u64); 6] = [
     (1_000, 1, 10_000),
 ];
 
-/// A shorter curve is not worth a page.
+/// A run whose largest cluster is smaller than this does not rewrite the page.
 const PAGE_NODES_MIN: usize = 300;
 
-/// Datagrams lost, of a thousand.
+/// The datagram loss rates, per thousand.
 const LOSSES: [u64; 4] = [0, 10, 50, 200];
 
-/// The greatest loss for a cluster of this size: with a fifth lost, and all the suspicions that this means, one
-/// run of 1,000 nodes takes a processor for most of an hour.
+/// The highest loss rate for a cluster of this size. At 20% loss there are so many suspicions that
+/// one run of 1,000 nodes takes most of an hour of CPU time.
 fn loss_max(nodes: usize) -> u64 {
     if nodes < 1_000 { 200 } else { 50 }
 }
 
-/// What is measured for a cluster of this size.
+/// The loss rates to measure for a cluster of this size.
 fn losses(nodes: usize) -> impl Iterator<Item = u64> {
     LOSSES.into_iter().filter(move |&loss| loss <= loss_max(nodes))
 }
 
-/// All runs of one size and loss.
+/// All runs with one cluster size and loss rate.
 pub(crate) struct Cell {
     nodes: usize,
     loss_per_mille: u64,
@@ -63,7 +66,7 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// Mean and greatest of a time, in probe periods; None: a run did not get there.
+    /// The mean and maximum of a duration in probe periods, or `None` if some run did not converge.
     fn rounds(&self, time: impl Fn(&Measured) -> Option<u64>) -> Option<(f64, f64)> {
         let times: Option<Vec<f64>> =
             self.runs.iter().map(|run| Some(rounds(time(run)?))).collect();
@@ -77,12 +80,12 @@ impl Cell {
     }
 }
 
-/// Milliseconds as probe periods.
+/// Converts milliseconds to probe periods.
 fn rounds(ms: u64) -> f64 {
     ms as f64 / Times::default().probe_period_ms as f64
 }
 
-/// Measures, prints, and writes the page.
+/// Runs the simulations, prints the results, and writes the page.
 pub(crate) fn run(options: &Options) -> Result<()> {
     heading("gossip in virtual time");
     let sizes: Vec<_> = SIZES.into_iter().filter(|size| size.0 <= options.nodes_max).collect();
@@ -108,7 +111,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Measures all, the largest first, on all cores.
+/// Runs all simulations on all cores, starting with the largest clusters.
 fn measure_all(sizes: &[(usize, u64, u64)], seed: u64) -> Result<Vec<Cell>> {
     let mut jobs = Vec::new();
     for (cell, (size, loss)) in
@@ -141,7 +144,7 @@ fn measure_all(sizes: &[(usize, u64, u64)], seed: u64) -> Result<Vec<Cell>> {
     Ok(shared.into_inner().expect("no thread panics with it").1)
 }
 
-/// A cell, its size, its loss and a seed.
+/// One simulation: the index of its cell, its entry in `SIZES`, its loss rate and its seed.
 type Job = (usize, (usize, u64, u64), u64, u64);
 
 fn take(shared: &Mutex<(Vec<Job>, Vec<Cell>)>) -> Option<Job> {

@@ -1,10 +1,13 @@
-//! Nodes on hosts of their own: Linux network namespaces around a router, links of which can be cut.
+//! Simulated hosts: one Linux network namespace per node, connected by a router that can partition
+//! them.
 //!
-//! Every host has one cable, to a namespace that routes between them; clients, which are threads of
-//! this process, stand there and reach all hosts whatever is cut. A cut is a rule of the router that
-//! drops what one host sends to another in silence, as a dead network does: neither end is told.
-//! Nothing of the machine's own network is touched. The names carry our process id: what a run left
-//! behind that was killed is removed at the next start.
+//! Each host has one veth pair to the router's namespace. The clients are threads of this process
+//! that run in that namespace, so they reach all hosts during any partition. A link is cut with a
+//! routing rule that silently drops one host's packets to another. As in a real network failure,
+//! neither end is notified.
+//!
+//! The machine's own network is not touched. The namespace names contain this process's id, so the
+//! next run can remove those that a killed run left behind.
 
 mod links;
 mod names;
@@ -25,23 +28,24 @@ use xtask::workspace::{find_program, output_of};
 pub(crate) use links::{Link, between, isolating, one_way};
 use names::Names;
 
-/// Hosts that there can be: addresses end in their numbers.
+/// The maximum number of hosts. The last byte of a host's address is derived from its number.
 const HOSTS_MAX: usize = 100;
-/// Where clients stand.
+/// The router's address, from which the clients connect.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(10, 97, 0, 254);
 
-/// Hosts 0, 1, ... While it lives, the thread that built it and those that this thread starts are at
-/// the router. It has to be dropped by the same thread.
+/// The hosts, numbered from 0. While this value exists, the thread that built it, and any thread
+/// that it starts, runs in the router's namespace. The same thread must drop it.
 pub(crate) struct Hosts {
     names: Names,
     count: usize,
     cut: BTreeSet<Link>,
-    /// The network that we came from.
+    /// The thread's original network namespace.
     home: File,
 }
 
 impl Hosts {
-    /// Makes the hosts and goes to their router. Says what is missing if that is not possible.
+    /// Creates the hosts, and moves this thread into the router's namespace. On failure, the error
+    /// names the missing prerequisite.
     pub(crate) fn build(count: usize) -> Result<Hosts> {
         check_means()?;
         if count > HOSTS_MAX {
@@ -58,32 +62,33 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// Where nodes on this host are reached.
+    /// The IP address of a host.
     pub(crate) fn ip(host: usize) -> Ipv4Addr {
         let last = u8::try_from(host + 1).expect("no more than HOSTS_MAX hosts");
         Ipv4Addr::new(10, 97, 0, last)
     }
 
-    /// A command that runs this program on a host. The process is the program's own.
+    /// A command that runs `program` on a host. `ip` execs the program, so the child process is the
+    /// program itself.
     pub(crate) fn command(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.names.host(host)]).arg(program);
         command
     }
 
-    /// Cuts these links, besides those that are cut.
+    /// Cuts these links, in addition to any that are already cut.
     pub(crate) fn cut(&mut self, links: impl IntoIterator<Item = Link>) -> Result<()> {
         let links: Vec<Link> = links.into_iter().filter(|link| self.cut.insert(*link)).collect();
         self.at_router(&links::rules("add", &links))
     }
 
-    /// Mends all links.
+    /// Restores all links.
     pub(crate) fn heal(&mut self) -> Result<()> {
         let links: Vec<Link> = std::mem::take(&mut self.cut).into_iter().collect();
         self.at_router(&links::rules("del", &links))
     }
 
-    /// Whatever reaches this host is so much later from now on, also from clients.
+    /// Delays all packets to this host from now on, including those from clients.
     pub(crate) fn delay(&self, host: usize, delay_ms: u32) -> Result<()> {
         let (router, cable) = (self.names.router(), links::cable(host));
         let mut tc = Command::new("tc");
@@ -128,7 +133,7 @@ impl Hosts {
     fn enter_router(&self) -> Result<()> {
         let file = File::open(Path::new(names::FOLDER).join(self.names.router()))?;
         enter(&file).context("can't enter the router's namespace")?;
-        // This is the router's own setting from here on, not the machine's.
+        // The thread is in the router's namespace, so this does not change the machine's setting.
         fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("the router can't forward")
     }
 
@@ -156,7 +161,7 @@ fn enter(namespace: &File) -> Result<()> {
     Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
 }
 
-/// What hosts need of the machine.
+/// Checks the prerequisites for network namespaces: the `ip` program and root privileges.
 fn check_means() -> Result<()> {
     if find_program("ip").is_none() {
         bail!("`ip` is missing: `apt-get install -y iproute2` (or your system's equal)");
@@ -175,13 +180,13 @@ fn add(name: &str) -> Result<()> {
         .context("can't make a network namespace: does the kernel have CONFIG_NET_NS?")
 }
 
-/// Ends what runs there and removes the namespace, as far as it is there.
+/// Kills the processes in a namespace and deletes it, if it exists.
 fn remove(name: &str) {
     let Ok(pids) = output_of(Command::new("ip").args(["netns", "pids", name])) else { return };
     let ours = std::process::id().to_string();
     for pid in pids.lines().filter(|pid| *pid != ours) {
         if let Some(pid) = pid.parse().ok().and_then(Pid::from_raw) {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = kill_process(pid, Signal::KILL);
         }
     }
@@ -194,7 +199,7 @@ fn is_alive(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 
-/// Runs lines of `ip` in a namespace, all in one go.
+/// Runs a batch of `ip` commands in a namespace.
 fn ip(namespace: &str, lines: &str) -> Result<()> {
     let mut command = Command::new("ip");
     command.args(["-n", namespace, "-batch", "-"]);
@@ -217,7 +222,7 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
-    /// A socket on a host.
+    /// Binds a UDP socket on a host.
     fn socket(hosts: &Hosts, host: usize) -> UdpSocket {
         let path = Path::new(names::FOLDER).join(hosts.names.host(host));
         let there = File::open(path).expect("the namespace is there");

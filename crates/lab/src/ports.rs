@@ -6,10 +6,11 @@ use anyhow::{Result, bail};
 
 const TRIES: usize = 1_000;
 
-/// Ports on loopback that nobody uses, for TCP and for UDP. Somebody may take one before the server does: then its
-/// start fails and says so. The kernel takes none of these for connections that are made meanwhile.
+/// Returns loopback ports that are free for both TCP and UDP. Another process may take one before
+/// the server binds it, and the server then fails to start with a clear error. The ports are below
+/// the ephemeral range, so the kernel does not assign them to outgoing connections meanwhile.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
-    // All are held at once, so that no port is given twice.
+    // Keep all ports bound until the end, so that none is returned twice.
     let drawn = (0..TRIES).map(|_| rand::random_range(30_000..32_000));
     let held: Vec<_> = drawn.filter_map(hold).take(count).collect();
     if held.len() < count {

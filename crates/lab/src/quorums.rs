@@ -1,8 +1,9 @@
-//! `cargo xtask quorums`: writes and reads that need a majority of three nodes, side by side with etcd, and with Valkey whose
-//! clients say WAIT.
+//! `cargo xtask quorums`: compares majority reads and writes on three nodes with etcd, and with
+//! Valkey clients that use WAIT.
 //!
-//! All three nodes of a system and the load generator share this machine, so only the ratios of one run mean something. The systems
-//! take turns; figures are medians of the rounds.
+//! All three nodes of a system share this machine with the load generator, so only the ratios
+//! within one run are meaningful. The systems take turns, and the reported figures are medians over
+//! the rounds.
 
 mod etcd;
 mod systems;
@@ -43,19 +44,19 @@ pub(crate) struct Load {
     clients: u32,
 }
 
-/// What one load came to.
+/// The result of one load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figures {
     requests_per_second: f64,
     p99_ms: f64,
 }
 
-/// Bytes of every value.
+/// The size of every value, in bytes.
 const VALUE_LEN: usize = 64;
-/// Keys that are written and read.
+/// The number of distinct keys that are written and read.
 const KEYS: u64 = 10_000;
 
-/// Measures all, and prints the table.
+/// Measures all systems, and prints the table.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let (valkey, etcd) = (peers::valkey_server()?, peers::etcd()?);
     let (server, generator) = match (&options.binary, &options.generator) {
@@ -68,7 +69,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut rows: Vec<Vec<Figures>> = vec![Vec::new(); shapes.len()];
     for round in 0..options.rounds as usize {
         for turn in 0..shapes.len() {
-            // Each round begins with another one.
+            // Each round starts with a different configuration.
             let at = (turn + round) % shapes.len();
             let shape = &shapes[at];
             let figures = measure(shape, &programs, &folder, options.load);
@@ -104,7 +105,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// What is run.
+/// The executables under test, and the load generator.
 pub(crate) struct Programs {
     server: PathBuf,
     generator: PathBuf,
@@ -118,7 +119,7 @@ fn build() -> Result<(PathBuf, PathBuf)> {
     Ok((workspace::build_dist()?, workspace::root().join("target/dist/examples/bench")))
 }
 
-/// Starts three nodes on empty folders, loads them, and stops them.
+/// Starts a system's nodes in empty directories, runs the load, and stops them.
 fn measure(shape: &Shape, programs: &Programs, folder: &Path, load: Load) -> Result<Figures> {
     if folder.exists() {
         std::fs::remove_dir_all(folder)?;

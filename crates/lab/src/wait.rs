@@ -1,4 +1,5 @@
-//! Waits that Ctrl-C and SIGTERM interrupt, so that a run can clean up. A second signal ends the process at once.
+//! Waits that Ctrl-C and SIGTERM interrupt, so that a run can clean up. A second signal ends the
+//! process at once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -9,12 +10,12 @@ use anyhow::{Result, bail};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-/// Between two looks.
+/// The polling interval.
 const PACE: Duration = Duration::from_millis(10);
 
 static INTERRUPTED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
-/// From now on signals end waits instead of the process.
+/// Installs signal handlers, so that a signal interrupts waits instead of ending the process.
 pub(crate) fn heed_signals() -> Result<()> {
     let interrupted = Arc::clone(INTERRUPTED.get_or_init(Arc::default));
     for signal in [SIGINT, SIGTERM] {
@@ -31,7 +32,7 @@ fn check() -> Result<()> {
     Ok(())
 }
 
-/// Waits so long.
+/// Sleeps for `time`. Fails if a signal has arrived.
 pub(crate) fn rest(time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     loop {
@@ -44,7 +45,8 @@ pub(crate) fn rest(time: Duration) -> Result<()> {
     }
 }
 
-/// Waits until a look finds something; tells what the last look saw instead when patience ends.
+/// Polls until the closure returns a value. On a timeout, the error includes `what` and the last
+/// poll's error, if any.
 pub(crate) fn wait_until<T>(
     what: &str,
     patience: Duration,

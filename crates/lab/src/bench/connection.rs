@@ -10,23 +10,23 @@ use crate::chaos::resp::{self, Reply};
 /// Long enough for a SAVE of ten million keys on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// An open connection.
+/// A control connection to one server.
 pub(super) struct Connection(resp::Connection);
 
 impl Connection {
-    /// Connects to this machine.
+    /// Connects to a port on loopback.
     pub(super) fn open(port: u16) -> Result<Connection> {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         Ok(Connection(resp::Connection::new(stream, TIMEOUT)?))
     }
 
-    /// Sends one command and returns its reply; an error reply is an error.
+    /// Sends one command and returns its reply. An error reply is returned as an error.
     pub(super) fn call(&mut self, words: &[&str]) -> Result<String> {
         let context = || format!("reply to {}", words.join(" "));
         to_text(self.0.call(words).with_context(context)?).with_context(context)
     }
 
-    /// A number from INFO.
+    /// Reads a numeric field from a section of INFO.
     pub(super) fn info_number(&mut self, section: &str, field: &str) -> Result<f64> {
         let text = self.call(&["INFO", section])?;
         let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -35,7 +35,7 @@ impl Connection {
     }
 }
 
-/// An array becomes one line per element.
+/// Converts a reply to text, with one line for each element of an array.
 fn to_text(reply: Reply) -> Result<String> {
     Ok(match reply {
         Reply::Error(text) => bail!("{text}"),

@@ -12,26 +12,28 @@ use super::servers::{Running, pinned};
 /// Reads and writes in equal parts, as `--command` takes it.
 pub(super) const MIX: &str = "get:1,set:1";
 
-/// Connections of every load outside the sweep of thread counts.
+/// The number of connections in every load, except in the sweep of thread counts.
 pub(super) const CONNECTIONS: u32 = 50;
 
-/// Runs what follows before all normal threads of its core, as soon as it has something to do.
+/// A command prefix that gives a program real-time priority, so that it preempts all normal threads
+/// on its core.
 pub(super) const PRECEDENCE: [&str; 3] = ["chrt", "--fifo", "1"];
 
-/// How long a generator that shares its core rests.
+/// The polling interval of a generator that shares its core.
 const REST_MICROSECONDS: u32 = 50;
 
-/// One load.
+/// The parameters of a load that runs for a fixed duration.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
-    /// As `--command` takes it.
+    /// The value of `--command`.
     pub(super) command: &'static str,
     pub(super) pipeline: u32,
     pub(super) keys: u64,
     pub(super) seconds: f64,
-    /// Requests per second; closed loop without.
+    /// Requests per second in an open loop, or `None` for a closed loop.
     pub(super) rate: Option<f64>,
-    /// A command behind each batch, whose reply its requests wait for and that is not counted.
+    /// A command appended to each batch. The batch's latency includes its reply, but it does not
+    /// count as a request.
     pub(super) then: Option<&'static str>,
     pub(super) connections: u32,
     pub(super) threads: usize,
@@ -39,18 +41,19 @@ pub(super) struct Load {
     pub(super) core: ClientCore,
 }
 
-/// With whom the load generator has its core.
+/// Whether the load generator has its core to itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientCore {
-    /// Nobody: an open loop watches the clock, because sleeping until a request is due would add the
-    /// kernel's wake-up to what is blamed on the server.
+    /// A dedicated core. An open loop spins until a request is due, because sleeping would add the
+    /// kernel's wake-up delay to the server's measured latency.
     Own,
-    /// A follower: the generator rests between looks at what is due, and goes first when it looks.
+    /// A core shared with a follower. The generator sleeps between polls, and preempts the follower
+    /// when it wakes.
     SharedWithPrecedence,
 }
 
 impl Load {
-    /// Writes of one key each, as fast as they are answered.
+    /// A closed loop of single-key SETs.
     pub(super) fn sets(pipeline: u32, keys: u64, seconds: f64) -> Load {
         Load {
             command: "set",
@@ -67,32 +70,32 @@ impl Load {
     }
 }
 
-/// Bytes of the values that the generator writes unless it is told otherwise.
+/// The default size of the generated values, in bytes.
 const VALUE_SIZE: &str = "64";
 
-/// A number of requests of one command.
+/// A load that consists of a fixed number of requests for one command.
 #[derive(Clone, Copy)]
 pub(super) struct Work<'a> {
-    /// Its words, with holes as the load generator fills them: `HGET hash __key__`.
+    /// The command, with placeholders that the load generator fills in: `HGET hash __key__`.
     pub(super) command: &'a str,
     pub(super) requests: u64,
-    /// How many keys there are for the holes.
+    /// The number of distinct keys to substitute for the placeholders.
     pub(super) keys: u64,
     pub(super) pipeline: u32,
     pub(super) connections: u32,
-    /// Bytes of its values, or from how many to how many.
+    /// The size of the values in bytes, or a range of sizes such as `8-64`.
     pub(super) value_size: &'static str,
 }
 
 impl<'a> Work<'a> {
-    /// Over many connections, with values of one size.
+    /// Uses the default number of connections and the default value size.
     pub(super) fn new(command: &'a str, requests: u64, keys: u64, pipeline: u32) -> Self {
         let (connections, value_size) = (CONNECTIONS, VALUE_SIZE);
         Work { command, requests, keys, pipeline, connections, value_size }
     }
 }
 
-/// Messages to one channel.
+/// A pub/sub load on a single channel.
 #[derive(Clone, Copy)]
 pub(super) struct Audience {
     pub(super) subscribers: u32,
@@ -104,7 +107,7 @@ pub(super) struct Audience {
 /// The result of a load, with any generator.
 #[derive(Clone, Copy)]
 pub(super) struct Measured {
-    /// Not counting the warm-up.
+    /// The number of requests, excluding the warm-up.
     pub(super) requests: f64,
     pub(super) requests_per_second: f64,
     /// Server CPU per request, all threads, in microseconds.
@@ -126,7 +129,7 @@ pub(super) struct Generator {
     shown: String,
 }
 
-/// Writes all keys, 64 bytes each, and checks that they are there.
+/// Writes all keys with 64-byte values, and checks that they exist.
 pub(super) fn preload(server: &Running, keys: u64) -> Result<()> {
     let keys = keys.to_string();
     spawn(server, &["--preload", "--preload-only", "--keys", &keys])?.finish().map(drop)
@@ -138,7 +141,7 @@ pub(super) fn preload_cluster(node: &Running, keys: u64) -> Result<()> {
     do_work(node, &work, &["--distribution=sequential"]).map(drop)
 }
 
-/// Starts a load.
+/// Starts a load in the background.
 pub(super) fn start(server: &Running, load: &Load) -> Result<Generator> {
     let mut words = vec![
         "--command".to_owned(),
@@ -167,22 +170,24 @@ pub(super) fn start(server: &Running, load: &Load) -> Result<Generator> {
     }
 }
 
-/// Runs a load to its end.
+/// Runs a load to completion.
 pub(super) fn run(server: &Running, load: &Load) -> Result<Measured> {
     start(server, load)?.measured()
 }
 
-/// Does work as fast as it is answered. The keys are drawn evenly; the same seed draws the same ones.
+/// Runs the requests in a closed loop. Keys are drawn uniformly, and the same seed yields the same
+/// keys.
 pub(super) fn work(server: &Running, work: &Work<'_>, seed: u64) -> Result<Measured> {
     do_work(server, work, &["--expect-hits", &format!("--seed={seed}")])
 }
 
-/// Sends a command so many times over one connection. Each time other keys fill its holes, in order.
+/// Sends a command `requests` times over one connection. The placeholders get consecutive keys, so
+/// no key repeats.
 pub(super) fn fill(server: &Running, command: &'static str, requests: u64) -> Result<()> {
     fill_with(server, command, requests, VALUE_SIZE)
 }
 
-/// The same with values of so many bytes, or from so many to so many.
+/// Like [`fill`], with the given value size or range of sizes in bytes.
 pub(super) fn fill_with(
     server: &Running,
     command: &'static str,
@@ -208,7 +213,7 @@ fn do_work(server: &Running, work: &Work<'_>, more: &[&str]) -> Result<Measured>
     spawn(server, &options.chain(work.command.split(' ')).collect::<Vec<_>>())?.measured()
 }
 
-/// Publishes to a channel with subscribers; each of them gets everything.
+/// Publishes to one channel. Every subscriber receives every message.
 pub(super) fn publish(server: &Running, audience: &Audience, seed: u64) -> Result<Measured> {
     let options = [
         format!("--subscribers={}", audience.subscribers),
@@ -225,7 +230,8 @@ fn spawn(server: &Running, words: &[&str]) -> Result<Generator> {
     spawn_with(&[], server, words)
 }
 
-/// Each program in front replaces itself by the next, so that the child is the generator.
+/// Starts the generator through the wrapper programs in `front`. Each wrapper execs the next
+/// program, so the child process is the generator itself.
 fn spawn_with(front: &[&str], server: &Running, words: &[&str]) -> Result<Generator> {
     let mut command = pinned(&server.generator_cpus);
     command
@@ -243,7 +249,7 @@ fn spawn_with(front: &[&str], server: &Running, words: &[&str]) -> Result<Genera
 }
 
 impl Generator {
-    /// Waits for the end and reads the figures.
+    /// Waits for the generator to exit, and parses its report.
     pub(super) fn measured(self) -> Result<Measured> {
         Ok(self.measured_with_tail()?.0)
     }
@@ -269,7 +275,7 @@ impl Generator {
         Ok((measured, Tail { p99_us, p99_9_us }))
     }
 
-    /// Ends it early; it reports what it measured until then.
+    /// Stops the generator early. It still reports the measurements taken so far.
     pub(super) fn interrupt(&self) -> Result<()> {
         Ok(kill_process(Pid::from_child(&self.child), Signal::INT)?)
     }
@@ -279,7 +285,7 @@ impl Generator {
     }
 
     fn finish(&mut self) -> Result<Value> {
-        // Standard error has a few lines at most, so its pipe cannot fill meanwhile.
+        // Standard error gets a few lines at most, so its pipe cannot fill while stdout is read.
         let report = std::io::read_to_string(self.child.stdout.take().context("no stdout")?)?;
         let complaint = std::io::read_to_string(self.child.stderr.take().context("no stderr")?)?;
         let status = self.child.wait()?;

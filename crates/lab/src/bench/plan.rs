@@ -144,7 +144,7 @@ impl Scale {
     }
 }
 
-/// Everything that the sections need to know.
+/// The programs, cores and workload sizes of a run, shared by all sections.
 pub(super) struct Plan {
     pub(super) sections: Vec<Section>,
     /// The servers' executables. The baseline is present only if it was given.

@@ -1,4 +1,4 @@
-//! What the kernel says about a process.
+//! Reads a process's CPU time, memory and limits from the kernel.
 
 use anyhow::{Context, Result};
 
@@ -34,7 +34,7 @@ impl Stat {
     }
 }
 
-/// Converts clock ticks.
+/// Converts clock ticks to seconds.
 pub(super) fn seconds(ticks: u64) -> f64 {
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
 }
@@ -47,7 +47,7 @@ pub(super) fn bytes_in(path: &str, field: &str) -> Result<f64> {
     Ok(kib.with_context(|| format!("{path} has no {field}"))? * 1024.0)
 }
 
-/// How many files this process may open; those that we start inherit it.
+/// This process's limit on open files, which its children inherit.
 pub(super) fn open_files_max() -> Result<u64> {
     let limits = std::fs::read_to_string("/proc/self/limits").context("/proc/self/limits")?;
     let line = limits.lines().find(|line| line.starts_with("Max open files"));

@@ -1,5 +1,5 @@
-//! Faults of a cluster that agrees on its leader by itself: nobody promotes anybody, the harness only looks
-//! who leads.
+//! Faults for a cluster with automatic failover. The harness never promotes a node; it only finds
+//! out which one leads.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::nemesis::{Fault, Nemesis};
 use super::nodes::Nodes;
 use crate::wait::wait_until;
 
-/// How long the cluster may take until somebody leads and takes writes.
+/// How long the cluster may take to have a leader that accepts writes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Nemesis {
-    /// `victim` is the node for a partial failure.
+    /// Injects one fault and waits for a leader. `victim` is the target of a partial failure.
     pub(super) fn strike_agreed(
         &mut self,
         fault: Fault,
@@ -33,14 +33,15 @@ impl Nemesis {
         find_leader(&self.nodes)
     }
 
-    /// The leader is gone, or not to lead any more; what it alone had may be lost where that is allowed.
+    /// Injects a fault that stops or deposes the leader. Writes that only the leader had may be
+    /// lost, if the acknowledgement policy allows that.
     fn take_away(&mut self, leader: usize, fault: Fault) -> Result<()> {
         self.terms.end(&self.nodes, true);
         match fault {
             Fault::PauseLeader => self.pause(leader)?,
             _ if fault.is_partial() => self.fail_in_part(fault, leader)?,
             Fault::Failover => {
-                // Refused while nobody else has caught up.
+                // FAILOVER is refused until another node has caught up.
                 wait_until("the leader hands over", PATIENCE, || {
                     self.nodes.ask(leader, &["FAILOVER"]).map(Some)
                 })?;
@@ -60,7 +61,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Another promise for a while, as [`Nemesis::alter`] makes one.
+    /// Changes the acknowledgement policy for a while, like [`Nemesis::alter`].
     fn alter_agreed(&mut self) -> Result<()> {
         let alter = |nodes: &Nodes, acks: String| {
             wait_until("another rule is agreed upon", PATIENCE, || {
@@ -75,7 +76,7 @@ impl Nemesis {
     }
 }
 
-/// Waits until the newest leader takes writes, and remembers it.
+/// Waits until the leader of the newest epoch accepts writes, and records it as the leader.
 fn find_leader(nodes: &Nodes) -> Result<()> {
     wait_until("a leader takes writes", PATIENCE, || {
         let newest = (0..nodes.count()).filter_map(|node| Some((led_epoch(nodes, node)?, node)));
@@ -99,7 +100,8 @@ fn led_epoch(nodes: &Nodes, node: usize) -> Option<u64> {
     value("epoch")?.parse().ok().filter(|_| stays && value("trefoil_role") == Some("leader"))
 }
 
-/// With one voter less nobody could agree on another leader.
+/// Waits until the cluster has all its voters. With one voter fewer, it could not elect another
+/// leader.
 pub(super) fn wait_for_voters(nodes: &Nodes) -> Result<()> {
     let wanted = if nodes.count() < 3 { 1 } else { 3 };
     wait_until("nodes vote", PATIENCE, || {

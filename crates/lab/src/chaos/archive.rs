@@ -1,7 +1,7 @@
-//! What nodes put into their archives of diverged tails, as far as it matters here.
+//! Finds the workload's write-once keys in the nodes' archives of diverged log tails.
 //!
-//! The files are not decoded: keys that are written once stand in them as they are, and tell their
-//! values. Whether an archive can be read and applied is tested where archives are made.
+//! The files are not decoded: the keys appear in them verbatim, and each key determines its value.
+//! The tests of the archiving code check that an archive can be read and applied.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use super::nodes::Nodes;
 use super::workload::once_value;
 
-/// Keys and values in all nodes' archives.
+/// Returns the keys and values found in the archives of all nodes.
 pub(super) fn read(nodes: &Nodes) -> Result<BTreeSet<(String, String)>> {
     let mut archived = BTreeSet::new();
     for node in 0..nodes.count() {
@@ -21,7 +21,7 @@ pub(super) fn read(nodes: &Nodes) -> Result<BTreeSet<(String, String)>> {
     Ok(archived)
 }
 
-/// Reads files whose path below the node's folder speaks of divergence.
+/// Scans the files whose path within the node's directory contains `diverged`.
 fn read_dir(dir: &Path, diverged: bool, archived: &mut BTreeSet<(String, String)>) -> Result<()> {
     for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
         let path = entry?.path();
@@ -41,7 +41,7 @@ fn read_dir(dir: &Path, diverged: bool, archived: &mut BTreeSet<(String, String)
     Ok(())
 }
 
-/// Keys of the kind `once:1:2` or `once:1:2:3` in a file of any format.
+/// Finds keys of the form `once:1:2` or `once:1:2:3` in a file of any format.
 fn keys(bytes: &[u8]) -> impl Iterator<Item = String> + '_ {
     const START: &[u8] = b"once:";
     let starts = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(START));

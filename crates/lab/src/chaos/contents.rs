@@ -1,4 +1,4 @@
-//! The end: everything is mended, all nodes hold the same, and what they hold is read out.
+//! Waits for the nodes to converge after the last fault, then reads and compares their data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use super::resp::{Connection, Reply};
 use super::workload::{element, values_of};
 use crate::wait::wait_until;
 
-/// How long the nodes may take to agree once nothing disturbs them.
+/// How long the nodes may take to converge once the faults have ended.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// How long one page of keys may take.
+/// How long reading one page of keys may take.
 const PAGE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// All keys and their values. Fields, members and scores count as keys of their own.
 pub(super) type Contents = BTreeMap<String, String>;
 
-/// Waits until every follower is connected and has applied all that the leader has.
+/// Waits until every follower is connected and has applied the leader's whole log.
 pub(super) fn converge(nodes: &Nodes) -> Result<()> {
     let leader = nodes.leader();
     for follower in nodes.followers() {
@@ -43,7 +43,7 @@ fn offset(role: &Reply, at: usize) -> Result<i64> {
     offset.with_context(|| format!("a role without an offset: {role:?}"))
 }
 
-/// Reads everything that a node holds, from its own memory.
+/// Reads all of a node's data from its local copy.
 pub(super) fn read(nodes: &Nodes, node: usize) -> Result<Contents> {
     let mut connection = Connection::open(nodes.client_port(node), PAGE_PATIENCE)?;
     if node != nodes.leader() {
@@ -77,7 +77,7 @@ pub(super) fn read(nodes: &Nodes, node: usize) -> Result<Contents> {
     }
 }
 
-/// What asks for all that a key of this type holds.
+/// The command that reads the whole value of a key of this type.
 fn question<'k>(key: &'k str, kind: &str) -> Vec<&'k str> {
     match kind {
         "list" => vec!["LRANGE", key, "0", "-1"],
@@ -88,8 +88,8 @@ fn question<'k>(key: &'k str, kind: &str) -> Vec<&'k str> {
     }
 }
 
-/// Adds what the answer tells. A key that was deleted since it was listed is nothing; the comparison tells
-/// if it should not have been.
+/// Adds a key's value to `contents`. A key that was deleted after the scan listed it is skipped. If
+/// that deletion was wrong, the comparison between the nodes reveals it.
 fn add(contents: &mut Contents, key: &str, kind: &str, reply: &Reply) {
     let text = |reply: &Reply| reply.text().unwrap_or("?").to_owned();
     match kind {
@@ -106,7 +106,7 @@ fn add(contents: &mut Contents, key: &str, kind: &str, reply: &Reply) {
     }
 }
 
-/// Keys that differ between two nodes, a few of them in words.
+/// Describes each key whose value differs between two nodes.
 pub(super) fn differences(ours: &Contents, theirs: &Contents) -> Vec<String> {
     let shown = |value: Option<&String>| value.map_or("nothing", String::as_str).to_owned();
     let keys: std::collections::BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();

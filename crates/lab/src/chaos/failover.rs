@@ -1,4 +1,5 @@
-//! A failover as a person would do it: find out who has most, promote it, point the others to it.
+//! Manual failover, as an operator would do it: promote the most advanced follower, and point the
+//! other nodes at it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +16,7 @@ use crate::wait::wait_until;
 /// How long a promotion may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// When a write is acknowledged.
+/// The acknowledgement policy: how many followers a write waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Acks {
     Async,
@@ -47,18 +48,19 @@ impl fmt::Display for Acks {
     }
 }
 
-/// Followers, sorted by what is to become of them.
+/// The part that each follower plays in a failover.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Plan {
-    /// The new leader is the one of these that holds most. They meet every possible set of
-    /// acknowledgements (rule 9).
+    /// The most advanced of these becomes the leader. They intersect every set of followers that
+    /// may have acknowledged a write (rule 9).
     pub(super) candidates: Vec<usize>,
-    /// They die with the leader, and the promise holds all the same.
+    /// The followers that are killed with the leader. The durability guarantee must still hold.
     pub(super) lost: Vec<usize>,
 }
 
 impl Plan {
-    /// Draws who is lost. `members` are those whose acknowledgements count, as the leader said.
+    /// Randomly chooses the followers to kill. `members` are the followers whose acknowledgements
+    /// count, according to the leader.
     pub(super) fn draw(
         acks: Acks,
         followers: &[usize],
@@ -68,7 +70,8 @@ impl Plan {
         let mut members = members.to_vec();
         members.shuffle(rng);
         let lost = match acks {
-            // Nothing is promised, so whoever leads next, what it lacks is lost and archived.
+            // `async` guarantees nothing, so any follower may lead next. The writes that it lacks
+            // are lost and archived.
             Acks::Async => {
                 let anyone = vec![followers[rng.random_range(0..followers.len())]];
                 let all = followers.to_vec();
@@ -87,7 +90,7 @@ impl Plan {
     }
 }
 
-/// Followers whose acknowledgements count, as the leader says while it lives.
+/// Asks the leader, which must still be running, for the followers whose acknowledgements count.
 pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
     let told = format!("{:?}", nodes.ask(nodes.leader(), &["REPLICATION", "MEMBERS"])?);
     let mut members = Vec::new();
@@ -102,7 +105,8 @@ pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
     Ok(members)
 }
 
-/// Promotes the candidate that holds most and returns it. All candidates run and the leader is dead.
+/// Promotes the most advanced candidate and returns it. All candidates must be running, and the
+/// leader must be dead.
 pub(super) fn promote_best(nodes: &Nodes, candidates: &[usize]) -> Result<usize> {
     let mut best = None;
     for &candidate in candidates {
@@ -117,7 +121,7 @@ pub(super) fn promote_best(nodes: &Nodes, candidates: &[usize]) -> Result<usize>
     Ok(new)
 }
 
-/// The last record that a node holds: its epoch and its LSN.
+/// The epoch and LSN of a node's last record.
 fn position(nodes: &Nodes, node: usize) -> Result<(u64, u64)> {
     let fields = nodes.info(node)?;
     let number = |name: &str| -> Result<u64> {
@@ -128,8 +132,8 @@ fn position(nodes: &Nodes, node: usize) -> Result<(u64, u64)> {
     Ok((number("epoch")?, number("master_repl_offset")?))
 }
 
-/// Points all nodes but `except` to their new leader: directly while they run, or by a restart that
-/// joins over the link of ours.
+/// Points all nodes but `except` at the new leader, either with REPLICAOF or by restarting them so
+/// that they connect through the harness's proxy.
 pub(super) fn follow(
     nodes: &Nodes,
     except: &[usize],
@@ -147,7 +151,8 @@ pub(super) fn follow(
     Ok(())
 }
 
-/// Waits until a node leads and has a record of its epoch committed: it takes writes.
+/// Waits until a node accepts writes, which means that it leads and has committed a record of its
+/// epoch.
 pub(super) fn wait_until_leads(nodes: &Nodes, node: usize) -> Result<()> {
     wait_until(&format!("node {node} takes writes"), PATIENCE, || {
         nodes.ask(node, &["SET", "probe", "1"]).map(|_| Some(()))

@@ -59,7 +59,8 @@ impl Nemesis {
     }
 }
 
-/// Waits until all nodes return the same value for every key of the history (P10), and returns those.
+/// Waits until all nodes return the same value for every key of the history (P10), and returns
+/// those values.
 pub(super) fn converge(nodes: &Nodes, entries: &[Entry]) -> Result<Contents> {
     let keys: BTreeSet<&str> = entries.iter().map(|entry| entry.operation.key.as_str()).collect();
     let keys = Vec::from_iter(keys);

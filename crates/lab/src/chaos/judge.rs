@@ -1,4 +1,4 @@
-//! Holds the recorded history and the last contents against the promises.
+//! Checks the recorded history and the final data against the guarantees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,21 +12,21 @@ use super::record::{Entry, View};
 use super::terms::Term;
 use super::workload::{joined, places};
 
-/// What is judged.
+/// The input of the checkers.
 pub(super) struct Case<'a> {
     pub(super) entries: &'a [Entry],
-    /// What the leader holds after everything had healed.
+    /// The leader's data after all faults were repaired.
     pub(super) last: &'a Contents,
-    /// When that was.
+    /// The time at which `last` was read.
     pub(super) ended_us: u64,
     pub(super) terms: &'a [Term],
-    /// Whether losses are allowed at the end of a term.
+    /// Whether acknowledged writes may be lost at the end of a term.
     pub(super) lossy: bool,
-    /// What is in archives of diverged tails: keys and values.
+    /// The keys and values in the archives of diverged log tails.
     pub(super) archived: &'a BTreeSet<(String, String)>,
 }
 
-/// Runs all checkers; each with its name.
+/// Runs all checkers, and returns the name and findings of each.
 pub(super) fn judge(case: &Case<'_>) -> Vec<(&'static str, Findings)> {
     let operations = |wanted: &dyn Fn(&Entry) -> bool| -> Vec<Operation> {
         case.entries.iter().filter(|e| wanted(e)).map(|e| e.operation.clone()).collect()
@@ -43,7 +43,7 @@ pub(super) fn judge(case: &Case<'_>) -> Vec<(&'static str, Findings)> {
         results.push(("suffix of terms (P2, P5)", suffixes(case)));
         return results;
     }
-    // What is written once and never read is a matter of durability alone.
+    // Write-once keys are never read, so they are checked only for durability.
     let is_once = |entry: &Entry| entry.operation.key.starts_with("once:");
     let is_linear = |e: &Entry| e.view == View::Linear || e.operation.is_write();
     let mut linear = operations(&|entry| is_linear(entry) && !is_once(entry));
@@ -69,7 +69,7 @@ fn bounded_reads(entries: &[Entry]) -> BTreeMap<u64, Vec<Operation>> {
     reads
 }
 
-/// The last contents, what belongs together joined into one register each.
+/// The final data, with each group of keys that are written together merged into one register.
 fn last_registers(last: &Contents) -> BTreeMap<String, String> {
     let mut registers = BTreeMap::new();
     for (place, value) in last {
@@ -83,14 +83,14 @@ fn last_registers(last: &Contents) -> BTreeMap<String, String> {
     registers
 }
 
-/// What the keys that were written hold in the end.
+/// The final value of each key that was written.
 fn last_values(case: &Case<'_>, writes: &[Operation]) -> BTreeMap<String, Option<String>> {
     let registers = last_registers(case.last);
     let keys: BTreeSet<&String> = writes.iter().map(|write| &write.key).collect();
     keys.into_iter().map(|key| (key.clone(), registers.get(key).cloned())).collect()
 }
 
-/// The last contents as reads at the end of the history.
+/// Presents the final values as reads at the end of the history.
 fn last_reads(case: &Case<'_>, history: &[Operation]) -> Vec<Operation> {
     let read = |(key, value): (String, Option<String>)| Operation {
         client: 0,
@@ -103,7 +103,7 @@ fn last_reads(case: &Case<'_>, history: &[Operation]) -> Vec<Operation> {
     last_values(case, history).into_iter().map(read).collect()
 }
 
-/// Reads of several keys at a follower show one moment of the leader's order.
+/// Checks that every multi-key read on a follower saw a single point in the leader's order.
 fn moments_of_one(reads: &[Operation]) -> Findings {
     let mut findings =
         Findings { histories: 1, operations: reads.len() as u64, ..Findings::default() };
@@ -118,7 +118,7 @@ fn moments_of_one(reads: &[Operation]) -> Findings {
     findings
 }
 
-/// Writes to keys that are written once, and what became of them.
+/// The writes to write-once keys, and whether each one survived.
 fn written<'a>(case: &'a Case<'_>) -> impl Iterator<Item = durable::Written<'a>> {
     case.entries.iter().filter(|entry| entry.operation.key.starts_with("once:")).map(|entry| {
         let operation = &entry.operation;
@@ -128,7 +128,8 @@ fn written<'a>(case: &'a Case<'_>) -> impl Iterator<Item = durable::Written<'a>>
     })
 }
 
-/// Transactions are there as a whole or not at all, whatever was acknowledged.
+/// Checks that every transaction survived either completely or not at all, whether or not it was
+/// acknowledged.
 fn transactions(case: &Case<'_>) -> Findings {
     let parts: Vec<_> = written(case).filter(|write| write.transaction.is_some()).collect();
     let mut findings = durable::check_suffix("P2", &parts, None);
@@ -140,7 +141,8 @@ fn transactions(case: &Case<'_>) -> Findings {
     findings
 }
 
-/// A term loses nothing if the same node led on. Otherwise it loses only a suffix, which is archived.
+/// Checks the writes of each term. If the same node stayed leader, none may be lost. After a
+/// failover only a suffix may be lost, and it must be archived.
 fn suffixes(case: &Case<'_>) -> Findings {
     let mut findings = Findings::default();
     for term in case.terms {

@@ -1,7 +1,7 @@
-//! What goes wrong: one fault after another, drawn from the seed, each mended before the next.
+//! The fault injector. It injects random faults one at a time, and repairs each before the next.
 //!
-//! The seed decides which faults come, to whom and for how long; what the processes make of it is up
-//! to the machine, so a seed repeats a schedule, not a history.
+//! The seed determines the faults, their targets and their durations. How the processes react
+//! depends on the machine's timing, so a seed reproduces a schedule but not a history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// Kinds, and how often each comes.
+    /// Each kind of fault, with its relative frequency.
     const WEIGHTS: [(Fault, u32); 19] = [
         (Fault::KillFollower, 4),
         (Fault::KillLeader, 3),
@@ -81,13 +81,14 @@ impl Fault {
         matches!(self, Fault::Kill | Fault::Restart | Fault::Pause)
     }
 
-    /// Whether a single node can't have it.
+    /// Whether the fault is impossible in a cluster of one node.
     fn needs_followers(self) -> bool {
         !matches!(self, Fault::KillLeader | Fault::RestartLeader | Fault::PauseLeader)
             && !self.is_partial()
     }
 
-    /// Nodes that agree on their leader tell each other where they are: no link of ours is between them.
+    /// Whether the fault needs the harness's proxies. With automatic failover, the nodes exchange
+    /// their real addresses and so bypass the proxies.
     fn needs_links(self) -> bool {
         matches!(self, Fault::CutLink | Fault::StallLink | Fault::OneWayLink | Fault::SlowLink)
     }
@@ -117,7 +118,7 @@ impl Fault {
     }
 }
 
-/// See the module.
+/// Chooses and injects faults, and records their counts and the leaders' terms.
 pub(super) struct Nemesis {
     pub(super) nodes: Arc<Nodes>,
     pub(super) rng: SmallRng,
@@ -132,7 +133,7 @@ impl Nemesis {
         Nemesis { nodes, rng, acks, faults: BTreeMap::new(), terms }
     }
 
-    /// Plagues the cluster for so long. What is broken at the end has been mended.
+    /// Injects faults for `duration`. Every fault has been repaired when this returns successfully.
     pub(super) fn plague(&mut self, duration: Duration, tell: impl Fn(&str)) -> Result<()> {
         let end = Instant::now() + duration;
         while Instant::now() < end {
@@ -214,8 +215,8 @@ impl Nemesis {
         self.wait_for_answers(follower)
     }
 
-    /// The leader ends and leads again. After a clean stop nothing may be lost in any mode, but who
-    /// was talking to it can't know.
+    /// Restarts the leader, which then leads again. A clean stop must lose nothing in any mode, but
+    /// the leader's clients cannot know that the stop was clean.
     fn restart_leader(&mut self, leader: usize, fault: Fault) -> Result<()> {
         self.terms.end(&self.nodes, false);
         match fault {
@@ -243,7 +244,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Bad weather on one follower's link, or on all of them.
+    /// Applies a network fault for a while to the link of one follower, or of all followers.
     fn disturb(&mut self, weather: Weather) -> Result<()> {
         let leader = self.nodes.leader();
         let mut hit = self.nodes.followers();
@@ -258,8 +259,8 @@ impl Nemesis {
         Ok(())
     }
 
-    /// The leader dies, and as many followers as the promise allows; of the others the one that has
-    /// most leads; the dead come back as its followers.
+    /// Kills the leader and as many followers as the acknowledgement policy tolerates. Then
+    /// promotes the most advanced survivor, and restarts the dead nodes as its followers.
     fn fail_over(&mut self, old: usize) -> Result<()> {
         let (members, followers) = (failover::members(&self.nodes)?, self.nodes.followers());
         let plan = Plan::draw(self.acks, &followers, &members, &mut self.rng);
@@ -273,7 +274,7 @@ impl Nemesis {
         dead.push(old);
         let left_out: Vec<usize> = dead.iter().copied().chain([new]).collect();
         failover::follow(&self.nodes, &left_out, new, through_proxy)?;
-        // Under `sync` the dead count until they are back, or forgotten.
+        // Under `sync`, writes wait for the dead nodes until they return or are forgotten.
         let left = self.nodes.count() - left_out.len();
         let needs_dead = match self.acks {
             Acks::Async => false,
@@ -301,7 +302,7 @@ impl Nemesis {
             self.nodes.start(old, Some(new))?;
             return self.wait_for_answers(old);
         }
-        // It comes back as what it was, and must not take itself for the leader that it may have been.
+        // The node restarts in its old role. If it was the leader, it must not act as one.
         self.nodes.start(old, None)?;
         self.wait_for_answers(old)?;
         self.wait(0..1_000);
@@ -319,8 +320,9 @@ impl Nemesis {
         }
     }
 
-    /// Another promise for a while; never a weaker one than what is judged at the end, unless it is
-    /// made good before it ends.
+    /// Changes the acknowledgement policy for a while. The temporary policy may be weaker than the
+    /// one that the checkers assume, so a write is committed under the original one before this
+    /// returns.
     fn alter(&mut self, leader: usize) -> Result<()> {
         let other = self.other_acks();
         self.nodes.ask(leader, &["CONFIG", "SET", "acks", &other.to_string()])?;

@@ -1,4 +1,4 @@
-//! The cluster under test: real processes, each with its ports, its folder and its links.
+//! The cluster under test: real processes, each with its own ports, directory and proxied links.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,35 +18,37 @@ use super::topology::Topology;
 use crate::ports::free_ports;
 use crate::process::Process;
 
-/// How long an administrative question may take.
+/// The timeout of an administrative command.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A node.
+/// One node's ports, directory and process.
 struct Node {
     client_port: u16,
     peer_port: u16,
     dir: PathBuf,
     process: Mutex<Option<Process>>,
-    /// To each node, by number, also to itself: simpler, and never used.
+    /// A proxy to each node, indexed by node number. The node's link to itself is never used, but
+    /// keeps the indexing simple.
     links: Vec<Link>,
 }
 
-/// All nodes, and what the harness knows of them.
+/// All nodes, and the harness's view of which one leads.
 pub(super) struct Nodes {
     binary: PathBuf,
     preload: Preload,
     topology: Topology,
     acks: String,
-    /// Nobody but this harness says who leads.
+    /// Whether failover is manual, so that only this harness chooses the leader.
     by_hand: bool,
     nodes: Vec<Node>,
     leader: AtomicUsize,
-    /// Raised before and after whatever may lose something in `async`: sessions and terms end there.
+    /// Incremented before and after every fault that may lose writes under `async`. Sessions and
+    /// terms end when it changes.
     term: AtomicU64,
 }
 
 impl Nodes {
-    /// Chooses ports and opens links; starts nothing.
+    /// Chooses the ports and opens the proxies, but starts no node.
     pub(super) fn new(binary: &Path, dir: &Path, options: &Options) -> Result<Nodes> {
         let Options { topology, acks, by_hand, .. } = *options;
         let count = options.count();
@@ -123,12 +125,12 @@ impl Nodes {
         &self.nodes[node].dir
     }
 
-    /// The link over which `follower` was told to reach `leader`.
+    /// The proxy through which `follower` was told to reach `leader`.
     pub(super) fn link(&self, follower: usize, leader: usize) -> &Link {
         &self.nodes[follower].links[leader]
     }
 
-    /// All links do nothing to what is sent.
+    /// Removes the network faults from all links.
     pub(super) fn clear_links(&self) {
         self.nodes.iter().flat_map(|node| &node.links).for_each(|link| link.set(Weather::Clear));
     }
@@ -137,8 +139,8 @@ impl Nodes {
         self.nodes[node].process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a node. With `follow` it is told to follow that node, over their link, whatever it was before;
-    /// where nodes agree, to join its cluster.
+    /// Starts a node. With manual failover, `follow` makes it a follower of that node through their
+    /// proxy, whatever its previous role. Otherwise `follow` is the member whose cluster it joins.
     pub(super) fn start(&self, node: usize, follow: Option<usize>) -> Result<()> {
         let Node { client_port, peer_port, dir, links, .. } = &self.nodes[node];
         let mut command = Command::new(&self.binary);
@@ -156,7 +158,8 @@ impl Nodes {
         if let Some(member) = follow.filter(|_| !self.by_hand) {
             command.args(["--join", &format!("127.0.0.1:{}", self.nodes[member].peer_port)]);
         } else if let Some(leader) = follow {
-            // REPLICAOF to a port for nodes: only so every link between two nodes is one of ours.
+            // Write the role file directly. Only a REPLICAOF target that is a peer port routes the
+            // replication link through the proxy.
             crate::role::forget(dir)?;
             let role = dir.join("replication.role");
             let port = links[leader].port();
@@ -167,19 +170,19 @@ impl Nodes {
         Ok(())
     }
 
-    /// Kills a node with no warning.
+    /// Kills a node with SIGKILL.
     pub(super) fn kill(&self, node: usize) -> Result<()> {
         let process = self.process(node).take();
         process.map_or(Ok(()), Process::kill).with_context(|| format!("node {node}"))
     }
 
-    /// Asks a node to stop and waits for it.
+    /// Stops a node cleanly, and waits for it to exit.
     pub(super) fn stop(&self, node: usize) -> Result<()> {
         let process = self.process(node).take();
         process.map_or(Ok(()), Process::stop).with_context(|| format!("node {node}"))
     }
 
-    /// SIGSTOP or SIGCONT.
+    /// Sends SIGSTOP or SIGCONT to a node, if it is running.
     pub(super) fn signal(&self, node: usize, signal: Signal) {
         if let Some(process) = &*self.process(node) {
             // If the process has ended, `deaths` reports it.
@@ -193,7 +196,7 @@ impl Nodes {
         (0..self.count()).filter_map(death).map(|error| error.to_string()).collect()
     }
 
-    /// One question over a connection of its own.
+    /// Runs one command on a new connection. An error reply is returned as an error.
     pub(super) fn ask(&self, node: usize, words: &[&str]) -> Result<Reply> {
         let mut connection = Connection::open(self.client_port(node), PATIENCE)?;
         let reply =

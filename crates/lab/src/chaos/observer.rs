@@ -1,4 +1,4 @@
-//! Looks at all nodes all the time: which states the cluster was in, and who led in which epoch.
+//! Polls all nodes throughout a run, and records the cluster's states and the leader of each epoch.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use trefoil_check::epochs::{self, Record};
 
 use super::nodes::Nodes;
 
-/// Between two looks.
+/// The pause between two polls.
 const PACE: Duration = Duration::from_millis(50);
 
 /// Each group counts its own epochs, so they are recorded in separate ranges.
 const EPOCHS_PER_GROUP: u64 = 1_000_000;
 
-/// What of INFO makes a state of a node; numbers that only grow do not.
+/// The INFO fields that make up a node's state. Counters that only grow are left out.
 const WORDS: [&str; 9] = [
     "trefoil_role",
     "master_link_status",
@@ -31,7 +31,7 @@ const WORDS: [&str; 9] = [
     "acks_degraded",
 ];
 
-/// A thread that looks.
+/// The polling thread.
 pub(super) struct Observer {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Seen>,
@@ -39,9 +39,9 @@ pub(super) struct Observer {
 
 #[derive(Default)]
 struct Seen {
-    /// All nodes' words at one moment: roles, links, modes.
+    /// The distinct cluster states. Each lists the roles, links and modes of all nodes in one poll.
     states: HashSet<Vec<String>>,
-    /// Each once.
+    /// The distinct pairs of an epoch and its leader.
     leaders: HashSet<(u64, usize)>,
 }
 
@@ -60,7 +60,8 @@ impl Observer {
         Ok(Observer { stop, thread })
     }
 
-    /// Numbers of distinct states and epochs, and whether an epoch had two leaders.
+    /// Stops polling. Returns the numbers of distinct states and epochs, and the result of checking
+    /// that no epoch had two leaders.
     pub(super) fn end(self) -> ((usize, usize), Findings) {
         self.stop.store(true, Ordering::SeqCst);
         let seen = self.thread.join().unwrap_or_default();
@@ -81,7 +82,7 @@ impl Observer {
 fn look(nodes: &Nodes, seen: &mut Seen) {
     let mut state = Vec::new();
     for node in 0..nodes.count() {
-        // Who does not answer is in a state as well.
+        // A node that does not respond gets empty fields, which is a state too.
         let fields = nodes.info(node).unwrap_or_default();
         let value = |name: &str| {
             fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.trim().to_owned())

@@ -1,4 +1,4 @@
-//! Partial failures: the process lives, and its disk, a worker or its clock does not work.
+//! Partial failures: the process keeps running, but its disk, a worker or its clock misbehaves.
 //!
 //! Two preloaded libraries inject the disk and clock faults. They read files in the node's working
 //! directory.

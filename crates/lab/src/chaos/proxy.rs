@@ -1,8 +1,8 @@
-//! A link between two nodes through a proxy of ours, so that it can be cut, slowed down and stalled.
+//! A TCP proxy between two nodes, which lets the harness cut, slow down or stall their link.
 //!
-//! A follower connects to the proxy's port, the proxy to the leader's. A cut closes what is open and
-//! refuses what comes. A stall closes nothing and moves nothing, in one direction or in both; what was
-//! sent meanwhile arrives when it ends, as after a real one.
+//! The follower connects to the proxy, and the proxy connects to the leader. A cut closes the open
+//! connections and refuses new ones. A stall keeps connections open but forwards nothing, in one or
+//! both directions. As in a real network, the data sent during a stall arrives when it ends.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -11,23 +11,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// How often a pump that has nothing to do looks at the weather.
+/// How often an idle forwarding thread checks the link's condition.
 const PACE: Duration = Duration::from_millis(10);
 
-/// What a link does to what is sent over it.
+/// The network condition of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Weather {
-    /// Nothing.
+    /// Data is forwarded normally.
     Clear,
-    /// No connection holds.
+    /// All connections are closed, including new ones.
     Cut,
-    /// Every piece is late.
+    /// Every chunk of data is delayed.
     Slow { delay_ms: u64 },
-    /// Nothing arrives, but nothing is closed.
+    /// Data is held in both directions, but connections stay open.
     Stalled,
-    /// What the follower sends does not arrive.
+    /// Data from the follower is held.
     StalledToLeader,
-    /// What the leader sends does not arrive.
+    /// Data from the leader is held.
     StalledToFollower,
 }
 
@@ -37,7 +37,7 @@ enum Direction {
     ToFollower,
 }
 
-/// A link. Its threads live as long as this process.
+/// A proxy for one link. Its threads run until this process exits.
 pub(super) struct Link {
     port: u16,
     shared: Arc<Shared>,
@@ -46,7 +46,7 @@ pub(super) struct Link {
 struct Shared {
     target: u16,
     weather: Mutex<Weather>,
-    /// Raised by each cut: connections of an earlier number end.
+    /// Incremented by each cut. A connection closes if this has changed since it was accepted.
     cuts: AtomicU64,
 }
 
@@ -57,7 +57,7 @@ impl Shared {
 }
 
 impl Link {
-    /// Opens a port that leads to `target`.
+    /// Listens on a free port, and forwards its connections to the port `target`.
     pub(super) fn open(target: u16) -> io::Result<Link> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let port = listener.local_addr()?.port();
@@ -90,13 +90,13 @@ fn accept(listener: &TcpListener, shared: &Arc<Shared>) {
             continue;
         }
         let target = SocketAddr::from((Ipv4Addr::LOCALHOST, shared.target));
-        // A connection that can't be passed on is closed, as if the leader had refused it.
+        // If the target is unreachable, close the connection as if the leader had refused it.
         let Ok(far) = TcpStream::connect_timeout(&target, Duration::from_secs(1)) else { continue };
         let _ = join_up(near, far, shared, cuts);
     }
 }
 
-/// Starts both pumps of a connection.
+/// Starts a forwarding thread for each direction of a connection.
 fn join_up(near: TcpStream, far: TcpStream, shared: &Arc<Shared>, cuts: u64) -> io::Result<()> {
     let backwards = (far.try_clone()?, near.try_clone()?);
     for (from, to, direction) in
@@ -106,7 +106,7 @@ fn join_up(near: TcpStream, far: TcpStream, shared: &Arc<Shared>, cuts: u64) -> 
         from.set_read_timeout(Some(PACE))?;
         let shared = Arc::clone(shared);
         thread::Builder::new().name("pump".into()).spawn(move || {
-            // Whatever ended one direction ends the connection.
+            // When either direction ends, for any reason, close the whole connection.
             let _ = pump(&from, &to, direction, &shared, cuts);
             let _ = from.shutdown(Shutdown::Both);
             let _ = to.shutdown(Shutdown::Both);
@@ -163,7 +163,7 @@ fn holds(weather: Weather, direction: Direction) -> bool {
 mod tests {
     use super::*;
 
-    /// A link to an echo that answers each byte.
+    /// Opens a link to a server that echoes each byte.
     fn echo() -> Link {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let link = Link::open(listener.local_addr().expect("bound").port()).expect("a free port");

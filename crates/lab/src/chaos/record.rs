@@ -1,4 +1,5 @@
-//! What clients asked and were told, as it is judged and kept in `target/chaos/<seed>.jsonl`.
+//! The history of client requests and replies, which is checked and saved in
+//! `target/chaos/<seed>.jsonl`.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -8,19 +9,19 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use trefoil_check::Operation;
 
-/// Which promise was asked for.
+/// The consistency level that an operation expects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum View {
-    /// At the leader: one order for all.
+    /// Linearizable: all clients see the leader's single order.
     Linear,
-    /// Anywhere: the session's own order.
+    /// Session consistency, on any node.
     Session,
-    /// At a follower: no older than the bound.
+    /// Bounded staleness, on a follower.
     Bounded {
-        /// The bound.
+        /// The maximum staleness in milliseconds.
         ms: u64,
     },
-    /// Several keys read at a follower: of one moment.
+    /// A multi-key read on a follower, which must see a single point in time.
     Moment,
 }
 
@@ -28,7 +29,7 @@ pub(super) enum View {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) view: View,
-    /// What EXEC did at once, by number.
+    /// A number shared by all operations of one EXEC.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(super) transaction: Option<u64>,
     pub(super) operation: Operation,

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use redis::{Cmd, Parser, Value};
 
-/// A node that is near takes connections at once, or it is stopped, cut off or dead.
+/// A local node accepts connections at once, unless it is paused, partitioned or dead.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 
-/// A reply.
+/// A RESP2 reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Reply {
     Status(String),
@@ -22,7 +22,7 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    /// A status or a string.
+    /// The text of a status or bulk string reply.
     pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Reply::Status(text) => Some(text),
@@ -38,7 +38,7 @@ impl Reply {
         }
     }
 
-    /// The elements of an array; of anything else none.
+    /// The elements of an array, or an empty slice for any other reply.
     pub(crate) fn elements(&self) -> &[Reply] {
         match self {
             Reply::Many(elements) => elements,
@@ -47,19 +47,19 @@ impl Reply {
     }
 }
 
-/// A connection. After an error it is of no use any more.
+/// A connection to a node. It must not be reused after an I/O error.
 pub(crate) struct Connection {
     stream: TcpStream,
     parser: Parser,
 }
 
 impl Connection {
-    /// Connects to a node of this machine; a reply may take `patience`.
+    /// Connects to a port on loopback, with the given timeout for reads and writes.
     pub(crate) fn open(port: u16, patience: Duration) -> io::Result<Connection> {
         Connection::open_at(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), patience)
     }
 
-    /// The same for a node anywhere.
+    /// Like [`Connection::open`], for any address.
     pub(crate) fn open_at(address: SocketAddr, patience: Duration) -> io::Result<Connection> {
         Connection::new(TcpStream::connect_timeout(&address, CONNECT_PATIENCE)?, patience)
     }
@@ -72,7 +72,7 @@ impl Connection {
         Ok(Connection { stream, parser: Parser::new() })
     }
 
-    /// Sends one command and waits for its reply; an error reply is a reply.
+    /// Sends one command and waits for its reply. An error reply is returned as `Ok`.
     pub(crate) fn call(&mut self, words: &[&str]) -> io::Result<Reply> {
         self.send(words)?;
         self.receive()

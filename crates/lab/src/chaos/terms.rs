@@ -1,17 +1,18 @@
-//! Terms: spans of time in which one leader led without a break. What may be lost is lost at their end.
+//! Tracks terms, the periods in which one node led without interruption. Writes that the
+//! acknowledgement policy does not protect can be lost only at the end of a term.
 
 use super::nodes::Nodes;
 use std::sync::Arc;
 
 use super::workload::Arena;
 
-/// A span.
+/// One leader's uninterrupted period of leadership.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Term {
     pub(super) begun_us: u64,
-    /// Just before the leader was killed; None: it leads to the end.
+    /// The time just before the leader's fault, or `None` if it led until the end of the run.
     pub(super) ended_us: Option<u64>,
-    /// Another node led afterwards.
+    /// Whether the term ended in a failover, so that another node may have led afterwards.
     pub(super) failed_over: bool,
 }
 
@@ -22,13 +23,13 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    /// The first one has begun.
+    /// Begins the first term.
     pub(super) fn new(arena: Arc<Arena>) -> Terms {
         let first = Term { begun_us: arena.now_us(), ended_us: None, failed_over: false };
         Terms { arena, list: vec![first] }
     }
 
-    /// The leader is about to be killed.
+    /// Ends the current term. Call it just before the leader's fault is injected.
     pub(super) fn end(&mut self, nodes: &Nodes, failed_over: bool) {
         nodes.end_term();
         let last = self.list.last_mut().expect("there is a first term");
@@ -36,7 +37,7 @@ impl Terms {
         last.failed_over = failed_over;
     }
 
-    /// A leader leads again.
+    /// Begins a term. Call it once a leader accepts writes again.
     pub(super) fn begin(&mut self, nodes: &Nodes) {
         nodes.end_term();
         self.list.push(Term { begun_us: self.arena.now_us(), ended_us: None, failed_over: false });

@@ -30,7 +30,7 @@ impl Topology {
         }
     }
 
-    /// Nodes of one group share a log and its epochs.
+    /// Returns a node's group. The nodes of one group share a log and its epochs.
     pub(super) fn group_of(self, node: usize) -> usize {
         match self {
             Topology::SingleLeader => 0,
@@ -39,7 +39,7 @@ impl Topology {
         }
     }
 
-    /// The flags that give a node its place.
+    /// The flags that put a node into its shard or region.
     pub(super) fn flags(self, node: usize) -> String {
         let group = self.group_of(node);
         match self {

@@ -1,7 +1,8 @@
-//! Clients under chaos: each a thread with connections of its own, all recording what they saw.
+//! The clients of a chaos run. Each is a thread with its own connections, and records its requests
+//! and their replies.
 //!
-//! A client never retries. What may have been done is recorded as unknown; what was surely not done
-//! is recorded as refused.
+//! A client never retries. An operation that may have taken effect is recorded as unknown, and one
+//! that certainly did not is recorded as refused.
 
 mod anywhere;
 mod client;
@@ -34,21 +35,21 @@ pub(super) use registers::joined;
 /// The kind of error for a forwarded write whose outcome its node could not learn.
 pub(super) const FORWARDED_UNKNOWN: &str = "forwarded UNKNOWN";
 
-/// So many errors of a kind are kept in full.
+/// The number of errors of each kind whose full text is kept.
 const ERRORS_SHOWN: usize = 3;
 
 /// Error replies of one kind.
 #[derive(Clone, Default)]
 pub(super) struct Errors {
     pub(super) count: u64,
-    /// The first ones, in full.
+    /// The full text of the first few.
     pub(super) first: Vec<String>,
 }
 
-/// What all clients share.
+/// The state that all clients share.
 pub(super) struct Arena {
     pub(super) nodes: Arc<Nodes>,
-    /// Whether losses are allowed at failovers, so that sessions end there.
+    /// Whether a failover may lose acknowledged writes. If so, it also ends all sessions.
     pub(super) lossy: bool,
     start: Instant,
     stop: AtomicBool,
@@ -70,12 +71,12 @@ impl Arena {
         }
     }
 
-    /// The history's clock.
+    /// The history's clock: microseconds since the start of the run.
     pub(super) fn now_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).expect("a run is shorter than an age")
     }
 
-    /// Asks all clients to end.
+    /// Asks all clients to stop.
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::SeqCst);
     }
@@ -84,7 +85,7 @@ impl Arena {
         self.stop.load(Ordering::SeqCst)
     }
 
-    /// A number for a session that nobody has had.
+    /// Allocates an unused session number.
     fn new_client(&self) -> u32 {
         self.next_client.fetch_add(1, Ordering::SeqCst)
     }
@@ -109,21 +110,22 @@ impl Arena {
         }
     }
 
-    /// Error replies by their first word.
+    /// The error replies so far, grouped by their first word.
     pub(super) fn errors(&self) -> BTreeMap<String, Errors> {
         self.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// The register that a place in the last contents belongs to, if there are several, and all its places.
+/// If this entry of the final data is part of a multi-key register, returns the register's name and
+/// all its entries.
 pub(super) fn places(place: &str) -> Option<(&str, Vec<String>)> {
     registers::places(place).or_else(|| mixed::places(place))
 }
 
-/// What one client does until the run is over, by its number among those of its kind.
+/// A client's main loop. The second argument is its index among the clients of its kind.
 type Body = fn(&mut Client, u64);
 
-/// Starts all clients. Their threads return what they recorded.
+/// Starts all clients. Each thread returns the operations that it recorded.
 pub(super) fn start(arena: &Arc<Arena>, seed: u64) -> std::io::Result<Vec<JoinHandle<Vec<Entry>>>> {
     let bodies: [(u64, Body); 7] = [
         (4, registers::run),

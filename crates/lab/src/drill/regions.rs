@@ -1,4 +1,4 @@
-//! Which node is in which region, and which nodes a region's clients can reach.
+//! Assigns the nodes and clients to two regions. A client reaches only the nodes of its own region.
 
 use std::fmt;
 
@@ -13,17 +13,17 @@ pub(crate) enum LeaderSide {
     Minority,
 }
 
-/// East is where the first leader is: node 0 and those after it.
+/// The nodes of the two regions. East has the lowest numbers, including the first leader, node 0.
 pub(crate) struct Regions {
     east: Vec<usize>,
     west: Vec<usize>,
 }
 
-/// The names of both, as nodes are told.
+/// The region names that the nodes are started with.
 pub(crate) const NAMES: [&str; 2] = ["east", "west"];
 
 impl Regions {
-    /// An odd number of nodes, so that one side has more.
+    /// Splits the nodes. `count` must be odd, so that one region has a majority.
     pub(crate) fn new(count: usize, leader: LeaderSide) -> Regions {
         let in_east = match leader {
             LeaderSide::Majority => count.div_ceil(2),
@@ -40,7 +40,7 @@ impl Regions {
         &self.west
     }
 
-    /// By node.
+    /// The region of each node, indexed by node number.
     pub(crate) fn labels(&self) -> Vec<Option<&'static str>> {
         let count = self.east.len() + self.west.len();
         (0..count).map(|node| Some(self.name_of(node))).collect()
@@ -50,8 +50,8 @@ impl Regions {
         NAMES[usize::from(self.west.contains(&node))]
     }
 
-    /// The nodes of each client's own region, its home first. Clients take turns: an even number is in
-    /// the east.
+    /// For each client, the nodes of its region, with its home node first. Clients with even
+    /// numbers are in the east, and the others in the west.
     pub(crate) fn reach(&self, clients: usize) -> Vec<Vec<usize>> {
         let of = |client: usize| {
             let mut nodes = [&self.east, &self.west][client % 2].clone();
@@ -62,7 +62,7 @@ impl Regions {
         (0..clients).map(of).collect()
     }
 
-    /// Where a client is.
+    /// The name of a client's region.
     pub(crate) fn of_client(client: usize) -> &'static str {
         NAMES[client % 2]
     }

@@ -1,4 +1,4 @@
-//! The tale in tables, and what is wrong with it.
+//! Prints the drill's results as tables, and lists the checks that failed.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::regions::NAMES;
 use super::tale::{Phase, Tale};
 use crate::failover::{Change, SILENT, check_epochs, to_ms};
 
-/// All is to be well so soon after the heal.
+/// The target for the time from the heal to full recovery.
 const NORMAL_MS: f64 = 10_000.0;
 
 pub(super) fn print(tale: &Tale<'_>, errors: &BTreeMap<String, (u64, String)>) {
@@ -58,12 +58,12 @@ fn print_writes(tale: &Tale<'_>) {
     }
 }
 
-/// Who was what since when, seconds from the cut.
+/// Prints each node's changes of role and epoch, in seconds since the partition began.
 fn print_course(tale: &Tale<'_>) {
     let mut rows = table(["seconds from the cut", "node", "region", "is", "epoch"]);
     for Change { at_us, node, role, epoch } in tale.changes {
         let after_cut = (*at_us as f64 - tale.phases.cut_us as f64) / 1e6;
-        // A busy machine may keep a question waiting; that is no event.
+        // A busy machine can make a poll time out, so an unresponsive node is not reported.
         if role != SILENT {
             rows.add_row([
                 format!("{after_cut:.1}"),
@@ -99,7 +99,7 @@ fn print_archives(tale: &Tale<'_>) {
     }
 }
 
-/// Whatever must not be.
+/// Returns every violated guarantee and missed target.
 pub(super) fn wrong(tale: &Tale<'_>) -> Vec<String> {
     let mut wrong = tale.audit.complaints();
     let epochs = check_epochs(tale.changes);

@@ -1,28 +1,28 @@
-//! What happened, put together from the clients' books and what nodes said about themselves.
+//! The drill's timeline, built from the clients' samples and the roles that the nodes reported.
 
 use super::regions::Regions;
 use crate::failover::ledger::{Counts, Sample};
 use crate::failover::{Audit, Change};
 
-/// The turning points, microseconds on the clients' clock.
+/// The times of the drill's main events, in microseconds on the clients' clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Phases {
     pub(super) cut_us: u64,
     pub(super) healed_us: u64,
-    /// All nodes follow one leader and have all.
+    /// When all nodes followed one leader again and were electable.
     pub(super) whole_us: u64,
-    /// Every client has had a write acknowledged.
+    /// When every client had had a write acknowledged after the heal.
     pub(super) writing_us: u64,
 }
 
 impl Phases {
-    /// From the heal until all was well, microseconds.
+    /// The time from the heal to full recovery, in microseconds.
     pub(super) fn normal_after_us(&self) -> u64 {
         self.whole_us.max(self.writing_us) - self.healed_us
     }
 }
 
-/// A part of the time.
+/// A period of the drill: before, during or after the partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
     Before,
@@ -42,7 +42,7 @@ impl Phase {
     }
 }
 
-/// Everything that the report is made of.
+/// The data from which the report is built.
 pub(super) struct Tale<'a> {
     pub(super) regions: &'a Regions,
     pub(super) phases: Phases,
@@ -52,7 +52,7 @@ pub(super) struct Tale<'a> {
 }
 
 impl Tale<'_> {
-    /// A write belongs to the phase in which it was asked for.
+    /// A write belongs to the phase in which it was sent.
     fn phase_of(&self, sample: &Sample) -> Phase {
         match sample.invoked_us {
             at_us if at_us < self.phases.cut_us => Phase::Before,
@@ -68,13 +68,13 @@ impl Tale<'_> {
         })
     }
 
-    /// What clients of a region were told.
+    /// Counts the outcomes of a region's writes in one phase.
     pub(super) fn counts(&self, region: &str, phase: Phase) -> Counts {
         Counts::of(self.of(region, phase).map(|sample| &sample.outcome))
     }
 
-    /// First and last acknowledgement of what a region's clients asked for while apart, microseconds
-    /// after the cut.
+    /// The times of the first and last acknowledgement among the writes that a region's clients
+    /// sent during the partition, in microseconds since it began.
     pub(super) fn acked_while_apart_us(&self, region: &str) -> Option<(u64, u64)> {
         let acked = self.of(region, Phase::Apart).filter(|sample| sample.is_acked());
         let after_cut = acked.map(|sample| sample.answered_us - self.phases.cut_us);
@@ -85,7 +85,8 @@ impl Tale<'_> {
     }
 }
 
-/// When the last of so many clients had its first acknowledgement of what it asked for from then on.
+/// The time by which each of the `clients` had an acknowledgement for a write sent at or after
+/// `from_us`, or `None` if some client has had none.
 pub(super) fn all_write_us(samples: &[Sample], from_us: u64, clients: usize) -> Option<u64> {
     let first = |client| {
         let its = samples.iter().filter(|sample| sample.write.client == client);

@@ -1,4 +1,4 @@
-//! What a node has archived of tails that were cut off its log, and the receipts, as commands tell it.
+//! Fetches a node's archives of truncated log tails, and their receipts, with REPLICATION commands.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use super::ledger::Write;
 use super::views::{ask, value};
 use crate::chaos::resp::Reply;
 
-/// So many changes of an archive are shown at most.
+/// The maximum number of changes to fetch from one archive.
 const SHOWN_MAX: usize = 10_000;
 
 /// An archive and its receipt.
@@ -19,22 +19,22 @@ pub(crate) struct Archive {
     pub(crate) epoch: u64,
     pub(crate) records: u64,
     pub(crate) receipt: Option<Receipt>,
-    /// Writes of clients in it.
+    /// The workload's writes that the archive contains.
     pub(crate) writes: BTreeSet<Write>,
-    /// It holds more changes than are shown.
+    /// Whether the fetch reached `SHOWN_MAX`, so that `writes` may be incomplete.
     pub(crate) is_cut_short: bool,
 }
 
-/// What a receipt says.
+/// The fields of a truncation receipt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Receipt {
     pub(crate) acks: String,
-    /// Records of which clients had been told that they are kept.
+    /// The number of truncated records that had been acknowledged to clients.
     pub(crate) acknowledged: u64,
     pub(crate) keys: u64,
 }
 
-/// All archives of a node.
+/// Fetches all archives of a node.
 pub(crate) fn of_node(address: SocketAddr) -> Result<Vec<Archive>> {
     let list = ask(address, &["REPLICATION", "DIVERGED", "LIST"])?;
     let receipts = ask(address, &["REPLICATION", "RECEIPTS"])?;
@@ -59,7 +59,7 @@ fn text(row: &Reply, name: &str) -> Option<String> {
     value(row, name).and_then(Reply::text).map(str::to_owned)
 }
 
-/// What is not known counts as nothing.
+/// Reads a numeric field. A missing or unknown value counts as 0.
 fn number(row: &Reply, name: &str) -> u64 {
     let number = value(row, name).and_then(Reply::number);
     number.and_then(|number| u64::try_from(number).ok()).unwrap_or(0)
@@ -74,8 +74,8 @@ fn receipt_of(receipts: &Reply, id: &str) -> Option<Receipt> {
     })
 }
 
-/// The write that a line shows: `LSN TIME [TABLE] SET "key" "value"`. Another value than the key's own
-/// is no write of our clients.
+/// Parses a line of the form `LSN TIME [TABLE] SET "key" "value"`. Returns `None` unless the value
+/// is the one that the workload writes to that key.
 fn written(line: &str) -> Option<Write> {
     let (_, command) = line.split_once("] SET \"")?;
     let (key, rest) = command.split_once("\" \"")?;

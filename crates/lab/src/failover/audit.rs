@@ -1,7 +1,8 @@
-//! Reads back what clients wrote, and accounts for what is missing.
+//! Reads back the clients' writes, and accounts for those that are missing.
 //!
-//! What was acknowledged is there. In `async` it may also stand in the archive of a node whose tail was
-//! cut off, with a receipt that says so. What was refused is nowhere.
+//! An acknowledged write must exist. Under `async`, it may instead be in the archive of a node
+//! whose log tail was truncated, with a receipt that reports the loss. A refused write must not
+//! exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,26 +16,26 @@ use crate::chaos::Acks;
 use crate::chaos::resp::{Connection, Reply};
 use crate::wait::rest;
 
-/// How long one page may take, and two nodes to hold the same.
+/// How long reading one page may take, and how long two nodes may take to converge.
 const PATIENCE: Duration = Duration::from_secs(20);
 const BETWEEN_COMPARISONS: Duration = Duration::from_millis(500);
-/// Keys in a page.
+/// The number of keys in one MGET.
 const PAGE: usize = 500;
-/// So many of a kind are named in a complaint.
+/// The maximum number of writes that one error message lists.
 const NAMED: usize = 10;
 
-/// What is wrong or missing so far.
+/// The missing and unexpected writes found so far.
 pub(crate) struct Audit {
     acks: Acks,
     /// How many of each client's writes have been read back.
     read: Vec<usize>,
-    /// Acknowledged and not there.
+    /// The writes that were acknowledged but are missing.
     lost: BTreeSet<Write>,
     ghosts: BTreeSet<Write>,
     foreign: BTreeSet<Write>,
-    /// By node and id.
+    /// The archives, by node number and archive id.
     archives: BTreeMap<(usize, String), Archive>,
-    /// Nodes that hold something else than the leader.
+    /// A message for each node whose data differs from the leader's.
     differences: Vec<String>,
 }
 
@@ -51,7 +52,8 @@ impl Audit {
         }
     }
 
-    /// Reads what has been written since the last time at the leader, and all nodes' archives.
+    /// Checks the writes made since the last call against the leader, and fetches all nodes'
+    /// archives.
     pub(crate) fn advance(
         &mut self,
         addresses: &[SocketAddr],
@@ -67,7 +69,7 @@ impl Audit {
         self.read_archives(addresses)
     }
 
-    /// Reads everything again, at every node, with what each node holds itself.
+    /// Compares every follower's local data with the leader's, and checks all writes again.
     pub(crate) fn finish(
         &mut self,
         addresses: &[SocketAddr],
@@ -75,7 +77,7 @@ impl Audit {
         outcomes: &[Vec<Outcome>],
     ) -> Result<()> {
         for node in (0..addresses.len()).filter(|node| *node != leader) {
-            // A write that nobody waits for any more may still be on its way.
+            // A write whose client has timed out may still be replicating.
             let begun = Instant::now();
             let mut differ = differing((addresses[leader], addresses[node]), outcomes)?;
             while !differ.is_empty() && begun.elapsed() < PATIENCE {
@@ -109,7 +111,7 @@ impl Audit {
         Ok(())
     }
 
-    /// Writes that were acknowledged and are not there.
+    /// The number of writes that were acknowledged but are missing.
     pub(crate) fn lost(&self) -> usize {
         self.lost.len()
     }
@@ -118,7 +120,8 @@ impl Audit {
         self.archives.iter().map(|((node, _), archive)| (*node, archive))
     }
 
-    /// Lost writes that stand in an archive whose receipt says that such writes had been acknowledged.
+    /// The number of lost writes that are in an archive whose receipt reports acknowledged records
+    /// under `async`.
     pub(crate) fn accounted(&self) -> usize {
         self.lost.iter().filter(|write| self.is_accounted(write)).count()
     }
@@ -132,7 +135,7 @@ impl Audit {
         })
     }
 
-    /// What must not be.
+    /// Describes every violation found so far.
     pub(crate) fn complaints(&self) -> Vec<String> {
         let mut complaints = self.differences.clone();
         let may_lose = self.acks == Acks::Async;
@@ -173,7 +176,7 @@ fn complaint<'a>(what: &str, writes: impl ExactSizeIterator<Item = &'a Write>) -
     format!("{count} writes {what}: {}{more}", named.join(", "))
 }
 
-/// Writes whose keys two nodes hold differently.
+/// Returns the writes whose keys differ between two nodes.
 fn differing(nodes: (SocketAddr, SocketAddr), outcomes: &[Vec<Outcome>]) -> Result<Vec<Write>> {
     let nothing_read = vec![0; outcomes.len()];
     let held = |node: SocketAddr| {
@@ -186,7 +189,7 @@ fn differing(nodes: (SocketAddr, SocketAddr), outcomes: &[Vec<Outcome>]) -> Resu
     Ok(pairs.filter(|(ours, theirs)| ours.2 != theirs.2).map(|(ours, _)| ours.0).collect())
 }
 
-/// Writes from these numbers on, read page by page.
+/// Reads back each client's writes from a given write number on, one page at a time.
 struct Pages<'a> {
     connection: &'a mut Connection,
     writes: Vec<(Write, Outcome)>,

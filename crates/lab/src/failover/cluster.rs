@@ -1,7 +1,7 @@
-//! The cluster under test: real processes, each with its place and its folder.
+//! The cluster under test: real processes, each with its own address and directory.
 //!
-//! The first node founds the cluster, the others join it when they start for the first time; later
-//! starts go on with what a node remembers.
+//! The first node creates the cluster, and the others join it on their first start. On a restart, a
+//! node uses its stored membership.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,13 +15,13 @@ use crate::hosts::Hosts;
 use crate::ports::free_ports;
 use crate::process::Process;
 
-/// Ports on hosts of their own.
+/// The ports of a node that has its own network namespace.
 const CLIENT_PORT: u16 = 6379;
 const PEER_PORT: u16 = 7379;
-/// Between hosts nodes prove to each other that they know this.
+/// The peer secret, which nodes on different hosts need to authenticate each other.
 const SECRET: &str = "three leaves, one stem";
 
-/// How all nodes are started.
+/// The executable and the settings that all nodes share.
 pub(crate) struct Recipe {
     pub(crate) binary: PathBuf,
     pub(crate) acks: String,
@@ -29,7 +29,7 @@ pub(crate) struct Recipe {
     pub(crate) parameters: Vec<String>,
 }
 
-/// Where a node is.
+/// A node's address, ports and region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Place {
     ip: Ipv4Addr,
@@ -38,18 +38,18 @@ struct Place {
     region: Option<&'static str>,
 }
 
-/// All nodes, by number. Those that run are killed when it is dropped.
+/// All nodes, indexed by number. Dropping the cluster kills those that are running.
 pub(crate) struct Cluster {
     recipe: Recipe,
     places: Vec<Place>,
     dir: PathBuf,
     processes: Vec<Option<Process>>,
-    /// If each node has one of its own. It is dropped after the processes.
+    /// The network namespaces, if each node has its own. They are dropped after the processes.
     hosts: Option<Hosts>,
 }
 
 impl Cluster {
-    /// Nodes on this host, with free ports; starts nothing.
+    /// Lays out the nodes on free loopback ports, but does not start them.
     pub(crate) fn on_this_host(recipe: Recipe, dir: &Path, count: usize) -> Result<Cluster> {
         let ports = free_ports(2 * count)?;
         let place = |pair: &[u16]| {
@@ -60,7 +60,7 @@ impl Cluster {
         Cluster::new(recipe, dir, places, None)
     }
 
-    /// Nodes on these hosts, in these regions; starts nothing.
+    /// Lays out one node per host in the given regions, but does not start them.
     pub(crate) fn on_hosts(
         recipe: Recipe,
         dir: &Path,
@@ -92,23 +92,23 @@ impl Cluster {
         self.places.len()
     }
 
-    /// Where clients reach a node.
+    /// A node's client address.
     pub(crate) fn address(&self, node: usize) -> SocketAddr {
         let place = &self.places[node];
         SocketAddr::new(IpAddr::V4(place.ip), place.client_port)
     }
 
-    /// The same of all nodes.
+    /// The client addresses of all nodes.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         (0..self.count()).map(|node| self.address(node)).collect()
     }
 
-    /// The hosts, if each node has one of its own.
+    /// The simulated hosts. Fails unless each node has its own.
     pub(crate) fn hosts(&mut self) -> Result<&mut Hosts> {
         self.hosts.as_mut().context("the nodes are not on hosts of their own")
     }
 
-    /// Starts a node. `join`: it is new to the cluster and is told this member's address.
+    /// Starts a node. For a node that is new to the cluster, `join` is the member to contact.
     pub(crate) fn start(&mut self, node: usize, join: Option<usize>) -> Result<()> {
         let binary = &self.recipe.binary;
         let mut command = match &self.hosts {
@@ -148,22 +148,22 @@ impl Cluster {
         words
     }
 
-    /// A node forgets which role it had: the next start is a first one as far as that goes.
+    /// Deletes a node's stored role, so that it gets one at its next start as a new node would.
     pub(crate) fn forget_role(&self, node: usize) -> Result<()> {
         crate::role::forget(&node_dir(&self.dir, node))
     }
 
-    /// SIGSTOP, SIGCONT or SIGTERM.
+    /// Sends a signal such as SIGSTOP or SIGCONT. Fails if the node is not running.
     pub(crate) fn signal(&self, node: usize, signal: Signal) -> Result<()> {
         self.processes[node].as_ref().with_context(|| not_running(node))?.signal(signal)
     }
 
-    /// Kills a node with no warning.
+    /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, node: usize) -> Result<()> {
         self.processes[node].take().map_or(Ok(()), Process::kill)
     }
 
-    /// Asks a node to stop and waits until it has.
+    /// Stops a node cleanly, and waits for it to exit.
     pub(crate) fn stop(&mut self, node: usize) -> Result<()> {
         self.processes[node].take().with_context(|| not_running(node))?.stop()
     }

@@ -1,4 +1,4 @@
-//! Ways to take a node away, mostly the leader, and to give it back.
+//! Injects a fault into one node, usually the leader, and repairs it.
 
 use std::time::Duration;
 
@@ -33,14 +33,14 @@ pub(crate) enum Fault {
     IsolateFollower,
 }
 
-/// What is asked of the cluster.
+/// How the cluster is expected to respond to a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Demand {
-    /// Another leader, soon.
+    /// Another node soon becomes the leader.
     AnotherLeader,
-    /// That clients see no failure.
+    /// Clients see no failed write.
     NoFailure,
-    /// That those who have nothing to do with it notice nothing.
+    /// The leader does not change, and clients of the other nodes see no failed write.
     NoNotice,
 }
 
@@ -55,12 +55,13 @@ impl Fault {
         }
     }
 
-    /// Whether it takes hosts that can be cut off.
+    /// Whether the fault partitions the network, and so needs a namespace for each node.
     pub(crate) fn needs_hosts(self) -> bool {
         matches!(self, Fault::Isolate | Fault::Mute | Fault::Deaf | Fault::IsolateFollower)
     }
 
-    /// Whether the victim is given back after a while, not as soon as clients can write again.
+    /// Whether the fault is held for a set time, instead of being repaired as soon as clients can
+    /// write again.
     pub(crate) fn lasts(self) -> bool {
         self.needs_hosts() || matches!(self, Fault::Pause | Fault::PauseFollower)
     }
@@ -70,7 +71,7 @@ impl Fault {
     }
 }
 
-/// Strikes a node with a fault that nobody planned.
+/// Injects an unplanned fault into `victim`.
 pub(crate) fn strike(cluster: &mut Cluster, fault: Fault, victim: usize) -> Result<()> {
     let count = cluster.count();
     let others: Vec<usize> = (0..count).filter(|node| *node != victim).collect();
@@ -87,7 +88,7 @@ pub(crate) fn strike(cluster: &mut Cluster, fault: Fault, victim: usize) -> Resu
     Ok(())
 }
 
-/// Takes the fault back. `join`: whom a node that starts again has to be told.
+/// Repairs the fault. `join` is the member that a restarted node must contact, if any.
 pub(crate) fn mend(
     cluster: &mut Cluster,
     fault: Fault,
@@ -105,8 +106,8 @@ pub(crate) fn mend(
     Ok(())
 }
 
-/// A failover as a person with a script does it: the survivor that holds most leads, the others follow
-/// it. Returns the new leader.
+/// Fails over as an operator's script would: promotes the most advanced survivor, and points the
+/// others at it. Returns the new leader.
 pub(crate) fn promote_by_hand(cluster: &Cluster, victim: usize) -> Result<usize> {
     let survivors = || (0..cluster.count()).filter(|node| *node != victim);
     let mut best = None;
@@ -124,5 +125,5 @@ pub(crate) fn promote_by_hand(cluster: &Cluster, victim: usize) -> Result<usize>
     Ok(new)
 }
 
-/// So long an outage is waited out before a round is given up.
+/// The longest wait for an outage to end before a round gives up.
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(30);

@@ -1,33 +1,35 @@
-//! What the clients' samples of one round say in figures, and percentiles over all rounds.
+//! Derives a round's outage times from the clients' samples, and percentiles over all rounds.
 
 use super::ledger::Sample;
 
-/// A fault, as the samples after it are judged by.
+/// The timing and target of an injected fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Strike {
-    /// Just before it struck: what is measured is measured from here.
+    /// The time just before the injection. Outages are measured from here.
     pub(crate) at_us: u64,
-    /// When it had struck for certain. What was asked for earlier may still have been done by the
-    /// victim.
+    /// The time by which the fault was certainly in effect. The victim may still have executed a
+    /// write that was sent earlier.
     pub(crate) struck_us: u64,
-    /// Whom it struck. What this node answers is no sign of a new leader: it may have been under way,
-    /// or the node may still be allowed to answer.
+    /// The node that the fault hit. Its replies are no evidence of a new leader: they may have been
+    /// in flight, or the node may still be allowed to answer.
     pub(crate) victim: usize,
 }
 
 impl Strike {
-    /// Acknowledged, asked for after the strike was done, and not by the victim.
+    /// Whether the write proves recovery: it was sent after the fault took effect, and a node other
+    /// than the victim acknowledged it.
     fn is_sign_of_life(&self, sample: &Sample) -> bool {
         sample.is_acked() && sample.invoked_us >= self.struck_us && sample.node != self.victim
     }
 
-    /// From the strike to the first such write, microseconds.
+    /// Microseconds from the fault to the first write that proves recovery.
     pub(crate) fn first_write_us(&self, samples: &[Sample]) -> Option<u64> {
         let signs = samples.iter().filter(|sample| self.is_sign_of_life(sample));
         signs.map(|sample| sample.answered_us - self.at_us).min()
     }
 
-    /// From the strike until each of so many clients has had such a write, microseconds.
+    /// Microseconds from the fault until each of the `clients` has had a write that proves
+    /// recovery.
     pub(crate) fn all_write_us(&self, samples: &[Sample], clients: usize) -> Option<u64> {
         let of = |client| {
             let its = samples.iter().filter(|sample| sample.write.client == client);
@@ -38,12 +40,12 @@ impl Strike {
     }
 }
 
-/// The write that a client waited for longest.
+/// The write with the highest latency.
 pub(crate) fn longest(samples: &[Sample]) -> Option<&Sample> {
     samples.iter().max_by_key(|sample| sample.took_us())
 }
 
-/// Figures of one kind over all rounds, milliseconds.
+/// The values of one metric over all rounds, in milliseconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Distribution {
     /// In ascending order.
@@ -61,7 +63,7 @@ impl Distribution {
         self.values_ms.len()
     }
 
-    /// The smallest value that is not exceeded by so many percent of all (nearest rank).
+    /// The nearest-rank percentile, or `None` if there are no values.
     pub(crate) fn percentile_ms(&self, percent: usize) -> Option<f64> {
         let rank = (self.values_ms.len() * percent).div_ceil(100).max(1);
         self.values_ms.get(rank - 1).copied()

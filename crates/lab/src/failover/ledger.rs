@@ -1,22 +1,22 @@
-//! The books: what clients wrote, what they were told, and what is there in the end.
+//! The record of the clients' writes and their outcomes, and its comparison with the final data.
 //!
-//! Every write has a key of its own, written once, and a value that follows from the key. So what was
-//! lost, and what is there although it was refused, shows key by key.
+//! Each write uses a new key, and the key determines the value. The final data therefore shows
+//! exactly which writes were lost, and which exist although they were refused.
 
 use std::fmt;
 
-/// What a client was told of a write.
+/// The outcome of a write, as its client saw it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// It is done.
+    /// The write was acknowledged.
     Acked,
-    /// It was not done, for certain.
+    /// The write certainly had no effect.
     Refused,
-    /// Nothing, or nothing that decides.
+    /// There was no reply, or an error that leaves the outcome open.
     Unknown,
 }
 
-/// A write, by the client and its number among that client's writes.
+/// Identifies a write by its client and its sequence number within that client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Write {
     pub(crate) client: usize,
@@ -32,23 +32,23 @@ impl Write {
         format!("{}#{}", self.client, self.number)
     }
 
-    /// The write that makes this key.
+    /// Parses the write's identity from its key.
     pub(crate) fn of_key(key: &str) -> Option<Write> {
         let (client, number) = key.strip_prefix("w:")?.split_once(':')?;
         Some(Write { client: client.parse().ok()?, number: number.parse().ok()? })
     }
 }
 
-/// One request, or a request and its repetitions, as its client saw it.
+/// The timing and outcome of one write, including its retries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     pub(crate) write: Write,
-    /// Who gave the last answer.
+    /// The node that received the last attempt.
     pub(crate) node: usize,
     pub(crate) invoked_us: u64,
     pub(crate) answered_us: u64,
     pub(crate) outcome: Outcome,
-    /// How often it was sent.
+    /// The number of attempts.
     pub(crate) tries: u32,
 }
 
@@ -62,19 +62,19 @@ impl Sample {
     }
 }
 
-/// What the store holds under a key, seen by what its client was told.
+/// The result of comparing a key's stored value with the outcome of its write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
     Fine,
-    /// It had been acknowledged and is not there.
+    /// The write was acknowledged, but the key is missing.
     Lost,
-    /// It had been refused and is there.
+    /// The write was refused, but the key exists.
     Ghost,
-    /// Something that nobody wrote.
+    /// The key has a value that no client wrote.
     Foreign,
 }
 
-/// Judges one key.
+/// Compares the value `found` in a key with the outcome of its write.
 pub(crate) fn judge(write: Write, outcome: Outcome, found: Option<&str>) -> Verdict {
     match (outcome, found) {
         (_, Some(found)) if found != write.value() => Verdict::Foreign,
@@ -84,7 +84,7 @@ pub(crate) fn judge(write: Write, outcome: Outcome, found: Option<&str>) -> Verd
     }
 }
 
-/// How many writes came to what.
+/// The number of writes with each outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Counts {
     pub(crate) acked: u64,

@@ -1,7 +1,9 @@
-//! Clients that write: each a thread with one connection, keys of its own and a book.
+//! The write load. Each client is a thread with one connection, its own keys and a record of its
+//! writes.
 //!
-//! Each has a home among the nodes. When that fails it, it goes on to the next node that it can
-//! reach, as a client with a list of addresses does, and comes home when it is called.
+//! Each client has a home node. After a failure it moves to the next node that it can reach, like a
+//! client configured with a list of addresses. [`Load::go`] sends all clients back to their home
+//! nodes.
 
 mod client;
 
@@ -17,47 +19,47 @@ use anyhow::Result;
 use super::ledger::{Outcome, Sample};
 use client::Client;
 
-/// What clients do.
+/// The clients' configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Habits {
-    /// The nodes that each client can reach, by the client's number; the first one is its home.
+    /// For each client, the nodes that it can reach. The first is its home node.
     pub(crate) reach: Vec<Vec<usize>>,
-    /// Writes per second of each client.
+    /// Writes per second per client.
     pub(crate) rate: u32,
-    /// A client that has waited so long for an answer gives it up.
+    /// How long a client waits for a reply.
     pub(crate) patience: Duration,
-    /// A write that fails is tried again for so long; zero: never.
+    /// How long a failed write is retried. Zero disables retries.
     pub(crate) retry_for: Duration,
 }
 
 impl Habits {
-    /// Homes in turn, everybody reaches every node.
+    /// Assigns the home nodes round-robin, and lets every client reach every node.
     pub(crate) fn spread(clients: usize, nodes: usize) -> Vec<Vec<usize>> {
         let from = |home: usize| (0..nodes).map(|step| (home + step) % nodes).collect();
         (0..clients).map(|client| from(client % nodes)).collect()
     }
 }
 
-/// A client's book.
+/// One client's record of its writes.
 #[derive(Default)]
 struct Book {
-    /// By the number of the write.
+    /// The outcome of every write, indexed by its sequence number.
     outcomes: Vec<Outcome>,
-    /// Since they were cleared.
+    /// The samples taken since the last [`Load::clear_samples`].
     samples: Vec<Sample>,
 }
 
-/// What all clients share.
+/// The state that all clients share.
 struct Shared {
     addresses: Vec<SocketAddr>,
     habits: Habits,
     start: Instant,
     is_over: AtomicBool,
     is_resting: AtomicBool,
-    /// Raised to call all clients home.
+    /// Incremented to send all clients back to their home nodes.
     calls: AtomicU64,
     books: Vec<Mutex<Book>>,
-    /// By the first word of the error, with the first one in full.
+    /// The count and the first full text of each kind of error, keyed by its first word.
     errors: Mutex<BTreeMap<String, (u64, String)>>,
 }
 
@@ -77,14 +79,14 @@ impl Shared {
     }
 }
 
-/// All clients. They end when it is dropped.
+/// All clients. Dropping the load stops their threads.
 pub(crate) struct Load {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    /// Starts the clients; they rest.
+    /// Starts the client threads. They are paused until [`Load::go`] is called.
     pub(crate) fn start(addresses: Vec<SocketAddr>, habits: Habits) -> Result<Load> {
         let clients = habits.reach.len();
         let shared = Arc::new(Shared {
@@ -110,33 +112,33 @@ impl Load {
         self.shared.books.len()
     }
 
-    /// The clock of all samples, microseconds since the start.
+    /// The clock of all samples: microseconds since the load started.
     pub(crate) fn now_us(&self) -> u64 {
         self.shared.now_us()
     }
 
-    /// The zero of that clock.
+    /// The instant at which [`Load::now_us`] was zero.
     pub(crate) fn start_instant(&self) -> Instant {
         self.shared.start
     }
 
-    /// Everybody goes home and writes.
+    /// Sends all clients to their home nodes, and lets them write.
     pub(crate) fn go(&self) {
         self.shared.calls.fetch_add(1, Ordering::SeqCst);
         self.shared.is_resting.store(false, Ordering::SeqCst);
     }
 
-    /// Nobody begins another write.
+    /// Pauses the clients. Writes in flight still finish.
     pub(crate) fn rest(&self) {
         self.shared.is_resting.store(true, Ordering::SeqCst);
     }
 
-    /// Forgets the samples, not the outcomes.
+    /// Discards the samples, but keeps the outcomes.
     pub(crate) fn clear_samples(&self) {
         (0..self.clients()).for_each(|client| self.shared.book(client).samples.clear());
     }
 
-    /// All samples since they were cleared, by the moment of the answer.
+    /// All samples since they were last cleared, ordered by the time of the reply.
     pub(crate) fn samples(&self) -> Vec<Sample> {
         let of = |client| self.shared.book(client).samples.clone();
         let mut samples: Vec<Sample> = (0..self.clients()).flat_map(of).collect();
@@ -144,12 +146,12 @@ impl Load {
         samples
     }
 
-    /// All outcomes, by client and number.
+    /// All outcomes, indexed by client and sequence number.
     pub(crate) fn outcomes(&self) -> Vec<Vec<Outcome>> {
         (0..self.clients()).map(|client| self.shared.book(client).outcomes.clone()).collect()
     }
 
-    /// Errors by their first word: how many, and the first one in full.
+    /// The count and the first full text of each kind of error, keyed by its first word.
     pub(crate) fn errors(&self) -> BTreeMap<String, (u64, String)> {
         self.shared.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -14,7 +14,7 @@ use crate::chaos::Acks;
 const NODES: usize = 3;
 const CLIENTS: usize = 8;
 
-/// What the clients saw of a failover.
+/// A failover as the clients experienced it.
 pub(crate) struct Outage {
     /// From the fault until every client has had a write acknowledged. The first such write would
     /// mislead: SIGSTOP takes a moment, in which the old leader may answer a forwarded write.

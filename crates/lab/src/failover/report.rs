@@ -1,4 +1,4 @@
-//! The end of a run in tables, and whether its targets were met.
+//! Prints the results of a run as tables, and checks them against the targets.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use super::figures::Distribution;
 use super::ledger::{Counts, Outcome};
 use super::rounds::Round;
 
-/// Targets of an unplanned failover: from the fault to the first acknowledged write.
+/// The targets for an unplanned failover, from the fault to the first acknowledged write.
 const FIRST_P50_MS: f64 = 800.0;
 const FIRST_P99_MS: f64 = 1_500.0;
-/// Target of a graceful failover: the longest that a client waits in a round.
+/// The target for a graceful failover: the highest write latency within a round.
 const STALL_P99_MS: f64 = 100.0;
 
-/// Prints the figures of all rounds.
+/// Prints the percentiles over all rounds.
 pub(crate) fn print_figures(fault: Fault, rounds: &[Round]) {
     let mut rows = table(["milliseconds", "rounds", "p50", "p90", "p99", "max"]);
     let mut add = |name: &str, figures: Distribution| {
@@ -57,7 +57,7 @@ fn longest(rounds: &[Round]) -> Distribution {
     Distribution::of(rounds.iter().map(|round| round.longest_ms))
 }
 
-/// Prints what became of all writes.
+/// Prints the outcomes of all writes, the lost writes and the errors.
 pub(crate) fn print_account(
     outcomes: &[Vec<Outcome>],
     errors: &BTreeMap<String, (u64, String)>,
@@ -75,7 +75,7 @@ pub(crate) fn print_account(
     }
 }
 
-/// Targets that were missed.
+/// Describes each target that was missed.
 pub(crate) fn missed(fault: Fault, rounds: &[Round]) -> Vec<String> {
     let mut missed = Vec::new();
     let failed: u64 = rounds.iter().map(|round| round.refused + round.unknown).sum();

@@ -1,5 +1,5 @@
-//! One round: everything is well, clients write, the leader is taken away, clients write again, the
-//! leader comes back, everything is well.
+//! One round of the experiment: load a healthy cluster, inject the fault, wait until clients can
+//! write again, repair the fault, and wait until the cluster is healthy.
 
 use std::time::Duration;
 
@@ -16,51 +16,53 @@ use super::load::Load;
 use super::views;
 use crate::wait::{rest, wait_until};
 
-/// How long the cluster may take to be whole again.
+/// How long the cluster may take to become healthy again.
 pub(crate) const WHOLE_PATIENCE: Duration = Duration::from_secs(90);
-/// Clients write so long before and after what happens in a round, milliseconds.
+/// How long the clients write before a round's fault, in milliseconds, and after its repair.
 const LEAD_IN_MS: std::ops::Range<u64> = 500..1_500;
 const LEAD_OUT: Duration = Duration::from_millis(500);
 
-/// What a round came to.
+/// The measurements of one round.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Round {
     pub(crate) fault: String,
     pub(crate) victim: usize,
-    /// Who led before, and in which epoch.
+    /// The leader and its epoch before the fault.
     pub(crate) leader_before: usize,
     pub(crate) epoch_before: u64,
-    /// The same in the end.
+    /// The leader and its epoch at the end of the round.
     pub(crate) leader: usize,
     pub(crate) epoch: u64,
-    /// From the fault to the first acknowledged write, and until every client has had one.
+    /// The times from the fault to the first acknowledged write, and until every client has had
+    /// one.
     pub(crate) first_ms: Option<f64>,
     pub(crate) all_ms: Option<f64>,
-    /// From when the victim was given back until the cluster was whole.
+    /// The time from the repair of the fault until the cluster was healthy.
     pub(crate) whole_ms: f64,
-    /// The longest that any client waited for one write. This and the rest leave out what was asked of
-    /// a follower that was the victim.
+    /// The highest latency of any write. If the victim was a follower, this and the following
+    /// fields exclude the writes sent to it.
     pub(crate) longest_ms: f64,
-    /// Who answered that write in the end, and how long after the fault; less than zero: before it.
+    /// The node that finally answered that write, and how long after the fault the write was first
+    /// sent. The time is negative if it was sent before the fault.
     pub(crate) longest_node: usize,
     pub(crate) longest_after_ms: f64,
     pub(crate) acked: u64,
     pub(crate) refused: u64,
     pub(crate) unknown: u64,
-    /// Writes that were tried more than once.
+    /// The number of writes that were tried more than once.
     pub(crate) retried: u64,
 }
 
-/// How rounds are done.
+/// The settings that apply to every round.
 pub(crate) struct Rules {
     pub(crate) fault: Fault,
-    /// How long a fault lasts that lasts.
+    /// The duration of a pause or a partition.
     pub(crate) hold: Duration,
-    /// Promote by REPLICAOF.
+    /// Whether the harness promotes the next leader with REPLICAOF.
     pub(crate) by_hand: bool,
 }
 
-/// One round. The clients rest before and after.
+/// Runs one round. The clients are paused before and after it.
 pub(crate) fn play(
     cluster: &mut Cluster,
     load: &Load,
@@ -85,7 +87,7 @@ pub(crate) fn play(
     rest(LEAD_OUT)?;
     load.rest();
     if demand != Demand::AnotherLeader {
-        // What was under way ends as well.
+        // Let the writes in flight finish too.
         rest(LEAD_OUT)?;
     }
     let mut samples = load.samples();
@@ -99,7 +101,8 @@ pub(crate) fn play(
     Ok(round)
 }
 
-/// Waits until all nodes run, follow one leader and count. Returns the leader and its epoch.
+/// Waits until all nodes are running, follow one leader and are electable. Returns the leader and
+/// its epoch.
 pub(crate) fn wait_until_whole(cluster: &mut Cluster) -> Result<(usize, u64)> {
     let addresses = cluster.addresses();
     let found = wait_until("all nodes follow one leader and are electable", WHOLE_PATIENCE, || {
@@ -109,7 +112,7 @@ pub(crate) fn wait_until_whole(cluster: &mut Cluster) -> Result<(usize, u64)> {
     found
 }
 
-/// A fault of the leader.
+/// Injects a fault into the leader, measures the outage, and repairs the fault.
 fn take_away(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -> Result<Round> {
     let fault = rules.fault;
     let at_us = load.now_us();
@@ -120,7 +123,7 @@ fn take_away(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -
         false => None,
     };
     let clients = load.clients();
-    // An outage that does not end is a figure, too.
+    // An outage that does not end is recorded as a result, and is not an error.
     let end_us = strike.at_us + millis(OUTAGE_MAX) * 1_000;
     wait_until("an end of the wait for writes", OUTAGE_MAX * 2, || {
         let all = strike.all_write_us(&load.samples(), clients);
@@ -147,7 +150,7 @@ fn take_away(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -
     })
 }
 
-/// A fault of a follower.
+/// Injects a fault into a follower, holds it, and repairs it.
 fn disturb(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -> Result<Round> {
     faults::strike(cluster, rules.fault, victim)?;
     rest(rules.hold)?;
@@ -158,7 +161,7 @@ fn disturb(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -> 
     Ok(Round { victim, whole_ms, ..Round::default() })
 }
 
-/// Gives the old leader back as a follower of the one that was promoted.
+/// Brings the old leader back as a follower of the promoted node.
 fn follow_by_hand(cluster: &mut Cluster, fault: Fault, victim: usize, new: usize) -> Result<()> {
     if fault == Fault::Kill {
         cluster.forget_role(victim)?;
@@ -170,7 +173,7 @@ fn follow_by_hand(cluster: &mut Cluster, fault: Fault, victim: usize, new: usize
     views::ask(cluster.address(victim), &["REPLICAOF", &ip, &port]).map(drop)
 }
 
-/// FAILOVER.
+/// Runs a planned failover with FAILOVER.
 fn hand_over(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Round> {
     let addresses = cluster.addresses();
     let asked_us = load.now_us();
@@ -183,7 +186,7 @@ fn hand_over(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Round>
     Ok(Round { victim: leader, whole_ms, ..Round::default() })
 }
 
-/// All nodes one after the other, the leader last.
+/// Restarts all nodes one at a time, the leader last.
 fn restart_all(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Round> {
     let begun_us = load.now_us();
     let mut order: Vec<usize> = (0..cluster.count()).filter(|node| *node != leader).collect();
@@ -210,7 +213,7 @@ fn sum_up(samples: &[Sample], struck_us: u64, round: &mut Round) {
     round.retried = u64::try_from(retried).expect("they were counted in memory");
 }
 
-/// A check that is made once, before any round: whoever promotes by hand can't do the rest.
+/// Rejects `--by-hand` before the first round, unless the fault requires a new leader.
 pub(crate) fn check_by_hand(fault: Fault) -> Result<()> {
     if fault.demand() != Demand::AnotherLeader {
         bail!("--by-hand is for faults that take the leader away");

@@ -1,4 +1,4 @@
-//! What nodes say about themselves: who leads, who follows, whose acknowledgements count.
+//! Queries the nodes for their roles, and for the followers whose acknowledgements count.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,15 +7,15 @@ use anyhow::{Context, Result, bail};
 
 use crate::chaos::resp::{Connection, Reply};
 
-/// How long an administrative question may take.
+/// The timeout of an administrative command.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// A node that may be stopped or cut off is not waited for longer.
+/// The timeout for a node that may be paused or partitioned.
 const SHORT_PATIENCE: Duration = Duration::from_millis(300);
 
-/// So many vote in a cluster of three or more.
+/// The number of voters in a cluster of three or more nodes.
 const VOTERS: u64 = 3;
 
-/// One question over a connection of its own. An error reply is an error.
+/// Runs one command on a new connection. An error reply is returned as an error.
 pub(crate) fn ask(address: SocketAddr, words: &[&str]) -> Result<Reply> {
     ask_within(PATIENCE, address, words)
 }
@@ -29,17 +29,17 @@ fn ask_within(patience: Duration, address: SocketAddr, words: &[&str]) -> Result
     }
 }
 
-/// A node's own view.
+/// A node's replication state, as the node itself reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct View {
-    /// As the server calls it: leader, follower, deposed, ...
+    /// The value of `trefoil_role`, such as `leader`, `follower` or `deposed`.
     pub(crate) role: String,
     pub(crate) epoch: u64,
-    /// The end of its log.
+    /// The LSN at the end of the node's log.
     pub(crate) end: u64,
-    /// It follows and its link is up.
+    /// Whether the node is a follower whose replication link is up.
     pub(crate) is_linked: bool,
-    /// Who votes on leaders, as far as it knows; 0: its leader is named by hand.
+    /// The number of voters that the node knows of, or 0 with manual failover.
     pub(crate) voters: u64,
 }
 
@@ -48,7 +48,7 @@ impl View {
         self.role == "leader"
     }
 
-    /// Out of INFO.
+    /// Parses the reply to INFO.
     fn parse(info: &str) -> Result<View> {
         let field = |name: &str| {
             let find = |line: &str| {
@@ -74,13 +74,13 @@ impl View {
     }
 }
 
-/// A node's view, if it answers soon.
+/// Fetches a node's view. Fails unless the node replies quickly.
 pub(crate) fn view(address: SocketAddr) -> Result<View> {
     let reply = ask_within(SHORT_PATIENCE, address, &["INFO", "replication", "cluster"])?;
     View::parse(reply.text().context("INFO is a text")?)
 }
 
-/// The leader of the newest epoch that anybody leads.
+/// Of the nodes that claim to lead, returns the one with the newest epoch, and that epoch.
 pub(crate) fn leader(addresses: &[SocketAddr]) -> Option<(usize, u64)> {
     let views = addresses.iter().map(|address| view(*address).ok());
     let leads = |(node, view): (usize, Option<View>)| {
@@ -90,8 +90,9 @@ pub(crate) fn leader(addresses: &[SocketAddr]) -> Option<(usize, u64)> {
     views.enumerate().filter_map(leads).max_by_key(|(_, epoch)| *epoch)
 }
 
-/// The leader and its epoch, if every node runs, one leads, and the others follow it, have what it had
-/// when we looked and count. An error tells what is not yet so.
+/// Returns the leader and its epoch if the cluster is healthy: every node responds, exactly one
+/// leads, and the others stream from it in its epoch and are electable. Otherwise the error names
+/// the condition that is not met yet.
 pub(crate) fn whole(addresses: &[SocketAddr]) -> Result<Option<(usize, u64)>> {
     let views = addresses.iter().map(|address| view(*address)).collect::<Result<Vec<View>>>()?;
     let leaders: Vec<usize> = (0..views.len()).filter(|node| views[*node].leads()).collect();
@@ -116,14 +117,14 @@ pub(crate) fn whole(addresses: &[SocketAddr]) -> Result<Option<(usize, u64)>> {
     Ok(Some((leader, views[leader].epoch)))
 }
 
-/// Whether a row of REPLICATION LAG is of a follower that streams and is electable.
+/// Whether a row of REPLICATION LAG describes a follower that is streaming and electable.
 fn counts(row: &Reply) -> bool {
     let state = value(row, "state").and_then(Reply::text);
     let member = value(row, "member").and_then(Reply::number);
     state == Some("streaming") && member == Some(1)
 }
 
-/// The value of this name in a reply of names and values.
+/// Looks up a field in a reply of alternating names and values.
 pub(crate) fn value<'a>(row: &'a Reply, name: &str) -> Option<&'a Reply> {
     let mut pairs = row.elements().chunks_exact(2);
     pairs.find(|pair| pair[0].text() == Some(name)).map(|pair| &pair[1])

@@ -1,4 +1,4 @@
-//! Looks at every node all the time: what role it had since when, and who led in which epoch.
+//! Polls every node throughout a run, and records its changes of role and epoch.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,12 +13,12 @@ use trefoil_check::epochs::{self, Record};
 
 use super::views::view;
 
-/// Between two looks at a node.
+/// The pause between two polls of a node.
 const PACE: Duration = Duration::from_millis(50);
-/// What a node that does not answer is called.
+/// The role recorded for a node that does not respond.
 pub(crate) const SILENT: &str = "silent";
 
-/// A node was seen in another role or epoch than before.
+/// An observed change of a node's role or epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Change {
     pub(crate) at_us: u64,
@@ -27,14 +27,14 @@ pub(crate) struct Change {
     pub(crate) epoch: u64,
 }
 
-/// A thread per node that looks.
+/// The polling threads, one per node.
 pub(crate) struct Watch {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<Vec<Change>>>,
 }
 
 impl Watch {
-    /// `start` is the zero of the changes' times.
+    /// Starts polling. The times of the changes are measured from `start`.
     pub(crate) fn start(addresses: &[SocketAddr], start: Instant) -> Result<Watch> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
@@ -46,7 +46,7 @@ impl Watch {
         Ok(Watch { stop, threads })
     }
 
-    /// All changes, in their order.
+    /// Stops polling, and returns all changes in chronological order.
     pub(crate) fn end(self) -> Vec<Change> {
         self.stop.store(true, Ordering::SeqCst);
         let seen = self.threads.into_iter().map(|thread| thread.join().unwrap_or_default());
@@ -74,13 +74,13 @@ fn look(node: usize, address: SocketAddr, start: Instant, stop: &AtomicBool) -> 
     changes
 }
 
-/// Who led in which epoch.
+/// The distinct pairs of an epoch and a node that led in it.
 pub(crate) fn leaders(changes: &[Change]) -> BTreeSet<(u64, usize)> {
     let led = changes.iter().filter(|change| change.role == "leader");
     led.map(|change| (change.epoch, change.node)).collect()
 }
 
-/// Whether an epoch had two leaders.
+/// Checks that no epoch had two leaders.
 pub(crate) fn check(changes: &[Change]) -> Findings {
     let record = |(epoch, node)| Record {
         epoch,

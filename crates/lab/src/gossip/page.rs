@@ -1,4 +1,4 @@
-//! docs/gossip.md: what gossip does, and the table of what it was measured to take.
+//! Renders docs/gossip.md: a description of the protocol, and its measured convergence times.
 
 use std::fmt::Write;
 
@@ -21,7 +21,7 @@ pub(super) const COLUMNS: [&str; 11] = [
     "KB/s",
 ];
 
-/// A row of it.
+/// Formats one row of the table.
 pub(super) fn row(cell: &Cell) -> [String; 11] {
     let time = |time: Option<(f64, f64)>| match time {
         Some((mean, longest)) => format!("{mean:.1} ({longest:.1})"),
@@ -50,7 +50,7 @@ fn markdown(rows: impl Iterator<Item = Vec<String>>, columns: &[&str]) -> String
     text
 }
 
-/// The whole page.
+/// Renders the whole page as Markdown.
 pub(super) fn page(cells: &[Cell], seed: u64) -> String {
     let times = Options::default();
     let measured = markdown(cells.iter().map(|cell| row(cell).to_vec()), &COLUMNS);

@@ -1,6 +1,7 @@
-//! docs/gossip-rounds.svg: rounds until all know, against log2 of the number of nodes.
+//! Renders docs/gossip-rounds.svg: the rounds to convergence against log2 of the number of nodes.
 //!
-//! Two panels, no background, and colours that are told apart on white and on black.
+//! The picture has two panels and no background. Its colours are distinguishable on both white and
+//! black.
 
 use std::fmt::Write;
 
@@ -11,13 +12,13 @@ use super::{Cell, theory};
 const WIDTH: f64 = 860.0;
 const HEIGHT: f64 = 400.0;
 
-/// Where a panel's axes lie within its half.
+/// The bounds of a panel's axes within its half of the picture.
 const LEFT: f64 = 44.0;
 const RIGHT: f64 = 414.0;
 const TOP: f64 = 74.0;
 const BOTTOM: f64 = 346.0;
 
-/// The axis of sizes: log2.
+/// The upper end of the x-axis, as log2 of the number of nodes.
 const LOG_MAX: f64 = 10.5;
 
 const STYLE: &str = "<style>
@@ -35,16 +36,16 @@ polyline { fill: none; stroke-width: 2; }
 </style>
 ";
 
-/// A line through a panel.
+/// One data series in a panel.
 struct Line {
     class: &'static str,
     is_lossy: bool,
     name: &'static str,
-    /// Nodes and rounds.
+    /// Pairs of a cluster size and a number of rounds.
     points: Vec<(usize, f64)>,
 }
 
-/// The whole picture.
+/// Renders the whole picture.
 pub(super) fn svg(cells: &[Cell]) -> String {
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">\n\

@@ -1,10 +1,12 @@
-//! What the literature lets one expect of the times that gossip takes.
+//! The convergence times that the literature predicts for gossip.
 
 use trefoil_gossip::Options;
 
-/// Rounds until a rumour has reached all. A node that knows it sends it to k others per tick, and q of
-/// the datagrams arrive: it grows by 1 + kq per tick, then the last are found with chance 1 - e^(-kq). After Pittel,
-/// "On spreading a rumor" (1987), who has k = q = 1: log2 N + ln N.
+/// The expected rounds until an update has reached all nodes. Each informed node sends it to k
+/// others per tick, and a fraction q of the datagrams arrives. The informed set first grows by a
+/// factor of `1 + kq` per tick. After that, each remaining node is reached with probability
+/// `1 - e^(-kq)` per tick. This follows Pittel, "On spreading a rumor" (1987), whose case
+/// `k = q = 1` gives `log2 N + ln N`.
 pub(super) fn spreading(nodes: usize, loss_per_mille: u64) -> f64 {
     let options = Options::default();
     let arriving = 1.0 - loss_per_mille as f64 / 1_000.0;
@@ -14,8 +16,9 @@ pub(super) fn spreading(nodes: usize, loss_per_mille: u64) -> f64 {
     ticks * options.gossip_interval_ms as f64 / options.probe_period_ms as f64
 }
 
-/// Rounds until all know of a death: one until somebody probes the dead node (in the mean, whatever the
-/// size: section 3.1 of the SWIM paper), one until the probe is given up, the time to refute, and spreading.
+/// The expected rounds until all nodes know of a crash. It takes one round on average until some
+/// node probes the dead one, whatever the cluster size (section 3.1 of the SWIM paper). Add one
+/// round for the probe to fail, the suspicion timeout, and the time to spread the update.
 pub(super) fn death(nodes: usize, loss_per_mille: u64) -> f64 {
     let options = Options::default();
     let suspicion = options.suspicion_ms(nodes) as f64 / options.probe_period_ms as f64;

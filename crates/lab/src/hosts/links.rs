@@ -1,35 +1,35 @@
-//! Which host's packets to which other are dropped, and the router's rules for it.
+//! Sets of directed links between hosts, and the routing rules that cut them.
 
 use super::Hosts;
 
-/// What the first host sends to the second.
+/// The traffic from the first host to the second.
 pub(crate) type Link = (usize, usize);
 
-/// Rules of ours are found by their preference: this and the link's number.
+/// Each rule is identified by its preference, which is this value plus the link's number.
 const FIRST_PREFERENCE: usize = 1_000;
 
-/// What these send to those.
+/// The links from every host in `from` to every host in `to`.
 pub(crate) fn one_way(from: &[usize], to: &[usize]) -> Vec<Link> {
     from.iter().flat_map(|&from| to.iter().map(move |&to| (from, to))).collect()
 }
 
-/// What both groups send to each other.
+/// The links between two groups of hosts, in both directions.
 pub(crate) fn between(one: &[usize], other: &[usize]) -> Vec<Link> {
     [one_way(one, other), one_way(other, one)].concat()
 }
 
-/// All links of one host among `count`.
+/// All links to and from one host, in a network of `count` hosts.
 pub(crate) fn isolating(host: usize, count: usize) -> Vec<Link> {
     let others: Vec<usize> = (0..count).filter(|other| *other != host).collect();
     between(&[host], &others)
 }
 
-/// The router's end of a host's cable.
+/// The name of the router's end of a host's veth pair.
 pub(super) fn cable(host: usize) -> String {
     format!("host{host}")
 }
 
-/// Lines for `ip` that add or delete a rule for each link.
+/// The `ip` commands that add or delete a blackhole rule for each link.
 pub(super) fn rules(verb: &str, links: &[Link]) -> String {
     let rule = |(from, to): &Link| {
         let preference = FIRST_PREFERENCE + from * super::HOSTS_MAX + to;

@@ -1,11 +1,11 @@
-//! Names of namespaces: whose they are, and which of them nobody needs any more.
+//! Names network namespaces after the process that owns them, and finds the stale ones.
 
 use std::fs;
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
 
-/// Where `ip netns` keeps them.
+/// The directory in which `ip netns` keeps named namespaces.
 pub(super) const FOLDER: &str = "/run/netns";
 const PREFIX: &str = "trefoil-";
 
@@ -29,7 +29,7 @@ impl Names {
     }
 }
 
-/// All namespaces that have names.
+/// Lists all named namespaces.
 pub(super) fn existing() -> Result<Vec<String>> {
     let entries = match fs::read_dir(FOLDER) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -38,8 +38,8 @@ pub(super) fn existing() -> Result<Vec<String>> {
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// Those of the names that a process like ours has made and that died before it removed them. A name
-/// with our own number is of a process that had it before us.
+/// Returns the namespaces of earlier runs that died without removing them. A name with this
+/// process's own id comes from an earlier process that had the same id.
 pub(super) fn left_behind(names: &[String], is_alive: impl Fn(u32) -> bool) -> Vec<String> {
     let is_stale = |name: &&String| {
         let rest = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-'));

@@ -1,5 +1,5 @@
-//! Load for etcd: its `Put` and its `Range`, which is linearizable, over gRPC by hand. The messages have few fields, so no library for
-//! them is needed.
+//! A load generator for etcd's `Put` and its linearizable `Range`. The messages have so few fields
+//! that gRPC and protocol buffers are encoded here without a library.
 
 use std::net::Ipv4Addr;
 use std::pin::Pin;
@@ -16,11 +16,11 @@ use tokio::task::LocalSet;
 
 use super::{Figures, KEYS, Load, VALUE_LEN};
 
-/// Streams of one connection.
+/// The number of clients (HTTP/2 streams) that share one connection.
 const STREAMS: usize = 10;
 const WARMUP: Duration = Duration::from_secs(1);
 
-/// Runs a future and all that it begins.
+/// Runs a future, and the tasks that it spawns, on this thread.
 fn run<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, future)
@@ -31,13 +31,13 @@ async fn connect(port: u16) -> Result<SendRequest<Bytes>> {
     stream.set_nodelay(true)?;
     let (requests, link) = h2::client::handshake(stream).await?;
     tokio::task::spawn_local(async move {
-        // Its end is seen by those who use it.
+        // If the connection fails, the requests that use it report the error.
         let _ = link.await;
     });
     Ok(requests)
 }
 
-/// The port of the node that leads: others would only send on what they get.
+/// Finds the leader's port. Other nodes would only forward the requests.
 pub(super) fn leader(ports: &[u16]) -> Result<u16> {
     run(async {
         for &port in ports {
@@ -52,7 +52,7 @@ pub(super) fn leader(ports: &[u16]) -> Result<u16> {
     })
 }
 
-/// Runs the load for so long, on keys that are there.
+/// Writes all keys, and then runs the load against the leader.
 pub(super) fn load(ports: &[u16], reads: bool, load: Load) -> Result<Figures> {
     let (seconds, clients) = (load.seconds, load.clients as usize);
     let port = leader(ports)?;
@@ -91,10 +91,10 @@ pub(super) fn load(ports: &[u16], reads: bool, load: Load) -> Result<Figures> {
     Ok(Figures { requests_per_second, p99_ms: p99.as_secs_f64() * 1e3 })
 }
 
-/// What a client does, and how long each request took that counts.
+/// A client's task, which returns the latencies of its measured requests.
 type Work = Pin<Box<dyn Future<Output = Result<Vec<Duration>>>>>;
 
-/// Writes what one of [`STREAMS`] clients has to of all keys.
+/// Writes this client's share of the keys. [`STREAMS`] clients together write all of them.
 async fn fill(requests: SendRequest<Bytes>, first: u64) -> Result<Vec<Duration>> {
     for number in (first..KEYS).step_by(STREAMS) {
         call(requests.clone(), "KV/Put", &put(number)).await?;
@@ -102,7 +102,7 @@ async fn fill(requests: SendRequest<Bytes>, first: u64) -> Result<Vec<Duration>>
     Ok(Vec::new())
 }
 
-/// One request after the other. How long each took, but for those of the warm-up.
+/// Sends one request at a time until `end`. Returns their latencies, excluding the warm-up.
 async fn client(
     requests: SendRequest<Bytes>,
     first: u64,
@@ -124,7 +124,7 @@ async fn client(
     Ok(took)
 }
 
-/// Sends a message, and returns the one that comes back.
+/// Makes a unary gRPC call, and returns the response message.
 async fn call(requests: SendRequest<Bytes>, method: &str, message: &[u8]) -> Result<Vec<u8>> {
     let request = Request::post(format!("http://localhost/etcdserverpb.{method}"))
         .header("content-type", "application/grpc")
@@ -148,27 +148,28 @@ async fn call(requests: SendRequest<Bytes>, method: &str, message: &[u8]) -> Res
     Ok(answer.split_off(answer.len().min(5)))
 }
 
-/// A message whose field 1 is a key.
+/// Encodes a message with a key as field 1.
 fn named(number: u64) -> Vec<u8> {
     let mut message = Vec::with_capacity(VALUE_LEN + 32);
     put_field(1, format!("key:{number:012}").as_bytes(), &mut message);
     message
 }
 
-/// The same with a value as field 2.
+/// Encodes a message with a key as field 1 and a value as field 2.
 fn put(number: u64) -> Vec<u8> {
     let mut message = named(number);
     put_field(2, &[b'x'; VALUE_LEN], &mut message);
     message
 }
 
-/// A field of bytes that are fewer than 128, as protocol buffers have them.
+/// Appends a length-delimited protobuf field, which must be shorter than 128 bytes.
 fn put_field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&[number << 3 | 2, bytes.len() as u8]);
     out.extend_from_slice(bytes);
 }
 
-/// The bytes of a field, of a number those that spell it. None: the message has no such one, or is of another kind.
+/// Returns the bytes of a field, which for a number are its varint encoding. Returns `None` if the
+/// field is missing, or if the search meets an unsupported wire type.
 fn field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     loop {
         let key = number(message)?;
@@ -186,7 +187,7 @@ fn field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     }
 }
 
-/// How many bytes a number takes that a message begins with.
+/// The length in bytes of the varint at the start of `message`.
 fn length(message: &[u8]) -> Option<usize> {
     message.iter().position(|byte| byte & 0x80 == 0).map(|last| last + 1)
 }

@@ -1,4 +1,4 @@
-//! Three nodes of each system, and the load for those that speak RESP.
+//! Starts three nodes of each system, and runs the load for the systems that use RESP.
 
 use std::fmt;
 use std::path::Path;
@@ -15,24 +15,24 @@ use crate::ports::free_ports;
 use crate::process::Process;
 use crate::wait::wait_until;
 
-/// How long three nodes may take until they serve together.
+/// How long the nodes may take to form a working cluster.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum System {
     Trefoil,
-    /// One node that tells nobody: what the machine and the load generator allow.
+    /// A single unreplicated node, which shows the limit of the machine and the load generator.
     Alone,
     Etcd,
     Valkey(Wait),
 }
 
-/// When a client of Valkey says WAIT.
+/// When a Valkey client sends WAIT.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wait {
-    /// Once its writes are answered, as one does that calls one command after the other.
+    /// After the replies to its writes, like a client that runs one command at a time.
     Afterwards,
-    /// In a pipeline with them.
+    /// In the same pipeline as its writes.
     AtOnce,
 }
 
@@ -54,18 +54,20 @@ pub(super) enum Fsync {
     EverySecond,
 }
 
-/// One thing that is measured.
+/// One measured configuration: a system and its workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) system: System,
     pub(super) fsync: Fsync,
     pub(super) reads: bool,
-    /// Commands that a client sends at once.
+    /// The number of commands in each client's pipeline.
     pub(super) pipeline: usize,
 }
 
 impl Shape {
-    /// In the order of the table, each behind the one of ours that it is compared with. etcd syncs every write; what Valkey reads it reads from one node.
+    /// All configurations in the table's order, each after the Trefoil configuration that it is
+    /// compared with. etcd syncs every write, so it is measured only with `fsync always`. Valkey
+    /// reads from a single node, so its reads are not compared.
     pub(super) fn all() -> Vec<Shape> {
         use Fsync::{Always, EverySecond};
         use System::{Alone, Etcd, Trefoil, Valkey};
@@ -86,20 +88,20 @@ impl Shape {
     }
 }
 
-/// Processes that are killed when this is dropped.
+/// The running nodes. Dropping this value kills them.
 pub(super) struct Nodes {
     processes: Vec<Process>,
     pub(super) ports: Vec<u16>,
 }
 
 impl Nodes {
-    /// Where the clients go.
+    /// The port that the clients connect to.
     pub(super) fn port(&self) -> u16 {
         self.ports[0]
     }
 }
 
-/// Starts them on empty folders, and waits until they take writes together.
+/// Starts the nodes in empty directories, and waits until they accept replicated writes.
 pub(super) fn start(shape: &Shape, programs: &Programs, folder: &Path) -> Result<Nodes> {
     let ports = free_ports(6)?;
     let (ports, peers) = ports.split_at(3);
@@ -152,7 +154,7 @@ fn words(shape: &Shape, at: usize, (ports, peers): (&[u16], &[u16]), dir: &Path)
     };
     let mut words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     if matches!(shape.system, System::Valkey(_)) {
-        // `--save ""`: no snapshots by themselves.
+        // `--save ""` disables automatic snapshots.
         words.push(String::new());
     }
     words
@@ -175,7 +177,7 @@ fn await_all(shape: &Shape, nodes: &Nodes) -> Result<()> {
     wait_until("the nodes serve together", START_LIMIT, || Ok(is_ready()?.then_some(())))
 }
 
-/// Writes or reads with the load generator of `trefoil bench`.
+/// Runs the writes or reads with the load generator of `trefoil bench`.
 pub(super) fn load(shape: &Shape, programs: &Programs, port: u16, load: Load) -> Result<Figures> {
     let mut command = Command::new(&programs.generator);
     command.args(["--json", "--preload", "--warmup=1", &format!("--port={port}")]);

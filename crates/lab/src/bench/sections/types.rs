@@ -13,7 +13,7 @@ use crate::bench::servers::Launch;
 /// Commands are pipelined, because otherwise the socket calls hide their cost.
 const PIPELINE: u32 = 16;
 
-/// About how many simple pipelined requests a server answers in a second.
+/// Roughly how many simple pipelined requests a server answers per second.
 const REQUESTS_PER_SECOND: f64 = 400_000.0;
 
 /// A fixed-window rate limiter.
@@ -31,7 +31,7 @@ const HASH: &str = "HSET hash __key__ __value__";
 const SET: &str = "SADD set __key__";
 const SORTED_SET: &str = "ZADD zset __number__ __key__";
 
-/// What the servers hold, made by one request for each of the scale's keys.
+/// The commands that build the data set. Each is sent once for every key of the scale.
 const MANY: [&str; 9] = [
     "SET __key__ __value__",
     "SET counter:__key__ 1000",
@@ -44,7 +44,7 @@ const MANY: [&str; 9] = [
     "RPUSH list __value__",
 ];
 
-/// The same by so many requests.
+/// Further commands for the data set, each with a fixed number of requests.
 const FEW: [(&str, u64); 4] = [
     ("RPUSH hundred:list __value__", 100),
     ("ZADD hundred:zset __number__ __key__", 100),
@@ -57,7 +57,7 @@ const MSET: &str = concat!(
     " __key__ __value__ __key__ __value__ __key__ __value__ __key__ __value__ __key__ __value__"
 );
 
-/// Rows: what is shown, what is sent, and how many times as long as most it takes, about.
+/// The measured commands: a label, the command, and its approximate cost relative to a simple one.
 const COMMANDS: [(&str, &str, f64); 22] = [
     ("INCR", "INCR counter:__key__", 1.0),
     ("MSET of 10", MSET, 5.0),
@@ -84,8 +84,9 @@ const COMMANDS: [(&str, &str, f64); 22] = [
     ("PFADD, many sparse keys", "PFADD visitors:__key__ __number__", 2.0),
 ];
 
-/// Values whose memory is compared, each alone in its server, and the bytes of what they hold. Of small values each
-/// allocator rounds each size up differently, so they have all sizes.
+/// The data sets whose memory is compared, each in a separate server: a label, the command, and the
+/// value size in bytes. Small values get a range of sizes, because each allocator rounds sizes up
+/// differently.
 const VALUES: [(&str, &str, &str); 5] = [
     ("small hashes of 5 fields", HASHES, "8-64"),
     ("one hash", HASH, "64"),
@@ -94,7 +95,7 @@ const VALUES: [(&str, &str, &str); 5] = [
     ("one stream", XADD, "64"),
 ];
 
-/// Who listens to a channel.
+/// The number of subscribers to the channel.
 const SUBSCRIBERS: u32 = 50;
 
 pub(super) fn commands(round: &mut Round<'_>) {

@@ -1,4 +1,4 @@
-//! Histories that keep the promises, and some that don't.
+//! Tests of the checkers, on histories that satisfy the guarantees and on some that violate them.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn last(pairs: &[(&str, &str)]) -> Contents {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// Names of the checks that fail.
+/// Returns the names of the checks that fail.
 fn failed(entries: &[Entry], last: &Contents, terms: &[Term], lossy: bool) -> Vec<&'static str> {
     let archived = BTreeSet::new();
     let case = Case { entries, last, ended_us: 100_000_000, terms, lossy, archived: &archived };

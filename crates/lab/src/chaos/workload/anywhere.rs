@@ -17,7 +17,7 @@ const KEYS: u64 = 6;
 /// Locks and registers get new keys this often, so that their histories can be searched.
 const PERIOD_US: u64 = 1_000_000;
 
-/// Runs until the run is over.
+/// The client's main loop, which mixes write-once keys, counters, locks and registers.
 pub(super) fn run(client: &mut Client, index: u64) {
     let topology = client.arena.nodes.topology();
     let region = (topology == Topology::MultiLeader).then_some(index as usize % 2);

@@ -1,4 +1,4 @@
-//! One client: a connection to some node, and the book of what was asked and told.
+//! A workload client, which talks to one node at a time and records each request and its outcome.
 
 use std::sync::Arc;
 use std::thread;
@@ -12,9 +12,9 @@ use super::Arena;
 use crate::chaos::record::{Entry, View};
 use crate::chaos::resp::{Connection, Reply};
 
-/// A client that has waited so long for a reply gives up: the answer is unknown.
+/// A client gives up on a reply after this long, and records the outcome as unknown.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Errors after which nothing was done for certain.
+/// The error codes that guarantee that the command had no effect.
 pub(crate) const REFUSALS: [&str; 11] = [
     "NOQUORUM",
     "TRYAGAIN",
@@ -29,32 +29,32 @@ pub(crate) const REFUSALS: [&str; 11] = [
     "NOTREADY",
 ];
 
-/// What a request came to.
+/// The outcome of a request.
 pub(super) enum Answer {
     Told(Reply),
     Refused,
     Unknown,
 }
 
-/// See the module.
+/// A client's connections, its current session, and the operations that it has recorded.
 pub(super) struct Client {
     pub(super) arena: Arc<Arena>,
     pub(super) rng: SmallRng,
     /// The session's number in the history.
     pub(super) number: u32,
-    /// The node that it talks to.
+    /// The node that the client talks to.
     pub(super) node: usize,
     term: u64,
     connection: Option<Connection>,
-    /// Another one to the same node, of a client that has a pool.
+    /// A second connection to the same node, if the client simulates a connection pool.
     spare: Option<Connection>,
     entries: Vec<Entry>,
 }
 
-/// What connections say first whose reads are to see every write that was acknowledged before.
+/// The setup commands for a connection whose reads must see all previously acknowledged writes.
 pub(super) const LINEAR: &[&[&str]] = &[&["CONSISTENCY", "linearizable"]];
 
-/// A request under way.
+/// The start time of a request in flight, and the term and leader at that time.
 pub(super) struct Asked {
     invoked_us: u64,
     term: u64,
@@ -84,26 +84,26 @@ impl Client {
         self.arena.is_over()
     }
 
-    /// A short rest, so that keys have readable histories and all clients get a turn.
+    /// Sleeps briefly, so that each key's history stays readable and all clients get a turn.
     pub(super) fn rest(&mut self) {
         let micros = self.rng.random_range(200..3_000);
         thread::sleep(Duration::from_micros(micros));
     }
 
-    /// Talks to another node from now on, over a new connection.
+    /// Switches to `node`, and closes the current connections.
     pub(super) fn go_to(&mut self, node: usize) {
         self.node = node;
         self.connection = None;
         self.spare = None;
     }
 
-    /// Takes the other connection to the same node.
+    /// Switches to the other connection to the same node.
     pub(super) fn swap(&mut self) {
         std::mem::swap(&mut self.connection, &mut self.spare);
     }
 
-    /// Moves to any node and takes the session along, as a token. A token that is not taken there, or
-    /// that could not be had, leaves the session without a promise: it begins anew.
+    /// Moves to a random node, and carries the session over with a token. If the client gets no
+    /// token, or the new node rejects it, the session's guarantees end and a new session begins.
     pub(super) fn move_with_token(&mut self, greetings: &[&[&str]]) {
         // A token covers the client's earlier connections only after a successful read on this one.
         let has_read = matches!(self.ask(&["EXISTS", "unused"]), Answer::Told(_));
@@ -124,7 +124,7 @@ impl Client {
         }
     }
 
-    /// Talks to whoever leads.
+    /// Switches to the current leader, unless the client is already there.
     pub(super) fn go_to_leader(&mut self) {
         let leader = self.arena.nodes.leader();
         if self.node != leader {
@@ -132,13 +132,14 @@ impl Client {
         }
     }
 
-    /// Talks to any node.
+    /// Switches to a random node.
     pub(super) fn go_anywhere(&mut self) {
         let node = self.rng.random_range(0..self.arena.nodes.count());
         self.go_to(node);
     }
 
-    /// Connects if need be; `greetings` are said first on a new connection. False: not now.
+    /// Connects if necessary, and sends `greetings` first on a new connection. Returns false if
+    /// that fails.
     pub(super) fn is_connected(&mut self, greetings: &[&[&str]]) -> bool {
         if self.connection.is_some() {
             return true;
@@ -167,11 +168,11 @@ impl Client {
         self.connection.is_some()
     }
 
-    /// Begins a request; to be called before it is sent.
+    /// Marks the start of a request. Call it before sending the request.
     pub(super) fn begin(&mut self) -> Asked {
         let term = self.arena.nodes.term();
         if self.arena.lossy && term != self.term {
-            // What the session had seen may be lost: it begins anew.
+            // Writes that the session has seen may have been lost, so start a new session.
             self.term = term;
             self.number = self.arena.new_client();
         }
@@ -179,12 +180,13 @@ impl Client {
         Asked { invoked_us: self.arena.now_us(), term, leader }
     }
 
-    /// Sends one command and waits for what comes of it. Without a connection nothing is sent.
+    /// Sends one command and waits for its outcome. Without a connection, nothing is sent and the
+    /// command counts as refused.
     pub(super) fn ask(&mut self, words: &[&str]) -> Answer {
         self.ask_all(&[words]).pop().unwrap_or(Answer::Refused)
     }
 
-    /// Sends commands at once and waits for what comes of each.
+    /// Pipelines the commands, and waits for the outcome of each.
     pub(super) fn ask_all(&mut self, commands: &[&[&str]]) -> Vec<Answer> {
         let Some(mut connection) = self.connection.take() else {
             return commands.iter().map(|_| Answer::Refused).collect();
@@ -209,7 +211,7 @@ impl Client {
         if is_refusal { Answer::Refused } else { Answer::Unknown }
     }
 
-    /// Writes an operation into the history. What was told is what `told` makes of the answer.
+    /// Records an operation in the history. `told` converts the node's reply to the checker's form.
     pub(super) fn note(
         &mut self,
         view: View,
@@ -220,7 +222,8 @@ impl Client {
         let at_leader = [asked.leader, self.arena.nodes.leader()] == [self.node; 2];
         if view == View::Linear && action == Action::Get && !at_leader && self.arena.nodes.by_hand()
         {
-            // Another one began to lead meanwhile, and nobody told the one before: this read was promised nothing.
+            // The leader changed during the read, and with manual failover the old leader is not
+            // notified. No guarantee covers this read.
             return;
         }
         let end = match answer {
@@ -231,7 +234,8 @@ impl Client {
                 None => End::Unknown,
             },
         };
-        // A request during which a term ended belongs to neither side's session.
+        // A request that spans the end of a term belongs to neither the old session nor the new
+        // one.
         let torn = self.arena.lossy && asked.term != self.arena.nodes.term();
         let client = if torn { self.arena.new_client() } else { self.number };
         let node = u32::try_from(self.node).expect("few nodes");
@@ -240,12 +244,12 @@ impl Client {
         self.entries.push(Entry { view, transaction: None, operation });
     }
 
-    /// Whether the last operation got a reply that says what happened.
+    /// Whether the last operation got a definite reply.
     pub(super) fn was_answered(&self) -> bool {
         self.entries.last().is_some_and(|entry| entry.operation.reply().is_some())
     }
 
-    /// Says that the last operations written were one transaction.
+    /// Marks the last `count` recorded operations as one transaction.
     pub(super) fn join_last(&mut self, count: usize) {
         let transaction = Some(self.arena.new_transaction());
         for entry in self.entries.iter_mut().rev().take(count) {
@@ -253,7 +257,7 @@ impl Client {
         }
     }
 
-    /// A command, and what it is in the history.
+    /// Runs a command, and records it as the linearizable operation `what`.
     pub(super) fn request(
         &mut self,
         words: &[&str],
@@ -275,41 +279,41 @@ impl Client {
         self.note(view, what, &asked, (&answer, told));
     }
 
-    /// SET.
+    /// Runs and records a SET.
     pub(super) fn set(&mut self, view: View, key: &str, value: String) {
         let words = ["SET", key, &value];
         self.request_as(view, &words, (key.to_owned(), Action::Set(value.clone())), done);
     }
 
-    /// GET.
+    /// Runs and records a GET.
     pub(super) fn get(&mut self, view: View, key: &str) {
         self.request_as(view, &["GET", key], (key.to_owned(), Action::Get), value);
     }
 
-    /// INCR.
+    /// Runs and records an INCR.
     pub(super) fn increment(&mut self, view: View, key: &str) {
         self.request_as(view, &["INCR", key], (key.to_owned(), Action::Add(1)), number);
     }
 
-    /// DEL.
+    /// Runs and records a DEL.
     pub(super) fn delete(&mut self, view: View, key: &str) {
         self.request_as(view, &["DEL", key], (key.to_owned(), Action::Delete), number);
     }
 }
 
 impl Asked {
-    /// As if it had been asked later.
+    /// Returns a copy whose start time is later by `micros`.
     pub(super) fn later_by_us(&self, micros: u64) -> Asked {
         Asked { invoked_us: self.invoked_us + micros, ..*self }
     }
 }
 
-/// What a write's status tells.
+/// Converts the OK reply of a write.
 pub(super) fn done(reply: &Reply) -> Option<Told> {
     (reply.text() == Some("OK")).then_some(Told::Done)
 }
 
-/// What a write tells that counts what is new: it is done, whatever the number.
+/// Converts the reply of a write that counts new elements. Any count means success.
 pub(super) fn written(reply: &Reply) -> Option<Told> {
     reply.number().map(|_| Told::Done)
 }

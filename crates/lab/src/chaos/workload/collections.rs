@@ -1,5 +1,5 @@
-//! Hashes, sets and sorted sets: each field, member and score is a register of its own, some fields for a
-//! short time only.
+//! A workload of hashes, sets and sorted sets. Each field, member and score is checked as a
+//! separate register. Some hash fields have a short TTL.
 
 use rand::RngExt as _;
 use trefoil_check::{Action, PRESENT, Reply as Told};
@@ -9,19 +9,20 @@ use super::registers::current_group;
 use crate::chaos::record::View;
 use crate::chaos::resp::Reply;
 
-/// Fields or members of each key.
+/// The number of fields or members in each key.
 const PARTS: u64 = 4;
-/// So long a field lives that is to expire.
+/// The TTL of an expiring field.
 const LIFE_MS: u64 = 150;
-/// A node's clock is read once for many commands, so a field may seem to go a little early.
+/// A node reads its clock once for many commands, so a field may seem to expire this much too
+/// early.
 const EARLY_MS: u64 = 20;
 
-/// Until the run is over.
+/// The client's main loop.
 pub(super) fn run(client: &mut Client, index: u64) {
     let mut written = 0_u64;
     while !client.is_over() {
         client.rest();
-        // Some writes take the way over a follower, which forwards them.
+        // Some writes go through a follower, which forwards them.
         if client.rng.random_bool(0.1) {
             client.go_anywhere();
         } else {
@@ -33,14 +34,14 @@ pub(super) fn run(client: &mut Client, index: u64) {
         written += 1;
         let (period, key) = current_group(client);
         let part = format!("p{}", client.rng.random_range(0..PARTS));
-        // A score is a number, and no value is written twice.
+        // The value must be a number to serve as a score, and no value is written twice.
         let new = (index * 1_000_000 + written).to_string();
         match client.rng.random_range(0..3) {
             0 => use_hash(client, &format!("hash:{period}:{key}"), &part, &new),
             1 => use_set(client, &format!("set:{period}:{key}"), &part),
             _ => use_sorted_set(client, &format!("sorted:{period}:{key}"), &part, &new),
         }
-        // Whoever wrote over a follower reads at the leader again.
+        // After a write through a follower, go back to the leader for reads.
         client.go_to_leader();
     }
 }
@@ -60,8 +61,8 @@ fn use_hash(client: &mut Client, key: &str, field: &str, new: &str) {
     }
 }
 
-/// HSETEX. That the field goes is somebody's DEL at some time behind its deadline, unless somebody else
-/// writes it before.
+/// Sets a field with HSETEX. The expiry is recorded as a DEL with an unknown outcome: it may take
+/// effect at any time after the deadline, or never if the field is overwritten first.
 fn set_for_a_while(client: &mut Client, key: &str, field: &str, new: &str) {
     let (name, life) = (element(key, field), LIFE_MS.to_string());
     let asked = client.begin();
@@ -103,7 +104,7 @@ fn use_sorted_set(client: &mut Client, key: &str, member: &str, new: &str) {
     }
 }
 
-/// The name under which a field or a member is a key of the history.
+/// The key that represents a field or member in the history.
 pub(in crate::chaos) fn element(key: &str, part: &str) -> String {
     format!("{key}/{part}")
 }

@@ -1,4 +1,4 @@
-//! Writes to a new key each: what is lost and what is not shows at the end, key by key.
+//! A workload that writes each key only once, so that the final data shows which writes were lost.
 
 use rand::RngExt as _;
 use trefoil_check::{Action, Reply as Told};
@@ -8,7 +8,7 @@ use super::registers::exec;
 use crate::chaos::record::View;
 use crate::chaos::resp::Reply;
 
-/// Until the run is over.
+/// The client's main loop.
 pub(super) fn run(client: &mut Client, id: u64) {
     let mut written = 0_u64;
     while !client.is_over() {
@@ -30,7 +30,7 @@ pub(super) fn run(client: &mut Client, id: u64) {
     }
 }
 
-/// Three SETs in a transaction.
+/// Writes three keys in one transaction.
 fn set_several(client: &mut Client, id: u64, written: u64) {
     let keys: Vec<String> = (0..3).map(|part| format!("once:{id}:{written}:{part}")).collect();
     let value = format!("{id}#{written}");
@@ -46,7 +46,7 @@ fn set_several(client: &mut Client, id: u64, written: u64) {
     client.join_last(3);
 }
 
-/// The value that a key of this kind holds, if it holds any.
+/// The only value that a write-once key can have, or `None` for any other key.
 pub(in crate::chaos) fn once_value(key: &str) -> Option<String> {
     let mut parts = key.strip_prefix("once:")?.split(':');
     let (id, written) = (parts.next()?, parts.next()?);

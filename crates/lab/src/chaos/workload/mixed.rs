@@ -1,4 +1,5 @@
-//! One value in a key of each type, always written by a transaction: together they are one register.
+//! A workload whose transactions write the same value to one key of each type. These keys are
+//! checked together as one register.
 
 use rand::RngExt as _;
 use trefoil_check::{Action, Reply as Told};
@@ -8,15 +9,15 @@ use super::registers::{current_group, exec, joined};
 use crate::chaos::record::View;
 use crate::chaos::resp::Reply;
 
-/// Where the value stands in the last contents, behind the register's name.
+/// The suffixes that turn a register's name into its entries in the final data.
 const PLACES: [&str; 4] = [":string", ":hash/f", ":list", ":sorted/m"];
 
-/// Until the run is over.
+/// The client's main loop.
 pub(super) fn run(client: &mut Client, index: u64) {
     let mut written = 0_u64;
     while !client.is_over() {
         client.rest();
-        // What a follower shows must be of one moment, too.
+        // A read on a follower must also see a single point in time.
         let view = match client.rng.random_range(0..3) {
             0 => View::Moment,
             _ => View::Linear,
@@ -69,7 +70,8 @@ pub(super) fn run(client: &mut Client, index: u64) {
     }
 }
 
-/// The register that a place in the last contents belongs to, and all its places.
+/// If this entry of the final data belongs to a mixed register, returns the register's name and all
+/// its entries.
 pub(in crate::chaos) fn places(place: &str) -> Option<(&str, Vec<String>)> {
     let name = PLACES.iter().find_map(|end| place.strip_suffix(end))?;
     let places = PLACES.iter().map(|end| format!("{name}{end}")).collect();

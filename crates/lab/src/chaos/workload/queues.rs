@@ -1,4 +1,5 @@
-//! Queues: values come in at the end and are taken from the front, also by those who wait for them.
+//! A workload of lists used as queues: clients push at the tail and pop from the head, also with
+//! blocking commands.
 
 use rand::RngExt as _;
 use trefoil_check::{Action, Reply as Told};
@@ -8,10 +9,10 @@ use super::registers::current_group;
 use crate::chaos::record::View;
 use crate::chaos::resp::Reply;
 
-/// Queues at a time.
+/// The number of queues in use at a time.
 const QUEUES: u64 = 3;
 
-/// Until the run is over.
+/// The client's main loop.
 pub(super) fn run(client: &mut Client, index: u64) {
     let mut written = 0_u64;
     while !client.is_over() {
@@ -54,7 +55,8 @@ pub(super) fn run(client: &mut Client, index: u64) {
     }
 }
 
-/// BLPOP of two queues. If the second one was looked at, the first one was empty.
+/// Runs BLPOP on two queues. Unless the value came from the first queue, that one is recorded as
+/// empty.
 fn wait_for_either(client: &mut Client, queues: [String; 2]) {
     let asked = client.begin();
     let answer = client.ask(&["BLPOP", &queues[0], &queues[1], "0.05"]);
@@ -75,7 +77,7 @@ fn wait_for_either(client: &mut Client, queues: [String; 2]) {
     }
 }
 
-/// The values of a queue as the history knows them.
+/// A queue's values in the history's format: separated by spaces, or `None` if it is empty.
 pub(in crate::chaos) fn values_of(reply: &Reply) -> Option<String> {
     let values: Vec<&str> = reply.elements().iter().filter_map(Reply::text).collect();
     (!values.is_empty()).then(|| values.join(" "))

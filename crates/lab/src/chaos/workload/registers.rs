@@ -1,4 +1,5 @@
-//! Reads at the leader and writes anywhere, on few keys: what must look like one order for all.
+//! A workload on a few keys that must be linearizable. Clients read at the leader, and write
+//! through any node.
 
 use rand::RngExt as _;
 use trefoil_check::{Action, Reply as Told};
@@ -7,18 +8,18 @@ use super::client::{Answer, Client, LINEAR, done};
 use crate::chaos::record::View;
 use crate::chaos::resp::Reply;
 
-/// Keys of each kind at a time.
+/// The number of keys of each kind in use at a time.
 const KEYS: u64 = 6;
-/// After so long other keys are used: histories stay short enough to be searched.
+/// Clients move to new keys this often, which keeps each key's history short enough to search.
 const PERIOD_US: u64 = 5_000_000;
 
-/// Until the run is over.
+/// The client's main loop.
 pub(super) fn run(client: &mut Client, index: u64) {
     let mut written = 0_u64;
     while !client.is_over() {
         client.rest();
         let choice = client.rng.random_range(0..100);
-        // Some writes take the way over a follower, which forwards them.
+        // Some writes go through a follower, which forwards them.
         if choice < 10 {
             client.go_anywhere();
         } else {
@@ -41,24 +42,25 @@ pub(super) fn run(client: &mut Client, index: u64) {
             70..75 => client.get(View::Linear, &format!("count:{key}")),
             _ => client.get(View::Linear, &register),
         }
-        // Whoever wrote over a follower reads at the leader again.
+        // After a write through a follower, go back to the leader for reads.
         client.go_to_leader();
     }
 }
 
-/// The keys of a group, which always hold equal values. Their slots differ.
+/// The two keys of a group. They always hold equal values, and are in different hash slots.
 pub(super) fn group(period: u64, key: u64) -> [String; 2] {
     ["a", "b"].map(|part| format!("group:{period}:{key}:{part}"))
 }
 
-/// The name under which a group is one register, and its keys.
+/// If the key belongs to a group, returns the name of the group's register and both its keys.
 pub(super) fn places(key: &str) -> Option<(&str, Vec<String>)> {
     let name = key.strip_suffix(":a").or_else(|| key.strip_suffix(":b"))?;
     let keys = vec![format!("{name}:a"), format!("{name}:b")];
     name.starts_with("group:").then_some((name, keys))
 }
 
-/// The value of several keys as one register: what they hold, if that is the same.
+/// Merges the values of several keys into one register value. Equal values yield that value, and
+/// differing ones are joined with `|`, which marks a torn transaction.
 pub(in crate::chaos) fn joined(parts: &[Option<String>]) -> Option<String> {
     if parts.windows(2).all(|pair| pair[0] == pair[1]) {
         return parts.first().cloned().flatten();
@@ -67,7 +69,7 @@ pub(in crate::chaos) fn joined(parts: &[Option<String>]) -> Option<String> {
     Some(shown.join("|"))
 }
 
-/// MSET, or MULTI with two SETs.
+/// Writes both keys of a group, with MSET or with a transaction of two SETs.
 fn set_group(client: &mut Client, period: u64, key: u64, value: String) {
     let [a, b] = group(period, key);
     let asked = client.begin();
@@ -84,8 +86,8 @@ fn set_group(client: &mut Client, period: u64, key: u64, value: String) {
     client.note(View::Linear, (name, Action::Set(value)), &asked, (&answer, told));
 }
 
-/// MULTI, the commands, EXEC; what EXEC answered. Without an OK to MULTI nothing more is sent: it would
-/// be done at once.
+/// Runs the commands in a transaction, and returns the outcome of EXEC. If MULTI fails, the
+/// commands are not sent, because they would run immediately.
 pub(super) fn exec(client: &mut Client, commands: &[&[&str]]) -> Answer {
     match client.ask(&["MULTI"]) {
         Answer::Told(Reply::Status(_)) => {}
@@ -95,7 +97,7 @@ pub(super) fn exec(client: &mut Client, commands: &[&[&str]]) -> Answer {
     client.ask_all(&[commands, exec].concat()).pop().unwrap_or(Answer::Refused)
 }
 
-/// MGET of a group, as one read.
+/// Reads a group with MGET, and records it as one read.
 pub(super) fn read_group(client: &mut Client, view: View, period: u64, key: u64) {
     let [a, b] = group(period, key);
     let asked = client.begin();
@@ -108,7 +110,7 @@ pub(super) fn read_group(client: &mut Client, view: View, period: u64, key: u64)
     client.note(view, (format!("group:{period}:{key}"), Action::Get), &asked, (&answer, told));
 }
 
-/// The groups of the moment.
+/// Returns the current period and a random key number.
 pub(super) fn current_group(client: &mut Client) -> (u64, u64) {
     (client.arena.now_us() / PERIOD_US, client.rng.random_range(0..KEYS))
 }

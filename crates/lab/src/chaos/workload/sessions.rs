@@ -1,5 +1,5 @@
-//! Sessions on any node: they must see their own writes and never go back, without saying anything
-//! special; and readers with a bound.
+//! Workloads for session consistency and bounded staleness. A session must get read-your-writes and
+//! monotonic reads on any node, without asking for them.
 
 use rand::RngExt as _;
 
@@ -7,14 +7,14 @@ use super::client::Client;
 use super::registers::{current_group, read_group};
 use crate::chaos::record::View;
 
-/// So many sessions write keys of their own.
+/// The number of sessions. Each writes its own keys.
 pub(super) const SESSIONS: u64 = 4;
-/// Keys of each session.
+/// The number of keys per session.
 const KEYS: u64 = 4;
-/// How old a bounded read may be.
+/// The maximum staleness of a bounded read.
 const BOUND_MS: u64 = 1_000;
 
-/// Until the run is over: writes to keys of its own, reads of its own and of others.
+/// A session's main loop. It writes its own keys, and reads both those and other sessions' keys.
 pub(super) fn run(client: &mut Client, id: u64) {
     let mut written = 0_u64;
     let has_pool = id % 2 == 1;
@@ -24,10 +24,10 @@ pub(super) fn run(client: &mut Client, id: u64) {
         let choice = client.rng.random_range(0..100);
         let greeting: &[&[&str]] = if has_pool { &[&["CLIENT", "SETNAME", &name]] } else { &[] };
         match choice {
-            // A fresh connection, to whichever node, sees no less.
+            // A new connection to any node must see at least what the session has seen.
             0..2 => client.go_anywhere(),
             2..4 => client.move_with_token(greeting),
-            // Connections of one name share a session.
+            // Connections with the same client name share a session.
             _ if has_pool && choice % 2 == 0 => client.swap(),
             _ => {}
         }
@@ -57,7 +57,7 @@ pub(super) fn run(client: &mut Client, id: u64) {
     }
 }
 
-/// Until the run is over: reads that may be old, but not older than the bound.
+/// The main loop of a client whose reads may be stale, but only up to the bound.
 pub(super) fn run_bounded(client: &mut Client, _index: u64) {
     let bound = BOUND_MS.to_string();
     while !client.is_over() {

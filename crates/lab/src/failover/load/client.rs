@@ -1,4 +1,4 @@
-//! One client.
+//! One client of the write load.
 
 use std::io;
 use std::sync::Arc;
@@ -11,19 +11,19 @@ use crate::chaos::REFUSALS;
 use crate::chaos::resp::{Connection, Reply};
 use crate::failover::ledger::{Outcome, Sample, Write};
 
-/// A client that rests looks so often whether it is to go on.
+/// How often a paused client checks whether to resume.
 const PACE: Duration = Duration::from_millis(2);
-/// Before a client that got an error goes on elsewhere.
+/// The pause after an error, before the client tries the next node.
 const AFTER_ERROR: Duration = Duration::from_millis(10);
 
-/// See the module.
+/// Writes at a fixed rate to one node at a time, and moves to the next node after a failure.
 pub(super) struct Client {
     shared: Arc<Shared>,
     number: usize,
-    /// The place of the node in the list of those within reach.
+    /// The index of the current node among those that the client can reach.
     at: usize,
     connection: Option<Connection>,
-    /// The call home that was heard last.
+    /// The last value that the client saw of the counter that sends clients to their home nodes.
     heard: u64,
 }
 
@@ -32,7 +32,7 @@ impl Client {
         Client { shared, number, at: 0, connection: None, heard: 0 }
     }
 
-    /// Until the run is over.
+    /// Writes until the run ends.
     pub(super) fn run(&mut self) {
         let period = Duration::from_secs(1) / self.shared.habits.rate.max(1);
         let mut next = Instant::now();
@@ -70,8 +70,8 @@ impl Client {
         thread::sleep(AFTER_ERROR);
     }
 
-    /// One write, with as many tries as its habits allow, and its entry in the book. It stands there as
-    /// unknown from the moment when it may be sent.
+    /// Makes one write, with as many retries as are configured, and records it. The write is
+    /// recorded as unknown before it is first sent.
     fn write_next(&mut self) {
         let number = {
             let mut book = self.shared.book(self.number);
@@ -90,7 +90,7 @@ impl Client {
             tries += 1;
             outcome = match (outcome, told) {
                 (_, Outcome::Acked) => Outcome::Acked,
-                // Whatever came of an earlier try may have been done.
+                // If an earlier attempt may have taken effect, the outcome stays unknown.
                 (Outcome::Refused, told) => told,
                 (earlier, _) => earlier,
             };
@@ -104,12 +104,12 @@ impl Client {
         book.samples.push(sample);
     }
 
-    /// Sends it once. After anything but an acknowledgement the client has moved on.
+    /// Makes one attempt. Unless it is acknowledged, the client moves to the next node.
     fn try_once(&mut self, key: &str, value: &str) -> Outcome {
         let mut connection = match self.connection.take().map_or_else(|| self.connect(), Ok) {
             Ok(connection) => connection,
             Err(error) => {
-                // Nothing has left.
+                // Nothing was sent, so the write had no effect.
                 self.shared.count_error(&format!("(connect) {error}"));
                 self.move_on();
                 return Outcome::Refused;
@@ -159,7 +159,8 @@ mod tests {
     use super::*;
     use crate::failover::load::{Habits, Load};
 
-    /// A node that answers all writes of a connection with this, and hangs up if it is nothing.
+    /// Starts a mock node that replies to every write with `answer`, or disconnects if that is
+    /// empty.
     fn node(answer: &'static str) -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let address = listener.local_addr().expect("bound");

@@ -1,4 +1,4 @@
-//! A follower that joins with nothing while the leader takes writes at a fixed rate.
+//! Measures the full sync of an empty follower while the leader takes writes at a fixed rate.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,13 @@ use crate::bench::round::{Round, Turn};
 use crate::bench::sections::{TREFOIL_AND_VALKEY, keys_label};
 use crate::bench::servers::{Running, Server};
 
-/// The load is ended when the follower has caught up, which takes less than this, in seconds.
+/// An upper bound on the load's duration. The load stops as soon as the follower has caught up.
 const LONGEST_SECONDS: f64 = 150.0;
 
 /// Enough writes to fill the first log segment, so that a snapshot can free it.
 const WRITES_MIN: u64 = 1_000_000;
 
-/// How often the leader's memory is looked at.
+/// How often the leader's memory is sampled.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Trefoil sends an existing snapshot and the log after it, whereas Valkey has to create one.
@@ -55,14 +55,16 @@ fn measure(turn: &mut Turn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A leader whose log still begins with its first record would send that instead of a snapshot.
+/// Makes the leader trim its log. If the log still began with its first record, the leader would
+/// send the log instead of a snapshot.
 fn forget_the_log(leader: &Running) -> Result<()> {
     let mut connection = leader.connect()?;
     connection.call(&["CONFIG", "SET", "max-retained-log", "1mb"])?;
     connection.call(&["SAVE"]).map(drop)
 }
 
-/// Seconds until the follower has caught up, and by how many bytes the leader grew at most.
+/// Attaches the follower. Returns the seconds that it took to catch up, and the leader's peak
+/// memory growth in bytes.
 fn join_and_watch(pair: &Pair, server: Server) -> Result<(f64, f64)> {
     let before = pair.leader.resident_bytes()?;
     std::thread::scope(|scope| {
@@ -83,7 +85,8 @@ fn join_and_watch(pair: &Pair, server: Server) -> Result<(f64, f64)> {
     })
 }
 
-/// What Valkey's child copied: pages that were written while it sent them.
+/// The copy-on-write bytes of Valkey's forked child: the pages that were modified while it sent the
+/// snapshot.
 fn copied_on_write(leader: &Running) -> Result<f64> {
     let mut connection = leader.connect()?;
     connection.info_number("persistence", "rdb_last_cow_size").context("the child's memory")

@@ -1,8 +1,9 @@
-//! Lag as clients see it: a stamp is written on the leader and awaited on the follower.
+//! Measures replication lag as clients see it, by writing a sequence number (a stamp) on the leader
+//! and polling for it on the follower.
 //!
-//! A lag counts from the moment at which the leader acknowledged the stamp to the moment at which a
-//! read on the follower shows it. While a stamp is awaited no other is written; each that would have
-//! been due meanwhile is counted as if it had waited from when it was due.
+//! The lag runs from the leader's acknowledgement of a stamp until a read on the follower returns
+//! it. Only one stamp is outstanding at a time. To avoid coordinated omission, each stamp that
+//! falls due during the wait is counted as if it had been waiting since its due time.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -17,14 +18,14 @@ use crate::bench::load::PRECEDENCE;
 /// One stamp per millisecond.
 const PERIOD: Duration = Duration::from_millis(1);
 
-/// A stamp that is not seen for so long ends the run.
+/// The run fails if a stamp does not appear on the follower within this time.
 const LIMIT: Duration = Duration::from_secs(30);
 
 const KEY: &str = "lag-probe";
 
-/// Lags in milliseconds of a run of `seconds`, sorted.
+/// Probes for `seconds`, and returns the sorted lags in milliseconds.
 pub(super) fn lags_of_clients(pair: &Pair, seconds: f64) -> Result<Vec<f64>> {
-    // The thread ends with its privileges.
+    // The probe has its own thread, so that the raised priority ends with that thread.
     let probe = || -> Result<Vec<f64>> {
         go_first(&cores::list(&pair.leader.generator_cpus))?;
         probe(pair, seconds)
@@ -35,7 +36,7 @@ pub(super) fn lags_of_clients(pair: &Pair, seconds: f64) -> Result<Vec<f64>> {
     Ok(lags)
 }
 
-/// What so many of a hundred do not exceed.
+/// The nearest-rank percentile of the sorted values.
 pub(super) fn percentile(sorted: &[f64], percent: f64) -> Result<f64> {
     let at = (sorted.len() as f64 * percent / 100.0).ceil() as usize;
     sorted.get(at.saturating_sub(1)).copied().context("nothing was sampled")
@@ -45,7 +46,7 @@ fn probe(pair: &Pair, seconds: f64) -> Result<Vec<f64>> {
     let mut leader = pair.leader.connect()?;
     let mut follower = pair.follower.connect()?;
     if pair.follower.server.is_trefoil() {
-        // Else the follower would answer for the leader when it is behind.
+        // Otherwise a lagging follower would forward the read to the leader.
         follower.call(&["CONSISTENCY", "eventual"])?;
     }
     let began = Instant::now();
@@ -74,8 +75,8 @@ fn probe(pair: &Pair, seconds: f64) -> Result<Vec<f64>> {
     Ok(lags)
 }
 
-/// Puts this thread on the load generator's core, and before the follower there: a late reader would
-/// see a lag that is its own.
+/// Pins this thread to the load generator's core, with priority over the follower there. Otherwise
+/// the probe's own scheduling delay would be measured as lag.
 fn go_first(cpus: &str) -> Result<()> {
     let path = std::fs::read_link("/proc/thread-self").context("cannot read /proc/thread-self")?;
     let thread =

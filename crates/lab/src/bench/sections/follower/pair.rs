@@ -1,7 +1,7 @@
-//! A leader and its follower: started, joined, asked how far they are, stopped.
+//! Starts a leader and a follower, connects them, and tracks the follower's progress.
 //!
-//! Offsets are what INFO calls them: records with Trefoil, bytes of the replication stream with Valkey.
-//! Only their differences and equality are used. Dropping a pair kills both processes.
+//! Offsets come from INFO. They count records in Trefoil and bytes of the replication stream in
+//! Valkey, so only their differences and equality are used. Dropping a pair kills both processes.
 
 use std::time::{Duration, Instant};
 
@@ -14,17 +14,17 @@ use crate::bench::servers::{Launch, Running, Server, split};
 use crate::ports::free_ports;
 use crate::wait::{rest, wait_until};
 
-/// How often a follower is asked whether it has caught up.
+/// How often the follower is polled while it catches up.
 const ASK_EVERY: Duration = Duration::from_millis(1);
 
-/// What INFO calls work that would disturb a measurement.
+/// The INFO fields that indicate background work, which would disturb a measurement.
 const BACKGROUND_WORK: [&str; 3] =
     ["aof_rewrite_scheduled", "aof_rewrite_in_progress", "rdb_bgsave_in_progress"];
 
-/// Longest wait for a follower.
+/// The longest wait for a follower to catch up.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(120);
 
-/// Both processes.
+/// A leader process and a follower process.
 pub(super) struct Pair {
     pub(super) leader: Running,
     pub(super) follower: Running,
@@ -47,7 +47,7 @@ impl Pair {
         Ok(Pair { leader, follower })
     }
 
-    /// A leader that holds `keys` keys, and a follower that has them as well.
+    /// Starts a leader with `keys` keys, and a follower that has replicated them.
     pub(super) fn filled(plan: &Plan, server: Server, keys: u64) -> Result<Pair> {
         let pair = Pair::apart(plan, server)?;
         load::preload(&pair.leader, keys)?;
@@ -58,19 +58,20 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Tells the follower whom to follow.
+    /// Points the follower at the leader with REPLICAOF.
     pub(super) fn join(&self) -> Result<()> {
         let port = self.leader.port.to_string();
         self.follower.connect()?.call(&["REPLICAOF", "127.0.0.1", &port]).map(drop)
     }
 
-    /// Waits until the follower shows what the leader had written when it was asked first.
+    /// Waits until the follower has applied all that the leader had written when the follower first
+    /// reported an offset.
     pub(super) fn await_caught_up(&self) -> Result<()> {
         let began = Instant::now();
         let mut follower = Follower { running: &self.follower, connection: None };
         let mut end = None;
         loop {
-            // A follower that loads may refuse to answer, and may close what was open.
+            // A follower that is loading may refuse the query or close the connection.
             if let Some(applied) = follower.applied() {
                 let end = match end {
                     Some(end) => end,
@@ -93,14 +94,14 @@ impl Pair {
     }
 }
 
-/// A follower that is asked again and again.
+/// Polls a follower, and reconnects after a failure.
 struct Follower<'a> {
     running: &'a Running,
     connection: Option<Connection>,
 }
 
 impl Follower<'_> {
-    /// How far it is, if it has a link and loads nothing.
+    /// The follower's replication offset, or `None` unless its link is up and no sync is running.
     fn applied(&mut self) -> Option<f64> {
         let mut connection = self.connection.take().or_else(|| self.running.connect().ok())?;
         let text = connection.call(&["INFO", "replication"]).ok()?;
