@@ -1,10 +1,10 @@
-//! `trefoil cluster`: a local cluster of real processes, to try things with and to develop against.
+//! `trefoil cluster`: a local cluster of real processes, for experiments and development.
 //!
-//! Each node is this same executable, started as `trefoil server`, with a data directory and a log
-//! file of its own. Nothing is shared and nothing is special about the nodes: what can be done to a
-//! real one (kill it, stop it, look at it with redis-cli) can be done to these. They end when this
-//! process is told to end; if it is killed, they go on. With `--faults` or `--round-trip`, their
-//! links to each other pass through relays in this process, and end with it.
+//! Each node is this same executable, started as `trefoil server`, with its own data directory and
+//! log file. The nodes are ordinary servers that share nothing, so they can be killed, paused or
+//! inspected with redis-cli like any other. They stop when this process is asked to stop, and keep
+//! running if it is killed. With `--faults` or `--round-trip`, their links to each other pass
+//! through relays in this process, and end with it.
 
 mod ask;
 mod child;
@@ -127,7 +127,7 @@ Examples:
 Ctrl-C stops all nodes cleanly; a second Ctrl-C kills them. Starting again with the same DIR keeps
 the data. Delete DIR to start from scratch.";
 
-/// Runs the cluster until it is told to stop, or does something with another one's members.
+/// Runs a local cluster until it is asked to stop, or runs a subcommand on an existing cluster.
 pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     match &options.command {
         Some(ClusterCommand::Members(command)) => return crate::members::run(command),

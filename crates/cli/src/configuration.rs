@@ -48,23 +48,25 @@ fn parameters() -> String {
     format!("{SERVER_EXAMPLES}\n{}", crate::parameters::help())
 }
 
-/// The words of `trefoil server` include `--help`, which clap does not look for among them.
+/// The arguments of `trefoil server` include `--help`. clap does not detect it among the trailing
+/// arguments.
 #[derive(Debug, thiserror::Error)]
 #[error("help was requested")]
 pub(crate) struct HelpRequested;
 
-/// What the words of `trefoil server` ask for.
+/// The parsed arguments of `trefoil server`.
 #[derive(Default, PartialEq, Eq, Debug)]
 struct Asked<'w> {
     file: Option<PathBuf>,
     help: bool,
-    /// Names and values.
+    /// Each parameter's name and values.
     parameters: Vec<(&'w str, Vec<&'w str>)>,
 }
 
 /// How a subcommand that serves clients reads its parameters.
 pub(crate) struct Program {
-    /// Whether it has a parameter. The variables of the others are ignored.
+    /// Whether the subcommand accepts a parameter. The environment variables of other parameters
+    /// are ignored.
     pub(crate) accepts: fn(&str) -> bool,
     /// Values that override the configuration file, but not the environment.
     pub(crate) presets: Vec<(&'static str, String)>,
@@ -77,7 +79,7 @@ impl Default for Program {
     }
 }
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it is asked to stop.
 pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     run(settings(options)?, trefoil_server::serve)
 }
@@ -149,7 +151,8 @@ pub(crate) fn without_secrets(program: &Program, options: &ServerOptions) -> Res
     Ok(settings)
 }
 
-/// `--name value value --other=value`; a first word without dashes is a configuration file.
+/// Parses arguments such as `--name value value --other=value`. A first argument without dashes
+/// names a configuration file.
 fn read_words(words: &[String]) -> Result<Asked<'_>> {
     let mut asked = Asked::default();
     let mut words = words.iter().peekable();

@@ -12,21 +12,21 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use trefoil_wire::resp::client::Value;
 
-/// How long it may take to be let in, and to be answered by a node that has nothing to wait for.
+/// The timeout for connecting, and for commands that a node can answer immediately.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// The longest answer, bytes.
+/// The maximum size of a reply, in bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The first byte of a TLS alert record, which is how a TLS port answers plain text.
 const TLS_ALERT: u8 = 21;
 /// The reason in [`AskError::Unreachable`] after such an answer.
 pub(super) const EXPECTS_TLS: &str = "the port expects TLS; add --tls --tls-ca-cert-file FILE";
 
-/// Why there is no answer.
+/// The reason why a command has failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum AskError {
-    /// The node can't be reached, or does not speak as it should.
+    /// The node cannot be reached, or has violated the protocol.
     Unreachable(String),
-    /// The node's own words.
+    /// The node replied with this error.
     Refused(String),
 }
 
@@ -40,10 +40,10 @@ impl From<io::Error> for AskError {
     }
 }
 
-/// How nodes of a cluster are reached.
+/// The credentials and TLS settings for connecting to a cluster's nodes.
 #[derive(Clone)]
 pub(super) struct Door {
-    /// User, if it is not the default one, and password.
+    /// The user (`None` for the default user) and the password.
     pub(super) login: Option<(Option<String>, String)>,
     pub(super) tls: Option<Arc<ClientConfig>>,
 }
@@ -123,12 +123,12 @@ fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
 }
 
 impl Connection {
-    /// Sends a command and waits for the reply. An error reply is an error.
+    /// Sends a command and waits for the reply. An error reply is returned as an error.
     pub(super) fn ask(&mut self, words: &[&str]) -> Result<Value, AskError> {
         self.ask_within(PATIENCE, words)
     }
 
-    /// The same, of a command that takes its time.
+    /// Like [`Connection::ask`], with a custom timeout for a slow command.
     pub(super) fn ask_within(
         &mut self,
         patience: Duration,
@@ -138,7 +138,7 @@ impl Connection {
         self.ask_bytes(patience, &words)
     }
 
-    /// The same, with words of any bytes.
+    /// Like [`Connection::ask_within`], with binary arguments.
     pub(super) fn ask_bytes(
         &mut self,
         patience: Duration,
@@ -276,7 +276,7 @@ mod tests {
 
     use super::*;
 
-    /// A node that gives these answers, one to each question.
+    /// Starts a mock node that sends these replies, one per request, and returns its port.
     fn node(answers: &'static [&'static str]) -> u16 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = listener.local_addr().expect("bound").port();

@@ -1,4 +1,4 @@
-//! `trefoil failover`: another node leads, on purpose; or what would happen.
+//! `trefoil failover`: transfers leadership to another node, or previews a failover.
 
 mod obstacle;
 
@@ -66,7 +66,7 @@ Examples:
   trefoil failover --to 6381           hand over to the node with this client port
   trefoil failover --to 3fa8 --force   promote this node even if it lacks recent writes";
 
-/// Does it, or tells what it would do.
+/// Runs the failover, or only prints the plan.
 pub(crate) fn run(options: &FailoverOptions) -> Result<ExitCode> {
     let (target, mut connection) = connect_to_shard(options)?;
     let target = &target;
@@ -185,7 +185,7 @@ fn done(reply: &Value, before: &View, took_ms: u64, look: Look) -> String {
     format!("{}{before}; it took {}\n", look.paint(Tone::Good, &leads), span(took_ms))
 }
 
-/// A plan as people read it.
+/// Formats the reply to FAILOVER PLAN for the terminal.
 fn plan(reply: &Value, names: &Names, look: Look) -> String {
     let record = Record::new(reply);
     let row = |node: Record<'_>| {

@@ -1,4 +1,4 @@
-//! `trefoil keyspace list | show | alter`: how data is kept and replicated.
+//! `trefoil keyspace list | show | alter`: shows and changes durability and replication policies.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -14,9 +14,9 @@ use crate::paint::{Look, Tone, usual};
 use crate::reply_json::{json, lines};
 use crate::target::{AskOptions, Target};
 
-/// A change waits until it is in force.
+/// The timeout of KEYSPACE ALTER, which waits until the change is in force.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// What is shown of each keyspace in a list.
+/// The fields that `trefoil keyspace list` shows for each keyspace.
 const COLUMNS: [&str; 7] = ["name", "acks", "ack-level", "on-lost-acks", "fsync", "keys", "epoch"];
 
 /// Keyspaces and their policies.
@@ -149,7 +149,7 @@ fn alter(options: &AlterOptions) -> Result<String> {
     Ok(difference(&before, &after, Look::of_stdout()))
 }
 
-/// `NAME=VALUE`, each.
+/// Splits each `NAME=VALUE` argument.
 fn policies(words: &[String]) -> Result<Vec<(&str, &str)>> {
     let mut pairs = Vec::new();
     for word in words {
@@ -164,7 +164,7 @@ fn policies(words: &[String]) -> Result<Vec<(&str, &str)>> {
     Ok(pairs)
 }
 
-/// What is another value than before.
+/// Lists the policies whose values have changed.
 fn difference(before: &Value, after: &Value, look: Look) -> String {
     const SIZES: [&str; 4] = ["keys", "memory", "lsn", "epoch"];
     let old = Record::new(before);

@@ -1,7 +1,7 @@
-//! `trefoil log show | verify | repair`: the log of a node that is stopped, for people.
+//! `trefoil log show | verify | repair`: inspects and repairs the log of a stopped node.
 //!
-//! `show` and `verify` never change a file and need no lock; `repair` takes the directory's lock, so
-//! it refuses while a node runs, and archives what it cuts off.
+//! `show` and `verify` never change a file and need no lock. `repair` takes the directory's lock,
+//! so it refuses to run while a node does, and it archives the data that it truncates.
 
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub(crate) fn run(command: LogCommand) -> Result<()> {
         LogCommand::Show(options) => {
             let out = BufWriter::new(io::stdout().lock());
             match show(&options, out) {
-                // A pager or `head` that has seen enough.
+                // The reader, such as a pager or `head`, has closed the pipe.
                 Err(error) if is_broken_pipe(&error) => Ok(()),
                 other => other,
             }
@@ -64,7 +64,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 }
 
 impl LogOptions {
-    /// The directory as it is, without the lock and without creating it.
+    /// Opens the directory without locking or creating it.
     fn open(&self) -> Result<FsDisk> {
         if !self.data_dir.is_dir() {
             bail!("there is no directory {}", self.data_dir.display());
@@ -91,7 +91,7 @@ fn show(options: &ShowOptions, mut out: impl Write) -> Result<()> {
     Ok(out.flush()?)
 }
 
-/// What a frame says, from this LSN on.
+/// Formats a frame as lines of text, skipping the records before LSN `from`.
 fn lines(frame: &Frame<'_>, from: u64) -> Vec<String> {
     let runs = match &frame.body {
         FrameBody::Note(note) => {
@@ -122,7 +122,7 @@ fn lines(frame: &Frame<'_>, from: u64) -> Vec<String> {
                     }
                 };
                 lines.push(format!("{head}  {text}"));
-                // Further effects of one record stand below its first.
+                // Align a record's further effects below its first one.
                 head = " ".repeat(head.len());
             }
         }

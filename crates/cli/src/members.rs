@@ -1,5 +1,5 @@
-//! `trefoil cluster members`, `promote-voter`, `demote-voter`, `remove`: who belongs to the cluster, and
-//! who votes.
+//! `trefoil cluster members`, `promote-voter`, `demote-voter` and `remove`: list and change a
+//! cluster's members and voters.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -23,7 +23,7 @@ use crate::status::Survey;
 use crate::target::Target;
 use crate::view::{View, view};
 
-/// A change of members waits for a majority of the voters.
+/// The timeout of a membership change, which waits for a majority of the voters.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The subcommands that list and change a running cluster's members.
@@ -178,7 +178,8 @@ fn listed(view: &View, members: &Value, look: Look) -> String {
     look.table(["node", "kind", "vote", "clients", "peers", "place", "starts", "state", "id"], &all)
 }
 
-/// As gossip has it, and for how long the leader of the control plane has not heard it.
+/// A member's state according to gossip, and the time since the control plane's leader last heard
+/// from it.
 fn state(member: Record<'_>) -> (Tone, String) {
     let state = member.said("state").unwrap_or("-".into());
     let tone = match state.as_str() {
@@ -191,7 +192,7 @@ fn state(member: Record<'_>) -> (Tone, String) {
     (tone, state + &heard.unwrap_or_default())
 }
 
-/// The node that is meant, and a connection to whoever is asked.
+/// Connects to the target, and returns the connection, its view, and the id of the named node.
 fn found(options: &OneOptions) -> Result<(Connection, View, String)> {
     let mut connection = options.target.connect()?;
     let view = view(&mut connection, &options.target)?;
@@ -214,7 +215,8 @@ fn change(options: &OneOptions, verb: &str, done: &str) -> Result<()> {
     Ok(())
 }
 
-/// A follower whose acknowledgements count has to count no more before it is removed.
+/// Removes a node from its group. If it is an electable follower, the leader must first stop
+/// counting its acknowledgements.
 fn remove(options: &OneOptions) -> Result<()> {
     let (mut connection, view, node) = found(options)?;
     let (names, shard) = (view.names(), view.shard_of(&node).unwrap_or(view.shard));

@@ -1,4 +1,4 @@
-//! The command line.
+//! The definition of the command line.
 
 use std::process::ExitCode;
 
@@ -96,7 +96,7 @@ pub(crate) enum Command {
     Generate(crate::generate::GenerateCommand),
 }
 
-/// Prints what `trefoil server --help` does.
+/// Prints the output of `trefoil server --help`.
 pub(crate) fn print_server_help() -> Result<ExitCode> {
     let mut command = CommandLine::command();
     let server = command.find_subcommand_mut("server").expect("`server` is a command");

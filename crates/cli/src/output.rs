@@ -1,4 +1,4 @@
-//! Standard output that may be a pipe.
+//! Writes to standard output, which may be a pipe that its reader has closed.
 
 use std::io::{self, ErrorKind, Write as _};
 
@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Write as _};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
     Reads,
-    /// A pager or `head` that has seen enough.
+    /// The reader, such as a pager or `head`, has closed the pipe.
     Gone,
 }
 

@@ -1,4 +1,4 @@
-//! How it looks: colours and tables on a terminal, plain lines in a pipe.
+//! Styles the output: colours and table borders on a terminal, plain text in a pipe.
 
 use std::io::IsTerminal as _;
 
@@ -6,18 +6,18 @@ use comfy_table::{Attribute, Cell, Color, ContentArrangement, Table, presets};
 use owo_colors::{OwoColorize as _, Style};
 use trefoil_server::terminal::escape;
 
-/// See the module.
+/// The output style, which depends on where standard output goes and on `NO_COLOR`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Look {
-    /// A terminal that takes colours.
+    /// A terminal with colours.
     Colours,
-    /// A terminal whose owner wants none.
+    /// A terminal with `NO_COLOR` set: table borders, but no colours.
     Tables,
-    /// A file or a pipe: no lines, no colours.
+    /// A file or a pipe: no borders and no colours.
     Plain,
 }
 
-/// What something is, so that it is seen.
+/// The meaning of a piece of text, which determines its colour or emphasis.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Tone {
     Good,
@@ -56,7 +56,8 @@ impl Look {
         text.style(style).to_string()
     }
 
-    /// A table: a row of names, rows of texts and their tones. It ends with a line end.
+    /// Renders a table from its column names and its rows of toned cells. The result ends with a
+    /// newline.
     pub(super) fn table<const N: usize>(
         self,
         names: [&str; N],
@@ -102,7 +103,7 @@ impl Look {
     }
 }
 
-/// A cell without a tone.
+/// A table cell in the default style.
 pub(super) fn usual(text: impl Into<String>) -> (Tone, String) {
     (Tone::Usual, text.into())
 }

@@ -44,7 +44,7 @@ Examples:
   trefoil proxy --port 6380 --cluster 127.0.0.1:7001,127.0.0.1:7002
   trefoil proxy --cluster db-1:6379,db-2:6379 --peer-secret-file FILE --requirepass-file FILE";
 
-/// Runs the proxy until it is told to stop.
+/// Runs the proxy until it is asked to stop.
 pub(crate) fn run(ProxyOptions { config, words }: ProxyOptions) -> Result<()> {
     let program = Program { accepts: trefoil_server::is_proxy_parameter, ..Program::default() };
     let settings = configuration::settings_of(&program, &ServerOptions { config, words })?;

@@ -1,10 +1,10 @@
-//! Any reply of a node as JSON, for programs.
+//! Converts any RESP reply to JSON, for `--json` output.
 
 use serde_json::{Map, Number, Value as Json};
 use trefoil_status::record::text;
 use trefoil_wire::resp::client::Value;
 
-/// Maps stay maps; texts that are no UTF-8 have their odd bytes replaced.
+/// Converts a reply. Maps become objects, and invalid UTF-8 becomes replacement characters.
 pub(super) fn json(reply: &Value) -> Json {
     match reply {
         Value::Null => Json::Null,
@@ -20,7 +20,7 @@ pub(super) fn json(reply: &Value) -> Json {
     }
 }
 
-/// The text of it, ending with a line end.
+/// Pretty-prints JSON, with a final newline.
 pub(super) fn lines(json: &Json) -> String {
     format!("{json:#}\n")
 }

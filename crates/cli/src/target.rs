@@ -1,4 +1,5 @@
-//! Which node is asked, and how it is reached: the options that all these commands share.
+//! The connection options that all administrative commands share: the node to contact, the
+//! credentials and TLS.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use trefoil_status::text::{address, split_address};
 
 use crate::connection::{AskError, Connection, Door, EXPECTS_TLS};
 
-/// Where the password is looked for: not on the command line, which others can see.
+/// The environment variables that can hold the password. Unlike the command line, they are not
+/// visible to other users.
 const PASSWORD_VARIABLES: [&str; 2] = ["TREFOIL_PASSWORD", "REDISCLI_AUTH"];
 
 /// Set on each option, because `next_help_heading` would also apply to a command's later options.
@@ -58,7 +60,7 @@ pub(super) struct AskOptions {
 }
 
 impl Target {
-    /// What it takes to talk to the nodes of this cluster.
+    /// The credentials and TLS settings for connecting to this cluster's nodes.
     pub(super) fn door(&self) -> Result<Door> {
         let variable = || PASSWORD_VARIABLES.iter().find_map(|name| std::env::var(name).ok());
         let password = self.password.clone().or_else(variable).filter(|word| !word.is_empty());
@@ -66,7 +68,7 @@ impl Target {
         Ok(Door { login, tls: self.tls_config()? })
     }
 
-    /// A connection to the node that was named.
+    /// Connects to the target node.
     pub(super) fn connect(&self) -> Result<Connection> {
         self.door()?.open(&self.host, self.port).map_err(|error| self.explain(error))
     }
@@ -79,12 +81,12 @@ impl Target {
         Ok(Target { host: host.into(), port, ..self.clone() })
     }
 
-    /// The node that was named, as people write it.
+    /// The target's address as `HOST:PORT`.
     pub(super) fn address(&self) -> String {
         address(&self.host, self.port)
     }
 
-    /// With what to do about it.
+    /// Converts an error to a message that names the target and, if possible, the next step.
     pub(super) fn explain(&self, error: AskError) -> anyhow::Error {
         let address = self.address();
         match error {
@@ -138,7 +140,7 @@ pub(super) fn is_login_refused(error: &anyhow::Error) -> bool {
     codes.iter().any(|code| text.contains(&format!(" replied: {code}")))
 }
 
-/// What to do about an error that a node has answered with.
+/// Suggests the next step for an error reply.
 fn advice(text: &str) -> Option<&'static str> {
     const ADVICE: [(&str, &str); 8] = [
         ("NOAUTH", "Set the environment variable TREFOIL_PASSWORD, or pass --password."),

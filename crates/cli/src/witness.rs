@@ -1,8 +1,8 @@
-//! `trefoil witness`: a node that votes and holds no data, so that two nodes with data survive the loss
-//! of either.
+//! `trefoil witness`: a node that votes but holds no data, so that a cluster of two data nodes
+//! survives the loss of either.
 //!
-//! It is a server like any other, with `member-kind witness`. Its clients are told who leads and who
-//! belongs to the cluster; commands about data are refused.
+//! A witness is an ordinary server with `member-kind witness`. Clients can ask it for the leader
+//! and the members, but it refuses data commands.
 
 use std::path::PathBuf;
 
@@ -46,10 +46,10 @@ Examples:
   trefoil witness --join 127.0.0.1:7379 --port 6390 --peer 127.0.0.1:7390   on one machine
   trefoil cluster members                                                   check that it votes";
 
-/// Where it keeps what it has voted for.
+/// The default data directory, in which the witness stores its votes.
 const DATA_DIR: &str = "trefoil-witness";
 
-/// Runs the node until it is told to stop.
+/// Runs the witness until it is asked to stop.
 pub(crate) fn run(options: &WitnessOptions) -> Result<()> {
     configuration::run(settings(options)?, trefoil_server::serve)
 }

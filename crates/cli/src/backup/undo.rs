@@ -150,7 +150,8 @@ impl Undo<'_> {
         self.write(db, &writes)
     }
 
-    /// Restores keys with their expiry times. Without REPLACE, a key that a client has just created wins.
+    /// Restores keys with their expiry times. Without REPLACE, a key that a client has just created
+    /// wins.
     fn write(&mut self, db: u8, writes: &[(&OldKey, String)]) -> Result<()> {
         let replace = self.options.overwrite.then_some(&b"REPLACE"[..]);
         let commands = writes.iter().map(|(key, deadline)| {
@@ -170,7 +171,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Takes the keys that no longer exist out of the counts, and returns how many have not just expired.
+    /// Takes the keys that no longer exist out of the counts, and returns how many have not just
+    /// expired.
     fn recount(&mut self) -> Result<u64> {
         let (present, mut lost) = (std::mem::take(&mut self.present), 0);
         for keys in present.chunk_by(|a, b| a.db == b.db).flat_map(|it| it.chunks(CHECK_BATCH_KEYS))

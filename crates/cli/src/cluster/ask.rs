@@ -1,6 +1,6 @@
-//! Questions to a node, over the same protocol as its clients.
+//! Queries the nodes of a local cluster over the client protocol.
 //!
-//! A connection per question: a node that hangs or restarts spoils nothing for the next one.
+//! Each query uses a new connection, so a node that hangs or restarts does not affect the next one.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -10,19 +10,19 @@ use anyhow::{Result, bail};
 use trefoil_config::settings::PresentationSettings;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
-/// A node on this machine that has not answered after so long is busy.
+/// A local node that has not replied within this time is considered busy.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A node's own view of its role.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Role {
-    /// It takes writes. `end` is the last position of its log.
+    /// The node accepts writes. `end` is the last position of its log.
     Leads { end: i64 },
-    /// It follows the node with this port for clients.
+    /// The node follows the leader whose client port is `port`.
     Follows { port: i64, state: String, applied: i64 },
 }
 
-/// Asks a node for its role. An error tells why there is no answer yet.
+/// Asks a node for its role. The error says why the node cannot answer yet.
 pub(super) fn role(port: u16) -> Result<Role> {
     let reply = call(port, &["ROLE"])?;
     match read_role(&reply) {
@@ -31,7 +31,8 @@ pub(super) fn role(port: u16) -> Result<Role> {
     }
 }
 
-/// Reads a key. An error tells why a node serves no reads: too few others have their part in them, for example.
+/// Reads a key to check that the node serves reads. The error says why it does not, for example
+/// because it lacks a quorum.
 pub(super) fn read(port: u16) -> Result<()> {
     call(port, &["EXISTS", "greeting"]).map(drop)
 }
@@ -54,7 +55,7 @@ pub(super) fn is_balanced(port: u16) -> bool {
     ["sharded", "running", "slots-left"].map(number) == [Some(1), Some(0), Some(0)]
 }
 
-/// Sends one command and returns the reply. An error reply is an error.
+/// Sends one command and returns the reply. An error reply is returned as an error.
 fn call(port: u16, words: &[&str]) -> Result<Value> {
     let deadline = Instant::now() + PATIENCE;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -1,4 +1,5 @@
-//! One node as a process: its output goes to a file, its end is noticed, its last lines are kept.
+//! The child process of one node: redirects its output to a file, detects its exit, and reads back
+//! its last lines.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -9,22 +10,23 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// So much of the end of an output file is looked at, bytes.
+/// The number of bytes to read from the end of an output file.
 const TAIL_BYTES: u64 = 16 << 10;
-/// So many last lines are shown.
+/// The number of last lines to show.
 const TAIL_LINES: usize = 8;
 
-/// A process that was started by us. Killed if it is dropped while it runs.
+/// A node's process. Dropping it kills the process if that is still running.
 pub(super) struct NodeProcess {
     child: Child,
     output: PathBuf,
-    /// Where the output of this run begins in the file, which is appended to.
+    /// The file offset at which this run's output begins. Each run appends to the same file.
     output_from: u64,
     ended: Option<ExitStatus>,
 }
 
 impl NodeProcess {
-    /// Starts a node in a process group of its own: Ctrl-C is for us alone, we pass it on.
+    /// Starts a node in its own process group, so that Ctrl-C reaches only the supervisor, which
+    /// then stops the node.
     pub(super) fn start(mut command: Command, output: &Path) -> Result<NodeProcess> {
         let dir = output.parent().unwrap_or(Path::new("."));
         trefoil_log::create_private_dir(dir)
@@ -47,7 +49,7 @@ impl NodeProcess {
         self.child.id()
     }
 
-    /// How it ended, if it did.
+    /// The exit status, or `None` if the process is still running.
     pub(super) fn ended(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().ok().flatten();
@@ -55,24 +57,24 @@ impl NodeProcess {
         self.ended
     }
 
-    /// Asks it to stop, if it runs.
+    /// Sends SIGTERM if the process is running.
     pub(super) fn terminate(&mut self) {
         if self.ended().is_none() {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
         }
     }
 
-    /// Ends it at once, if it runs.
+    /// Kills the process if it is running, and waits for it to exit.
     pub(super) fn kill(&mut self) {
         if self.ended().is_none() {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = self.child.kill();
             self.ended = self.child.wait().ok();
         }
     }
 
-    /// The last lines that it printed in this run.
+    /// The last lines that the node printed in this run.
     pub(super) fn last_lines(&self) -> Vec<String> {
         read_tail(&self.output, self.output_from).unwrap_or_default()
     }
@@ -96,7 +98,7 @@ fn read_tail(path: &Path, from: u64) -> io::Result<Vec<String>> {
     Ok(lines[skipped..].iter().map(|line| (*line).to_owned()).collect())
 }
 
-/// How a process ended, for people.
+/// Describes an exit status for the user.
 pub(super) fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(0), _) => "stopped cleanly".to_owned(),

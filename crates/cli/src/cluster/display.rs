@@ -1,4 +1,5 @@
-//! What people see: one moving line per node on a terminal, one line per change in a pipe.
+//! Shows the startup progress: one updating line per node on a terminal, or one line per change in
+//! a pipe.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -10,10 +11,10 @@ use trefoil_server::terminal::{escape, print_line};
 use super::layout::Layout;
 use super::readiness::Readiness;
 
-/// The progress of a start.
+/// The displayed state of each node while the cluster starts.
 pub(super) struct Display {
     shown: Vec<Option<(Option<u32>, Readiness)>>,
-    /// On a terminal: a line per node.
+    /// One progress line per node, or `None` if the output is not a terminal.
     bars: Option<Vec<ProgressBar>>,
 }
 
@@ -34,7 +35,7 @@ impl Display {
         Display { shown: vec![None; layout.nodes().len()], bars }
     }
 
-    /// Shows a node's state, if it is a new one.
+    /// Shows a node's state if it has changed.
     pub(super) fn show(&mut self, node: u16, shard: Option<u32>, state: &Readiness) {
         let shown = &mut self.shown[usize::from(node)];
         let current = Some((shard, state.clone()));
@@ -60,7 +61,7 @@ impl Display {
         }
     }
 
-    /// Leaves the lines as they are.
+    /// Stops updating the progress lines, and leaves them on the screen.
     pub(super) fn finish(self) {
         for bar in self.bars.into_iter().flatten() {
             bar.abandon();
@@ -84,7 +85,7 @@ pub(super) struct Running {
     pub(super) state: Readiness,
 }
 
-/// How to use a cluster that is up.
+/// The message that lists the running nodes and shows how to connect to them.
 pub(super) fn greeting(layout: &Layout, nodes: &[Running]) -> String {
     let mut text =
         format!("\nThe cluster is up: {} of {} nodes.\n\n", nodes.len(), layout.members().count());

@@ -1,7 +1,8 @@
-//! `trefoil cluster delay`, `partition` and the other commands that break a local cluster on purpose.
+//! `trefoil cluster delay`, `partition` and the other commands that break a local cluster on
+//! purpose.
 //!
-//! The command line is sent to the supervisor, which acts on its own relays and child processes.
-//! A server has no part in this, so the commands cannot affect any other cluster.
+//! The command line is sent to the supervisor, which acts on its own relays and child processes. A
+//! server has no part in this, so the commands cannot affect any other cluster.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -15,12 +15,12 @@ use super::relay::{Dialer, Relay};
 use super::shards::{Shards, default_nodes};
 use super::{ClusterOptions, stored};
 
-/// HTTP ports start so far above those for clients.
+/// The offset from a node's client port to its HTTP port.
 const HTTP_OFFSET: u16 = 1000;
-/// Ports for peers start so far above those for clients.
+/// The offset from a node's client port to its peer port.
 const PEER_OFFSET: u16 = 2000;
 
-/// Where everything is. Nodes are numbered from 0.
+/// The ports, directories and topology of a local cluster. Nodes are numbered from 0.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     program: PathBuf,
@@ -31,9 +31,9 @@ pub(super) struct Layout {
     data_dir: PathBuf,
     /// The value of `--acks`, if it was given.
     acks: Option<String>,
-    /// Empty: there is only one.
+    /// The region names. Empty if there is only one region.
     regions: Vec<String>,
-    /// More than half of the nodes have a part in each command.
+    /// Whether the cluster is leaderless, so that each command needs a majority of the nodes.
     leaderless: bool,
     pub(super) shards: Shards,
     membership: Membership,
@@ -91,12 +91,12 @@ impl Layout {
         })
     }
 
-    /// The region of a node, by its number; 0 if there is only one.
+    /// The index of a node's region, which is 0 if there is only one.
     pub(super) fn region(&self, node: u16) -> u16 {
         node % self.regions_count()
     }
 
-    /// Its name. None: there is only one.
+    /// The name of a node's region, or `None` if there is only one region.
     pub(super) fn region_name(&self, node: u16) -> Option<&str> {
         self.regions.get(usize::from(self.region(node))).map(String::as_str)
     }
@@ -201,7 +201,7 @@ impl Layout {
         self.shards != Shards::Unsharded
     }
 
-    /// When a write is acknowledged: the parameter `acks`.
+    /// The acknowledgement policy: the value of `--acks`, or else the stored or default one.
     pub(super) fn acks(&self) -> String {
         let first = self.node_dir(self.members().next().unwrap_or(0));
         let stored = || Some(stored::manifest(&first)?.value("acks").to_owned());
@@ -213,7 +213,7 @@ impl Layout {
         self.acks.clone().or_else(stored).unwrap_or_else(|| default.to_owned())
     }
 
-    /// Whether all nodes write, each for itself.
+    /// Whether the cluster is leaderless, so that every node accepts writes.
     pub(super) fn is_leaderless(&self) -> bool {
         self.leaderless
     }
@@ -249,12 +249,12 @@ impl Layout {
         node_dir(&self.data_dir, node)
     }
 
-    /// What the node prints.
+    /// The file that receives the node's standard output and standard error.
     pub(super) fn output(&self, node: u16) -> PathBuf {
         self.node_dir(node).join("output.log")
     }
 
-    /// Says which ports are taken, before anything is started.
+    /// Fails with a list of the ports that are in use. Call it before starting any node.
     pub(super) fn check_ports(&self) -> Result<()> {
         let mut taken = Vec::new();
         for node in self.members() {

@@ -1,4 +1,4 @@
-//! How far a node has come on its way into the cluster.
+//! The stages that a node goes through while it starts and joins the cluster.
 
 use std::fmt;
 
@@ -7,26 +7,27 @@ use super::ask::Role;
 /// A node's state, as the display shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Readiness {
-    /// The process runs, nobody answers yet.
+    /// The process is running, but does not respond yet.
     Started,
-    /// It answers, but not yet to this: the first word of its error.
+    /// The node responds with an error. Holds the error's first word.
     Busy(String),
-    /// It is ready itself, and too few others are to have their part in a command.
+    /// The node is ready, but too few other nodes are up to form a quorum.
     Alone,
-    /// It is ready itself, and the slots of a new sharded cluster are not spread yet.
+    /// The node is ready, but the slots of a new sharded cluster are not distributed yet.
     AwaitingSlots,
-    /// It takes writes.
+    /// The node accepts writes.
     Writes,
-    /// It follows, but does not have all yet: what it says it is doing.
+    /// The node is a follower that has not caught up. Holds the link state that it reports.
     CatchingUp(String),
-    /// It follows and had all that the leader had when we looked.
+    /// The node is a follower, and has reached the end of the leader's log as sampled earlier.
     CaughtUp,
-    /// The process has ended: how.
+    /// The process has exited. Holds a description of its exit status.
     Ended(String),
 }
 
 impl Readiness {
-    /// What a node's answer means; `leader_end` is the end of the leader's log at an earlier moment.
+    /// Interprets a node's reply to ROLE. `leader_end` is the end of the leader's log at an earlier
+    /// moment.
     pub(super) fn of(answer: anyhow::Result<Role>, leader_end: Option<i64>) -> Readiness {
         match answer {
             Ok(Role::Leads { .. }) => Readiness::Writes,
@@ -48,7 +49,7 @@ impl Readiness {
         }
     }
 
-    /// Whether nothing is left to wait for.
+    /// Whether the node's startup is over, successfully or not.
     pub(super) fn is_final(&self) -> bool {
         matches!(self, Readiness::Writes | Readiness::CaughtUp | Readiness::Ended(_))
     }

@@ -1,8 +1,8 @@
 //! A TCP relay in front of a node's peer port, which applies `--round-trip` and injected faults.
 //!
-//! A node announces one address to all others, so the relay carries every link that is dialed to it.
-//! It recognizes the dialer by the node id in the peer handshake. Peer TLS hides the id, and then all
-//! links count as distant.
+//! A node announces one address to all others, so the relay carries every link that is dialed to
+//! it. It recognizes the dialer by the node id in the peer handshake. Peer TLS hides the id, and
+//! then all links count as distant.
 //!
 //! A held link behaves like one that loses all packets: neither end is told, and the bytes arrive
 //! when the hold ends, unless their sender has closed the connection by then.

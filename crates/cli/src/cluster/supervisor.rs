@@ -1,7 +1,8 @@
 //! Starts the nodes, watches them, and stops them.
 //!
-//! A node that dies is reported with its last lines; the others go on, that is what they are for. Only
-//! `trefoil cluster start` starts it again: people who kill a node want to see what happens without it.
+//! If a node dies, the supervisor reports it with its last lines of output, and the other nodes
+//! keep running. Only `trefoil cluster start` restarts it, because a user who kills a node wants to
+//! see how the cluster behaves without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt as _;
@@ -23,9 +24,9 @@ use super::readiness::Readiness;
 use super::shards::Shards;
 use super::stored;
 
-/// Between two looks at the nodes.
+/// The pause between two polls of the nodes.
 const PACE: Duration = Duration::from_millis(100);
-/// After so long the start goes on without those that have not caught up.
+/// After this long, startup stops waiting for the nodes that have not caught up.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The longest that the other nodes of an existing cluster wait for the first one.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -33,7 +34,7 @@ const HEAD_START: Duration = Duration::from_secs(2);
 /// The end of each leader's log, by region and shard.
 type LeaderEnds = BTreeMap<(u16, Option<u32>), i64>;
 
-/// The nodes and the signals that end them.
+/// Owns the nodes' processes, and handles the signals that stop them.
 pub(super) struct Supervisor<'a> {
     pub(super) layout: &'a Layout,
     pub(super) network: &'a Network,
@@ -47,14 +48,15 @@ struct Watched {
     process: NodeProcess,
     /// Its shard, once it has reported one.
     shard: Option<u32>,
-    /// Its end was told.
+    /// Whether its exit has been reported.
     reported: bool,
     /// It ended in `trefoil cluster kill` or `start`, so the user may want to start it again.
     is_killed: bool,
 }
 
 impl Watched {
-    /// Marks the node's exit as reported. It is a crash unless it was clean or an operator's signal.
+    /// Marks the node's exit as reported. It is a crash unless it was clean or an operator's
+    /// signal.
     fn record_end(&mut self, status: ExitStatus) {
         self.reported = true;
         if !status.success() && !matches!(status.signal(), Some(SIGKILL | SIGTERM)) {
@@ -77,7 +79,7 @@ impl Watched {
 }
 
 impl<'a> Supervisor<'a> {
-    /// Starts all nodes and returns when they have caught up, or have had the time to.
+    /// Starts all nodes, and returns when they have caught up or the wait has timed out.
     pub(super) fn start(layout: &'a Layout, network: &'a Network) -> Result<Supervisor<'a>> {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
         let mut supervisor =
@@ -106,8 +108,8 @@ impl<'a> Supervisor<'a> {
         Ok(supervisor)
     }
 
-    /// Waits until all nodes that were started are in a state that will do. False: a signal came, or
-    /// time is up.
+    /// Waits until the state of every started node satisfies `will_do`. Returns false on a signal
+    /// or a timeout.
     fn wait(
         &mut self,
         display: &mut Display,
@@ -144,7 +146,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// A node's state. The end of each leader's log is remembered for its followers.
+    /// Polls a node's state. Records the end of each leader's log, to compare its followers with.
     fn look(&mut self, node: usize, leader_ends: &mut LeaderEnds) -> Readiness {
         let Watched { number, process, shard, .. } = &mut self.nodes[node];
         if let Some(status) = process.ended() {
@@ -171,8 +173,8 @@ impl<'a> Supervisor<'a> {
         state
     }
 
-    /// Says how to use the cluster, then watches it until it is told to stop. `serve` is called
-    /// after each look at the nodes.
+    /// Prints how to use the cluster, then watches it until a signal asks it to stop. `serve` is
+    /// called after each poll of the nodes.
     pub(super) fn run(mut self, mut serve: impl FnMut(&mut Self)) -> Result<()> {
         if !self.is_stop_asked() {
             print_line(&self.greeting());
@@ -248,7 +250,7 @@ impl<'a> Supervisor<'a> {
         greeting(self.layout, &running)
     }
 
-    /// Reports nodes that have ended since the last look.
+    /// Reports the nodes that have exited since the last poll.
     fn report_ends(&mut self) {
         for node in self.nodes.iter_mut().filter(|node| !node.reported) {
             let Some(status) = node.process.ended() else { continue };
@@ -259,13 +261,13 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Whether somebody asked us to stop.
+    /// Whether a signal has asked the cluster to stop.
     fn is_stop_asked(&mut self) -> bool {
         self.stop_asked |= self.signals.pending().next().is_some();
         self.stop_asked
     }
 
-    /// Stops all nodes that run: first kindly, at a second signal at once.
+    /// Stops all running nodes with SIGTERM, or kills them after a second signal.
     fn stop(mut self) -> Result<()> {
         print_line("\nstopping; press Ctrl-C again to kill the nodes");
         for node in self.nodes.iter_mut().filter(|node| !node.reported) {

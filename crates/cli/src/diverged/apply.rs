@@ -1,4 +1,4 @@
-//! Writes an archive again: on the node that leads, whoever has it.
+//! Reapplies an archive on the leader, after copying it there if another node holds it.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::OneOptions;
 use crate::status::nodes;
 use crate::view::view;
 
-/// An archive is read from disk and written through the log.
+/// The timeout for commands that read an archive from disk or write it through the log.
 pub(super) const PATIENCE: Duration = Duration::from_secs(600);
 
 pub(super) fn apply(options: &OneOptions) -> Result<String> {
@@ -30,7 +30,7 @@ pub(super) fn apply(options: &OneOptions) -> Result<String> {
     let words = ["REPLICATION", "DIVERGED", "APPLY", &options.id, "IF-UNCHANGED"];
     let applied = there.ask_within(PATIENCE, &words);
     if is_copied {
-        // The archive is where it was; of the copy nobody needs to know.
+        // The original stays on its node, so the leader's copy is no longer needed.
         let dropped = there.ask(&["REPLICATION", "DIVERGED", "DROP", &options.id]);
         if let Err(error) = dropped {
             let error = options.target().explain(error).context("cannot delete the leader's copy");
@@ -56,7 +56,7 @@ fn leader(options: &OneOptions, holder: &str) -> Result<String> {
     bail!("cannot reach a leader to apply the archive; check `trefoil status`")
 }
 
-/// `None` in an unsharded cluster.
+/// Returns the node's shard, or `None` in an unsharded cluster.
 fn shard_of(connection: &mut Connection, options: &OneOptions) -> Result<Option<String>> {
     let info = match connection.ask(&["INFO", "cluster"]) {
         // A user may be denied INFO. CLUSTER VIEW is then the only source.
@@ -70,7 +70,7 @@ fn shard_of(connection: &mut Connection, options: &OneOptions) -> Result<Option<
     Ok(info.lines().find_map(|line| line.strip_prefix("cluster_shard:")).map(str::to_owned))
 }
 
-/// Carries the archive over, piece by piece.
+/// Copies the archive from one node to another in chunks.
 fn copy(from: &mut Connection, to: &mut Connection, id: &str, file: &str) -> Result<(), AskError> {
     let mut offset = 0_u64;
     loop {

@@ -1,8 +1,9 @@
-//! `trefoil diverged list | show | apply | drop` and `trefoil receipts`: writes that were cut off from a
-//! node's log, because the history that won does not have them.
+//! `trefoil diverged list | show | apply | drop` and `trefoil receipts`: manage writes that were
+//! truncated from a node's log because the surviving history does not contain them.
 //!
-//! An archive lies on the node that cut it off, usually the leader of before; it is written again on the
-//! one that leads now. Whoever asks need not know which is which: all members are asked.
+//! An archive is stored on the node that truncated its log, usually the former leader, and is
+//! reapplied on the current leader. The commands query all members, so the operator does not need
+//! to know which node is which.
 
 mod apply;
 mod page;
@@ -104,7 +105,7 @@ pub(crate) fn run(options: &DivergedOptions) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tells what was ever cut off from the logs of all members.
+/// Lists every past truncation of the members' logs.
 pub(crate) fn run_receipts(options: &ReceiptsOptions) -> Result<ExitCode> {
     let look = Look::of_stdout();
     let text = told(&options.ask, &["REPLICATION", "RECEIPTS"], |all| page::receipts(all, look))?;
@@ -112,7 +113,7 @@ pub(crate) fn run_receipts(options: &ReceiptsOptions) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A node that was asked.
+/// A node that was queried.
 struct Asked {
     node: String,
     address: String,
@@ -120,10 +121,10 @@ struct Asked {
     label: String,
 }
 
-/// What each member answers, or why it does not.
+/// Each member's reply or error.
 type Told = Vec<(Asked, Result<Value, AskError>)>;
 
-/// Asks all members the same.
+/// Sends the same command to all members.
 fn ask_members(target: &Target, words: &[&str]) -> Result<(Told, Names)> {
     let (door, (nodes, names)) = (target.door()?, named_nodes(target)?);
     let ask = |Contact { node, address, .. }| {
@@ -153,11 +154,11 @@ fn told(ask: &AskOptions, words: &[&str], page: impl Fn(&Told) -> String) -> Res
     Ok(lines(&all.iter().map(of_node).collect()))
 }
 
-/// An archive, and who has it.
+/// The node that holds an archive.
 struct Holder {
     address: String,
     label: String,
-    /// The archive's file there.
+    /// The name of the archive's file on that node.
     file: String,
 }
 
@@ -183,7 +184,8 @@ impl OneOptions {
     }
 }
 
-/// `on` is a node's id, address or label.
+/// Finds the only node that holds the archive `id`. `on` restricts the search to the node with that
+/// id, address or label.
 fn holder(all: &Told, id: &str, on: Option<&str>) -> Result<Holder> {
     let mut found = Vec::new();
     for (Asked { node, address, label }, told) in all {

@@ -1,4 +1,4 @@
-//! Archives, receipts and differences as people read them.
+//! Formats archives, receipts and diffs for the terminal.
 
 use trefoil_status::record::{Record, rows, text};
 use trefoil_status::text::{bytes, utc};
@@ -8,7 +8,7 @@ use super::super::connection::AskError;
 use super::super::paint::{Look, Tone, usual};
 use super::Told;
 
-/// Those who did not answer.
+/// Formats a warning for each node whose query failed.
 fn troubles(all: &Told, look: Look) -> String {
     let mut lines = String::new();
     for (asked, told) in all {
@@ -44,7 +44,7 @@ fn promised(row: Record<'_>) -> String {
     }
 }
 
-/// The archives that there are.
+/// Formats the table of archives.
 pub(super) fn archives(all: &Told, look: Look) -> String {
     let row = |(label, row): (&String, Record<'_>)| {
         [
@@ -69,7 +69,7 @@ pub(super) fn archives(all: &Told, look: Look) -> String {
     table + &troubles(all, look)
 }
 
-/// The receipts, those of dropped archives included.
+/// Formats the table of receipts, including those of dropped archives.
 pub(super) fn receipts(all: &Told, look: Look) -> String {
     let row = |(label, row): (&String, Record<'_>)| {
         let named = row.texts("keys-named");
@@ -108,7 +108,7 @@ pub(super) fn receipts(all: &Told, look: Look) -> String {
     table + &troubles(all, look)
 }
 
-/// Lines of `SHOW`.
+/// Formats the reply to REPLICATION DIVERGED SHOW, with readable timestamps.
 pub(super) fn commands(reply: &Value) -> String {
     let lines = reply.as_elements().unwrap_or_default().iter().filter_map(text);
     let line = |line: String| {
@@ -122,7 +122,8 @@ pub(super) fn commands(reply: &Value) -> String {
     lines.map(line).collect()
 }
 
-/// Key by key: `-` is what is there now and would go, `+` what was lost and would come back.
+/// Formats a diff for each key: `-` marks the current value, and `+` the archived value that would
+/// replace it.
 pub(super) fn diff(reply: &Value, id: &str, holder: &str, look: Look) -> String {
     let record = Record::new(reply);
     let keys = record.records("keys");

@@ -44,8 +44,8 @@ pub(super) fn check(target: &Target, intent: Intent<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Why the leader cannot hand over now, if it cannot. Unlike [`check`], this includes followers that
-/// are still catching up, for which the cluster waits briefly.
+/// Why the leader cannot hand over now, if it cannot. Unlike [`check`], this includes followers
+/// that are still catching up, for which the cluster waits briefly.
 pub(super) fn explain_handover(target: &Target, intent: Intent<'_>) -> Option<String> {
     let survey = Survey::of_group(target).ok()?;
     let election = Election { survey: &survey, trusts_members: true };

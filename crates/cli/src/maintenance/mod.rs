@@ -1,7 +1,7 @@
 //! `trefoil cluster drain` and `scale`: take running nodes out of service, for a while or for good.
 //!
-//! Both commands repeatedly derive their next step from the cluster's state, so they continue
-//! where an interrupted run has stopped.
+//! Both commands repeatedly derive their next step from the cluster's state, so they continue where
+//! an interrupted run has stopped.
 
 mod clients;
 mod drain;

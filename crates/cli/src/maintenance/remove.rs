@@ -98,8 +98,8 @@ fn release(survey: &Survey, id: &str, leaving: &[String]) -> Option<Step> {
     })
 }
 
-/// The next step in removing a node from its single-leader cluster or region. The member table comes
-/// first, so that a repeated run still finds the node in its region.
+/// The next step in removing a node from its single-leader cluster or region. The member table
+/// comes first, so that a repeated run still finds the node in its region.
 fn forget(survey: &Survey, id: &str) -> Option<Step> {
     let (label, (group, member)) = (survey.label(id), survey.member(id)?);
     let is_running = survey.report(id).is_some();

@@ -46,7 +46,8 @@ pub(super) struct Plan {
     pub(super) removed_shards: Vec<u64>,
     pub(super) added_shards: u64,
     pub(super) starts_rebalance: bool,
-    /// The ids of the other nodes to remove. Dead ones come first, because they block other changes.
+    /// The ids of the other nodes to remove. Dead ones come first, because they block other
+    /// changes.
     pub(super) removed_nodes: Vec<String>,
 }
 

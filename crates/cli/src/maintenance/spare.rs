@@ -1,4 +1,5 @@
-//! Whether a cluster can do without some nodes. Other nodes that are down or drained count as missing.
+//! Decides whether a cluster can do without some nodes. Other nodes that are down or drained count
+//! as missing.
 
 use std::collections::BTreeSet;
 

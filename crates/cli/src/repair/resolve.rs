@@ -1,4 +1,5 @@
-//! Samples suspect keys until their replicas agree or have provably diverged, and repairs the latter.
+//! Samples suspect keys until their replicas agree or have provably diverged, and repairs the
+//! latter.
 
 use std::time::{Duration, Instant};
 

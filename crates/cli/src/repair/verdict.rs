@@ -1,8 +1,9 @@
 //! Decides from two rounds of samples whether replicas have really diverged on a key. No I/O.
 //!
 //! Suppose that no replica applied a write to the key between its two samples, and that each second
-//! sample includes all records of every first sample. Then a write that one replica has applied is in
-//! its first sample and thus in all second ones: the histories are equal, and so must be the values.
+//! sample includes all records of every first sample. Then a write that one replica has applied is
+//! in its first sample and thus in all second ones: the histories are equal, and so must be the
+//! values.
 
 use trefoil_clock::VersionVector;
 

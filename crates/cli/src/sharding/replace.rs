@@ -1,4 +1,5 @@
-//! `trefoil cluster replace-shard`. Every step can be repeated, so an interrupted command is run again.
+//! `trefoil cluster replace-shard`. Every step can be repeated, so an interrupted command can be
+//! run again.
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
@@ -167,7 +168,8 @@ fn find_heir(cluster: &mut Cluster<'_>, options: &ReplaceOptions) -> Result<u64>
     Ok(heir)
 }
 
-/// Passes the backup's keys in `slots` to `each`, with their database. A check also describes the backup.
+/// Passes the backup's keys in `slots` to `each`, with their database. A check also describes the
+/// backup.
 fn each_key(
     options: &ReplaceOptions,
     from: &str,

@@ -66,7 +66,8 @@ pub(crate) fn all_nodes(target: &Target) -> Result<Vec<String>> {
     Ok(answers.into_iter().map(|answer| answer.contact.address).collect())
 }
 
-/// The answers of all nodes, the target's first. Fails if there may be nodes that none of them names.
+/// The answers of all nodes, the target's first. Fails if there may be nodes that none of them
+/// names.
 pub(crate) fn all_answers(target: &Target) -> Result<Vec<Answer>> {
     const UNKNOWN: &str = "cannot list all nodes";
     let (answers, address) = (gather(target, Scope::Cluster)?, target.address());

@@ -60,10 +60,10 @@ Examples:
   trefoil status --wait --nodes 3              wait for a rollout to finish
   trefoil status --json | jq .alerts           list the alerts";
 
-/// The code of `unknown`.
+/// The exit code for the status `unknown`.
 const UNKNOWN: u8 = 3;
 
-/// Shows the page, once or again and again.
+/// Prints the status once, or repeatedly with `--watch`.
 pub(crate) fn run(options: &StatusOptions) -> Result<ExitCode> {
     let look = Look::of_stdout();
     let Some(seconds) = options.watch else {
@@ -109,12 +109,12 @@ fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
     Ok((if is_done { status.health } else { status.health.max(Health::Degraded) }, text))
 }
 
-/// A page that takes the place of the one before it, or follows it in a pipe.
+/// Prepares a page to overwrite the previous one on a terminal, or to follow it in a pipe.
 fn framed(look: Look, text: &str) -> String {
     if look == Look::Plain {
         return format!("{text}\n");
     }
-    // Each line ends the old one that it covers, and the rest of the screen is cleared: no flicker.
+    // To avoid flicker, erase only the rest of each line and of the screen, after overwriting them.
     format!("\u{1b}[H{}\u{1b}[J", text.replace('\n', "\u{1b}[K\n"))
 }
 

@@ -1,4 +1,4 @@
-//! Pages and alerts of clusters as they may be.
+//! Tests of the status page and its alerts, for clusters in various states.
 
 use trefoil_status::cluster::{Health, Status};
 use trefoil_status::{Answer, Contact};
@@ -220,7 +220,7 @@ fn programs_get_all_of_it() {
     assert_eq!(json["at-ms"], 7);
 }
 
-/// The health, and that this is said.
+/// Asserts the cluster's health, and that the page contains `part`.
 #[track_caller]
 fn check(answers: &[Reply], health: Health, part: &str) {
     let status = self::status(answers, 0);

@@ -13,7 +13,8 @@ use crate::target::{Target, is_login_refused};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node that has just received SIGTERM still answers for a moment.
 const STEADY: Duration = Duration::from_secs(1);
-/// A node that cannot be queried is known only from its links, which take longer to notice a failure.
+/// A node that cannot be queried is known only from its links, which take longer to notice a
+/// failure.
 const STEADY_BY_LINKS: Duration = Duration::from_secs(4);
 /// The shortest time between two lines that differ only in their numbers.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);

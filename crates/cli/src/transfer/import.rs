@@ -1,5 +1,5 @@
-//! `trefoil import`: verifies an RDB or AOF, writes its keys with pipelined RESTORE commands, and then
-//! checks that they are still there.
+//! `trefoil import`: verifies an RDB or AOF, writes its keys with pipelined RESTORE commands, and
+//! then checks that they are still there.
 
 use std::ffi::OsString;
 use std::io;

@@ -1,4 +1,5 @@
-//! `trefoil import` and `trefoil export`. They use only client commands, so they work in every mode.
+//! `trefoil import` and `trefoil export`. They use only client commands, so they work in every
+//! mode.
 
 pub(crate) mod export;
 pub(crate) mod import;

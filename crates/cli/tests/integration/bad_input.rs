@@ -1,4 +1,4 @@
-//! What is no request is refused in Redis's words, and harms nobody else.
+//! Malformed requests get Redis's error messages, and do not affect other clients.
 
 use std::io::Write as _;
 use std::net::Shutdown;
@@ -36,7 +36,7 @@ fn noise_harms_nobody() {
             noise.push(b"*$\r\n0123-+ \"'xPING\0"[rng.random_range(0..19)]);
         }
         let mut client = node.connect();
-        // It may be closed before everything is sent.
+        // The server may close the connection before everything is sent.
         let _ = client.write_all(&noise);
         let _ = client.shutdown(Shutdown::Write);
         read_to_end(&mut client);

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use crate::node::{Node, ask, server};
 
-/// A request on a connection of its own; the whole answer.
+/// Sends a request on a new connection, and returns the whole response.
 fn get(address: &str, request: &str) -> String {
     let address = address.strip_prefix("http://").expect("it says what is spoken there");
     let mut stream = TcpStream::connect(address).expect("it listens");

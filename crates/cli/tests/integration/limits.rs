@@ -1,4 +1,4 @@
-//! How many, how big, how long.
+//! Limits on the number of clients, the size of requests, and idle time.
 
 use std::io::{Read as _, Write as _};
 
@@ -14,7 +14,7 @@ fn beyond_maxclients_nobody_gets_in_until_somebody_leaves() {
     let refusal = read_to_end(&mut node.connect());
     assert_eq!(refusal, b"-ERR max number of clients reached\r\n");
     drop(first);
-    // The server learns in its own time that it is gone.
+    // The server notices the disconnect asynchronously.
     let let_in = (0..10_000).any(|_| {
         let mut next = node.connect();
         let mut reply = [0; 7];
@@ -46,7 +46,7 @@ fn requests_beyond_the_query_buffer_limit_close_the_connection() {
     let node = Node::start(&["--client-query-buffer-limit", "1mb"]);
     let mut client = node.connect();
     let value = vec![b'x'; 8 << 20];
-    // It is closed in the middle.
+    // The server closes the connection partway through the request.
     let _ = client.write_all(&command(&[b"SET", b"key", &value]));
     assert_eq!(read_to_end(&mut client), b"");
     assert!(node.log().contains("client-query-buffer-limit"), "{}", node.log());

@@ -1,4 +1,5 @@
-//! `trefoil cluster` as people use it: it starts, says how to connect, reports who dies, and stops.
+//! End-to-end tests of `trefoil cluster`: it starts, prints how to connect, reports dead nodes, and
+//! stops.
 
 use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::{NamedTempFile, TempDir};
 
-/// A cluster that is told to stop when the test ends, however it ends.
+/// A running `trefoil cluster`, which is stopped when the test ends, even if the test fails.
 struct Cluster {
     process: Child,
     output: BufReader<ChildStdout>,
@@ -35,7 +36,7 @@ impl Cluster {
         Cluster { process, output, crash_log }
     }
 
-    /// Reads what it prints up to a line that contains a text.
+    /// Reads its output up to the first line that contains `text`.
     fn read_until(&mut self, text: &str) -> String {
         let mut read = String::new();
         while !read.lines().last().is_some_and(|line| line.contains(text)) {
@@ -45,7 +46,7 @@ impl Cluster {
         read
     }
 
-    /// Tells it to stop and returns what it printed to the end, and whether it was content.
+    /// Sends SIGINT. Returns the remaining stdout and stderr, and whether the exit was successful.
     fn stop(mut self) -> (String, String, bool) {
         kill_process(Pid::from_child(&self.process), Signal::INT).expect("it runs");
         let (mut output, mut errors) = (String::new(), String::new());
@@ -59,7 +60,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
         let _ = self.process.wait();
         let crashes = std::fs::read_to_string(&self.crash_log).expect("it is text");

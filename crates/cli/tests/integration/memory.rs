@@ -1,10 +1,10 @@
-//! What idle connections cost.
+//! The memory cost of idle connections.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::node::{Node, ask};
 
-/// Resident memory of a process, bytes.
+/// The resident memory of a process, in bytes.
 fn resident(pid: u32) -> usize {
     let text = std::fs::read_to_string(format!("/proc/{pid}/statm")).expect("it runs");
     let pages = text.split(' ').nth(1).and_then(|word| word.parse::<usize>().ok());

@@ -1,4 +1,4 @@
-//! A running node in a folder of its own, on a free port; ended when dropped.
+//! A test fixture that runs a node in a temporary directory on a free port.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::SIGKILL;
 use tempfile::TempDir;
 
-/// Nothing takes this long unless it hangs.
+/// An operation that takes this long has hung.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// A running server. Dropping it kills the process, and fails the test if the server had crashed.
 pub(crate) struct Node {
     pub(crate) child: Child,
     /// The words of its `ready` line.
     pub(crate) ready: Vec<String>,
     pub(crate) dir: TempDir,
-    /// Stays readable when a test takes the folder away.
+    /// The server's standard error, which stays readable when a test moves the directory elsewhere.
     stderr: File,
 }
 
-/// The binary, with these words behind `server`.
+/// A command that runs `trefoil server` with these arguments.
 pub(crate) fn server(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_trefoil"));
     command.arg("server").args(words).env("TREFOIL_CGROUP_LIMITS", "no");
@@ -32,12 +32,12 @@ pub(crate) fn server(words: &[&str]) -> Command {
 }
 
 impl Node {
-    /// Starts one on a free port.
+    /// Starts a node on a free port.
     pub(crate) fn start(words: &[&str]) -> Node {
         Node::start_in(tempfile::tempdir().expect("a folder"), &[&["--port", "0"], words].concat())
     }
 
-    /// Starts one in a folder that may hold data.
+    /// Starts a node in a directory that may already hold data.
     pub(crate) fn start_in(dir: TempDir, words: &[&str]) -> Node {
         let log = File::create(dir.path().join("stderr")).expect("a file");
         let data = dir.path().join("data");
@@ -62,7 +62,7 @@ impl Node {
         self.dir.path().join("data")
     }
 
-    /// What it wrote to standard error.
+    /// The node's standard error so far.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("stderr")).expect("it is text")
     }
@@ -78,7 +78,7 @@ impl Node {
         stream
     }
 
-    /// Waits until it has written this to standard error.
+    /// Waits until the node has written `text` to standard error.
     pub(crate) fn wait_for(&self, text: &str) {
         let by = Instant::now() + PATIENCE;
         while !self.log().contains(text) {
@@ -87,7 +87,7 @@ impl Node {
         }
     }
 
-    /// Fails if it does not serve.
+    /// Asserts that the node answers PING.
     pub(crate) fn assert_serves(&self) {
         assert_eq!(ask(&mut self.connect(), b"PING\r\n", 7), b"+PONG\r\n");
     }
@@ -109,7 +109,7 @@ impl Drop for Node {
     }
 }
 
-/// Sends bytes and reads as many of the reply.
+/// Sends `request`, and reads exactly `reply_len` bytes.
 pub(crate) fn ask(stream: &mut TcpStream, request: &[u8], reply_len: usize) -> Vec<u8> {
     stream.write_all(request).expect("it is read");
     let mut reply = vec![0; reply_len];
@@ -117,7 +117,7 @@ pub(crate) fn ask(stream: &mut TcpStream, request: &[u8], reply_len: usize) -> V
     reply
 }
 
-/// Reads until the other end closes, whichever way it does.
+/// Reads until the other end closes or resets the connection.
 pub(crate) fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {
@@ -128,7 +128,7 @@ pub(crate) fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
     bytes
 }
 
-/// A command as clients send it.
+/// Encodes a command as a RESP array.
 pub(crate) fn command(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {

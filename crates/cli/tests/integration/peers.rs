@@ -1,4 +1,4 @@
-//! The door for other nodes: following, secrets, and strangers of every kind.
+//! Tests of the peer listener: replication, peer secrets, and invalid or unauthenticated peers.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -10,12 +10,12 @@ use trefoil_wire::peer::{Handshaker, Hello, PEER_VERSIONS, SecretState};
 
 use crate::node::{Node, ask, command, read_to_end, server};
 
-/// Any free port for other nodes.
+/// The arguments for a peer listener on any free port.
 pub(crate) const ANY_PEER: [&str; 2] = ["--peer", "127.0.0.1:0"];
-/// What a node shows of itself first.
+/// The most bytes that a node sends to a peer that has not started the handshake.
 const GREETING_BEGINS: usize = 4;
 
-/// The line of an answer.
+/// Sends a command, and returns the first line of the reply.
 fn ask_line(node: &Node, words: &[&[u8]]) -> String {
     let mut stream = node.connect();
     stream.write_all(&command(words)).expect("it is read");
@@ -29,7 +29,7 @@ fn peer_port(node: &Node) -> u16 {
     answer.strip_prefix(':').and_then(|port| port.parse().ok()).expect("it is a port")
 }
 
-/// A connection to the door for nodes.
+/// Connects to the node's peer port.
 pub(crate) fn knock(node: &Node) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", peer_port(node))).expect("it listens");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("it is a duration");
@@ -40,13 +40,13 @@ pub(crate) fn leader(words: &[&str]) -> Node {
     Node::start(&[&ANY_PEER, words].concat())
 }
 
-/// It follows that node, or tries to.
+/// Starts a node that is configured to follow `of`. Its link may still fail.
 pub(crate) fn follower(of: &Node, words: &[&str]) -> Node {
     let leader = format!("127.0.0.1 {}", of.address().port());
     Node::start(&[&ANY_PEER, &["--replicaof", &leader][..], words].concat())
 }
 
-/// Fails if what is written to the one is not read from the other.
+/// Asserts that a write to the leader can be read from the follower.
 pub(crate) fn assert_follows(follower: &Node, leader: &Node, value: &[u8]) {
     let mut client = leader.connect();
     assert_eq!(ask(&mut client, &command(&[b"SET", b"key", value]), 5), b"+OK\r\n");
@@ -57,7 +57,8 @@ pub(crate) fn assert_follows(follower: &Node, leader: &Node, value: &[u8]) {
     assert!(read == expected, "{}", follower.log());
 }
 
-/// A connection whose greeting is over: what comes next is taken for a node's.
+/// Connects to the peer port and completes the handshake, so that the node treats further bytes as
+/// peer messages.
 fn greeted(node: &Node) -> TcpStream {
     let mut stream = knock(node);
     let own = Hello {
@@ -83,7 +84,7 @@ fn greeted(node: &Node) -> TcpStream {
     }
 }
 
-/// The node may open so many files more.
+/// Lowers the node's descriptor limit, so that it can open only `count` more files.
 fn leave_descriptors(node: &Node, count: u64) {
     let open = std::fs::read_dir(format!("/proc/{}/fd", node.child.id())).expect("it runs").count();
     let pid = Pid::from_child(&node.child);
@@ -184,7 +185,7 @@ fn a_link_that_ends_in_the_middle_of_a_frame_harms_nobody() {
     let leader = leader(&[]);
     for count in [1, 10, 30] {
         let mut stranger = greeted(&leader);
-        // The beginning of a length, or of what follows it.
+        // Send a partial frame, which ends within the length or within the bytes after it.
         stranger.write_all(&vec![0; count]).expect("it is read");
     }
     let second = follower(&leader, &[]);
@@ -233,7 +234,7 @@ fn without_descriptors_nodes_wait_and_come_in_when_there_are_some() {
 
 #[test]
 fn only_the_default_port_for_nodes_gives_way_if_it_is_taken() {
-    // Whoever has it, it is taken.
+    // If the bind fails, another process has the port, which serves the test equally well.
     let _taken = TcpListener::bind("127.0.0.1:7379");
     let node = Node::start(&[]);
     assert!(node.log().contains("so other nodes cannot replicate from this one"), "{}", node.log());

@@ -14,7 +14,7 @@ use crate::node::{Node, server};
 use crate::peers::{assert_follows, follower, knock, leader};
 use crate::process::stop;
 
-/// Who vouches for nodes.
+/// A certificate authority that signs the nodes' certificates.
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
@@ -31,7 +31,7 @@ impl Authority {
         Authority { issuer, dir }
     }
 
-    /// The words of a node at that address, with a certificate of its own.
+    /// Issues a certificate for `host`, and returns the server arguments that use it.
     fn words(&self, host: &str) -> Vec<String> {
         let params = CertificateParams::new(vec![host.to_string()]).expect("a good name");
         let key = KeyPair::generate().expect("a key");
@@ -48,7 +48,7 @@ impl Authority {
     }
 }
 
-/// No two files have the same name.
+/// Returns a unique number for a file name.
 fn next_number() -> usize {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static LAST: AtomicUsize = AtomicUsize::new(0);
@@ -112,7 +112,7 @@ fn a_follower_whose_own_certificate_is_of_another_authority_is_told() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let leader = leader(&borrowed(&ours.words("127.0.0.1")));
     let mut words = theirs.words("127.0.0.1");
-    // It trusts the leader; the leader does not trust it.
+    // The follower trusts the leader, but the leader does not trust the follower.
     words[5] = ours.dir.path().join("ca.pem").display().to_string();
     let stranger = follower(&leader, &borrowed(&words));
     stranger.wait_for("is down: TLS failed: received fatal alert");

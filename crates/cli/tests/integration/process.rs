@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::node::{Node, ask, command, server};
 
-/// Ends it as a person does.
+/// Stops the node with SIGTERM, and asserts that it exits cleanly.
 pub(crate) fn stop(node: &mut Node) {
     let pid = Pid::from_child(&node.child);
     kill_process(pid, Signal::TERM).expect("it runs");

@@ -1,4 +1,4 @@
-//! Peers that do not read what they asked for.
+//! Clients that do not read their replies.
 
 use std::io::Write as _;
 use std::thread;
@@ -48,7 +48,7 @@ fn a_peer_that_asks_for_a_reply_without_end_is_closed_and_the_others_are_served(
 fn a_stranger_that_reads_nothing_is_closed_soon() {
     let node = Node::start(&["--requirepass", "secret"]);
     let mut stranger = node.connect();
-    // Refusals are longer than what is refused; the system's buffers take the first of them.
+    // The error replies are longer than the requests. The kernel's buffers absorb the first ones.
     let requests = b"a\r\n".repeat(10_000);
     while stranger.write_all(&requests).is_ok() {}
     read_to_end(&mut stranger);
@@ -64,7 +64,7 @@ fn a_peer_above_the_soft_limit_is_closed_after_a_while() {
     client.write_all(&command(&[b"GET", b"key"]).repeat(500)).expect("it is read");
     while !node.log().contains("soft limit of client-output-buffer-limit") {
         node.assert_serves();
-        // Each look takes a connection, and its port for a minute after it.
+        // Each check opens a connection, whose port stays in TIME_WAIT for a minute afterwards.
         thread::sleep(Duration::from_millis(10));
     }
     assert!(read_to_end(&mut client).len() < 500 * value.len());
@@ -92,7 +92,7 @@ fn a_peer_that_leaves_in_the_middle_of_a_reply_is_forgotten() {
     drop(client);
     for _ in 0..50 {
         let mut client = node.connect();
-        // Refused while the last ones are not forgotten yet.
+        // The server may refuse the connection until it has noticed that earlier ones are closed.
         let _ = client.write_all(&command(&[b"GET", b"key"]).repeat(20));
     }
     let served = (0..10_000).any(|_| {

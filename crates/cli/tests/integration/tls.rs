@@ -1,4 +1,4 @@
-//! The same server over TLS.
+//! Client connections over TLS.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use crate::node::{Node, command};
 
 type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
-/// A certificate for `localhost` that vouches for itself, in files for the server.
+/// Creates a self-signed certificate for `localhost`, and writes it and its key into `dir`.
 fn certificate(dir: &Path) -> rcgen::CertifiedKey<rcgen::KeyPair> {
     let made = rcgen::generate_simple_self_signed(["localhost".to_string()]).expect("it is made");
     std::fs::write(dir.join("cert.pem"), made.cert.pem()).expect("it is written");
@@ -26,7 +26,7 @@ fn free_port() -> u16 {
     listener.local_addr().expect("it is bound").port()
 }
 
-/// A node without a plain port.
+/// Starts a node that has a TLS port and no plaintext port.
 pub(crate) fn start(auth_clients: &str) -> (Node, rcgen::CertifiedKey<rcgen::KeyPair>) {
     let dir = tempfile::tempdir().expect("a folder");
     let made = certificate(dir.path());
@@ -73,7 +73,7 @@ fn connect(node: &Node, made: &rcgen::CertifiedKey<rcgen::KeyPair>, shows_one: S
     StreamOwned::new(session, stream)
 }
 
-/// What a client shows of itself.
+/// Whether the client presents a certificate.
 enum Shows {
     Nothing,
     Certificate,
@@ -124,7 +124,7 @@ fn plain_text_at_the_tls_port_harms_nobody() {
     let mut plain = TcpStream::connect(address).expect("it listens");
     plain.write_all(b"PING\r\n").expect("it is read");
     let mut answer = Vec::new();
-    // An alert, or nothing; then it is closed.
+    // The server sends a TLS alert or nothing, and then closes the connection.
     let _ = plain.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"+PONG"));
     let mut client = connect(&node, &made, Shows::Nothing);
