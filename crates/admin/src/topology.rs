@@ -24,7 +24,7 @@ const SILENT_MS: u64 = 2_000;
 
 /// A node that serves clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Seat {
+pub(crate) struct Instance {
     /// The member's id.
     pub(crate) node: NodeId,
     /// The host that its clients connect to.
@@ -57,7 +57,7 @@ pub(crate) struct Topology {
     /// The leader's epoch has not been revoked.
     pub(crate) is_granted: bool,
     /// All nodes, ordered by id.
-    pub(crate) seats: Vec<Seat>,
+    pub(crate) instances: Vec<Instance>,
     /// The number of voters.
     pub(crate) voters: usize,
     /// The silence after which the leader is replaced.
@@ -72,7 +72,7 @@ impl Topology {
                 let view = node.view_for_client(view, local);
                 agreed(node, &view, view.shard, &node.control_plane.membership.seen())
             }
-            _ => by_hand(node, local),
+            _ => from_replicaof_links(node, local),
         }
     }
 
@@ -88,23 +88,23 @@ impl Topology {
     }
 
     /// The leader.
-    pub(crate) fn leader(&self) -> Option<&Seat> {
-        self.leader.and_then(|leader| self.seat(leader))
+    pub(crate) fn leader(&self) -> Option<&Instance> {
+        self.leader.and_then(|leader| self.instance(leader))
     }
 
     /// Finds a node by id.
-    pub(crate) fn seat(&self, node: NodeId) -> Option<&Seat> {
-        self.seats.iter().find(|seat| seat.node == node)
+    pub(crate) fn instance(&self, node: NodeId) -> Option<&Instance> {
+        self.instances.iter().find(|instance| instance.node == node)
     }
 
     /// All nodes except the leader.
-    pub(crate) fn followers(&self) -> impl Iterator<Item = &Seat> {
-        self.seats.iter().filter(|seat| Some(seat.node) != self.leader)
+    pub(crate) fn followers(&self) -> impl Iterator<Item = &Instance> {
+        self.instances.iter().filter(|instance| Some(instance.node) != self.leader)
     }
 
     /// All nodes except this one.
-    pub(crate) fn others(&self) -> impl Iterator<Item = &Seat> {
-        self.seats.iter().filter(|seat| seat.node != self.own)
+    pub(crate) fn others(&self) -> impl Iterator<Item = &Instance> {
+        self.instances.iter().filter(|instance| instance.node != self.own)
     }
 
     /// The size of a majority of the voters.
@@ -113,7 +113,7 @@ impl Topology {
     }
 
     /// Whether the shard has a working leader, as far as this node knows.
-    pub(crate) fn is_well(&self) -> bool {
+    pub(crate) fn has_working_leader(&self) -> bool {
         self.is_granted && self.leader().is_some_and(|leader| !leader.is_down)
     }
 }
@@ -125,13 +125,13 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
     let serves = |it: &&Member| {
         it.kind.has_data() && it.addresses.client_port != 0 && view.state.shard_of(it.node) == id
     };
-    let seat = |member: &Member| {
+    let instance = |member: &Member| {
         let gossiped = seen.iter().find(|it| it.node == member.node);
         let silent_ms = view.silent_ms.get(&member.node).copied().unwrap_or_default();
         let is_lost =
             gossiped.is_some_and(|it| matches!(it.state, MemberState::Down | MemberState::Left));
         let is_own = member.node == view.own;
-        Seat {
+        Instance {
             node: member.node,
             host: member.addresses.client_host.clone(),
             port: member.addresses.client_port,
@@ -152,17 +152,17 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
         leader: shard.map(|shard| shard.leader),
         epoch: shard.map_or(Epoch::default(), |shard| shard.epoch),
         is_granted: shard.is_some_and(|shard| shard.granted == Granted::Yes),
-        seats: view.state.members.values().filter(serves).map(seat).collect(),
+        instances: view.state.members.values().filter(serves).map(instance).collect(),
         voters: view.voters.len(),
     }
 }
 
 /// Builds the topology from REPLICAOF links: a leader knows its followers, and a follower its
 /// leader.
-fn by_hand(node: &Node, local: SocketAddr) -> Topology {
+fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
     let (replication, settings) = (&node.replication, &node.settings.replication);
     let own = replication.identity().node;
-    let seat = |node: NodeId, host: String, port: u16, offset: Lsn| Seat {
+    let instance = |node: NodeId, host: String, port: u16, offset: Lsn| Instance {
         node,
         host,
         port,
@@ -175,32 +175,32 @@ fn by_hand(node: &Node, local: SocketAddr) -> Topology {
             false => PRIORITY,
         },
     };
-    let itself = Seat {
+    let itself = Instance {
         peer_port: replication.peer_port.load(std::sync::atomic::Ordering::Relaxed),
-        ..seat(own, local.ip().to_canonical().to_string(), local.port(), applied(node))
+        ..instance(own, local.ip().to_canonical().to_string(), local.port(), applied(node))
     };
-    let mut seats = vec![itself];
+    let mut instances = vec![itself];
     let mut leader = Some(own);
     if is_master(replication) {
         let rows = replication.followers();
         let attached = rows.iter().filter(|row| row.state.is_attached());
-        seats
+        instances
             .extend(attached.filter_map(|row| {
-                Some(seat(row.node, row.ip?.to_string(), row.port, row.applied))
+                Some(instance(row.node, row.ip?.to_string(), row.port, row.applied))
             }));
     } else {
         let link = replication.leader();
         leader = link.map(|link| {
             // The leader's id is unknown until the handshake completes.
             let node = link.node.unwrap_or(NodeId(0));
-            seats.push(seat(node, link.host, link.port, link.end));
+            instances.push(instance(node, link.host, link.port, link.end));
             node
         });
     }
-    seats.sort_unstable_by_key(|seat| seat.node);
+    instances.sort_unstable_by_key(|instance| instance.node);
     let (epoch, is_granted) = (replication.epoch(), leader.is_some());
     let (slots, failover_timeout_ms) = (SlotSet::ALL, node.control_plane.timers().timeout_ms);
-    Topology { own, slots, leader, epoch, is_granted, seats, voters: 1, failover_timeout_ms }
+    Topology { own, slots, leader, epoch, is_granted, instances, voters: 1, failover_timeout_ms }
 }
 
 fn applied(node: &Node) -> Lsn {
@@ -281,7 +281,7 @@ mod tests {
         let topology = Topology::of(&node.node, local());
         let leader = topology.leader().expect("it leads");
         assert_eq!((leader.host.as_str(), leader.port), ("10.0.0.9", 6_379));
-        assert!(topology.is_well() && topology.followers().count() == 0);
+        assert!(topology.has_working_leader() && topology.followers().count() == 0);
     }
 
     #[test]
@@ -289,7 +289,7 @@ mod tests {
         let node = test_node(1);
         node.node.replication.set_followers(vec![row(5)]);
         let topology = Topology::of(&node.node, local());
-        let ports: Vec<u16> = topology.followers().map(|seat| seat.port).collect();
+        let ports: Vec<u16> = topology.followers().map(|instance| instance.port).collect();
         assert_eq!(ports, [7_005]);
         node.node.replication.set_role(Role::Following);
         let (host, end) = ("db.example".to_string(), Lsn(9));
@@ -297,8 +297,8 @@ mod tests {
         let link = LeaderLink { host, port: 7, state, node: None, end, heard_ms: 0, trouble: None };
         node.node.replication.set_leader(Some(link));
         let topology = Topology::of(&node.node, local());
-        assert_eq!(topology.leader().map(|seat| seat.port), Some(7));
-        assert_eq!(topology.followers().map(|seat| seat.port).collect::<Vec<_>>(), [6_379]);
+        assert_eq!(topology.leader().map(|instance| instance.port), Some(7));
+        assert_eq!(topology.followers().map(|instance| instance.port).collect::<Vec<_>>(), [6_379]);
         node.node.replication.set_leader(None);
         node.node.replication.set_role(Role::Deposed);
         assert!(Topology::of(&node.node, local()).leader().is_none());
@@ -315,19 +315,19 @@ mod tests {
         let leader = topology.leader().expect("the first one leads");
         assert_eq!((leader.node, leader.port, leader.is_down), (NodeId(1), 7_001, false));
         let down: Vec<NodeId> =
-            topology.seats.iter().filter(|it| it.is_down).map(|it| it.node).collect();
+            topology.instances.iter().filter(|it| it.is_down).map(|it| it.node).collect();
         assert_eq!(down, [NodeId(2)]);
-        assert_eq!((topology.seats.len(), topology.quorum()), (2, 2), "the third is a witness");
+        assert_eq!((topology.instances.len(), topology.quorum()), (2, 2), "the third is a witness");
     }
 
     #[test]
-    fn whom_gossip_has_lost_is_down() {
+    fn a_member_that_gossip_has_lost_is_down() {
         let node = test_node(1);
         let view = view_of_three();
         let seen = |state| [MemberStatus { node: NodeId(2), state, since_ms: 0, record: None }];
         let is_down = |state| {
             let topology = agreed(&node.node, &view, view.shard, &seen(state));
-            topology.seat(NodeId(2)).is_some_and(|seat| seat.is_down)
+            topology.instance(NodeId(2)).is_some_and(|instance| instance.is_down)
         };
         assert!(is_down(MemberState::Down) && is_down(MemberState::Left));
         assert!(!is_down(MemberState::Alive) && !is_down(MemberState::Suspect));

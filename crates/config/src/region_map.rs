@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn all_are_to_know_who_is_gone() {
+    fn all_members_must_agree_on_the_retired_ones() {
         let (names, nodes) = parse("us=a:1,eu=,ap=b:2").expect("two regions, and one that is gone");
         let map = RegionMap::new((names, nodes), RegionId(0), None);
         assert_eq!(map.names(), "us,eu=,ap");

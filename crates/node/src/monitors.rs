@@ -34,7 +34,7 @@ impl Monitors {
 
     /// Calls `run` with whether the list is empty, while holding its lock. The last caller
     /// therefore sees the last change.
-    pub(crate) fn while_none_comes(&self, run: impl FnOnce(bool)) {
+    pub(crate) fn with_is_empty(&self, run: impl FnOnce(bool)) {
         let monitors = self.lock();
         run(monitors.is_empty());
     }

@@ -65,7 +65,7 @@ impl Entry {
     /// Whether it has subcommands or forms, which a call's arguments select; see [`Entry::within`].
     #[inline]
     #[must_use]
-    pub fn is_several(&self) -> bool {
+    pub fn has_variants(&self) -> bool {
         !self.subcommands.is_empty() || !self.forms.is_empty()
     }
 
@@ -224,7 +224,7 @@ impl Table {
     #[must_use]
     pub fn resolve(&self, args: Args<'_>) -> Option<&Entry> {
         let entry = self.find(args.name())?;
-        if entry.is_several() { entry.within(args) } else { Some(entry) }
+        if entry.has_variants() { entry.within(args) } else { Some(entry) }
     }
 
     /// The command within a call of ONCE, if it exists, has the right number of arguments and is

@@ -14,7 +14,7 @@ const SLICE: Duration = Duration::from_millis(50);
 /// less CPU time overall (EEVDF; Stoica and Abdel-Wahab, "Earliest Eligible Virtual Deadline
 /// First", 1995). Earlier kernels use only the nice value. Without this call, client requests would
 /// wait for a background thread to finish its current piece of work.
-pub(crate) fn make_room_for_others() {
+pub(crate) fn lower_thread_priority() {
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_OTHER as u32,
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn a_background_thread_has_a_lower_priority() {
         let thread = std::thread::spawn(|| {
-            make_room_for_others();
+            lower_thread_priority();
             rustix::process::getpriority_process(None).unwrap()
         });
         assert!(thread.join().unwrap() >= NICE);

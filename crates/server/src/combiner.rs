@@ -37,7 +37,7 @@ impl Combiner {
     /// Runs `work`, which must be short, writes the queued batches, and sends the results of both
     /// to other nodes.
     pub(crate) fn run(&self, work: impl FnOnce()) {
-        self.links.tell_after(|| {
+        self.links.run_and_ship(|| {
             work();
             self.write();
         });

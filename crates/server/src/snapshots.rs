@@ -11,13 +11,13 @@ use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
 use trefoil_replica::snapshot::{CHECK_INTERVAL, Pace, Snapshotter};
 
-use crate::background::make_room_for_others;
+use crate::background::lower_thread_priority;
 use meter::Meter;
 use pacer::Pacer;
 
 /// Runs until the node stops.
 pub(crate) fn run(replica: &Replica, mut snapshotter: Snapshotter<FsDisk>) {
-    make_room_for_others();
+    lower_thread_priority();
     while replica.snapshots.wait(CHECK_INTERVAL) {
         if snapshotter.step() != Pace::Idle {
             complete(replica, &mut snapshotter);

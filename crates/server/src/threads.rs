@@ -23,7 +23,7 @@ use trefoil_replica::wal::Syncer;
 use trefoil_replica::wal_tasks::LogTasks;
 use trefoil_transport::Connector;
 
-use crate::background::make_room_for_others;
+use crate::background::lower_thread_priority;
 use crate::clock::{uptime_ms, wall_ms};
 use crate::combiner::{Combiner, SharedDriver};
 use crate::control::{ControlMailbox, ControlThread};
@@ -235,7 +235,7 @@ fn new_applier(node: &Arc<Node>, mailboxes: &Arc<Mailboxes>) -> Applier {
 
 /// The thread for long commands. It has a low priority, because their clients expect to wait.
 pub(crate) fn run_long_calls(node: &Node) {
-    make_room_for_others();
+    lower_thread_priority();
     node.long_calls.run(&*node.post);
 }
 

@@ -13,7 +13,7 @@ use trefoil_node::worker::{Flow, NodeCall};
 use crate::names;
 
 /// The request timeout. The control thread's own timeout is shorter.
-pub(super) const PATIENCE_MS: u64 = 20_000;
+pub(super) const REQUEST_TIMEOUT_MS: u64 = 20_000;
 /// How long to retry while a new Raft leader has not yet heard from the members.
 pub(super) const EARLY_MS: u64 = 1_500;
 /// The interval between those retries.
@@ -53,7 +53,7 @@ pub(super) fn ask(
     call.worker.expect_change_since(node.replication.changes());
     let Some(waiting) = &call.session.waiting else {
         let asked = Asked::Answer(give(call, request())?);
-        let until_ms = now_ms.saturating_add(PATIENCE_MS);
+        let until_ms = now_ms.saturating_add(REQUEST_TIMEOUT_MS);
         let waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);
         call.session.waiting = Some(Box::new(waiting));
         note(call, asked);
@@ -71,7 +71,7 @@ pub(super) fn ask(
     };
     match answer {
         Some(Err(error))
-            if is_early(&error) && now_ms < until_ms.saturating_sub(PATIENCE_MS - EARLY_MS) =>
+            if is_early(&error) && now_ms < until_ms.saturating_sub(REQUEST_TIMEOUT_MS - EARLY_MS) =>
         {
             note(call, Asked::Again);
             Ok(None)

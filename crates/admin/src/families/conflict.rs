@@ -204,7 +204,7 @@ fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is = |what: &str| call.args.get(2).eq_ignore_ascii_case(what.as_bytes());
     let (name, source) = match call.args.len() {
         4 if is("get") => {
-            tell_handler(call, &node, map);
+            reply_handler(call, &node, map);
             return Ok(Flow::Continue);
         }
         4 if is("del") => (&b""[..], &b""[..]),
@@ -224,7 +224,7 @@ fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-fn tell_handler(call: &mut NodeCall<'_>, node: &Node, map: &RegionMap) {
+fn reply_handler(call: &mut NodeCall<'_>, node: &Node, map: &RegionMap) {
     let handler = node.keyspace.handler().filter(|handler| !handler.source.is_empty());
     let mut reply = call.reply();
     let Some((handler, dot)) = handler.and_then(|it| Some((it.clone(), it.set_by?))) else {

@@ -120,18 +120,18 @@ fn reset(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     session.end_monitoring(&call.worker.node);
     session.stop_tracking(&call.worker.node);
     session.record.unmark(Mark::INVALIDATED);
-    be_as_new(session);
+    reset_session(session);
     auth::log_out(&call.worker.node, session);
     call.reply().simple("RESET");
     Ok(Flow::Continue)
 }
 
 /// Resets the session. The library name and version stay, since the client is the same.
-fn be_as_new(session: &mut Session) {
+fn reset_session(session: &mut Session) {
     session.reset_transaction();
     session.reset_freshness();
     session.select(0);
-    session.speak(Protocol::Resp2);
+    session.set_protocol(Protocol::Resp2);
     session.silence = Silence::None;
     session.restrictions.clear(Restrictions::SILENT);
     session.restrictions.clear(Restrictions::NO_TOUCH);

@@ -115,7 +115,7 @@ fn hello(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         client::set_name(call.session, name);
     }
     if let Some(protocol) = wanted.protocol {
-        call.session.speak(protocol);
+        call.session.set_protocol(protocol);
     }
     introduce(call);
     Ok(Flow::Continue)
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_tells_what_clients_ask_for() {
+    fn hello_reports_the_fields_that_clients_read() {
         let mut node = test_node(1);
         let mut client = node.client();
         let fields = |proto: u32| {

@@ -273,7 +273,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn the_keyspace_is_told_and_altered() {
+    fn the_keyspace_is_shown_and_altered() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

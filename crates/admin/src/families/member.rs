@@ -16,7 +16,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replication::leaderless::QUORUM;
 use trefoil_status::cluster::NumericQuorums;
 
-use super::asked::{BUSY, IN_EXEC, PATIENCE_MS};
+use super::asked::{BUSY, IN_EXEC, REQUEST_TIMEOUT_MS};
 use super::fields::Fields;
 use super::help::{container, help, reply_help};
 use crate::names;
@@ -232,7 +232,7 @@ fn submit(
             return Err(IN_EXEC);
         }
         let request = request(call, &live.view().ok_or(NOT_LIVE)?.table)?;
-        let mut waiting = Waiting::new(now_ms + PATIENCE_MS, Lsn::ZERO, &node.counters.waiting);
+        let mut waiting = Waiting::new(now_ms + REQUEST_TIMEOUT_MS, Lsn::ZERO, &node.counters.waiting);
         waiting.asked = Asked::Answer(live.requests.ask(request).ok_or(BUSY)?);
         call.session.waiting = Some(Box::new(waiting));
         return Ok(Flow::Retry);

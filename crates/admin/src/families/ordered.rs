@@ -13,7 +13,7 @@ use trefoil_replica::replication::{PeerCommand, Replication};
 use trefoil_replication::single_leader::AckPolicy;
 
 /// The timeout for the peer thread's answer.
-const PATIENCE_MS: u64 = 10_000;
+const REQUEST_TIMEOUT_MS: u64 = 10_000;
 
 const NOT_YET: CommandError = CommandError::Other(
     "UNKNOWN the request was accepted but has not completed; check ROLE and REPLICATION MEMBERS",
@@ -45,7 +45,7 @@ pub(super) fn carry_out(
         return Err(NOT_YET);
     }
     if until_ms.is_none() {
-        let until_ms = now_ms.saturating_add(PATIENCE_MS);
+        let until_ms = now_ms.saturating_add(REQUEST_TIMEOUT_MS);
         let waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);
         call.session.waiting = Some(Box::new(waiting));
     }

@@ -177,7 +177,7 @@ fn is_over(call: &mut NodeCall<'_>, timeout_ms: u64) -> bool {
         };
         let mut waiting = Waiting::new(until_ms, target, waiters);
         waiting.role_generation = role_generation;
-        Box::new(waiting.told_by(&call.session.record))
+        Box::new(waiting.unblockable_through(&call.session.record))
     });
     now_ms >= waiting.until_ms || call.session.record.is_unblocked()
 }

@@ -70,7 +70,7 @@ fn value<'a>(text: &'a str, sample: &str) -> Option<&'a str> {
 }
 
 #[test]
-fn what_happened_is_told() {
+fn metrics_reflect_the_commands_that_ran() {
     let mut node = test_node(1);
     let mut client = node.client();
     for line in ["SET a 1 EX 100", "GET a", "GET b", "INCR a x", "SET s x", "INCR s", "SELECT 3"] {
@@ -123,7 +123,7 @@ fn every_sample_belongs_to_a_metric_that_was_announced() {
 }
 
 #[test]
-fn links_are_told_by_follower_and_by_state() {
+fn links_are_reported_by_follower_and_by_state() {
     let node = test_node(1).node;
     node.replication.set_followers(vec![FollowerRow {
         node: NodeId(7),

@@ -171,7 +171,7 @@ impl EventLoop {
             return Some(Duration::ZERO);
         }
         let blocked = self.blocked.timeout(self.worker.writer.now_ms);
-        let has_retries = self.worker.has_put_off() || self.bus.is_waiting;
+        let has_retries = self.worker.take_timed_retry() || self.bus.is_waiting;
         let timeouts = blocked.into_iter().chain(self.upstreams.timeout(has_retries));
         timeouts.min().filter(|timeout| *timeout < TICK)
     }

@@ -59,6 +59,6 @@ impl Host for NodeHost {
     }
 
     fn with_monitors(&self, run: &dyn Fn(bool)) {
-        self.monitors.while_none_comes(run);
+        self.monitors.with_is_empty(run);
     }
 }

@@ -38,7 +38,7 @@ impl Session {
     /// is dropped. For a blocking command that was forwarded.
     #[must_use]
     pub fn block_remotely(&self, node: &Node) -> Waiting {
-        Waiting::new(u64::MAX, Lsn::ZERO, &node.counters.waiting).told_by(&self.record)
+        Waiting::new(u64::MAX, Lsn::ZERO, &node.counters.waiting).unblockable_through(&self.record)
     }
 
     /// Takes a pending CLIENT UNBLOCK request.

@@ -24,7 +24,7 @@ pub struct ForwardedRequest {
     /// If it changes anything, the target logs its reply in the same record.
     pub is_recorded: bool,
     /// The forwarding timeout does not apply, as for WAIT.
-    pub patient: bool,
+    pub is_timeout_exempt: bool,
     /// For EXEC: the locally queued commands, which are sent to the target first.
     pub queue: Option<Box<Queue>>,
     /// For EXEC: it depends on a WATCH made over the current forwarding connection.

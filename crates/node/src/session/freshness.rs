@@ -40,7 +40,7 @@ pub struct Freshness {
     /// The bytes of forwarded commands that are kept in case they must be sent again.
     pub(crate) kept_bytes: usize,
     /// The backoff for commands that the leader did not execute.
-    put_off: Option<RetryBackoff>,
+    backoff: Option<RetryBackoff>,
     /// The connection keeps its current target until this time, in Unix milliseconds.
     stays_until_ms: u64,
     /// The forwarding stream must be closed, because its watched keys no longer matter.
@@ -245,28 +245,28 @@ impl Session {
     }
 
     /// Starts a backoff after node `by` did not execute a command. Returns whether to retry.
-    pub fn put_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
+    pub fn try_back_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
         let is_placed = node.regions.as_ref().is_some_and(|it| {
             it.map().copies().is_some() || it.serializes(node, self.quorums(node))
         });
         (node.control_plane.is_managed() || is_placed) && self.back_off(node, by, now_ms)
     }
 
-    /// Like [`Session::put_off`], also without automatic failover, for when a leader is known to be
-    /// there.
+    /// Like [`Session::try_back_off`], also without automatic failover, for when a leader is known
+    /// to be there.
     pub(crate) fn back_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
-        let patience_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let timeout_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
         let freshness = self.freshness.get_or_insert_default();
         freshness.stays_until_ms = now_ms + STAYS_MS;
-        freshness.put_off = RetryBackoff::once_more(freshness.put_off, by, now_ms, patience_ms);
-        freshness.put_off.is_some()
+        freshness.backoff = RetryBackoff::once_more(freshness.backoff, by, now_ms, timeout_ms);
+        freshness.backoff.is_some()
     }
 
     /// A forwarding connection failed to come up after this long. Without this, attempts that time
     /// out would each look like the first one and be repeated forever.
     pub fn on_connect_failed(&mut self, attempt_ms: u64) {
-        if let Some(put_off) = self.freshness.as_mut().and_then(|it| it.put_off.as_mut()) {
-            put_off.extend(attempt_ms);
+        if let Some(backoff) = self.freshness.as_mut().and_then(|it| it.backoff.as_mut()) {
+            backoff.extend(attempt_ms);
         }
     }
 
@@ -277,15 +277,15 @@ impl Session {
 
     /// Whether the backoff for this leader is still running.
     pub(crate) fn is_backing_off(&self, leader: NodeId, now_ms: u64) -> bool {
-        let put_off = self.freshness.as_ref().and_then(|freshness| freshness.put_off);
-        put_off.is_some_and(|it| it.holds(leader, now_ms))
+        let backoff = self.freshness.as_ref().and_then(|freshness| freshness.backoff);
+        backoff.is_some_and(|it| it.holds(leader, now_ms))
     }
 
     /// Resets the backoff after a leader has executed a forwarded command.
     pub fn on_forward_succeeded(&mut self) {
         self.on_outstanding_answered();
         if let Some(freshness) = &mut self.freshness {
-            freshness.put_off = None;
+            freshness.backoff = None;
         }
     }
 

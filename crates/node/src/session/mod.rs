@@ -211,7 +211,7 @@ impl Waiting {
     }
 
     /// Lets CLIENT UNBLOCK end the wait through the connection's record.
-    pub fn told_by(mut self, record: &Arc<ClientRecord>) -> Waiting {
+    pub fn unblockable_through(mut self, record: &Arc<ClientRecord>) -> Waiting {
         record.begin_to_wait();
         self.record = Some(Arc::clone(record));
         self
@@ -310,7 +310,7 @@ impl Session {
     }
 
     /// Changes the protocol, from the next reply on.
-    pub fn speak(&mut self, protocol: Protocol) {
+    pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.record.set_protocol(protocol);
     }

@@ -22,13 +22,13 @@ impl RetryBackoff {
         before: Option<RetryBackoff>,
         by: NodeId,
         now_ms: u64,
-        patience_ms: u64,
+        timeout_ms: u64,
     ) -> Option<RetryBackoff> {
         // A clock that steps back must not extend the wait.
         let goes_on =
             |it: &RetryBackoff| it.since_ms <= now_ms && now_ms <= it.again_ms + FORGOTTEN_MS;
         let since_ms = before.filter(goes_on).map_or(now_ms, |it| it.since_ms);
-        (now_ms - since_ms < patience_ms).then_some(RetryBackoff {
+        (now_ms - since_ms < timeout_ms).then_some(RetryBackoff {
             by,
             since_ms,
             again_ms: now_ms + PAUSE_MS,
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_ends_whoever_it_was_and_begins_anew_after_a_while() {
+    fn the_timeout_spans_all_leaders_and_resets_after_an_idle_period() {
         let first = RetryBackoff::once_more(None, FIRST, 1_000, 500);
         let second = RetryBackoff::once_more(first, SECOND, 1_499, 500);
         assert!(second.is_some());

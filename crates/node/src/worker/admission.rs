@@ -41,7 +41,7 @@ impl Worker {
         }
         let restrictions = session.restrictions;
         if restrictions.has(Restrictions::SILENT) || restrictions.has(Restrictions::NO_TOUCH) {
-            return Some(self.run_aside(session, entry, prepared, args, out));
+            return Some(self.run_with_client_modes(session, entry, prepared, args, out));
         }
         if restrictions.has(Restrictions::WAITS)
             && let Some(ran) = self.resume(session, (entry, args), out)
@@ -66,7 +66,7 @@ impl Worker {
             return Some(Ran::independent(Flow::Retry));
         }
         if let Some(text) = self.refusal_of_once(entry, args) {
-            return Some(self.turn_down_or_abort(session, entry, &text, out));
+            return Some(self.refuse_or_abort(session, entry, &text, out));
         }
         if let Some(ran) = self.refuse_if_busy(session, entry, out) {
             return Some(ran);
@@ -127,7 +127,7 @@ impl Worker {
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => None,
             Ok(false) => Some(Ran::independent(Flow::Retry)),
-            Err(error) => Some(self.turn_down_or_abort(session, entry, &error.text(), out)),
+            Err(error) => Some(self.refuse_or_abort(session, entry, &error.text(), out)),
         }
     }
 
@@ -216,7 +216,7 @@ impl Worker {
 
     /// Runs a command under CLIENT REPLY OFF or SKIP, or CLIENT NO-TOUCH. The command may change
     /// those modes.
-    fn run_aside(
+    fn run_with_client_modes(
         &mut self,
         session: &mut Session,
         entry: &'static Entry,

@@ -55,7 +55,7 @@ impl Worker {
         if entry.spec.name == "exec" {
             session.abandon_leader();
         }
-        Some(self.turn_down_or_abort(session, entry, &text, out))
+        Some(self.refuse_or_abort(session, entry, &text, out))
     }
 
     /// Notes a permitted command after which this node must catch up with the leader's catalog.

@@ -117,7 +117,7 @@ impl NodeCall<'_> {
             && session.pending_change_read().is_some_and(|job| job.is_blocked())
         {
             let waiting = Waiting::new(u64::MAX, Lsn::ZERO, &node.counters.waiting);
-            session.waiting = Some(Box::new(waiting.told_by(&session.record)));
+            session.waiting = Some(Box::new(waiting.unblockable_through(&session.record)));
         }
     }
 }

@@ -41,7 +41,7 @@ impl Worker {
             let hash = self.node.keyspace.key(args.get(1)).hash();
             prepared.hash = Some(hash);
             self.node.keyspace.prefetch_stripe(session.db, hash);
-        } else if entry.is_several() {
+        } else if entry.has_variants() {
             prepared.entry = entry.within(args);
         }
         prepared
@@ -279,8 +279,8 @@ impl Worker {
     pub(super) fn settle(&mut self, events: Events, written: Option<Lsn>, own_len: usize) {
         let classes = self.node.settings.notify.load(Relaxed);
         if event_classes::is_on(classes) {
-            self.tell_of_records(classes, written.map(|_| (events, own_len)));
-            self.tell_taken(classes);
+            self.notify_of_records(classes, written.map(|_| (events, own_len)));
+            self.notify_of_served_pops(classes);
         }
         if !self.writer.arrivals.is_empty() {
             self.serve_left();

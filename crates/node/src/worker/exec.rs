@@ -222,7 +222,7 @@ impl Worker {
         let node = Arc::clone(&self.node);
         let classes = node.settings.notify.load(Relaxed);
         if event_classes::is_on(classes) {
-            self.tell_of_records(classes, None);
+            self.notify_of_records(classes, None);
         }
         let mut stripes = std::mem::take(&mut self.stripes);
         let stand_in = self.writer.stand_in();
@@ -235,7 +235,7 @@ impl Worker {
         let result = body(self, &mut txn);
         if !txn.arrivals().is_empty() {
             serve(&node, &mut txn, &mut self.served);
-            self.tell_taken(classes);
+            self.notify_of_served_pops(classes);
         }
         // Sent under the locks, so that messages have the same order as the changes.
         self.send_publications();

@@ -30,7 +30,7 @@ impl Worker {
             Outlook::Steady => false,
         };
         if waits {
-            self.put_off();
+            self.retry_later();
         }
         waits
     }

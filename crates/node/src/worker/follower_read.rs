@@ -30,14 +30,14 @@ impl Worker {
         let consistency = session.consistency(&self.node.settings);
         let verdict = match consistency {
             _ if self.lacks_slot_map() => ReadRoute::Forward,
-            Consistency::Session => self.judge_session_read(session),
-            Consistency::Bounded(bound_ms) => self.judge_bounded_read(bound_ms),
+            Consistency::Session => self.route_session_read(session),
+            Consistency::Bounded(bound_ms) => self.route_bounded_read(bound_ms),
             other => self.verdict(self.decide(other, SessionClock::Unknown)),
         };
         match (verdict, &mut session.freshness) {
             (ReadRoute::Wait, _) => {
-                let patience_ms = self.node.settings.freshness.session_wait_ms.load(Relaxed);
-                self.wait_or_forward(session, patience_ms)
+                let timeout_ms = self.node.settings.freshness.session_wait_ms.load(Relaxed);
+                self.wait_or_forward(session, timeout_ms)
             }
             (verdict, Some(freshness)) => {
                 freshness.waits_since_ms = None;
@@ -67,7 +67,7 @@ impl Worker {
         }
     }
 
-    fn judge_session_read(&mut self, session: &mut Session) -> ReadRoute {
+    fn route_session_read(&mut self, session: &mut Session) -> ReadRoute {
         let seen = session.seen(&self.node, &self.follower);
         if self.follower.has_lost(seen) {
             return ReadRoute::Lost;
@@ -87,7 +87,7 @@ impl Worker {
 
     /// Routes a bounded-staleness read. A follower that may be too stale probes the leader, and one
     /// that lags beyond the configured limit does not serve the read.
-    fn judge_bounded_read(&mut self, bound_ms: u64) -> ReadRoute {
+    fn route_bounded_read(&mut self, bound_ms: u64) -> ReadRoute {
         let limits = self.node.settings.replication.lag_limits();
         let behind = self.follower.leader_end.0.saturating_sub(self.follower.applied.0);
         if limits.records != 0 && behind > limits.records {
@@ -128,11 +128,11 @@ impl Worker {
     }
 
     /// Delays the read until the timeout, and then forwards it to the leader.
-    pub fn wait_or_forward(&self, session: &mut Session, patience_ms: u64) -> ReadRoute {
+    pub fn wait_or_forward(&self, session: &mut Session, timeout_ms: u64) -> ReadRoute {
         let freshness = session.freshness.get_or_insert_default();
         let since_ms = *freshness.waits_since_ms.get_or_insert(self.writer.now_ms);
         // A clock that steps back must not extend the wait.
-        if self.writer.now_ms >= since_ms && self.writer.now_ms - since_ms < patience_ms {
+        if self.writer.now_ms >= since_ms && self.writer.now_ms - since_ms < timeout_ms {
             return ReadRoute::Wait;
         }
         freshness.waits_since_ms = None;

@@ -68,11 +68,11 @@ impl Worker {
         if !is_guarded {
             return None;
         }
-        let patience_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let timeout_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
         if text == UNDECIDED
             && !is_leading
             && self.is_probing_for(session)
-            && self.wait_or_forward(session, patience_ms) == ReadRoute::Wait
+            && self.wait_or_forward(session, timeout_ms) == ReadRoute::Wait
         {
             self.expect_change();
             return Some(Ran::independent(Flow::Retry));
@@ -90,7 +90,7 @@ impl Worker {
         if entry.spec.name == "exec" {
             session.abandon_leader();
         }
-        Some(self.turn_down_or_abort(session, entry, text, out))
+        Some(self.refuse_or_abort(session, entry, text, out))
     }
 
     /// Refuses an unverified token that the leader would not verify either. Below feature level 3,

@@ -50,7 +50,7 @@ impl Worker {
     ) -> Ran {
         // IDMP uses a key that the call does not name, and which would not be detached.
         if entry.spec.name == "xadd" {
-            return self.insist(session, (entry, args), out);
+            return self.run_under_locks(session, (entry, args), out);
         }
         let effort = Effort {
             elements,
@@ -152,7 +152,7 @@ impl Worker {
         if !is_valid {
             effort.failures += 1;
             return match effort.failures {
-                FAILURES_MAX => self.insist(session, (entry, args), out),
+                FAILURES_MAX => self.run_under_locks(session, (entry, args), out),
                 _ => self.try_long(session, (entry, args), effort, out),
             };
         }
@@ -168,7 +168,7 @@ impl Worker {
     }
 
     /// Runs a command under its locks, because its keys keep changing.
-    fn insist(
+    fn run_under_locks(
         &mut self,
         session: &mut Session,
         (entry, args): (&'static Entry, Args<'_>),

@@ -259,7 +259,7 @@ impl Worker {
         }
         self.queue_records();
         self.show_monitored();
-        self.tell_served();
+        self.deliver_served_replies();
         self.pass.end(&self.node.exclusive)
     }
 
@@ -304,7 +304,7 @@ impl Worker {
         if !self.writer.log.is_empty() {
             let classes = self.node.settings.notify.load(Relaxed);
             if event_classes::is_on(classes) {
-                self.tell_of_records(classes, None);
+                self.notify_of_records(classes, None);
             }
             self.told_len = 0;
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
@@ -350,7 +350,7 @@ impl Worker {
     }
 
     /// Whether a command needs a timed retry, since no event will wake it.
-    pub fn has_put_off(&mut self) -> bool {
+    pub fn take_timed_retry(&mut self) -> bool {
         std::mem::take(&mut self.puts_off)
     }
 }

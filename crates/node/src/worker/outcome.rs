@@ -93,7 +93,7 @@ impl NodeCall<'_> {
                 return self.reply_with_outcome(since.position, slot_map);
             }
         }
-        self.worker.put_off();
+        self.worker.retry_later();
         Ok(Flow::Retry)
     }
 

@@ -63,7 +63,7 @@ impl Worker {
     /// event names of the command that wrote the newest record and the length of its own effects.
     /// Other effects are expirations and evictions.
     #[cold]
-    pub(super) fn tell_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
+    pub(super) fn notify_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
         let log = &self.writer.log;
         let from = std::mem::replace(&mut self.told_len, log.len());
         let records: Vec<&[u8]> = log.batch().effects_from(from).collect();

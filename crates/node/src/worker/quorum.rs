@@ -86,7 +86,7 @@ impl Worker {
         let regions = self.node.regions.as_ref()?;
         let Quorums { reads, writes } = session.quorums(&self.node);
         if let Err(text) = self.note_sole_copies(session, entry, writes) {
-            return Some(self.turn_down_or_abort(session, entry, &text, out));
+            return Some(self.refuse_or_abort(session, entry, &text, out));
         }
         if self.is_in_exec() {
             return None;
@@ -125,7 +125,7 @@ impl Worker {
                 return Some(Ran::independent(Flow::Retry));
             }
             let text = format!("NOQUORUM {lack}; nothing was done");
-            return Some(self.turn_down_or_abort(session, entry, &text, out));
+            return Some(self.refuse_or_abort(session, entry, &text, out));
         }
         // Read after the command arrived, as a lease check requires.
         let steady_ms = self.node.control_plane.lease.now_ms();
@@ -192,7 +192,7 @@ impl Worker {
             "NOQUORUM {} to read, but too few responded in time; nothing was done",
             quorum.need(reads),
         );
-        Some(self.turn_down_or_abort(session, entry, &text, out))
+        Some(self.refuse_or_abort(session, entry, &text, out))
     }
 
     /// Whether the node has only just started, so that a missing quorum means that its links are
@@ -200,18 +200,18 @@ impl Worker {
     pub(super) fn awaits_first_links(&mut self) -> bool {
         let waits = self.writer.now_ms.abs_diff(self.node.counters.started_ms()) < FIRST_LINKS_MS;
         if waits {
-            self.put_off();
+            self.retry_later();
         }
         waits
     }
 
     /// Whether the command may keep waiting for other replicas. The wait has a timeout.
     pub(super) fn waits_for_others(&mut self, session: &mut Session) -> bool {
-        let patience_ms = match self.node.settings.freshness.ack_timeout_ms.load(Relaxed) {
+        let timeout_ms = match self.node.settings.freshness.ack_timeout_ms.load(Relaxed) {
             0 => u64::MAX,
             millis => millis,
         };
-        let waits = self.wait_or_forward(session, patience_ms) == ReadRoute::Wait;
+        let waits = self.wait_or_forward(session, timeout_ms) == ReadRoute::Wait;
         if waits {
             self.expect_change();
         }

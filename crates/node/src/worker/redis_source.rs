@@ -48,7 +48,7 @@ impl Worker {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             return Some(Ran::independent(Flow::Retry));
         }
-        Some(self.turn_down_or_abort(session, entry, text, out))
+        Some(self.refuse_or_abort(session, entry, text, out))
     }
 
     /// Only the node that runs the link knows whether it is up.

@@ -201,14 +201,14 @@ impl Worker {
             let written = txn.commit().written;
             if event_classes::is_on(classes) {
                 // All of these effects belong to the blocked clients.
-                self.tell_of_records(classes, written.map(|_| (Events::default(), 0)));
-                self.tell_taken(classes);
+                self.notify_of_records(classes, written.map(|_| (Events::default(), 0)));
+                self.notify_of_served_pops(classes);
             }
         }
     }
 
     /// Sends keyspace notifications for the elements popped for blocked clients.
-    pub(super) fn tell_taken(&mut self, classes: u64) {
+    pub(super) fn notify_of_served_pops(&mut self, classes: u64) {
         let mut served = std::mem::take(&mut self.served);
         for one in served.iter_mut().filter(|one| !one.changes.is_empty()) {
             let changes = std::mem::take(&mut one.changes);
@@ -220,7 +220,7 @@ impl Worker {
     }
 
     /// Delivers the replies of served clients. Their records are in the log queue by now.
-    pub(super) fn tell_served(&mut self) {
+    pub(super) fn deliver_served_replies(&mut self) {
         for Served { waiter, answer, .. } in self.served.drain(..) {
             waiter.answer(answer);
             self.node.post.post(waiter.address.worker, Mail::Resume(waiter.address));
@@ -236,7 +236,7 @@ mod tests {
     use crate::testing::{START_MS, TestNode};
 
     #[test]
-    fn who_needs_a_stripe_that_somebody_holds_is_served_when_it_is_free() {
+    fn a_client_that_needs_a_locked_stripe_is_served_once_it_is_free() {
         crate::worker::install_commands(std::iter::empty(), &[]);
         let mut test = TestNode::with_workers(2);
         let (mut first, mut second) = (test.client(), test.client());

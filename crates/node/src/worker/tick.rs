@@ -103,7 +103,7 @@ impl Worker {
     #[inline]
     #[must_use]
     pub fn has_chores(&self) -> bool {
-        self.expires() || self.eviction.has_backlog || self.clears_away()
+        self.expires() || self.eviction.has_backlog || self.has_lazy_frees()
     }
 
     /// A backlog keeps its allowance while it is blocked, or frequent short blocks would starve it.
@@ -121,7 +121,7 @@ impl Worker {
     }
 
     /// Whether this worker frees deleted collections. The first worker does so for all.
-    fn clears_away(&self) -> bool {
+    fn has_lazy_frees(&self) -> bool {
         self.index == 0 && self.node.keyspace.has_lazy_frees()
     }
 
@@ -131,7 +131,7 @@ impl Worker {
         self.chores.is_outside_gate = !self.pass.is_inside();
         let commands = self.chores.paused_at.map_or(Duration::ZERO, |at| begun - at);
         let slice = commands.clamp(CLEARING_SLICE, SLICE_MAX);
-        if self.clears_away() {
+        if self.has_lazy_frees() {
             let mut timer = self.start_slice();
             while timer.elapsed() < slice && self.node.keyspace.free_lazily(ROWS_PER_LOOK) {}
         }

@@ -187,7 +187,7 @@ fn keys_expire_by_the_streams_time_and_go_when_the_leader_says() {
 }
 
 #[test]
-fn what_concerns_everything_waits_until_nobody_else_is_inside() {
+fn a_record_for_the_whole_keyspace_waits_for_the_exclusive_gate() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     let received = leader.run(&["SET a 1", "FLUSHALL", "SET b 1", "SWAPDB 0 1"]);
     follower.queue().push(Arc::clone(&received));
@@ -249,7 +249,7 @@ fn a_claim_is_given_up_when_the_queue_is_paused_and_a_cleared_queue_starts_anew(
 }
 
 #[test]
-fn who_waits_for_a_commit_is_not_full_since_it_hears_of_that_by_receiving_more() {
+fn a_queue_that_awaits_a_commit_is_not_full_so_that_the_commit_can_arrive() {
     let queue = ApplyQueue::new(Lsn::ZERO);
     let base = Stamp { lsn: Lsn(1), hlc: Hlc(1) };
     let bytes = vec![0; (64 << 20) + 1];

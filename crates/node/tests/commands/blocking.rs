@@ -171,7 +171,7 @@ fn somebody_else_ends_the_wait() {
 }
 
 #[test]
-fn nothing_is_taken_out_for_one_who_is_gone() {
+fn nothing_is_popped_for_a_disconnected_client() {
     let mut node = test_node(1);
     let (mut client, mut pusher) = (node.client(), node.client());
     wait(&mut node, &mut client, "BLPOP q p 0");
@@ -192,7 +192,7 @@ fn replies_stay_dropped_while_and_after_waiting() {
 }
 
 #[test]
-fn who_waits_when_the_role_changes_asks_the_next_leader() {
+fn a_blocked_client_moves_to_the_next_leader_after_a_role_change() {
     let mut node = test_node(1);
     let mut client = node.client();
     wait(&mut node, &mut client, "BLPOP q 0");

@@ -179,7 +179,7 @@ fn what_changes_meanwhile_is_taken_into_account() {
 }
 
 #[test]
-fn who_waits_for_a_large_list_is_served_when_it_comes() {
+fn a_blocked_client_is_served_when_a_large_list_arrives() {
     let mut node = test_node(1);
     let mut client = filled(&mut node);
     let mut waiting = node.client();

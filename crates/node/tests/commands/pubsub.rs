@@ -105,7 +105,7 @@ fn a_subscribed_resp2_session_may_do_little_else() {
 }
 
 #[test]
-fn who_has_unsubscribed_or_gone_gets_nothing() {
+fn an_unsubscribed_or_disconnected_client_gets_nothing() {
     let mut node = test_node(1);
     let (mut a, mut b, mut publisher) = (node.client(), node.client(), node.client());
     node.run(&mut a, "SUBSCRIBE x");

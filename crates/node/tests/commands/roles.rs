@@ -159,7 +159,7 @@ fn what_the_leader_had_acknowledged_must_be_applied_first() {
     node.pass_ms(99);
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     node.pass_ms(1);
-    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "patience ends");
+    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "the wait times out");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_session_reads_what_it_wrote_through_the_leader() {
 }
 
 #[test]
-fn what_was_cut_off_is_said_until_the_session_begins_anew() {
+fn lost_writes_are_reported_until_the_session_is_reset() {
     let mut node = follower();
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
@@ -231,7 +231,7 @@ fn data_that_was_replaced_must_not_show_less_to_those_who_saw_more() {
 }
 
 #[test]
-fn a_token_tells_what_was_shown_before_the_data_was_hidden() {
+fn a_token_covers_the_data_read_before_it_was_hidden() {
     let mut node = follower();
     let mut client = node.client();
     // At the default level, the first token would wait for a probe of the leader.
@@ -317,7 +317,7 @@ fn what_is_about_this_node_is_not_queued_for_the_leader() {
 }
 
 #[test]
-fn what_was_watched_at_a_leader_that_is_lost_makes_exec_come_to_nothing() {
+fn a_watch_on_a_lost_leader_aborts_exec() {
     let mut node = follower();
     let mut client = node.client();
     node.run(&mut client, "CONSISTENCY eventual");
@@ -356,7 +356,7 @@ fn a_transaction_that_nobody_can_take_is_not_done_command_by_command() {
 }
 
 #[test]
-fn what_was_watched_before_the_node_followed_makes_exec_come_to_nothing() {
+fn a_watch_from_before_the_node_became_a_follower_aborts_exec() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(&mut client, &[("WATCH k", "+OK"), ("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
@@ -479,7 +479,7 @@ fn managed(node: &TestNode) {
 }
 
 #[test]
-fn a_forwarded_command_that_is_not_done_hears_where_the_history_ended() {
+fn a_refused_forwarded_command_gets_the_final_commit_position() {
     let mut node = test_node(1);
     managed(&node);
     node.node.replication.set_epochs(epochs(&[(1, 1)]));
@@ -530,7 +530,7 @@ fn while_nobody_leads_commands_wait_for_a_while() {
     become_one(&node, Role::Leading);
     node.check(&mut client, &[("GET k", "$4 here")]);
     become_one(&node, Role::Deposed);
-    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry, "patience begins anew");
+    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry, "the timeout restarts");
     configure(&node, "leader-wait", "0");
     assert!(node.run(&mut client, "GET k").starts_with("-MASTERDOWN"));
 }
@@ -539,13 +539,13 @@ fn while_nobody_leads_commands_wait_for_a_while() {
 fn the_leader_that_put_a_command_off_is_asked_after_a_pause() {
     let mut node = follower();
     let mut client = node.client();
-    assert!(!client.session.put_off(&node.node, LEADER, START_MS), "nobody else will lead");
+    assert!(!client.session.try_back_off(&node.node, LEADER, START_MS), "nobody else will lead");
     managed(&node);
-    assert!(client.session.put_off(&node.node, LEADER, START_MS));
+    assert!(client.session.try_back_off(&node.node, LEADER, START_MS));
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);
     node.pass_ms(50);
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
-    assert!(client.session.put_off(&node.node, LEADER, START_MS + 50));
+    assert!(client.session.try_back_off(&node.node, LEADER, START_MS + 50));
     node.node
         .replication
         .set_leader(leader_at(1).map(|link| LeaderLink { node: Some(NodeId(8)), ..link }));
@@ -589,11 +589,11 @@ fn the_writes_of_one_that_has_just_begun_to_lead_wait_for_its_followers() {
     node.node.replication.set_admission(false, false);
     node.check(&mut client, &[("SET k v", "+OK")]);
     node.node.replication.set_admission(true, false);
-    assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry, "patience begins anew");
+    assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry, "the timeout restarts");
 }
 
 #[test]
-fn a_leader_that_is_known_since_the_turn_began_wakes_who_waits_for_one() {
+fn a_leader_found_during_the_turn_wakes_the_commands_that_wait_for_one() {
     let mut node = follower();
     managed(&node);
     node.node.replication.set_leader(None);

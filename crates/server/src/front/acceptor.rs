@@ -53,7 +53,7 @@ const DENIED_EDITOR: &str = "Trefoil is in protected mode, so only local editors
 /// Accepts connections on the client listeners and passes them to the workers.
 pub(crate) struct Acceptor {
     poll: Poll,
-    listeners: Vec<Door>,
+    listeners: Vec<ListenerState>,
     node: Arc<Node>,
     mailboxes: Arc<Mailboxes>,
     evictor: Evictor,
@@ -65,7 +65,7 @@ pub(crate) struct Layers {
     pub(crate) memcache: Option<Arc<Service>>,
 }
 
-struct Door {
+struct ListenerState {
     listener: Listener,
     layers: Layers,
     /// Connections may be waiting to be accepted.
@@ -83,17 +83,17 @@ impl Acceptor {
     ) -> io::Result<(Acceptor, mio::Waker)> {
         let poll = Poll::new()?;
         let stop = mio::Waker::new(poll.registry(), STOP)?;
-        let mut doors = Vec::new();
+        let mut states = Vec::new();
         for (index, (listener, layers)) in listeners.into_iter().enumerate() {
             poll.registry().register(
                 &mut SourceFd(&listener.socket.as_raw_fd()),
                 Token(index),
                 Interest::READABLE,
             )?;
-            doors.push(Door { listener, layers, waits: false, scarce: false });
+            states.push(ListenerState { listener, layers, waits: false, scarce: false });
         }
         Ok((
-            Acceptor { poll, listeners: doors, node, mailboxes, evictor: Evictor::default() },
+            Acceptor { poll, listeners: states, node, mailboxes, evictor: Evictor::default() },
             stop,
         ))
     }
@@ -102,7 +102,7 @@ impl Acceptor {
     pub(crate) fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(64);
         loop {
-            let waits = self.listeners.iter().any(|door| door.waits);
+            let waits = self.listeners.iter().any(|state| state.waits);
             match self.poll.poll(&mut events, waits.then_some(SCARCE)) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
@@ -124,17 +124,17 @@ impl Acceptor {
     /// Accepts all pending connections of one listener.
     fn accept_all(&mut self, index: usize) {
         let data_port = self.listeners[0].listener.address.port();
-        let door = &mut self.listeners[index];
-        door.waits = false;
+        let state = &mut self.listeners[index];
+        state.waits = false;
         loop {
-            match door.listener.accept() {
+            match state.listener.accept() {
                 Ok((stream, peer)) => {
-                    if std::mem::take(&mut door.scarce) {
+                    if std::mem::take(&mut state.scarce) {
                         tracing::info!("accepting client connections again");
                     }
                     tracing::debug!(client = %peer, "new connection");
                     let (kind, mut local) =
-                        (door.listener.kind, stream.local_addr().unwrap_or(door.listener.address));
+                        (state.listener.kind, stream.local_addr().unwrap_or(state.listener.address));
                     if matches!(kind, ListenerKind::Unix | ListenerKind::Sentinel) {
                         local.set_port(data_port);
                     }
@@ -142,17 +142,17 @@ impl Acceptor {
                         &self.node,
                         &self.mailboxes,
                         &mut self.evictor,
-                        &door.layers,
+                        &state.layers,
                         stream,
                         Endpoints { kind, peer, local },
                     );
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if is_scarcity(&error) => {
-                    if !door.scarce {
+                    if !state.scarce {
                         tracing::warn!("cannot accept client connections, retrying: {error}");
                     }
-                    (door.waits, door.scarce) = (true, true);
+                    (state.waits, state.scarce) = (true, true);
                     return;
                 }
                 // The connection ended before it was accepted. The next one may succeed.

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_taken_is_told_with_what_to_do() {
+    fn a_port_in_use_is_reported_with_advice() {
         let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
         let first = Listener::bind(SocketAddr::new(loopback, 0)).expect("a free port");
         first.listen(1).expect("it is ours");

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn off_is_no_address_and_nonsense_is_told() {
+    fn off_binds_nothing_and_an_invalid_address_is_reported() {
         assert!(bind_to("off", Asked::For).expect("nothing to do").is_none());
         assert!(bind_to("no port", Asked::ByDefault).is_err());
     }

@@ -26,7 +26,7 @@ use crate::clock::wall_ms;
 const HANDLERS_MAX: usize = 64;
 /// The timeout for receiving a request's headers. It also applies between requests on a keep-alive
 /// connection.
-const HEAD_PATIENCE: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum lifetime of a connection, so that a client that never reads cannot keep its place.
 const CONNECTION_LIFE: Duration = Duration::from_secs(300);
 /// The maximum lifetime while file descriptors are scarce.
@@ -110,7 +110,7 @@ async fn serve(
     });
     http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_PATIENCE)
+        .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service)
         .await
 }

@@ -20,9 +20,9 @@ use trefoil_wire::resp::client::encode_command;
 use super::PeersMailbox;
 use super::mailbox::Dialled;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for the whole exchange on the leader's client port.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LINE_BYTES_MAX: usize = 4_096;
 const UNKNOWN_COMMAND: &str = "-ERR unknown command";
 const ONLY_REDIS_OVER_TLS: &str = "waiting for a Redis server to answer over TLS; to follow a Trefoil \
@@ -133,7 +133,7 @@ struct Lines {
 
 impl Lines {
     fn new(stream: TcpStream) -> Lines {
-        Lines { stream, unread: Vec::new(), by: Instant::now() + ANSWER_WITHIN }
+        Lines { stream, unread: Vec::new(), by: Instant::now() + LOOKUP_TIMEOUT }
     }
 
     /// The time until the deadline. Zero is an error, because a socket rejects a zero timeout.
@@ -196,7 +196,7 @@ pub(crate) fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
         trefoil_transport::locate(host, port).map_err(|error| format!("{host}: {error}"))?;
     let mut trouble = format!("{host} does not resolve");
     for address in found {
-        match TcpStream::connect_timeout(&address, CONNECT_WITHIN) {
+        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(stream) => return Ok(stream),
             Err(error) => trouble = format!("{address}: {error}"),
         }

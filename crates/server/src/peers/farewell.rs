@@ -15,49 +15,49 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 use trefoil_replication::single_leader::LinkId;
 
-const FAREWELLS_MAX: usize = 64;
-const FAREWELL_WITHIN: Duration = Duration::from_secs(1);
-const FAREWELL_BYTES_MAX: usize = 4 << 20;
+const LINGERING_MAX: usize = 64;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_BYTES_MAX: usize = 4 << 20;
 
 /// The half-closed sockets that wait for their peers to close.
 #[derive(Default)]
-pub(super) struct Farewells {
-    sockets: BTreeMap<LinkId, Leaving>,
+pub(super) struct LingeringSockets {
+    sockets: BTreeMap<LinkId, LingeringSocket>,
 }
 
-struct Leaving {
+struct LingeringSocket {
     stream: TcpStream,
     by: Instant,
-    thrown_away: usize,
+    discarded: usize,
 }
 
-impl Farewells {
+impl LingeringSockets {
     /// Shuts down the socket's sending side and lets it linger. It stays registered with the poll.
     pub(super) fn add(&mut self, link: LinkId, stream: TcpStream, now: Instant) {
-        if self.sockets.len() < FAREWELLS_MAX && stream.shutdown(Shutdown::Write).is_ok() {
-            let by = now + FAREWELL_WITHIN;
-            self.sockets.insert(link, Leaving { stream, by, thrown_away: 0 });
+        if self.sockets.len() < LINGERING_MAX && stream.shutdown(Shutdown::Write).is_ok() {
+            let by = now + LINGER_TIMEOUT;
+            self.sockets.insert(link, LingeringSocket { stream, by, discarded: 0 });
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.sockets.values().map(|leaving| leaving.by).min()
+        self.sockets.values().map(|socket| socket.by).min()
     }
 
     /// Drops the sockets that the peer has closed or that have reached their time or byte limit.
-    pub(super) fn look(&mut self, now: Instant) {
-        self.sockets.retain(|_, leaving| now < leaving.by && leaving.stays());
+    pub(super) fn drain(&mut self, now: Instant) {
+        self.sockets.retain(|_, socket| now < socket.by && socket.discard_input());
     }
 }
 
-impl Leaving {
+impl LingeringSocket {
     /// Discards the available input. Returns whether the socket should stay open.
-    fn stays(&mut self) -> bool {
+    fn discard_input(&mut self) -> bool {
         let mut scrap = [0; 16 << 10];
-        while self.thrown_away < FAREWELL_BYTES_MAX {
+        while self.discarded < LINGER_BYTES_MAX {
             match self.stream.read(&mut scrap) {
                 Ok(0) => return false,
-                Ok(count) => self.thrown_away += count,
+                Ok(count) => self.discarded += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return error.kind() == ErrorKind::WouldBlock,
             }

@@ -15,15 +15,15 @@ const ARRIVALS_MAX: usize = 128;
 thread_local! {
     /// `Some` while this thread defers its wake-ups of the peers thread, and `Some(true)` once it
     /// has deferred one.
-    static HELD_BACK: Cell<Option<bool>> = const { Cell::new(None) };
+    static DEFERRED_WAKE: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 /// Runs `work` with this thread's wake-ups of the peers thread suppressed. Returns whether there
 /// were any.
-pub(super) fn without_ringing(work: impl FnOnce()) -> bool {
-    let outer = HELD_BACK.replace(Some(false));
+pub(super) fn without_waking(work: impl FnOnce()) -> bool {
+    let outer = DEFERRED_WAKE.replace(Some(false));
     work();
-    HELD_BACK.replace(outer) == Some(true)
+    DEFERRED_WAKE.replace(outer) == Some(true)
 }
 
 /// The result of an attempt to connect to a leader.
@@ -40,7 +40,7 @@ pub(crate) struct PeersMailbox {
     dialled: Mutex<Vec<Dialled>>,
     arrivals: Mutex<Vec<Arrival>>,
     /// A wake-up is pending.
-    rung: AtomicBool,
+    is_wake_pending: AtomicBool,
     /// The peers thread needs a wake-up when the log or the applier advances.
     interested: AtomicBool,
     stop: AtomicBool,
@@ -52,7 +52,7 @@ impl PeersMailbox {
             waker,
             dialled: Mutex::default(),
             arrivals: Mutex::default(),
-            rung: AtomicBool::new(false),
+            is_wake_pending: AtomicBool::new(false),
             interested: AtomicBool::new(true),
             stop: AtomicBool::new(false),
         }
@@ -60,9 +60,9 @@ impl PeersMailbox {
 
     /// Makes the peers thread take a full turn, unless a wake-up is already pending.
     pub(crate) fn wake(&self) {
-        if HELD_BACK.get().is_some() {
-            HELD_BACK.set(Some(true));
-        } else if !self.rung.swap(true, Ordering::SeqCst)
+        if DEFERRED_WAKE.get().is_some() {
+            DEFERRED_WAKE.set(Some(true));
+        } else if !self.is_wake_pending.swap(true, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
             panic!("the peers thread can't be woken: {error}");
@@ -91,8 +91,8 @@ impl PeersMailbox {
     }
 
     /// Rearms the wake-up before a turn, and returns whether the peers thread must stop.
-    pub(super) fn listen(&self) -> bool {
-        self.rung.store(false, Ordering::SeqCst);
+    pub(super) fn rearm(&self) -> bool {
+        self.is_wake_pending.store(false, Ordering::SeqCst);
         self.stop.load(Ordering::SeqCst)
     }
 

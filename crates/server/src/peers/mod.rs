@@ -35,21 +35,21 @@ use trefoil_transport::{Arrival, Connector, Ends};
 use crate::clock::wall_ms;
 use dial::Dialler;
 pub(crate) use dial::{connect, look_up_peer_port};
-use farewell::Farewells;
+use farewell::LingeringSockets;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
 pub(crate) use thread::{PeersThread, SharedLinks};
 
 const MAILBOX: Token = Token(1);
 /// A link's poll token is its id plus this offset.
-const LINKS_FROM: usize = 2;
+const LINK_TOKEN_OFFSET: usize = 2;
 
 /// The most sockets, including those that the driver is closing.
 const SOCKETS_MAX: usize = 512;
 /// The poll timeout while a link has input that the driver has no buffer space for.
-const CROWDED_WAIT: Duration = Duration::from_millis(1);
+const BUFFER_FULL_WAIT: Duration = Duration::from_millis(1);
 /// The time that a closing link has to send its remaining output, which is then discarded.
-const CLOSE_WITHIN: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The inputs from which the peers thread builds its replication driver.
 pub(crate) struct PeersParts {
@@ -78,7 +78,7 @@ impl PeersParts {
             dialler,
             attempt: 0,
             sockets: BTreeMap::new(),
-            farewells: Farewells::default(),
+            lingering: LingeringSockets::default(),
             epoch_ms,
             began,
         }
@@ -95,7 +95,7 @@ pub(crate) struct Links {
     /// The number of the latest connection attempt. The results of earlier attempts are ignored.
     attempt: u64,
     sockets: BTreeMap<LinkId, Socket>,
-    farewells: Farewells,
+    lingering: LingeringSockets,
     /// The Unix time in milliseconds at `began`. The links' clock adds the monotonic time since
     /// then, so it never goes back.
     epoch_ms: u64,
@@ -121,7 +121,7 @@ impl Links {
         }
         self.write();
         self.take_ends();
-        self.farewells.look(Instant::now());
+        self.lingering.drain(Instant::now());
         self.mailbox.set_interested(self.peers.is_interested());
     }
 
@@ -130,7 +130,7 @@ impl Links {
     }
 
     /// The timeout for the next poll. `None` means until the next event.
-    fn patience(&mut self, now_ms: u64) -> Option<Duration> {
+    fn poll_timeout(&mut self, now_ms: u64) -> Option<Duration> {
         let mut crowded = false;
         for (&link, socket) in &self.sockets {
             if socket.is_readable() {
@@ -141,9 +141,9 @@ impl Links {
             }
         }
         let closing = self.sockets.values().filter_map(|socket| socket.closes_by);
-        let closing = closing.chain(self.farewells.deadline()).min();
+        let closing = closing.chain(self.lingering.deadline()).min();
         [
-            crowded.then_some(CROWDED_WAIT),
+            crowded.then_some(BUFFER_FULL_WAIT),
             closing.map(|by| by.saturating_duration_since(Instant::now())),
             self.peers.deadline().map(|by| Duration::from_millis(by.saturating_sub(now_ms))),
         ]
@@ -157,7 +157,7 @@ impl Links {
             match event.token() {
                 MAILBOX => {}
                 Token(number) => {
-                    let link = LinkId((number - LINKS_FROM) as u64);
+                    let link = LinkId((number - LINK_TOKEN_OFFSET) as u64);
                     if let Some(socket) = self.sockets.get_mut(&link) {
                         socket.on_event(event);
                     }
@@ -226,7 +226,7 @@ impl Links {
         mut transport: Transport,
         from: Option<SocketAddr>,
     ) -> Result<(), String> {
-        let token = Token(link.0 as usize + LINKS_FROM);
+        let token = Token(link.0 as usize + LINK_TOKEN_OFFSET);
         let interest = Interest::READABLE | Interest::WRITABLE;
         let stream = transport.stream_mut();
         tcp::tune(stream);
@@ -257,7 +257,7 @@ impl Links {
             let written = socket.write(out);
             let is_over = out.is_closing() && socket.has_sent(out);
             if out.is_closing() {
-                socket.closes_by.get_or_insert(now + CLOSE_WITHIN);
+                socket.closes_by.get_or_insert(now + CLOSE_TIMEOUT);
             }
             if written.is_err() || is_over || socket.closes_by.is_some_and(|by| by <= now) {
                 done.push(link);
@@ -281,10 +281,10 @@ impl Links {
             // If the driver is closing the link itself, it has already reported the reason.
             if self.peers.outbound(link).is_some_and(|out| !out.is_closing()) {
                 match (from, end) {
-                    (None, End::Closed(trouble) | End::Misunderstood(trouble)) => {
+                    (None, End::Closed(trouble) | End::TlsFailed(trouble)) => {
                         self.peers.on_dial_failed(trouble);
                     }
-                    (Some(from), End::Misunderstood(trouble)) => {
+                    (Some(from), End::TlsFailed(trouble)) => {
                         tracing::warn!("peer {from} rejected: {trouble}");
                     }
                     (Some(_), End::Closed(_)) => {}
@@ -296,7 +296,7 @@ impl Links {
 
     fn close(&mut self, link: LinkId, now: Instant) {
         if let Some(socket) = self.sockets.remove(&link) {
-            self.farewells.add(link, socket.into_stream(), now);
+            self.lingering.add(link, socket.into_stream(), now);
         }
         self.peers.on_closed(link);
     }

@@ -26,7 +26,7 @@ pub(super) struct Socket {
     /// short read.
     ends: bool,
     /// The peer has sent at least one byte.
-    heard: bool,
+    has_received: bool,
     /// Set when the input has ended. The driver processes the received bytes before the link
     /// closes.
     end: Option<End>,
@@ -39,7 +39,7 @@ pub(super) enum End {
     /// The peer closed the connection, or the connection failed.
     Closed(String),
     /// TLS failed, or the peer uses TLS and this node does not.
-    Misunderstood(String),
+    TlsFailed(String),
 }
 
 impl Socket {
@@ -50,7 +50,7 @@ impl Socket {
             readable: true,
             writable: true,
             ends: false,
-            heard: from.is_some(),
+            has_received: from.is_some(),
             end: None,
             closes_by: None,
         }
@@ -80,8 +80,8 @@ impl Socket {
             match self.transport.read(space) {
                 Ok(0) => return self.end = Some(self.closed()),
                 Ok(count) => {
-                    let is_tls = !self.heard && self.is_tls(&space[..count]);
-                    self.heard = true;
+                    let is_tls = !self.has_received && self.is_tls(&space[..count]);
+                    self.has_received = true;
                     if is_tls {
                         return self.end = Some(self.not_plain());
                     }
@@ -111,7 +111,7 @@ impl Socket {
     }
 
     fn not_plain(&self) -> End {
-        End::Misunderstood("it uses TLS, but peer-tls-cert-file is not set on this node".into())
+        End::TlsFailed("it uses TLS, but peer-tls-cert-file is not set on this node".into())
     }
 
     fn closed(&self) -> End {
@@ -155,7 +155,7 @@ impl Socket {
 /// Classifies a read error. TLS errors have the kind `InvalidData`.
 fn broken(error: &io::Error) -> End {
     match error.kind() {
-        ErrorKind::InvalidData => End::Misunderstood(format!("TLS failed: {error}")),
+        ErrorKind::InvalidData => End::TlsFailed(format!("TLS failed: {error}")),
         _ => End::Closed(format!("the connection failed: {error}")),
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use mio::{Events, Poll};
 use trefoil_transport::Connector;
 
-use super::mailbox::without_ringing;
+use super::mailbox::without_waking;
 use super::{Links, MAILBOX, PeersMailbox, PeersParts};
 
 const EVENTS_MAX: usize = 64;
@@ -63,16 +63,16 @@ impl PeersThread {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
             let now_ms = links.now_ms();
-            let patience = links.patience(now_ms);
-            *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, patience) });
-            let polled = self.poll.poll(&mut events, patience);
+            let poll_timeout = links.poll_timeout(now_ms);
+            *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, poll_timeout) });
+            let polled = self.poll.poll(&mut events, poll_timeout);
             links = self.shared.lock().take().expect("nobody else takes the links away").links;
             match polled {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
             }
             links.take_events(&events);
-            if self.shared.mailbox.listen() {
+            if self.shared.mailbox.rearm() {
                 return Ok(());
             }
             links.turn();
@@ -83,15 +83,15 @@ impl PeersThread {
 impl SharedLinks {
     /// Runs `work`, which must be short. If the work would wake the peers thread, the caller takes
     /// that thread's turn instead where possible.
-    pub(crate) fn tell_after(&self, work: impl FnOnce()) {
-        if without_ringing(work) && !self.stand_in() {
+    pub(crate) fn run_and_ship(&self, work: impl FnOnce()) {
+        if without_waking(work) && !self.try_take_turn() {
             self.mailbox.wake();
         }
     }
 
     /// Takes a turn if the peers thread is asleep and only log shipping is due. Returns whether
     /// that thread can stay asleep.
-    fn stand_in(&self) -> bool {
+    fn try_take_turn(&self) -> bool {
         let Ok(mut asleep) = self.asleep.try_lock() else { return false };
         let Some(Asleep { links, until_ms }) = &mut *asleep else { return false };
         if !links.peers.only_ships_log() {
@@ -99,7 +99,7 @@ impl SharedLinks {
         }
         links.ship_log_inline();
         let now_ms = links.now_ms();
-        *until_ms <= after(now_ms, links.patience(now_ms))
+        *until_ms <= after(now_ms, links.poll_timeout(now_ms))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Asleep>> {
@@ -107,6 +107,6 @@ impl SharedLinks {
     }
 }
 
-fn after(now_ms: u64, patience: Option<Duration>) -> u64 {
-    patience.map_or(u64::MAX, |patience| now_ms + patience.as_millis() as u64)
+fn after(now_ms: u64, poll_timeout: Option<Duration>) -> u64 {
+    poll_timeout.map_or(u64::MAX, |poll_timeout| now_ms + poll_timeout.as_millis() as u64)
 }

@@ -35,7 +35,7 @@ fn kill(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     crate::families::redis_sentinel::check_kill(call)?;
     if call.args.len() == 3 {
         let filter = Filter::from_peer(call.args.get(2));
-        let (killed, flow) = kill_those(call, &filter);
+        let (killed, flow) = kill_matching(call, &filter);
         if killed == 0 {
             return Err(CommandError::Other("ERR No such client"));
         }
@@ -43,13 +43,13 @@ fn kill(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(flow);
     }
     let filter = Filter::of_others().with(&call.worker.node, call.args.skip(2))?;
-    let (killed, flow) = kill_those(call, &filter);
+    let (killed, flow) = kill_matching(call, &filter);
     call.reply().integer(killed);
     Ok(flow)
 }
 
 /// Returns the number of killed connections, and whether the caller's own must close.
-fn kill_those(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
+fn kill_matching(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
     let (own, now_ms) = (call.session.address, call.worker.writer.now_ms);
     let node = &call.worker.node;
     let mut mail: BTreeMap<u32, Vec<Address>> = BTreeMap::new();

@@ -102,7 +102,7 @@ fn topologies(call: &NodeCall<'_>) -> Vec<Topology> {
 
 /// Finds a node and its shard by the node's id, or returns Redis's error.
 fn known(call: &NodeCall<'_>, text: &[u8]) -> Result<(NodeId, Topology), CommandError> {
-    let shard_of = |node| topologies(call).into_iter().find(|it| it.seat(node).is_some());
+    let shard_of = |node| topologies(call).into_iter().find(|it| it.instance(node).is_some());
     let node = parse_id(text).and_then(|node| Some((node, shard_of(node)?)));
     node.ok_or_else(|| {
         let text = String::from_utf8_lossy(&text[..text.len().min(128)]);

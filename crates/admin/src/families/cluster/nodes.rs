@@ -7,7 +7,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::placement::Placement;
 use super::{TELLS, known, topologies};
-use crate::topology::{Seat, Topology, long_id};
+use crate::topology::{Instance, Topology, long_id};
 
 pub(super) const NODES: Command<NodeHandler> = Command::new(
     Spec { name: "nodes", summary: "Describes all nodes, a line for each.", ..TELLS },
@@ -15,8 +15,8 @@ pub(super) const NODES: Command<NodeHandler> = Command::new(
         let (mut text, now_ms) = (String::new(), call.worker.writer.now_ms);
         let placement = Placement::of(call);
         for shard in &topologies(call) {
-            for seat in placement.as_ref().map_or(&shard.seats, |it| &it.seats) {
-                text.push_str(&line(shard, placement.as_ref(), seat, now_ms));
+            for instance in placement.as_ref().map_or(&shard.instances, |it| &it.instances) {
+                text.push_str(&line(shard, placement.as_ref(), instance, now_ms));
                 text.push('\n');
             }
         }
@@ -48,7 +48,7 @@ fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(CommandError::Other("ERR The specified node is not a master"));
     }
     let lines: Vec<String> =
-        topology.followers().map(|seat| line(&topology, None, seat, now_ms)).collect();
+        topology.followers().map(|instance| line(&topology, None, instance, now_ms)).collect();
     let mut reply = call.reply();
     if lines.is_empty() {
         reply.empty_array();
@@ -69,7 +69,7 @@ pub(super) const COUNT_FAILURE_REPORTS: Command<NodeHandler> = Command::new(
     },
     |call| {
         let (node, topology) = known(call, call.args.get(2))?;
-        let is_down = topology.seat(node).is_some_and(|seat| seat.is_down);
+        let is_down = topology.instance(node).is_some_and(|instance| instance.is_down);
         call.reply().integer(i64::from(is_down));
         Ok(Flow::Continue)
     },
@@ -89,32 +89,32 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
     },
 );
 
-fn line(topology: &Topology, placement: Option<&Placement>, seat: &Seat, now_ms: u64) -> String {
-    let leads = placement.is_some() || topology.leader == Some(seat.node);
-    let is_own = seat.node == topology.own;
-    let host = if seat.host.contains(':') && !seat.host.starts_with('[') {
-        format!("[{}]", seat.host)
+fn line(topology: &Topology, placement: Option<&Placement>, instance: &Instance, now_ms: u64) -> String {
+    let leads = placement.is_some() || topology.leader == Some(instance.node);
+    let is_own = instance.node == topology.own;
+    let host = if instance.host.contains(':') && !instance.host.starts_with('[') {
+        format!("[{}]", instance.host)
     } else {
-        seat.host.clone()
+        instance.host.clone()
     };
     let flags = format!(
         "{}{}{}",
         if is_own { "myself," } else { "" },
         if leads { "master" } else { "slave" },
-        if seat.is_down { ",fail" } else { "" },
+        if instance.is_down { ",fail" } else { "" },
     );
     let leader = topology.leader.filter(|_| !leads).map_or("-".into(), long_id);
-    let heard_ms = if is_own { 0 } else { now_ms.saturating_sub(seat.silent_ms) };
-    let link = if seat.is_down { "disconnected" } else { "connected" };
+    let heard_ms = if is_own { 0 } else { now_ms.saturating_sub(instance.silent_ms) };
+    let link = if instance.is_down { "disconnected" } else { "connected" };
     let mut line = format!(
         "{} {host}:{}@{} {flags} {leader} 0 {heard_ms} {} {link}",
-        long_id(seat.node),
-        seat.port,
-        seat.peer_port,
+        long_id(instance.node),
+        instance.port,
+        instance.peer_port,
         topology.epoch.0,
     );
     if let Some(placement) = placement {
-        for slots in placement.slots_of(seat.node) {
+        for slots in placement.slots_of(instance.node) {
             let _infallible = write!(line, " {}-{}", slots.start(), slots.end());
         }
     } else if leads {

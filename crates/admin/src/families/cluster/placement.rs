@@ -8,18 +8,18 @@ use trefoil_replica::regions::Regions;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::SLOTS;
 
-use crate::topology::{Seat, Topology};
+use crate::topology::{Instance, Topology};
 
 /// One shard's slots and replicas.
 pub(super) struct SlotRange {
     pub(super) slots: RangeInclusive<u16>,
     /// Never empty. Clients should use the first, which is reachable if any is.
-    pub(super) replicas: Vec<Seat>,
+    pub(super) replicas: Vec<Instance>,
 }
 
 /// The members that this node has been connected to, and their shards.
 pub(super) struct Placement {
-    pub(super) seats: Vec<Seat>,
+    pub(super) instances: Vec<Instance>,
     pub(super) ranges: Vec<SlotRange>,
 }
 
@@ -33,15 +33,15 @@ impl Placement {
             return None;
         }
         let topology = Topology::of(node, call.session.record.local);
-        let own = topology.seat(topology.own)?;
-        let seat = |member| match member == regions.map().own() {
+        let own = topology.instance(topology.own)?;
+        let instance = |member| match member == regions.map().own() {
             true => Some(own.clone()),
-            false => peer_seat(regions, member),
+            false => peer_instance(regions, member),
         };
         let range = |slots: &[u16]| {
-            let mut replicas: Vec<Seat> =
-                replicas_of(regions, shard_of_slot(slots[0])).filter_map(seat).collect();
-            replicas.sort_by_key(|seat| seat.is_down);
+            let mut replicas: Vec<Instance> =
+                replicas_of(regions, shard_of_slot(slots[0])).filter_map(instance).collect();
+            replicas.sort_by_key(|instance| instance.is_down);
             if replicas.is_empty() {
                 // Clients refuse a map with gaps, so this node answers for the shard.
                 replicas.push(own.clone());
@@ -52,7 +52,7 @@ impl Placement {
         let ranges =
             slots.chunk_by(|a, b| shard_of_slot(*a) == shard_of_slot(*b)).map(range).collect();
         let members = regions.map().all().filter(|member| !regions.map().is_gone(*member));
-        Some(Placement { seats: members.filter_map(seat).collect(), ranges })
+        Some(Placement { instances: members.filter_map(instance).collect(), ranges })
     }
 
     /// The ranges for which clients should use `node`.
@@ -72,9 +72,9 @@ fn replicas_of(regions: &Regions, shard: ShardId) -> impl Iterator<Item = Region
     })
 }
 
-fn peer_seat(regions: &Regions, member: RegionId) -> Option<Seat> {
+fn peer_instance(regions: &Regions, member: RegionId) -> Option<Instance> {
     let home = regions.member_home(member)?;
-    Some(Seat {
+    Some(Instance {
         node: home.node,
         host: home.host.clone(),
         port: home.port,

@@ -10,7 +10,7 @@ use trefoil_wire::resp::Reply;
 
 use super::placement::Placement;
 use super::{TELLS, topologies};
-use crate::topology::{Seat, long_id};
+use crate::topology::{Instance, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(
     Spec { name: "slots", summary: "Lists slot ranges and their nodes.", ..TELLS },
@@ -33,26 +33,26 @@ fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let mut ranges = Vec::new();
     for shard in &shards {
         let Some(leader) = shard.leader() else { continue };
-        let replicas = shard.followers().filter(|seat| !seat.is_down);
-        let seats: Vec<&Seat> = std::iter::once(leader).chain(replicas).collect();
-        ranges.extend(shard.slots.ranges().into_iter().map(|slots| (slots, seats.clone())));
+        let replicas = shard.followers().filter(|instance| !instance.is_down);
+        let instances: Vec<&Instance> = std::iter::once(leader).chain(replicas).collect();
+        ranges.extend(shard.slots.ranges().into_iter().map(|slots| (slots, instances.clone())));
     }
     ranges.sort_by_key(|(slots, _)| *slots.start());
     let mut reply = call.reply();
     reply.array(ranges.len());
-    ranges.iter().for_each(|(slots, seats)| slot_range(&mut reply, slots, seats));
+    ranges.iter().for_each(|(slots, instances)| slot_range(&mut reply, slots, instances));
     Ok(Flow::Continue)
 }
 
-fn slot_range(reply: &mut Reply<'_>, slots: &RangeInclusive<u16>, seats: &[&Seat]) {
-    reply.array(2 + seats.len());
+fn slot_range(reply: &mut Reply<'_>, slots: &RangeInclusive<u16>, instances: &[&Instance]) {
+    reply.array(2 + instances.len());
     reply.integer(i64::from(*slots.start()));
     reply.integer(i64::from(*slots.end()));
-    for seat in seats {
+    for instance in instances {
         reply.array(4);
-        reply.bulk(seat.host.as_bytes());
-        reply.integer(i64::from(seat.port));
-        reply.bulk(long_id(seat.node).as_bytes());
+        reply.bulk(instance.host.as_bytes());
+        reply.integer(i64::from(instance.port));
+        reply.bulk(long_id(instance.node).as_bytes());
         // No additional network metadata.
         reply.map(0);
     }
@@ -84,9 +84,9 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
                 reply.integer(i64::from(*slots.end()));
             }
             reply.bulk(b"nodes");
-            reply.array(shard.seats.len());
-            for seat in &shard.seats {
-                shard_node(&mut reply, shard.leader, seat, is_tls.then_some(seat.port));
+            reply.array(shard.instances.len());
+            for instance in &shard.instances {
+                shard_node(&mut reply, shard.leader, instance, is_tls.then_some(instance.port));
             }
         }
         Ok(Flow::Continue)
@@ -103,31 +103,31 @@ fn placed_shards(reply: &mut Reply<'_>, placement: &Placement) {
         reply.integer(i64::from(*range.slots.end()));
         reply.bulk(b"nodes");
         reply.array(range.replicas.len());
-        for seat in &range.replicas {
-            shard_node(reply, Some(range.replicas[0].node), seat, None);
+        for instance in &range.replicas {
+            shard_node(reply, Some(range.replicas[0].node), instance, None);
         }
     }
 }
 
-fn shard_node(reply: &mut Reply<'_>, master: Option<NodeId>, seat: &Seat, tls_port: Option<u16>) {
-    let leads = master == Some(seat.node);
+fn shard_node(reply: &mut Reply<'_>, master: Option<NodeId>, instance: &Instance, tls_port: Option<u16>) {
+    let leads = master == Some(instance.node);
     reply.map(7 + usize::from(tls_port.is_some()));
     reply.bulk(b"id");
-    reply.bulk(long_id(seat.node).as_bytes());
+    reply.bulk(long_id(instance.node).as_bytes());
     reply.bulk(b"port");
-    reply.integer(i64::from(seat.port));
+    reply.integer(i64::from(instance.port));
     if let Some(port) = tls_port {
         reply.bulk(b"tls-port");
         reply.integer(i64::from(port));
     }
     reply.bulk(b"ip");
-    reply.bulk(seat.host.as_bytes());
+    reply.bulk(instance.host.as_bytes());
     reply.bulk(b"endpoint");
-    reply.bulk(seat.host.as_bytes());
+    reply.bulk(instance.host.as_bytes());
     reply.bulk(b"role");
     reply.bulk(if leads { b"master" } else { b"replica" });
     reply.bulk(b"replication-offset");
-    reply.integer(seat.offset.0.cast_signed());
+    reply.integer(instance.offset.0.cast_signed());
     reply.bulk(b"health");
-    reply.bulk(if seat.is_down { b"fail" } else { b"online" });
+    reply.bulk(if instance.is_down { b"fail" } else { b"online" });
 }

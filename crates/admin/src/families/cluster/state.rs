@@ -26,20 +26,20 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let mut masters = shards.iter().filter(is_master).count();
     if let Some(placement) = Placement::of(call) {
         masters = placement
-            .seats
+            .instances
             .iter()
             .filter(|it| placement.slots_of(it.node).next().is_some())
             .count();
-        shards[0].seats = placement.seats;
+        shards[0].instances = placement.instances;
     }
     let led = || shards.iter().filter(is_master);
     let assigned: u32 = led().map(|it| it.slots.slot_count()).sum();
-    let well: u32 = led().filter(|it| it.is_well()).map(|it| it.slots.slot_count()).sum();
-    let seats = || shards.iter().flat_map(|shard| &shard.seats);
-    let down = seats().filter(|seat| seat.is_down).count();
+    let well: u32 = led().filter(|it| it.has_working_leader()).map(|it| it.slots.slot_count()).sum();
+    let instances = || shards.iter().flat_map(|shard| &shard.instances);
+    let down = instances().filter(|instance| instance.is_down).count();
     let leaders_down = led().filter_map(Topology::leader).filter(|leader| leader.is_down).count();
     let epoch = shards.iter().map(|shard| shard.epoch).max().unwrap_or_default();
-    let own = shards.iter().find(|shard| shard.seat(shard.own).is_some());
+    let own = shards.iter().find(|shard| shard.instance(shard.own).is_some());
     let mut text = String::new();
     let mut line = |name: &str, value: u64| {
         let _infallible = write!(text, "{name}:{value}\r\n");
@@ -52,7 +52,7 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     line("cluster_nodes_fail", down as u64);
     line("cluster_voting_nodes_pfail", 0);
     line("cluster_voting_nodes_fail", leaders_down as u64);
-    line("cluster_known_nodes", seats().count() as u64);
+    line("cluster_known_nodes", instances().count() as u64);
     line("cluster_size", masters as u64);
     line("cluster_current_epoch", epoch.0);
     line("cluster_my_epoch", own.map_or(epoch, |shard| shard.epoch).0);

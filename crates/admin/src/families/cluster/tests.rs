@@ -51,7 +51,7 @@ fn the_leader_has_all_slots_and_its_followers_are_replicas() {
 }
 
 #[test]
-fn who_does_not_answer_is_no_replica_to_read_from() {
+fn an_unreachable_follower_is_not_listed_as_a_replica() {
     let (mut node, mut client) = node_of_three();
     let mut view = view_of_three();
     view.silent_ms.insert(NodeId(2), 60_000);
@@ -172,7 +172,7 @@ fn a_follower_is_made_leader() {
 }
 
 #[test]
-fn what_is_done_by_itself_is_refused_with_the_reason() {
+fn manual_topology_commands_are_refused_with_a_reason() {
     let (mut node, mut client) = node_of_three();
     for (line, start) in [
         ("CLUSTER ADDSLOTS 1 2", "-ERR slots cannot be assigned manually"),

@@ -129,7 +129,7 @@ mod tests {
     use crate::topology::testing::view_of_three;
 
     #[test]
-    fn what_is_agreed_upon_is_told_whole() {
+    fn the_view_reports_the_whole_cluster_state() {
         let mut told = ReplyBuf::new();
         let fields = of_view(&view_of_three(), true, 400, |_| Some(12));
         fields.write(&mut Reply::new(&mut told, Protocol::Resp2));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_know_yet_says_so() {
+    fn a_node_without_the_cluster_state_says_so() {
         let mut node = test_node(1);
         let mut client = node.client();
         let answer = node.run(&mut client, "CLUSTER VIEW");

@@ -24,7 +24,7 @@ fn a_command_is_described_as_redis_describes_it() {
 }
 
 #[test]
-fn several_keys_are_told_as_one_range() {
+fn several_keys_are_reported_as_one_range() {
     let mut node = test_node(1);
     let mut client = node.client();
     for (name, range) in [
@@ -83,7 +83,7 @@ fn documentation_has_arguments_and_subcommands() {
 }
 
 #[test]
-fn keys_of_a_call_are_told() {
+fn the_keys_of_a_call_are_reported() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(

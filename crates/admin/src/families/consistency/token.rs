@@ -164,7 +164,7 @@ fn resume_from(
     let node = Arc::clone(&worker.node);
     let replication = &node.replication;
     let has_vector = node.regions.is_some() && token.clock.ends().len() > 0;
-    let patience_ms = node.settings.freshness.session_wait_ms.load(Relaxed);
+    let timeout_ms = node.settings.freshness.session_wait_ms.load(Relaxed);
     if (token.cluster, token.region) != (replication.cluster(), own_region(&node)) {
         return if has_vector && resume_from_vector(worker, session, token) {
             Ok(Flow::Continue)
@@ -180,7 +180,7 @@ fn resume_from(
             Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"))
         } else {
             // A new follower has a cluster id of its own until it has joined its leader.
-            wait(worker, session, patience_ms).ok_or(BEHIND)
+            wait(worker, session, timeout_ms).ok_or(BEHIND)
         };
     }
     if token.shard != node.sharding.shard() {
@@ -196,7 +196,7 @@ fn resume_from(
     };
     if may_learn_more
         && !replication.is_leading()
-        && let Some(flow) = wait(worker, session, patience_ms)
+        && let Some(flow) = wait(worker, session, timeout_ms)
     {
         return Ok(flow);
     }
@@ -269,14 +269,14 @@ fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token)
 
 /// Waits a limited time for the writes that the session has observed.
 fn wait_for_region(worker: &mut Worker, session: &mut Session) -> Result<Flow, CommandError> {
-    let patience_ms = worker.node.settings.freshness.region_wait_ms.load(Relaxed);
-    wait(worker, session, patience_ms).ok_or(BEHIND)
+    let timeout_ms = worker.node.settings.freshness.region_wait_ms.load(Relaxed);
+    wait(worker, session, timeout_ms).ok_or(BEHIND)
 }
 
 /// Has the command run again after the next change. Returns `None` once it has waited for
-/// `patience_ms`.
-fn wait(worker: &mut Worker, session: &mut Session, patience_ms: u64) -> Option<Flow> {
-    (worker.wait_or_forward(session, patience_ms) == ReadRoute::Wait).then(|| {
+/// `timeout_ms`.
+fn wait(worker: &mut Worker, session: &mut Session, timeout_ms: u64) -> Option<Flow> {
+    (worker.wait_or_forward(session, timeout_ms) == ReadRoute::Wait).then(|| {
         worker.expect_change();
         Flow::Retry
     })

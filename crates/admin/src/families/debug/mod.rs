@@ -329,7 +329,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn what_tests_switch_and_ask_is_there() {
+    fn the_subcommands_that_test_suites_use_exist() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

@@ -31,7 +31,7 @@ pub(super) fn now(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         .session
         .waiting
         .as_ref()
-        .map_or(now_ms, |waiting| waiting.until_ms.saturating_sub(asked::PATIENCE_MS));
+        .map_or(now_ms, |waiting| waiting.until_ms.saturating_sub(asked::REQUEST_TIMEOUT_MS));
     let Some(done) = asked::ask(call, || Request::Failover { to, force, within_ms: None })? else {
         return Ok(Flow::Retry);
     };

@@ -102,7 +102,7 @@ fn refusals_come_with_their_reasons() {
 }
 
 #[test]
-fn who_has_heard_of_nobody_yet_is_asked_again_for_a_while() {
+fn a_request_is_retried_until_the_raft_leader_has_member_reports() {
     for line in ["FAILOVER", "FAILOVER NOW"] {
         let (mut node, mut client) = node_of_three();
         let early = || Err(RequestError::NotFit(ElectionBlocker::NoCandidate));
@@ -151,7 +151,7 @@ fn a_failover_can_be_waited_for() {
 }
 
 #[test]
-fn a_plan_tells_of_each_candidate_what_it_lacks_and_why_it_may_not_lead() {
+fn a_plan_reports_the_lag_and_eligibility_of_each_candidate() {
     let (mut node, mut client) = node_of_three();
     let end = |lsn| Position { epoch: Epoch(4), lsn: Lsn(lsn) };
     let row = |node, lacks, fitness| PlanRow {

@@ -95,7 +95,7 @@ mod tests {
     use crate::topology::testing::view_of_three;
 
     #[test]
-    fn a_node_tells_what_is_agreed_upon() {
+    fn a_node_reports_the_cluster_state() {
         let mut node = test_node(1);
         let mut client = node.client();
         let alone = node.run(&mut client, "INFO cluster");

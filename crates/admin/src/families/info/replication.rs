@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_tells_of_its_followers_and_its_history() {
+    fn a_leader_reports_its_followers_and_its_history() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("SET k v", "+OK"), ("CONFIG SET min-slaves-to-write 1", "+OK")]);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_tells_of_its_leader() {
+    fn a_follower_reports_its_leader() {
         let mut node = test_node(1);
         let heard_ms = START_MS - 3_000;
         let link = |state| LeaderLink {

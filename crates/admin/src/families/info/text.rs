@@ -52,7 +52,7 @@ mod tests {
     use super::human;
 
     #[test]
-    fn bytes_are_spelled_for_people() {
+    fn sizes_are_formatted_with_units() {
         for (bytes, text) in [
             (0, "0B"),
             (1023, "1023B"),

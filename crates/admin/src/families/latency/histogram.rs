@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_ran_are_told_by_name() {
+    fn commands_that_ran_are_reported_by_name() {
         let mut node = test_node(1);
         let mut client = node.client();
         for line in ["SET k v", "GET k", "GET k", "CLIENT ID", "CLIENT GETNAME"] {

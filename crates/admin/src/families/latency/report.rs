@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_doctor_speaks_of_what_was_seen() {
+    fn the_doctor_reports_the_recorded_events() {
         let mut node = test_node(1);
         let mut client = node.client();
         assert!(node.run(&mut client, "LATENCY DOCTOR").contains("The latency monitor is off"));

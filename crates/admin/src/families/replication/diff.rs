@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_apply_would_do_is_told_and_then_done() {
+    fn diff_predicts_what_apply_does() {
         let append =
             |key: &'static str| Effect::Append { table: 0, key: key.as_bytes(), suffix: b"+" };
         let delete = Effect::Delete { table: 0, key: b"deleted", cause: Cause::Command };
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_tells_it_too_and_only_of_so_many_keys() {
+    fn diff_works_on_a_follower_and_limits_its_keys() {
         let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1"), put("b", "2")]]);
         let mut client = node.client();
         node.node.replication.set_role(Role::Following);

@@ -194,10 +194,10 @@ pub(super) const RECEIPTS: Command<NodeHandler> = Command::new(
         complexity: "O(N) in the number of receipts",
         ..ABOUT
     },
-    tell_receipts,
+    reply_receipts,
 );
 
-fn tell_receipts(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+fn reply_receipts(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let receipts = diverged::receipts(&disk(call)?).map_err(|error| failed(error.into()))?;
     let rows: Vec<Fields> = receipts.into_iter().map(of_receipt).collect();
     write_all(&mut call.reply(), &rows);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_again_is_what_nobody_has_changed_since() {
+    fn apply_rewrites_only_unchanged_keys() {
         let delete =
             |key: &'static str, cause| Effect::Delete { table: 0, key: key.as_bytes(), cause };
         let append =

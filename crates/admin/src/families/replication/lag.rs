@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_tells_about_itself() {
+    fn a_follower_reports_itself() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.node.replication.set_role(Role::Following);

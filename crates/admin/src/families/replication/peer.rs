@@ -28,7 +28,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn the_port_for_nodes_is_told() {
+    fn the_peer_port_is_reported() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.node.replication.peer_port.store(7_379, Relaxed);

@@ -64,7 +64,7 @@ pub(crate) fn answer(node: &mut TestNode, client: &mut TestClient, line: &str) -
 }
 
 #[test]
-fn a_receipt_tells_what_was_lost_and_outlives_its_archive() {
+fn a_receipt_describes_the_loss_and_outlives_its_archive() {
     let (node, _dir, archive) =
         node_with_archive(5, &[&[put("a", "1"), put("b c", "2")], &[], &[put("a", "3")]]);
     let disk = disk(&node.node.settings).expect("a disk");

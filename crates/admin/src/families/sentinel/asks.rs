@@ -21,7 +21,7 @@ pub(super) const CKQUORUM: Command<NodeHandler> = Command::new(
 /// Witnesses are not counted, so this can fail while the cluster still has a majority.
 fn ckquorum(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
-    let usable = topology.seats.iter().filter(|seat| !seat.is_down).count();
+    let usable = topology.instances.iter().filter(|instance| !instance.is_down).count();
     if usable < topology.quorum() {
         return Err(CommandError::Detailed(format!(
             "NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the specified \

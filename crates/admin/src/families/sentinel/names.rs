@@ -4,7 +4,7 @@ use trefoil_commands::CommandError;
 use trefoil_node::worker::NodeCall;
 
 use crate::families::keyspace::DEFAULT;
-use crate::topology::{Seat, Topology};
+use crate::topology::{Instance, Topology};
 
 const UNKNOWN: CommandError = CommandError::Other("ERR No such master with that name");
 
@@ -29,6 +29,6 @@ pub(super) fn service(call: &NodeCall<'_>) -> Result<(String, Topology), Command
 }
 
 /// The leader, or an error if this node has never known one.
-pub(super) fn leader(topology: &Topology) -> Result<&Seat, CommandError> {
+pub(super) fn leader(topology: &Topology) -> Result<&Instance, CommandError> {
     topology.leader().ok_or(UNKNOWN)
 }

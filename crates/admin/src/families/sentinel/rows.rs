@@ -1,13 +1,13 @@
 //! The fields that SENTINEL reports for a master, a replica and a sentinel. All are strings.
 
 use crate::families::fields::Fields;
-use crate::topology::{Seat, Topology, long_id};
+use crate::topology::{Instance, Topology, long_id};
 
 /// The timeout of a handover, in milliseconds.
 const FAILOVER_TIMEOUT_MS: u64 = 5_000;
 
 /// Describes the leader as the master of the service `name`.
-pub(super) fn master(name: &str, topology: &Topology, leader: &Seat) -> Fields {
+pub(super) fn master(name: &str, topology: &Topology, leader: &Instance) -> Fields {
     let mut fields = begin(name, topology, leader, "master");
     number(&mut fields, "info-refresh", leader.silent_ms);
     fields.text("role-reported", "master");
@@ -22,7 +22,7 @@ pub(super) fn master(name: &str, topology: &Topology, leader: &Seat) -> Fields {
 }
 
 /// Describes a follower as a replica of this leader.
-pub(super) fn slave(topology: &Topology, leader: &Seat, follower: &Seat) -> Fields {
+pub(super) fn slave(topology: &Topology, leader: &Instance, follower: &Instance) -> Fields {
     let mut fields = begin(&at(follower), topology, follower, "slave");
     number(&mut fields, "info-refresh", follower.silent_ms);
     fields.text("role-reported", "slave");
@@ -38,7 +38,7 @@ pub(super) fn slave(topology: &Topology, leader: &Seat, follower: &Seat) -> Fiel
 }
 
 /// Describes another node as a sentinel.
-pub(super) fn sentinel(topology: &Topology, other: &Seat) -> Fields {
+pub(super) fn sentinel(topology: &Topology, other: &Instance) -> Fields {
     let mut fields = begin(&long_id(other.node), topology, other, "sentinel");
     number(&mut fields, "last-hello-message", other.silent_ms);
     fields.text("voted-leader", "?");
@@ -47,14 +47,14 @@ pub(super) fn sentinel(topology: &Topology, other: &Seat) -> Fields {
 }
 
 /// The fields common to all kinds of node.
-fn begin(name: &str, topology: &Topology, seat: &Seat, kind: &str) -> Fields {
+fn begin(name: &str, topology: &Topology, instance: &Instance, kind: &str) -> Fields {
     let mut fields = Fields::default();
     fields.text("name", name);
-    fields.text("ip", seat.host.as_str());
-    number(&mut fields, "port", seat.port.into());
-    fields.text("runid", long_id(seat.node));
+    fields.text("ip", instance.host.as_str());
+    number(&mut fields, "port", instance.port.into());
+    fields.text("runid", long_id(instance.node));
     // Different clients check different ones of these two flags.
-    let down = match (seat.is_down, kind) {
+    let down = match (instance.is_down, kind) {
         (false, _) => "",
         (true, "master") => ",s_down,o_down",
         (true, _) => ",s_down,disconnected",
@@ -63,10 +63,10 @@ fn begin(name: &str, topology: &Topology, seat: &Seat, kind: &str) -> Fields {
     number(&mut fields, "link-pending-commands", 0);
     number(&mut fields, "link-refcount", 1);
     number(&mut fields, "last-ping-sent", 0);
-    number(&mut fields, "last-ok-ping-reply", seat.silent_ms);
-    number(&mut fields, "last-ping-reply", seat.silent_ms);
-    if seat.is_down {
-        number(&mut fields, "s-down-time", seat.silent_ms);
+    number(&mut fields, "last-ok-ping-reply", instance.silent_ms);
+    number(&mut fields, "last-ping-reply", instance.silent_ms);
+    if instance.is_down {
+        number(&mut fields, "s-down-time", instance.silent_ms);
     }
     number(&mut fields, "down-after-milliseconds", topology.failover_timeout_ms);
     fields
@@ -77,10 +77,10 @@ fn number(fields: &mut Fields, name: &'static str, value: u64) {
 }
 
 /// Sentinel's name for a replica: its `host:port`.
-fn at(seat: &Seat) -> String {
-    if seat.host.contains(':') {
-        format!("[{}]:{}", seat.host, seat.port)
+fn at(instance: &Instance) -> String {
+    if instance.host.contains(':') {
+        format!("[{}]:{}", instance.host, instance.port)
     } else {
-        format!("{}:{}", seat.host, seat.port)
+        format!("{}:{}", instance.host, instance.port)
     }
 }

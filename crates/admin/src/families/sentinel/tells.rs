@@ -6,7 +6,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use super::names::{is_known, leader, service, topology};
 use super::{ABOUT, OF_SERVICE, rows};
 use crate::families::fields::{Fields, write_all};
-use crate::topology::Seat;
+use crate::topology::Instance;
 
 pub(super) const GET_MASTER_ADDR_BY_NAME: Command<NodeHandler> = Command::new(
     Spec {
@@ -82,7 +82,7 @@ fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
     let leader = leader(&topology)?;
     let all: Vec<Fields> =
-        topology.followers().map(|seat| rows::slave(&topology, leader, seat)).collect();
+        topology.followers().map(|instance| rows::slave(&topology, leader, instance)).collect();
     write_all(&mut call.reply(), &all);
     Ok(Flow::Continue)
 }
@@ -95,11 +95,11 @@ pub(super) const SENTINELS: Command<NodeHandler> = Command::new(
 fn sentinels(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
     let members = call.worker.node.control_plane.membership.seen();
-    let row = |seat: &Seat| {
-        let record = || members.iter().find(|member| member.node == seat.node)?.record.as_ref();
+    let row = |instance: &Instance| {
+        let record = || members.iter().find(|member| member.node == instance.node)?.record.as_ref();
         let port =
-            if call.session.is_sentinel() { record()?.metadata.sentinel_port? } else { seat.port };
-        Some(rows::sentinel(&topology, &Seat { port, ..seat.clone() }))
+            if call.session.is_sentinel() { record()?.metadata.sentinel_port? } else { instance.port };
+        Some(rows::sentinel(&topology, &Instance { port, ..instance.clone() }))
     };
     let all: Vec<Fields> = topology.others().filter_map(row).collect();
     write_all(&mut call.reply(), &all);

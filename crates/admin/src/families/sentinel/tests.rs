@@ -17,7 +17,7 @@ fn member() -> TestNode {
 }
 
 #[test]
-fn the_leader_is_told_under_each_of_its_names() {
+fn the_leader_is_reported_under_each_service_name() {
     let mut node = member();
     let mut client = node.client();
     let address = "*2 $9 127.0.0.1 $4 7001";
@@ -71,7 +71,7 @@ fn each_is_described_in_the_fields_that_clients_read() {
 }
 
 #[test]
-fn who_does_not_answer_is_down() {
+fn an_unreachable_node_is_reported_as_down() {
     let mut node = member();
     let mut client = node.client();
     node.check(
@@ -105,7 +105,7 @@ fn who_does_not_answer_is_down() {
 }
 
 #[test]
-fn a_leader_without_a_cluster_is_told_with_its_followers() {
+fn a_leader_without_a_cluster_is_reported_with_its_followers() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.node.replication.set_followers(vec![row(5)]);
@@ -121,7 +121,7 @@ fn a_leader_without_a_cluster_is_told_with_its_followers() {
 }
 
 #[test]
-fn what_has_no_meaning_here_is_refused_with_the_reason() {
+fn unsupported_subcommands_are_refused_with_a_reason() {
     let mut node = member();
     let mut client = node.client();
     for (line, start) in [

@@ -63,7 +63,7 @@ impl Upstream {
             return false;
         };
         let ReplyKind::Reply(forwarded) = &first.kind else { return false };
-        let is_replaced = forwarded.patient
+        let is_replaced = forwarded.is_timeout_exempt
             && match cancel {
                 Cancel::Timeout => false,
                 Cancel::Disconnected => outcome == Outcome::Null,

@@ -362,7 +362,7 @@ impl Connection {
             LaneFailure::Resolved { is_late, .. } => {
                 !is_late && self.session.back_off(node, target, now_ms)
             }
-            _ => self.session.put_off(node, target, now_ms),
+            _ => self.session.try_back_off(node, target, now_ms),
         }
     }
 
@@ -399,7 +399,7 @@ impl Connection {
             dispositions(&stages, tries_again).into_iter().zip(commands)
         {
             let cancel =
-                cancel.filter(|_| forwarded.patient && disposition != Disposition::Unknown);
+                cancel.filter(|_| forwarded.is_timeout_exempt && disposition != Disposition::Unknown);
             if let Some(cancel) = cancel {
                 self.answer_cancelled(&forwarded, cancel);
                 continue;

@@ -125,7 +125,7 @@ impl EventLoop {
                     session.routes().only_shard = Some(ShardId(shard));
                 }
                 session.routes().is_sequential = true;
-                session.put_off(node, NodeId(failed), self.environment.wall_ms());
+                session.try_back_off(node, NodeId(failed), self.environment.wall_ms());
             }
             Purpose::Reroute(_) | Purpose::RerouteToShard(..) => return Err(INVALID.into()),
             Purpose::Census { .. } if auth::may_take_census(&session.login) => {}

@@ -179,7 +179,7 @@ pub(super) fn enqueue(
     if upstream.expected.is_empty() {
         upstream.drop_stale_lanes(session, &forwarded, stream_names(&worker.node));
     }
-    if forwarded.patient {
+    if forwarded.is_timeout_exempt {
         upstream.blocked = Some(Blocked::new(session.block_remotely(&worker.node)));
     }
     match forwarded.spread.take() {
@@ -303,7 +303,7 @@ impl Upstream {
                 self.put_words(lane, ReplyKind::Token, &[b"SESSION", b"TOKEN"]);
             }
         }
-        if forwarded.patient {
+        if forwarded.is_timeout_exempt {
             self.expected.iter_mut().for_each(|expected| expected.since_ms = u64::MAX);
         }
         let mut frame = Vec::new();
@@ -319,7 +319,7 @@ impl Upstream {
         node: &Node,
     ) {
         // Earlier replies must not be held back for as long as a command blocks.
-        if self.unasked >= BATCH_MAX || forwarded.patient {
+        if self.unasked >= BATCH_MAX || forwarded.is_timeout_exempt {
             self.ask_position();
         }
         let target = Target::of(&forwarded);
@@ -439,7 +439,7 @@ impl Upstream {
         let (start, number) = (to.end(), to.number);
         to.number += 1;
         encode(&mut to.output);
-        let may_block = matches!(&kind, ReplyKind::Reply(forwarded) if forwarded.patient);
+        let may_block = matches!(&kind, ReplyKind::Reply(forwarded) if forwarded.is_timeout_exempt);
         let since_ms = if may_block { u64::MAX } else { self.used_ms };
         self.expected.push_back(Expected {
             kind,

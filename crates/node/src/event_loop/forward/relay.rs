@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_told_from_other_errors_and_may_say_where_the_history_ended() {
+    fn a_refusal_is_distinguished_from_other_errors_and_may_carry_a_position() {
         let position = Position { epoch: Epoch(3), lsn: Lsn(9) };
         let token = Token::new(ClusterId(2), position).encode();
         let refused = refusal(format!("{NOT_DONE} {token}\r\n").as_bytes());

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn malformed_replies_are_refused() {
         for bytes in [&b"GET"[..], b">2\r\n", b"$x\r\n", b"$99999999999\r\n", b"+a\rb"] {
             assert_eq!(ReplyScan::new().feed(bytes), Err(Malformed));
         }

@@ -120,7 +120,7 @@ impl Worker {
         if timeout_ms != 0 && self.writer.now_ms.abs_diff(since_ms) >= timeout_ms {
             return Err(error);
         }
-        self.put_off();
+        self.retry_later();
         Ok(false)
     }
 }

@@ -86,14 +86,14 @@ impl Worker {
                     (Some(target.node), target.kind == Kind::FollowerRead);
                 send(&self.node, session, entry, target)
             }
-            Route::Dismiss => self.send_peer_away(session, out),
+            Route::Dismiss => self.refuse_peer_commands(session, out),
             Route::DismissToOwner => self.send_peer_to_owner(session, out),
             Route::Forward(_) | Route::Wait => Ran::independent(Flow::Retry),
             // No reply may overtake those of forwarded commands.
             _ if is_behind_others => Ran::independent(Flow::Retry),
             Route::Split(parts) => self.send_parts(session, entry, parts),
             Route::Redirect(text) => self.refuse_command(session, entry, &text, out),
-            Route::Refuse(text) => self.turn_down_or_abort(session, entry, &text, out),
+            Route::Refuse(text) => self.refuse_or_abort(session, entry, &text, out),
             Route::AbortWatched => {
                 discard(session);
                 Reply::new(out, session.protocol).null_array();
@@ -106,21 +106,21 @@ impl Worker {
     /// target.
     pub(super) fn may_send(&mut self, session: &Session, target: &Target) -> bool {
         if session.is_backing_off(target.node, self.writer.now_ms) {
-            self.put_off();
+            self.retry_later();
             return false;
         }
         has_room(session)
     }
 
     /// Has the current command retried after a change or a short time.
-    pub(in crate::worker) fn put_off(&mut self) {
+    pub(in crate::worker) fn retry_later(&mut self) {
         self.expect_change();
         self.puts_off = true;
     }
 
     fn send_parts(&mut self, session: &mut Session, entry: &Entry, parts: Vec<Part>) -> Ran {
         if parts.iter().any(|part| session.is_backing_off(part.home.node, self.writer.now_ms)) {
-            self.put_off();
+            self.retry_later();
             return Ran::independent(Flow::Retry);
         }
         let first = &parts[0].home;
@@ -130,7 +130,7 @@ impl Worker {
             heard: true,
             writes: entry.spec.flags.has(Flags::WRITE),
             is_recorded: true,
-            patient: entry.spec.flags.has(Flags::BLOCKING),
+            is_timeout_exempt: entry.spec.flags.has(Flags::BLOCKING),
             queue: None,
             watched: false,
             is_follower_read: false,
@@ -144,7 +144,7 @@ impl Worker {
 
     /// Refuses a command, and marks an open transaction as failed. A refused EXEC ends its
     /// transaction.
-    pub(in crate::worker) fn turn_down_or_abort(
+    pub(in crate::worker) fn refuse_or_abort(
         &mut self,
         session: &mut Session,
         entry: &Entry,
@@ -215,7 +215,7 @@ pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Tar
             }
             None => is_recorded(entry) || own.can_repeat_admin_write(entry),
         },
-        patient: entry.spec.flags.has(Flags::BLOCKING),
+        is_timeout_exempt: entry.spec.flags.has(Flags::BLOCKING),
         selects: queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db),
         deselected: None,
         queue,

@@ -20,13 +20,13 @@ const STOPPED: &str =
 
 /// How long forwarded commands wait while this node has no contact with a majority, in
 /// milliseconds. After that, another node may become the leader.
-const LAPSED_MS_MAX: u64 = 300;
+const LEASE_EXPIRED_MS_MAX: u64 = 300;
 
 impl Worker {
     /// Whether this node runs the commands that other nodes forward to it.
     pub fn serves_peers(&self) -> bool {
-        let lapsed_ms = self.node.control_plane.lease.expired_for_ms();
-        self.node.replication.is_leading() && lapsed_ms.is_none_or(|ms| ms < LAPSED_MS_MAX)
+        let expired_ms = self.node.control_plane.lease.expired_for_ms();
+        self.node.replication.is_leading() && expired_ms.is_none_or(|ms| ms < LEASE_EXPIRED_MS_MAX)
     }
 
     /// Refuses a forwarded command if this node is not the leader, or its role generation has
@@ -43,11 +43,11 @@ impl Worker {
         if replication.role_generation() == role_generation && self.serves_peers() {
             return None;
         }
-        Some(self.send_peer_away(session, out))
+        Some(self.refuse_peer_commands(session, out))
     }
 
     /// Refuses all unanswered commands of a forwarding node, which then retries elsewhere.
-    pub(super) fn send_peer_away(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
+    pub(super) fn refuse_peer_commands(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             // The refusal would be taken for the reply to a command that this node has passed on.
             return Ran::independent(Flow::Retry);
@@ -57,8 +57,9 @@ impl Worker {
         Ran::independent(Flow::Close)
     }
 
-    /// Like [`Worker::send_peer_away`], for a command on another shard's slot. If this node still
-    /// leads, the refusal waits for the earlier replies to commit, and confirms that they have.
+    /// Like [`Worker::refuse_peer_commands`], for a command on another shard's slot. If this node
+    /// still leads, the refusal waits for the earlier replies to commit, and confirms that they
+    /// have.
     pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
         if let Some(ran) = self.refuse_peer(session, out) {
             return ran;

@@ -82,11 +82,11 @@ impl Worker {
             return LOCAL;
         }
         drop(view);
-        let patience_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
-        if self.wait_or_forward(session, patience_ms) != ReadRoute::Wait {
+        let timeout_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        if self.wait_or_forward(session, timeout_ms) != ReadRoute::Wait {
             return Route::refuse(NO_FEED);
         }
-        self.put_off();
+        self.retry_later();
         Route::Wait
     }
 

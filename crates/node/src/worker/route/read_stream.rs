@@ -51,7 +51,7 @@ impl Worker {
                 return match self.route_read(session) {
                     ReadRoute::Serve => None,
                     ReadRoute::Wait => {
-                        self.put_off();
+                        self.retry_later();
                         Some(Ran::independent(Flow::Retry))
                     }
                     ReadRoute::Forward | ReadRoute::Lost => Some(dismiss(session, out)),

@@ -147,7 +147,7 @@ impl Worker {
         // Logging the holdings wakes no worker.
         match self.slots.table.as_ref().is_some_and(|table| table.is_holding()) {
             true => self.expect_change(),
-            false => self.put_off(),
+            false => self.retry_later(),
         }
         match self.node.control_plane.lease.expired_for_ms() {
             Some(_) if !command.is_behind_others => self.wait_for_leader(LEASE_EXPIRED),
