@@ -7,7 +7,7 @@ use trefoil_status::cluster::Status;
 use trefoil_status::text::{short, split_address};
 use trefoil_status::{Answer, Contact, distinct};
 
-use crate::connection::{AskError, Connection, Door};
+use crate::connection::{AskError, Connection, Connector};
 use crate::target::Target;
 
 /// A node of any shard, region or kind.
@@ -40,17 +40,17 @@ struct Listed {
 }
 
 /// Connects to all nodes. One that refuses the target's login is tried with `other_login`.
-pub(super) fn connect_all(target: &Target, other_login: Option<Door>) -> Result<Vec<Node>> {
+pub(super) fn connect_all(target: &Target, other_login: Option<Connector>) -> Result<Vec<Node>> {
     let answers = crate::status::all_answers(target)?;
-    let doors = Vec::from_iter([target.door()?].into_iter().chain(other_login));
-    Ok(connect_answered(&answers, &doors, &[]))
+    let connectors = Vec::from_iter([target.connector()?].into_iter().chain(other_login));
+    Ok(connect_answered(&answers, &connectors, &[]))
 }
 
 /// Connects to the nodes that `answers` name. One that is not at its own address is looked for at
 /// the `other_addresses`.
 pub(super) fn connect_answered(
     answers: &[Answer],
-    doors: &[Door],
+    connectors: &[Connector],
     other_addresses: &[String],
 ) -> Vec<Node> {
     let asked = answers.first().and_then(Answer::node);
@@ -58,7 +58,7 @@ pub(super) fn connect_answered(
         if !listed.id.is_empty() {
             listed.addresses.extend_from_slice(other_addresses);
         }
-        let (address, connection) = connect(&listed, doors);
+        let (address, connection) = connect(&listed, connectors);
         let is_target = Some(&listed.id) == asked.as_ref();
         Node { id: listed.id, name: listed.name, address, is_target, connection }
     };
@@ -107,11 +107,11 @@ fn list(answers: &[Answer]) -> Vec<Listed> {
 }
 
 /// Returns the address that worked, or else the first one with its error.
-fn connect(node: &Listed, doors: &[Door]) -> (String, Result<Connection, String>) {
+fn connect(node: &Listed, connectors: &[Connector]) -> (String, Result<Connection, String>) {
     let mut failure = None;
     for address in &node.addresses {
-        for door in doors {
-            match open_checked(door, address, &node.id) {
+        for connector in connectors {
+            match open_checked(connector, address, &node.id) {
                 Ok(connection) => return (address.clone(), Ok(connection)),
                 Err(AskError::Refused(why)) => _ = failure.get_or_insert((address.clone(), why)),
                 Err(AskError::Unreachable(why)) => {
@@ -127,10 +127,10 @@ fn connect(node: &Listed, doors: &[Door]) -> (String, Result<Connection, String>
 }
 
 /// The address may be that of a load balancer, or may have passed to another node.
-fn open_checked(door: &Door, address: &str, id: &str) -> Result<Connection, AskError> {
+fn open_checked(connector: &Connector, address: &str, id: &str) -> Result<Connection, AskError> {
     let invalid = || AskError::Unreachable("invalid address".into());
     let (host, port) = split_address(address).ok_or_else(invalid)?;
-    let mut connection = door.open(host, port)?;
+    let mut connection = connector.open(host, port)?;
     let report = crate::status::report(&mut connection)?;
     match Answer::new(Contact::default(), &report).node() {
         Some(found) if found == id || id.is_empty() => Ok(connection),

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use trefoil_wire::resp::client::Value;
 
 /// The timeout for connecting, and for commands that a node can answer immediately.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum size of a reply, in bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The first byte of a TLS alert record, which is how a TLS port answers plain text.
@@ -42,7 +42,7 @@ impl From<io::Error> for AskError {
 
 /// The credentials and TLS settings for connecting to a cluster's nodes.
 #[derive(Clone)]
-pub(super) struct Door {
+pub(super) struct Connector {
     /// The user (`None` for the default user) and the password.
     pub(super) login: Option<(Option<String>, String)>,
     pub(super) tls: Option<Arc<ClientConfig>>,
@@ -82,12 +82,12 @@ impl Stream {
     }
 }
 
-impl Door {
+impl Connector {
     /// Connects, and logs in if there is a password.
     pub(super) fn open(&self, host: &str, port: u16) -> Result<Connection, AskError> {
         let stream = dial(host, port)?;
         stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(DEFAULT_TIMEOUT))?;
         let stream = match &self.tls {
             None => Stream::Plain(stream),
             Some(config) => {
@@ -114,7 +114,7 @@ impl Door {
 fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut failed = io::Error::other("the host name does not resolve");
     for address in (host, port).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, PATIENCE) {
+        match TcpStream::connect_timeout(&address, DEFAULT_TIMEOUT) {
             Ok(stream) => return Ok(stream),
             Err(error) => failed = error,
         }
@@ -125,28 +125,28 @@ fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
 impl Connection {
     /// Sends a command and waits for the reply. An error reply is returned as an error.
     pub(super) fn ask(&mut self, words: &[&str]) -> Result<Value, AskError> {
-        self.ask_within(PATIENCE, words)
+        self.ask_within(DEFAULT_TIMEOUT, words)
     }
 
     /// Like [`Connection::ask`], with a custom timeout for a slow command.
     pub(super) fn ask_within(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         words: &[&str],
     ) -> Result<Value, AskError> {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        self.ask_bytes(patience, &words)
+        self.ask_bytes(timeout, &words)
     }
 
     /// Like [`Connection::ask_within`], with binary arguments.
     pub(super) fn ask_bytes(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         words: &[&[u8]],
     ) -> Result<Value, AskError> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let request = Cmd::new().arg(words).get_packed_command();
-        self.stream.socket().set_read_timeout(Some(patience))?;
+        self.stream.socket().set_read_timeout(Some(timeout))?;
         self.stream.write_all(&request)?;
         self.checked_reply(deadline, ANSWER_BYTES_MAX)
     }
@@ -291,12 +291,12 @@ mod tests {
         port
     }
 
-    const DOOR: Door = Door { login: None, tls: None };
+    const CONNECTOR: Connector = Connector { login: None, tls: None };
 
     #[test]
     fn a_question_has_one_answer() {
         let port = node(&["%0\r\n", ">1\r\n+news\r\n:7\r\n", "-ERR no\r\n"]);
-        let mut connection = DOOR.open("127.0.0.1", port).expect("let in");
+        let mut connection = CONNECTOR.open("127.0.0.1", port).expect("let in");
         assert_eq!(connection.ask(&["A"]), Ok(Value::Integer(7)));
         assert_eq!(connection.ask(&["B"]), Err(AskError::Refused("ERR no".into())));
         let gone = connection.ask(&["C"]).expect_err("it is gone");
@@ -306,19 +306,19 @@ mod tests {
     #[test]
     fn a_tls_alert_is_recognized() {
         let port = node(&["\x15\x03\x03\x00\x02\x02\x32"]);
-        let error = DOOR.open("127.0.0.1", port).err().expect("no RESP");
+        let error = CONNECTOR.open("127.0.0.1", port).err().expect("no RESP");
         assert_eq!(error, AskError::Unreachable(EXPECTS_TLS.into()));
     }
 
     #[test]
-    fn who_is_no_node_is_told_apart() {
+    fn a_non_resp_server_and_a_refused_connection_give_different_errors() {
         let port = node(&["HTTP/1.1 400 Bad Request\r\n"]);
-        let error = DOOR.open("127.0.0.1", port).err().expect("no RESP");
+        let error = CONNECTOR.open("127.0.0.1", port).err().expect("no RESP");
         assert!(matches!(&error, AskError::Unreachable(why) if why.contains("RESP")), "{error:?}");
         let refused = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = refused.local_addr().expect("bound").port();
         drop(refused);
-        let error = DOOR.open("127.0.0.1", port).err().expect("nobody there");
+        let error = CONNECTOR.open("127.0.0.1", port).err().expect("nobody there");
         assert_eq!(error, AskError::Unreachable("connection refused".into()));
     }
 }

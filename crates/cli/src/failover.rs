@@ -24,7 +24,7 @@ use crate::view::{View, view};
 use obstacle::Intent;
 
 /// A failover may wait for a lease, for reports and for the new leader's first record.
-const PATIENCE: Duration = Duration::from_secs(60);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `trefoil failover`.
 #[derive(Args, Debug)]
@@ -88,7 +88,7 @@ pub(crate) fn run(options: &FailoverOptions) -> Result<ExitCode> {
     let intent = Intent { to: to.as_deref(), is_forced: options.force };
     obstacle::check(target, intent)?;
     let begun = Instant::now();
-    let reply = connection.ask_within(PATIENCE, &words).map_err(|error| {
+    let reply = connection.ask_within(FAILOVER_TIMEOUT, &words).map_err(|error| {
         let details = obstacle::explain_handover(target, intent).map(|it| format!("\n{it}"));
         with_names(&anyhow!("{:#}{}", explain(error), details.unwrap_or_default()), &before.names())
     })?;
@@ -107,7 +107,7 @@ fn print_plan(target: &Target, connection: &mut Connection, is_json: bool) -> Re
     let view = view(connection, target).ok();
     view.as_ref().map_or(Ok(()), |view| check_managed(target, connection, view))?;
     obstacle::check_majority(target)?;
-    let reply = connection.ask_within(PATIENCE, &["FAILOVER", "PLAN"]);
+    let reply = connection.ask_within(FAILOVER_TIMEOUT, &["FAILOVER", "PLAN"]);
     let reply = reply.map_err(|error| target.explain(error))?;
     if is_json {
         print(&lines(&json(&reply)))?;
@@ -283,7 +283,7 @@ c3000000  127.0.0.1:1  4:10         9      12 ms ago  not now: it is unreachable
     }
 
     #[test]
-    fn what_came_of_it_is_one_line() {
+    fn the_result_is_one_line() {
         let before = View::new(map([
             ("managed", number(1)),
             (

@@ -15,7 +15,7 @@ use crate::reply_json::{json, lines};
 use crate::target::{AskOptions, Target};
 
 /// The timeout of KEYSPACE ALTER, which waits until the change is in force.
-const PATIENCE: Duration = Duration::from_secs(30);
+const ALTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The fields that `trefoil keyspace list` shows for each keyspace.
 const COLUMNS: [&str; 7] = ["name", "acks", "ack-level", "on-lost-acks", "fsync", "keys", "epoch"];
 
@@ -132,7 +132,7 @@ fn alter(options: &AlterOptions) -> Result<String> {
     let before = info(&mut connection, target, name)?;
     let mut words = vec!["KEYSPACE", "ALTER", name];
     words.extend(policies.iter().flat_map(|(policy, value)| [*policy, *value]));
-    connection.ask_within(PATIENCE, &words).map_err(|error: AskError| target.explain(error))?;
+    connection.ask_within(ALTER_TIMEOUT, &words).map_err(|error: AskError| target.explain(error))?;
     if policies.iter().any(|(policy, _)| policy.eq_ignore_ascii_case("n")) {
         crate::member_table::follow(&mut connection, target)?;
     }

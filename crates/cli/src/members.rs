@@ -24,7 +24,7 @@ use crate::target::Target;
 use crate::view::{View, view};
 
 /// The timeout of a membership change, which waits for a majority of the voters.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The subcommands that list and change a running cluster's members.
 #[derive(Subcommand, Clone, Debug)]
@@ -209,7 +209,7 @@ impl OneOptions {
 fn change(options: &OneOptions, verb: &str, done: &str) -> Result<()> {
     let (mut connection, view, node) = found(options)?;
     let names = view.names();
-    let reply = connection.ask_within(PATIENCE, &["CLUSTER", verb, &node]);
+    let reply = connection.ask_within(CHANGE_TIMEOUT, &["CLUSTER", verb, &node]);
     reply.map_err(|error| options.explain(error, &names))?;
     print(&format!("node {} {done}\n", names.label(&node)))?;
     Ok(())
@@ -246,13 +246,13 @@ fn remove(options: &OneOptions) -> Result<()> {
         let Some((host, port)) = split_address(&address) else {
             bail!("cannot remove a node while there is no leader; see `trefoil status`")
         };
-        let door = options.target.door()?;
-        let forgotten = door
+        let connector = options.target.connector()?;
+        let forgotten = connector
             .open(host, port)
-            .and_then(|mut leader| leader.ask_within(PATIENCE, &["REPLICATION", "FORGET", &node]));
+            .and_then(|mut leader| leader.ask_within(CHANGE_TIMEOUT, &["REPLICATION", "FORGET", &node]));
         forgotten.map_err(|error| options.explain(error, &names))?;
     }
-    let reply = connection.ask_within(PATIENCE, &["CLUSTER", "FORGET", &node]);
+    let reply = connection.ask_within(CHANGE_TIMEOUT, &["CLUSTER", "FORGET", &node]);
     reply.map_err(|error| options.explain(error, &names))?;
     print(&format!("node {} was removed from the cluster\n", names.label(&node)))?;
     Ok(())
@@ -279,7 +279,7 @@ fn remove_any(RemoveOptions { one, more, force, recover }: &RemoveOptions) -> Re
     remove(one)?;
     // A witness is not in the table.
     if table.nodes.iter().any(|row| row.node == node) {
-        let reply = connection.ask_within(PATIENCE, &["MEMBER", "REMOVE", &node, "FORCE"]);
+        let reply = connection.ask_within(CHANGE_TIMEOUT, &["MEMBER", "REMOVE", &node, "FORCE"]);
         let advice = format!(
             "the node has left its region, but not the member table; run `trefoil cluster remove \
              --force {node}`"
@@ -322,7 +322,7 @@ fn change_table(options: &OneOptions, words: &[&str]) -> Result<()> {
     let mut connection = options.target.connect()?;
     let table = member_table::fetch(&mut connection, &options.target)?;
     let names = table.map(|table| table.names()).unwrap_or_default();
-    connection.ask_within(PATIENCE, words).map_err(|error| options.explain(error, &names))?;
+    connection.ask_within(CHANGE_TIMEOUT, words).map_err(|error| options.explain(error, &names))?;
     let table = follow(&mut connection, &options.target)?;
     print(&format!("{} was removed from the cluster\n", options.node))?;
     let Some(table) = table else { return Ok(()) };

@@ -10,7 +10,7 @@ use rustls::ClientConfig;
 use trefoil_server::pem::NamedFile;
 use trefoil_status::text::{address, split_address};
 
-use crate::connection::{AskError, Connection, Door, EXPECTS_TLS};
+use crate::connection::{AskError, Connection, Connector, EXPECTS_TLS};
 
 /// The environment variables that can hold the password. Unlike the command line, they are not
 /// visible to other users.
@@ -61,16 +61,16 @@ pub(super) struct AskOptions {
 
 impl Target {
     /// The credentials and TLS settings for connecting to this cluster's nodes.
-    pub(super) fn door(&self) -> Result<Door> {
+    pub(super) fn connector(&self) -> Result<Connector> {
         let variable = || PASSWORD_VARIABLES.iter().find_map(|name| std::env::var(name).ok());
         let password = self.password.clone().or_else(variable).filter(|word| !word.is_empty());
         let login = password.map(|password| (self.user.clone(), password));
-        Ok(Door { login, tls: self.tls_config()? })
+        Ok(Connector { login, tls: self.tls_config()? })
     }
 
     /// Connects to the target node.
     pub(super) fn connect(&self) -> Result<Connection> {
-        self.door()?.open(&self.host, self.port).map_err(|error| self.explain(error))
+        self.connector()?.open(&self.host, self.port).map_err(|error| self.explain(error))
     }
 
     /// The same options, for the node at another client address.

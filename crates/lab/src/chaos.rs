@@ -42,7 +42,7 @@ use observer::Observer;
 use record::Entry;
 use terms::Terms;
 use topology::Topology;
-use workload::Arena;
+use workload::RunState;
 pub(crate) use workload::REFUSALS;
 
 /// Options of `cargo xtask chaos`.
@@ -111,7 +111,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot clear {}", dir.display()))?;
     }
     let history = dir.with_extension("jsonl");
-    let outcome = cause(options, seed, &binary, &dir);
+    let outcome = run_and_check(options, seed, &binary, &dir);
     let outcome = outcome.with_context(|| {
         format!("the run could not be judged; the nodes' folders are in {}", dir.display())
     })?;
@@ -141,34 +141,34 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Starts the cluster, injects and repairs faults, saves the history beside the nodes' directories,
 /// and checks it.
-fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outcome> {
+fn run_and_check(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outcome> {
     let lossy = options.acks == Acks::Async;
     let nodes = Arc::new(Nodes::new(binary, dir, options)?);
     let has_groups = options.topology != Topology::SingleLeader;
     if has_groups { groups::start(&nodes) } else { start(&nodes) }?;
-    let arena = Arc::new(Arena::new(Arc::clone(&nodes), lossy));
+    let run_state = Arc::new(RunState::new(Arc::clone(&nodes), lossy));
     let observer = Observer::start(Arc::clone(&nodes))?;
-    let clients = workload::start(&arena, seed)?;
+    let clients = workload::start(&run_state, seed)?;
     let mut nemesis =
-        Nemesis::new(Arc::clone(&nodes), seed, options.acks, Terms::new(Arc::clone(&arena)));
+        Nemesis::new(Arc::clone(&nodes), seed, options.acks, Terms::new(Arc::clone(&run_state)));
     let progress = progress();
-    let plagued = nemesis.plague(Duration::from_secs_f64(options.minutes * 60.0), |fault| {
+    let injected = nemesis.inject_faults(Duration::from_secs_f64(options.minutes * 60.0), |fault| {
         progress.set_message(fault.to_owned());
         progress.tick();
     });
     progress.finish_and_clear();
-    arena.stop();
+    run_state.stop();
     let mut entries = Vec::new();
     for client in clients {
         entries.extend(client.join().map_err(|_| anyhow::anyhow!("a client panicked"))?);
     }
     entries.sort_by_key(|entry| entry.operation.invoked_us);
     let mut broken: Vec<String> =
-        plagued.err().map(|error| format!("{error:#}")).into_iter().collect();
+        injected.err().map(|error| format!("{error:#}")).into_iter().collect();
     broken.extend(nodes.deaths());
     nodes.clear_links();
     let (seen, epochs) = observer.end();
-    tell_numbers(&entries, &nemesis, &arena, seen);
+    print_counts(&entries, &nemesis, &run_state, seen);
     // Save the history first, because checking it may take minutes.
     record::save(&dir.with_extension("jsonl"), &entries)?;
     let mut findings = vec![("epochs (P9)", epochs)];
@@ -185,7 +185,7 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
         let case = Case {
             entries: &entries,
             last: &last.unwrap_or_default(),
-            ended_us: arena.now_us(),
+            ended_us: run_state.now_us(),
             terms: &nemesis.terms.list,
             lossy,
             archived: &archived,
@@ -199,20 +199,20 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
     if broken.is_empty() {
         broken.extend(nodes.deaths());
     }
-    broken.extend(forbidden_errors(&arena, options.topology));
+    broken.extend(forbidden_errors(&run_state, options.topology));
     Ok(Outcome { findings, broken })
 }
 
 /// Describes the error replies that the cluster's guarantees rule out.
-fn forbidden_errors(arena: &Arena, topology: Topology) -> Vec<String> {
-    let is_exactly_once = !arena.nodes.by_hand()
+fn forbidden_errors(run_state: &RunState, topology: Topology) -> Vec<String> {
+    let is_exactly_once = !run_state.nodes.by_hand()
         && topology != Topology::Leaderless
-        && !(arena.lossy && topology == Topology::MultiLeader);
+        && !(run_state.lossy && topology == Topology::MultiLeader);
     let kinds = [
-        (!arena.lossy, "LOSTBRANCH", "a branch is lost, where nothing may be lost"),
+        (!run_state.lossy, "LOSTBRANCH", "a branch is lost, where nothing may be lost"),
         (is_exactly_once, workload::FORWARDED_UNKNOWN, "a forwarded write ended in UNKNOWN (P19)"),
     ];
-    let errors = arena.errors();
+    let errors = run_state.errors();
     let describe = |(is_forbidden, kind, text): (bool, &str, &str)| {
         let found = errors.get(kind).filter(|_| is_forbidden)?;
         Some(format!("{text}, {} times:\n    {}", found.count, found.first.join("\n    ")))
@@ -275,10 +275,10 @@ fn progress() -> ProgressBar {
 }
 
 /// Prints the counts of operations, faults, cluster states and errors.
-fn tell_numbers(
+fn print_counts(
     entries: &[Entry],
     nemesis: &Nemesis,
-    arena: &Arena,
+    run_state: &RunState,
     (states, epochs): (usize, usize),
 ) {
     let answered = entries.iter().filter(|entry| entry.operation.reply().is_some()).count();
@@ -295,7 +295,7 @@ fn tell_numbers(
     println!("{faults}");
     println!("{states} distinct states of the cluster and {epochs} epochs were seen");
     let errors: Vec<String> =
-        arena.errors().iter().map(|(word, errors)| format!("{word} {}", errors.count)).collect();
+        run_state.errors().iter().map(|(word, errors)| format!("{word} {}", errors.count)).collect();
     println!(
         "error replies: {}",
         if errors.is_empty() { "none".into() } else { errors.join(", ") }

@@ -19,12 +19,12 @@ use xtask::workspace;
 
 use crate::chaos::Acks;
 use crate::failover::{
-    Audit, Cluster, Habits, Load, Recipe, WHOLE_PATIENCE, Watch, binary, found, heed_signals, rest,
-    wait_until, wait_until_whole, whole,
+    Audit, Cluster, LoadConfig, Load, NodeConfig, RECOVERY_TIMEOUT, Watch, binary, start_cluster, install_signal_handlers, rest,
+    wait_until, wait_until_healthy, healthy_leader,
 };
 use crate::hosts::{Hosts, between};
 use regions::{LeaderSide, Regions};
-use tale::{Phases, Tale};
+use tale::{Phases, Timeline};
 
 /// How long the clients write before the partition, and again after the recovery.
 const LEAD: Duration = Duration::from_secs(3);
@@ -68,7 +68,7 @@ pub(crate) struct Options {
 
 /// Runs the drill once.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    heed_signals()?;
+    install_signal_handlers()?;
     let count = usize::from(options.nodes);
     if count.is_multiple_of(2) {
         bail!("--nodes {count}: it takes an odd number, so that one region has more");
@@ -78,12 +78,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     heading(&format!("drill: {regions}, {} s apart, acks {}", options.seconds, options.acks));
     let dir = workspace::root().join("target/drill");
     let parameters = options.parameters.clone();
-    let recipe = Recipe { binary, acks: options.acks.to_string(), parameters };
+    let node_config = NodeConfig { binary, acks: options.acks.to_string(), parameters };
     let hosts = Hosts::build(count)?;
     if options.delay > 0 {
         regions.west().iter().try_for_each(|host| hosts.delay(*host, options.delay))?;
     }
-    let mut cluster = Cluster::on_hosts(recipe, &dir, hosts, &regions.labels())?;
+    let mut cluster = Cluster::on_hosts(node_config, &dir, hosts, &regions.labels())?;
     let outcome = play(&mut cluster, &regions, options);
     drop(cluster);
     let wrong = outcome.with_context(|| format!("the nodes' folders are in {}", dir.display()))?;
@@ -97,35 +97,35 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Partitions and heals the cluster under load, prints the report, and returns the problems found.
 fn play(cluster: &mut Cluster, regions: &Regions, options: &Options) -> Result<Vec<String>> {
-    found(cluster)?;
+    start_cluster(cluster)?;
     let addresses = cluster.addresses();
-    let habits = Habits {
+    let load_config = LoadConfig {
         reach: regions.reach(options.clients),
         rate: options.rate,
-        patience: Duration::from_millis(options.client_timeout),
+        timeout: Duration::from_millis(options.client_timeout),
         retry_for: Duration::ZERO,
     };
-    let load = Load::start(addresses.clone(), habits)?;
+    let load = Load::start(addresses.clone(), load_config)?;
     let watch = Watch::start(&addresses, load.start_instant())?;
     load.go();
     rest(LEAD)?;
-    let phases = part_and_heal(cluster, regions, &load, options.seconds)?;
+    let phases = partition_and_heal(cluster, regions, &load, options.seconds)?;
     rest(LEAD)?;
     load.rest();
     rest(LEAD_OUT)?;
-    let (leader, _) = wait_until_whole(cluster)?;
+    let (leader, _) = wait_until_healthy(cluster)?;
     let changes = watch.end();
     let mut audit = Audit::new(options.acks, load.clients());
     audit.finish(&addresses, leader, &load.outcomes())?;
     let samples = load.samples();
-    let tale = Tale { regions, phases, samples: &samples, changes: &changes, audit: &audit };
-    report::print(&tale, &load.errors());
-    Ok(report::wrong(&tale))
+    let timeline = Timeline { regions, phases, samples: &samples, changes: &changes, audit: &audit };
+    report::print(&timeline, &load.errors());
+    Ok(report::wrong(&timeline))
 }
 
 /// Partitions the regions for `seconds`, heals the network, and waits for the recovery. Fails if
 /// the cluster does not recover in time.
-fn part_and_heal(
+fn partition_and_heal(
     cluster: &mut Cluster,
     regions: &Regions,
     load: &Load,
@@ -139,15 +139,15 @@ fn part_and_heal(
     cluster.hosts()?.heal()?;
     println!("the network is healed");
     let addresses = cluster.addresses();
-    let mut whole_us = None;
-    let normal = wait_until("all is well again", WHOLE_PATIENCE, || {
-        if whole_us.is_none() && whole(&addresses)?.is_some() {
-            whole_us = Some(load.now_us());
+    let mut healthy_us = None;
+    let normal = wait_until("all is well again", RECOVERY_TIMEOUT, || {
+        if healthy_us.is_none() && healthy_leader(&addresses)?.is_some() {
+            healthy_us = Some(load.now_us());
         }
         let writing_us = tale::all_write_us(&load.samples(), healed_us, load.clients());
-        Ok(whole_us.zip(writing_us))
+        Ok(healthy_us.zip(writing_us))
     });
     cluster.check_alive()?;
-    let (whole_us, writing_us) = normal?;
-    Ok(Phases { cut_us, healed_us, whole_us, writing_us })
+    let (healthy_us, writing_us) = normal?;
+    Ok(Phases { cut_us, healed_us, healthy_us, writing_us })
 }

@@ -32,16 +32,16 @@ use xtask::workspace;
 
 use crate::chaos::Acks;
 use crate::hosts::Hosts;
-pub(crate) use crate::wait::{heed_signals, rest, wait_until};
+pub(crate) use crate::wait::{install_signal_handlers, rest, wait_until};
 pub(crate) use audit::Audit;
-pub(crate) use cluster::{Cluster, Recipe};
+pub(crate) use cluster::{Cluster, NodeConfig};
 use faults::Demand;
 pub(crate) use faults::Fault;
-pub(crate) use load::{Habits, Load};
+pub(crate) use load::{LoadConfig, Load};
 pub(crate) use outage::measure_outage;
 use rounds::{Round, Rules};
-pub(crate) use rounds::{WHOLE_PATIENCE, to_ms, wait_until_whole};
-pub(crate) use views::whole;
+pub(crate) use rounds::{RECOVERY_TIMEOUT, to_ms, wait_until_healthy};
+pub(crate) use views::healthy_leader;
 pub(crate) use watch::{Change, SILENT, Watch, check as check_epochs, leaders};
 
 /// Disables the default limit on the rate of failovers, which would distort the measurement.
@@ -49,7 +49,7 @@ const UNLIMITED: [&str; 2] = ["--failover-per-minute-max", "0"];
 /// A client that retries gives up on a write after this long.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 /// How long the first node may take to start.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options of `cargo xtask failover`.
 #[derive(clap::Args)]
@@ -96,15 +96,15 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn habits(&self) -> Habits {
+    fn load_config(&self) -> LoadConfig {
         let retry_for = match self.fault {
             Fault::Restart => RETRY_FOR,
             _ => Duration::ZERO,
         };
-        Habits {
-            reach: Habits::spread(self.clients, usize::from(self.nodes)),
+        LoadConfig {
+            reach: LoadConfig::spread(self.clients, usize::from(self.nodes)),
             rate: self.rate,
-            patience: Duration::from_millis(self.client_timeout),
+            timeout: Duration::from_millis(self.client_timeout),
             retry_for,
         }
     }
@@ -115,7 +115,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.by_hand {
         rounds::check_by_hand(options.fault)?;
     }
-    heed_signals()?;
+    install_signal_handlers()?;
     let seed = options.seed.unwrap_or_else(rand::random);
     let binary = binary(options.binary.as_deref())?;
     let Options { rounds, nodes, acks, fault, .. } = options;
@@ -127,11 +127,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let dir = folder.join(seed.to_string());
     let mut parameters = UNLIMITED.map(str::to_owned).to_vec();
     parameters.extend_from_slice(&options.parameters);
-    let recipe = Recipe { binary, acks: acks.to_string(), parameters };
+    let node_config = NodeConfig { binary, acks: acks.to_string(), parameters };
     let nodes = usize::from(*nodes);
     let mut cluster = match fault.needs_hosts() {
-        true => Cluster::on_hosts(recipe, &dir, Hosts::build(nodes)?, &vec![None; nodes])?,
-        false => Cluster::on_this_host(recipe, &dir, nodes)?,
+        true => Cluster::on_hosts(node_config, &dir, Hosts::build(nodes)?, &vec![None; nodes])?,
+        false => Cluster::on_this_host(node_config, &dir, nodes)?,
     };
     let outcome = measure(&mut cluster, options, seed, &folder);
     drop(cluster);
@@ -153,17 +153,17 @@ pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
 }
 
 /// Starts node 0, lets the others join it, and waits until the cluster is healthy.
-pub(crate) fn found(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn start_cluster(cluster: &mut Cluster) -> Result<()> {
     cluster.start(0, None)?;
     let first = cluster.address(0);
     let answers = || views::view(first).map(Some);
-    let answered = wait_until("the first node answers", START_PATIENCE, answers);
+    let answered = wait_until("the first node answers", START_TIMEOUT, answers);
     cluster.check_alive()?;
     answered?;
     for node in 1..cluster.count() {
         cluster.start(node, Some(0))?;
     }
-    wait_until_whole(cluster).map(drop)
+    wait_until_healthy(cluster).map(drop)
 }
 
 /// Runs all rounds, prints the results, and returns the failed checks and missed targets.
@@ -173,9 +173,9 @@ fn measure(
     seed: u64,
     folder: &Path,
 ) -> Result<Vec<String>> {
-    found(cluster)?;
+    start_cluster(cluster)?;
     let addresses = cluster.addresses();
-    let load = Load::start(addresses.clone(), options.habits())?;
+    let load = Load::start(addresses.clone(), options.load_config())?;
     let watch = Watch::start(&addresses, load.start_instant())?;
     let mut audit = Audit::new(options.acks, load.clients());
     let mut rounds = Vec::new();
@@ -187,7 +187,7 @@ fn measure(
     let mut wrong: Vec<String> =
         played.err().map(|error| format!("{error:#}")).into_iter().collect();
     if wrong.is_empty() {
-        let (leader, _) = wait_until_whole(cluster)?;
+        let (leader, _) = wait_until_healthy(cluster)?;
         audit.finish(&addresses, leader, &load.outcomes())?;
     }
     report::print_account(&load.outcomes(), &load.errors(), &audit);

@@ -47,7 +47,7 @@ impl Hosts {
     /// Creates the hosts, and moves this thread into the router's namespace. On failure, the error
     /// names the missing prerequisite.
     pub(crate) fn build(count: usize) -> Result<Hosts> {
-        check_means()?;
+        check_prerequisites()?;
         if count > HOSTS_MAX {
             bail!("there can be {HOSTS_MAX} hosts, not {count}");
         }
@@ -162,7 +162,7 @@ fn enter(namespace: &File) -> Result<()> {
 }
 
 /// Checks the prerequisites for network namespaces: the `ip` program and root privileges.
-fn check_means() -> Result<()> {
+fn check_prerequisites() -> Result<()> {
     if find_program("ip").is_none() {
         bail!("`ip` is missing: `apt-get install -y iproute2` (or your system's equal)");
     }

@@ -16,7 +16,7 @@ const PACE: Duration = Duration::from_millis(10);
 static INTERRUPTED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
 /// Installs signal handlers, so that a signal interrupts waits instead of ending the process.
-pub(crate) fn heed_signals() -> Result<()> {
+pub(crate) fn install_signal_handlers() -> Result<()> {
     let interrupted = Arc::clone(INTERRUPTED.get_or_init(Arc::default));
     for signal in [SIGINT, SIGTERM] {
         flag::register_conditional_shutdown(signal, 130, Arc::clone(&interrupted))?;
@@ -49,10 +49,10 @@ pub(crate) fn rest(time: Duration) -> Result<()> {
 /// poll's error, if any.
 pub(crate) fn wait_until<T>(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     mut look: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let end = Instant::now() + patience;
+    let end = Instant::now() + timeout;
     loop {
         let seen = look();
         check()?;
@@ -60,7 +60,7 @@ pub(crate) fn wait_until<T>(
             Ok(Some(found)) => return Ok(found),
             _ if Instant::now() > end => {
                 let last = seen.err().map_or(String::new(), |error| format!(": {error:#}"));
-                bail!("not within {} s: {what}{last}", patience.as_secs());
+                bail!("not within {} s: {what}{last}", timeout.as_secs());
             }
             _ => thread::sleep(PACE),
         }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_look_is_told_when_patience_ends() {
+    fn a_timeout_reports_the_last_error() {
         let mut looks = 0;
         let found = wait_until("a third look", Duration::from_secs(60), || {
             looks += 1;

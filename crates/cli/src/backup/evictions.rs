@@ -41,7 +41,7 @@ impl<'t> Evictions<'t> {
 
 fn evicted_keys(target: &Target, address: &str) -> Option<u64> {
     let (host, port) = split_address(address)?;
-    let reply = target.door().ok()?.open(host, port).ok()?.ask(&["INFO", "stats"]).ok()?;
+    let reply = target.connector().ok()?.open(host, port).ok()?.ask(&["INFO", "stats"]).ok()?;
     let text = str::from_utf8(reply.as_bytes()?).ok()?;
     text.lines().find_map(|line| line.strip_prefix("evicted_keys:"))?.parse().ok()
 }

@@ -8,7 +8,7 @@ use trefoil_server::terminal::print_error;
 use trefoil_status::text::split_address;
 use trefoil_wire::resp::client::Value;
 
-use crate::connection::{AskError, Connection, Door};
+use crate::connection::{AskError, Connection, Connector};
 use crate::target::Target;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub(super) enum Retry<'s> {
 
 /// The nodes that the user named, and the connection to the current one.
 pub(super) struct Nodes {
-    door: Door,
+    connector: Connector,
     targets: Vec<Target>,
     current: usize,
     connection: Option<Connection>,
@@ -70,9 +70,9 @@ impl Nodes {
         for (target, address) in targets.iter_mut().zip(addresses) {
             (target.host, target.port) = address.clone();
         }
-        let door = target.door()?;
+        let connector = target.connector()?;
         Ok(Nodes {
-            door,
+            connector,
             targets,
             current: 0,
             connection: None,
@@ -130,7 +130,7 @@ impl Nodes {
     fn attempt(&mut self, words: &[&[u8]]) -> Result<Value, AskError> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.door.open(&self.target().host, self.target().port)?,
+            None => self.connector.open(&self.target().host, self.target().port)?,
         };
         self.has_reached_any = true;
         let connection = self.connection.insert(connection);

@@ -11,7 +11,7 @@ use trefoil_config::settings::PresentationSettings;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
 /// A local node that has not replied within this time is considered busy.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's own view of its role.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,9 +57,9 @@ pub(super) fn is_balanced(port: u16) -> bool {
 
 /// Sends one command and returns the reply. An error reply is returned as an error.
 fn call(port: u16, words: &[&str]) -> Result<Value> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + REPLY_TIMEOUT;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
+    let mut stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
     let mut request = Vec::new();
     encode_command(&mut request, &PresentationSettings::REVEAL_ROLE.map(str::as_bytes));
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();

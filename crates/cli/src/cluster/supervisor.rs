@@ -27,7 +27,7 @@ use super::stored;
 /// The pause between two polls of the nodes.
 const PACE: Duration = Duration::from_millis(100);
 /// After this long, startup stops waiting for the nodes that have not caught up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest that the other nodes of an existing cluster wait for the first one.
 const HEAD_START: Duration = Duration::from_secs(2);
 
@@ -102,7 +102,7 @@ impl<'a> Supervisor<'a> {
                 supervisor.nodes.push(Watched::start(layout, number)?);
             }
             supervisor.nodes.sort_by_key(|node| node.number);
-            supervisor.wait(&mut display, Some(PATIENCE), Readiness::is_final)?;
+            supervisor.wait(&mut display, Some(START_TIMEOUT), Readiness::is_final)?;
         }
         display.finish();
         Ok(supervisor)
@@ -113,7 +113,7 @@ impl<'a> Supervisor<'a> {
     fn wait(
         &mut self,
         display: &mut Display,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
         will_do: impl Fn(&Readiness) -> bool,
     ) -> Result<bool> {
         let begun = Instant::now();
@@ -121,12 +121,12 @@ impl<'a> Supervisor<'a> {
         loop {
             let mut all = true;
             for node in 0..self.nodes.len() {
-                let state = self.look(node, &mut leader_ends);
+                let state = self.poll(node, &mut leader_ends);
                 display.show(self.nodes[node].number, self.nodes[node].shard, &state);
                 all &= will_do(&state);
             }
             // Nothing can start without the first nodes, which get unlimited time.
-            let is_essential = patience.is_none() || self.nodes.len() == 1;
+            let is_essential = timeout.is_none() || self.nodes.len() == 1;
             for node in self.nodes.iter_mut().filter(|_| is_essential) {
                 let Some(status) = node.process.ended() else { continue };
                 let name = match node.number {
@@ -139,7 +139,7 @@ impl<'a> Supervisor<'a> {
             if all {
                 return Ok(true);
             }
-            if patience.is_some_and(|most| begun.elapsed() > most) || self.is_stop_asked() {
+            if timeout.is_some_and(|most| begun.elapsed() > most) || self.is_stop_asked() {
                 return Ok(false);
             }
             thread::sleep(PACE);
@@ -147,7 +147,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Polls a node's state. Records the end of each leader's log, to compare its followers with.
-    fn look(&mut self, node: usize, leader_ends: &mut LeaderEnds) -> Readiness {
+    fn poll(&mut self, node: usize, leader_ends: &mut LeaderEnds) -> Readiness {
         let Watched { number, process, shard, .. } = &mut self.nodes[node];
         if let Some(status) = process.ended() {
             return Readiness::Ended(describe(status));
@@ -211,9 +211,9 @@ impl<'a> Supervisor<'a> {
         let begun = Instant::now();
         for at in starting {
             let number = self.nodes[at].number;
-            while self.look(at, &mut LeaderEnds::new()) == Readiness::Started {
+            while self.poll(at, &mut LeaderEnds::new()) == Readiness::Started {
                 ensure!(
-                    begun.elapsed() < PATIENCE && !self.is_stop_asked(),
+                    begun.elapsed() < START_TIMEOUT && !self.is_stop_asked(),
                     "node {number} was started, but does not answer yet; see {}",
                     layout.output(number).display()
                 );
@@ -238,10 +238,10 @@ impl<'a> Supervisor<'a> {
         let mut running = Vec::new();
         // A shard's leader can come after its followers.
         for node in (0..self.nodes.len()).filter(|_| self.layout.is_sharded()) {
-            self.look(node, &mut leader_ends);
+            self.poll(node, &mut leader_ends);
         }
         for node in 0..self.nodes.len() {
-            let state = self.look(node, &mut leader_ends);
+            let state = self.poll(node, &mut leader_ends);
             if !matches!(state, Readiness::Ended(_)) {
                 let Watched { number, process, shard, .. } = &self.nodes[node];
                 running.push(Running { node: *number, pid: process.pid(), shard: *shard, state });

@@ -12,7 +12,7 @@ use trefoil_config::{Change, ConfigError, Parameter, find, is_secret};
 use trefoil_status::record::text;
 
 use crate::all_nodes::{Node, connect_all, reason};
-use crate::connection::{AskError, Connection, Door};
+use crate::connection::{AskError, Connection, Connector};
 use crate::progress::say;
 use crate::target::Target;
 
@@ -173,10 +173,10 @@ fn read_secret(name: &str) -> Result<String> {
 }
 
 /// The login for the nodes on which an earlier, interrupted run has changed the password.
-fn new_login(target: &Target, pairs: &[(&str, String)]) -> Result<Option<Door>> {
-    let door = target.door()?;
+fn new_login(target: &Target, pairs: &[(&str, String)]) -> Result<Option<Connector>> {
+    let connector = target.connector()?;
     let password = pairs.iter().find(|(name, _)| *name == "requirepass");
-    Ok(password.map(|(_, password)| Door { login: Some((None, password.clone())), ..door }))
+    Ok(password.map(|(_, password)| Connector { login: Some((None, password.clone())), ..connector }))
 }
 
 /// Fails if the change cannot reach every node, or cannot be saved there.

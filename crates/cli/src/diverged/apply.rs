@@ -14,7 +14,7 @@ use crate::status::nodes;
 use crate::view::view;
 
 /// The timeout for commands that read an archive from disk or write it through the log.
-pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn apply(options: &OneOptions) -> Result<String> {
     let holder = options.find()?;
@@ -28,7 +28,7 @@ pub(super) fn apply(options: &OneOptions) -> Result<String> {
             .with_context(|| format!("cannot copy the archive to the leader at {leader}"))?;
     }
     let words = ["REPLICATION", "DIVERGED", "APPLY", &options.id, "IF-UNCHANGED"];
-    let applied = there.ask_within(PATIENCE, &words);
+    let applied = there.ask_within(ARCHIVE_TIMEOUT, &words);
     if is_copied {
         // The original stays on its node, so the leader's copy is no longer needed.
         let dropped = there.ask(&["REPLICATION", "DIVERGED", "DROP", &options.id]);
@@ -75,14 +75,14 @@ fn copy(from: &mut Connection, to: &mut Connection, id: &str, file: &str) -> Res
     let mut offset = 0_u64;
     loop {
         let at = offset.to_string();
-        let piece = from.ask_within(PATIENCE, &["REPLICATION", "DIVERGED", "FETCH", id, &at])?;
+        let piece = from.ask_within(ARCHIVE_TIMEOUT, &["REPLICATION", "DIVERGED", "FETCH", id, &at])?;
         let Value::Bulk(piece) = piece else {
             return Err(AskError::Unreachable("the node returned an invalid archive chunk".into()));
         };
         let last: &[u8] = if piece.is_empty() { b"END" } else { &piece };
         let words: [&[u8]; 6] =
             [b"REPLICATION", b"DIVERGED", b"STORE", file.as_bytes(), at.as_bytes(), last];
-        to.ask_bytes(PATIENCE, &words)?;
+        to.ask_bytes(ARCHIVE_TIMEOUT, &words)?;
         if piece.is_empty() {
             return Ok(());
         }
@@ -110,7 +110,7 @@ mod tests {
     use crate::testing::{map, number};
 
     #[test]
-    fn what_was_done_and_what_not_is_told() {
+    fn the_report_counts_applied_and_skipped_changes() {
         let reply = map([
             ("records", number(4)),
             ("applied", number(5)),

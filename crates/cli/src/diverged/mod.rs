@@ -122,14 +122,14 @@ struct Asked {
 }
 
 /// Each member's reply or error.
-type Told = Vec<(Asked, Result<Value, AskError>)>;
+type Replies = Vec<(Asked, Result<Value, AskError>)>;
 
 /// Sends the same command to all members.
-fn ask_members(target: &Target, words: &[&str]) -> Result<(Told, Names)> {
-    let (door, (nodes, names)) = (target.door()?, named_nodes(target)?);
+fn ask_members(target: &Target, words: &[&str]) -> Result<(Replies, Names)> {
+    let (connector, (nodes, names)) = (target.connector()?, named_nodes(target)?);
     let ask = |Contact { node, address, .. }| {
         let opened = match split_address(&address) {
-            Some((host, port)) => door.open(host, port),
+            Some((host, port)) => connector.open(host, port),
             None => Err(AskError::Unreachable("invalid address".into())),
         };
         let told = opened.and_then(|mut connection| connection.ask(words));
@@ -140,7 +140,7 @@ fn ask_members(target: &Target, words: &[&str]) -> Result<(Told, Names)> {
     Ok((all, names))
 }
 
-fn told(ask: &AskOptions, words: &[&str], page: impl Fn(&Told) -> String) -> Result<String> {
+fn told(ask: &AskOptions, words: &[&str], page: impl Fn(&Replies) -> String) -> Result<String> {
     let (all, _) = ask_members(&ask.target, words)?;
     if !ask.json {
         return Ok(page(&all));
@@ -180,13 +180,13 @@ impl OneOptions {
 
     fn connect(&self, address: &str) -> Result<Connection> {
         let Some((host, port)) = split_address(address) else { bail!("invalid address {address}") };
-        self.target().door()?.open(host, port).map_err(|error| self.target().explain(error))
+        self.target().connector()?.open(host, port).map_err(|error| self.target().explain(error))
     }
 }
 
 /// Finds the only node that holds the archive `id`. `on` restricts the search to the node with that
 /// id, address or label.
-fn holder(all: &Told, id: &str, on: Option<&str>) -> Result<Holder> {
+fn holder(all: &Replies, id: &str, on: Option<&str>) -> Result<Holder> {
     let mut found = Vec::new();
     for (Asked { node, address, label }, told) in all {
         let Ok(told) = told else { continue };
@@ -222,7 +222,7 @@ fn show(options: &ShowOptions, look: Look) -> Result<String> {
     let verb = if options.commands { "SHOW" } else { "DIFF" };
     let limit = options.limit.to_string();
     let words = ["REPLICATION", "DIVERGED", verb, &one.id, &limit];
-    let reply = one.connect(&holder.address)?.ask_within(apply::PATIENCE, &words);
+    let reply = one.connect(&holder.address)?.ask_within(apply::ARCHIVE_TIMEOUT, &words);
     let reply = reply.map_err(|error| one.target().explain(error))?;
     Ok(match (one.ask.json, options.commands) {
         (true, _) => lines(&reply_json::json(&reply)),
@@ -250,7 +250,7 @@ mod tests {
         }
     }
 
-    fn all() -> Told {
+    fn all() -> Replies {
         let row = |id: &str| map([("id", text(id)), ("file", text(&format!("diverged-{id}.log")))]);
         vec![
             (

@@ -6,10 +6,10 @@ use trefoil_wire::resp::client::Value;
 
 use super::super::connection::AskError;
 use super::super::paint::{Look, Tone, usual};
-use super::Told;
+use super::Replies;
 
 /// Formats a warning for each node whose query failed.
-fn troubles(all: &Told, look: Look) -> String {
+fn failures(all: &Replies, look: Look) -> String {
     let mut lines = String::new();
     for (asked, told) in all {
         if let Err(AskError::Unreachable(why) | AskError::Refused(why)) = told {
@@ -21,7 +21,7 @@ fn troubles(all: &Told, look: Look) -> String {
     lines
 }
 
-fn answered(all: &Told) -> impl Iterator<Item = (&String, Record<'_>)> {
+fn answered(all: &Replies) -> impl Iterator<Item = (&String, Record<'_>)> {
     all.iter().flat_map(|(asked, told)| {
         let rows = told.as_ref().map(rows).unwrap_or_default();
         rows.into_iter().map(move |row| (&asked.label, row))
@@ -45,7 +45,7 @@ fn promised(row: Record<'_>) -> String {
 }
 
 /// Formats the table of archives.
-pub(super) fn archives(all: &Told, look: Look) -> String {
+pub(super) fn archives(all: &Replies, look: Look) -> String {
     let row = |(label, row): (&String, Record<'_>)| {
         [
             (Tone::Strong, row.text("id")),
@@ -66,11 +66,11 @@ pub(super) fn archives(all: &Told, look: Look) -> String {
         true => "no diverged archives\n".to_owned(),
         false => look.table(names, &rows),
     };
-    table + &troubles(all, look)
+    table + &failures(all, look)
 }
 
 /// Formats the table of receipts, including those of dropped archives.
-pub(super) fn receipts(all: &Told, look: Look) -> String {
+pub(super) fn receipts(all: &Replies, look: Look) -> String {
     let row = |(label, row): (&String, Record<'_>)| {
         let named = row.texts("keys-named");
         let mut keys = named.iter().take(3).cloned().collect::<Vec<_>>().join(" ");
@@ -105,7 +105,7 @@ pub(super) fn receipts(all: &Told, look: Look) -> String {
         true => "no receipts: no diverged writes have been truncated\n".to_owned(),
         false => look.table(names, &rows),
     };
-    table + &troubles(all, look)
+    table + &failures(all, look)
 }
 
 /// Formats the reply to REPLICATION DIVERGED SHOW, with readable timestamps.
@@ -249,8 +249,8 @@ archive 3-5-7 on h:1: 3 keys; apply would write 1, 1 were changed since, 1 are t
     }
 
     #[test]
-    fn nothing_is_said_as_such_and_silence_too() {
-        let all: Told = vec![
+    fn empty_lists_and_unreachable_nodes_are_reported() {
+        let all: Replies = vec![
             (Asked::at("a:1"), Ok(Value::Array(vec![]))),
             (Asked::at("b:1"), Err(AskError::Unreachable("connection refused".into()))),
         ];

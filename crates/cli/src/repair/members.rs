@@ -10,7 +10,7 @@ use trefoil_status::record::Record;
 use trefoil_status::text::{address, split_address};
 use trefoil_wire::resp::client::Value;
 
-use crate::connection::{AskError, Connection, Door};
+use crate::connection::{AskError, Connection, Connector};
 use crate::target::Target;
 
 /// A step can hash or copy a large collection.
@@ -37,9 +37,9 @@ struct Member {
 
 impl Member {
     /// Connects to a node, or to its region's leader if it is a follower.
-    fn open(door: &Door, host: &str, port: u16) -> Result<Member, AskError> {
+    fn open(connector: &Connector, host: &str, port: u16) -> Result<Member, AskError> {
         let connect = |host: &str, port| {
-            let mut connection = door.open(host, port)?;
+            let mut connection = connector.open(host, port)?;
             let view = connection.ask(&["REPLICATION", "REPAIR", "MEMBERS"])?;
             let (name, address) = (Record::new(&view).text("name"), address(host, port));
             Ok::<_, AskError>(Member { name, address, connection, view })
@@ -80,9 +80,9 @@ fn reason(error: AskError) -> String {
 impl Members {
     /// Connects to the target, to the `given` addresses and to the target's remaining peers.
     pub(super) fn discover(target: &Target, given: &[String]) -> Result<Members> {
-        let door = target.door()?;
+        let connector = target.connector()?;
         let first =
-            Member::open(&door, &target.host, target.port).map_err(|it| target.explain(it))?;
+            Member::open(&connector, &target.host, target.port).map_err(|it| target.explain(it))?;
         let (cluster, view) = (first.cluster(), first.view.clone());
         let view = Record::new(&view);
         let mut members = Members {
@@ -91,7 +91,7 @@ impl Members {
             replicas: view.number("n").map_or(cluster.len(), |n| cluster.len().min(n as usize)),
             stripes: view.number("stripes").context("the node reported no number of stripes")?,
         };
-        let open = |host: &str, port| match Member::open(&door, host, port).map_err(reason)? {
+        let open = |host: &str, port| match Member::open(&connector, host, port).map_err(reason)? {
             member if member.cluster() == cluster => Ok(member),
             _ => Err("it has a different member list".to_owned()),
         };

@@ -75,7 +75,7 @@ fn scrub(options: &ScrubOptions) -> Result<Verdict> {
     }
     let answers = crate::status::all_answers(target)?;
     let status = Status::of(&answers, 0);
-    let nodes = connect_answered(&answers, &[target.door()?], &options.member);
+    let nodes = connect_answered(&answers, &[target.connector()?], &options.member);
     let mut runs = Vec::from_iter(nodes.into_iter().map(|node| Run::start(node, &status, wait)));
     let progress = Progress::counting("Scrubbing", "percent");
     while runs.iter().any(Run::is_running) {

@@ -116,7 +116,7 @@ impl<'t> Heir<'t> {
         let address =
             self.view.addresses().into_iter().find(|it| it.0 == node).unwrap_or_default().1;
         let (host, port) = split_address(&address).context("a node has no client address")?;
-        self.target.door()?.open(host, port).map_err(failure).context(address.clone())
+        self.target.connector()?.open(host, port).map_err(failure).context(address.clone())
     }
 }
 

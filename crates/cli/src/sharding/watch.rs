@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use trefoil_status::text::split_address;
 
-use crate::connection::{AskError, Connection, Door};
+use crate::connection::{AskError, Connection, Connector};
 use crate::target::Target;
 use crate::view::View;
 
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Watch {
-    door: Door,
+    connector: Connector,
     connection: Option<Connection>,
     /// Client addresses, in the order in which they are tried.
     addresses: VecDeque<String>,
@@ -29,7 +29,7 @@ impl Watch {
     pub(super) fn new(target: &Target, connection: Connection, view: &View) -> Result<Watch> {
         let addresses = VecDeque::from([target.address()]);
         let mut watch =
-            Watch { door: target.door()?, connection: Some(connection), addresses, version: 0 };
+            Watch { connector: target.connector()?, connection: Some(connection), addresses, version: 0 };
         watch.learn(view);
         Ok(watch)
     }
@@ -84,7 +84,7 @@ impl Watch {
     fn fetch(&mut self) -> Result<View, AskError> {
         let mut connection = match (self.connection.take(), split_address(&self.addresses[0])) {
             (Some(connection), _) => connection,
-            (None, Some((host, port))) => self.door.open(host, port)?,
+            (None, Some((host, port))) => self.connector.open(host, port)?,
             (None, None) => return Err(AskError::Unreachable("invalid address".into())),
         };
         let reply = connection.ask(&["CLUSTER", "VIEW"])?;

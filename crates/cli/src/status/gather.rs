@@ -9,7 +9,7 @@ use trefoil_status::text::split_address;
 use trefoil_status::{Answer, Contact, Names, contacts, distinct, local_group};
 use trefoil_wire::resp::client::Value;
 
-use crate::connection::{AskError, Connection, Door};
+use crate::connection::{AskError, Connection, Connector};
 use crate::target::Target;
 
 /// The longest chain is a manual follower, its leader, another region's leader, and its followers.
@@ -26,13 +26,13 @@ pub(super) enum Scope {
 
 /// Queries the target, then the nodes that it names, and so on. The first answer is the target's.
 pub(super) fn gather(target: &Target, scope: Scope) -> Result<Vec<Answer>> {
-    let door = target.door()?;
+    let connector = target.connector()?;
     let first = report(&mut target.connect()?).map_err(|error| target.explain(error))?;
     let contact = Contact { address: target.address(), ..Contact::default() };
     let mut answers = vec![Answer::new(contact, &first)];
     for _ in 0..ROUNDS {
         let asked = thread::scope(|threads| {
-            let visit = |contact| threads.spawn(|| visit(&door, contact));
+            let visit = |contact| threads.spawn(|| visit(&connector, contact));
             let asking: Vec<_> = unvisited(&answers, scope).into_iter().map(visit).collect();
             asking.into_iter().filter_map(|it| it.join().ok()).collect::<Vec<Answer>>()
         });
@@ -107,9 +107,9 @@ fn unvisited(answers: &[Answer], scope: Scope) -> Vec<Contact> {
     found
 }
 
-fn visit(door: &Door, contact: Contact) -> Answer {
+fn visit(connector: &Connector, contact: Contact) -> Answer {
     let opened = match split_address(&contact.address) {
-        Some((host, port)) => door.open(host, port),
+        Some((host, port)) => connector.open(host, port),
         None => Err(AskError::Unreachable("invalid address".into())),
     };
     match opened.and_then(|mut connection| report(&mut connection)) {

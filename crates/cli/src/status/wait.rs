@@ -22,7 +22,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Returns the last status, and whether the wait has succeeded.
 pub(super) fn wait(target: &Target, timeout: Duration, nodes: usize) -> Result<(Status, bool)> {
     // Waiting does not repair the TLS options.
-    target.door()?;
+    target.connector()?;
     let (begun, mut reasons) = (Instant::now(), Reasons::default());
     let mut healthy_since: Option<Instant> = None;
     loop {

@@ -42,7 +42,7 @@ fn metrics_and_health_are_answered_where_the_ready_line_says() {
 }
 
 #[test]
-fn what_is_no_http_harms_nobody() {
+fn invalid_http_requests_are_rejected() {
     let node = Node::start(&["--http", "127.0.0.1:0"]);
     let http = node.ready.last().expect("a word");
     assert!(get(http, "*1\r\n$4\r\nPING\r\n\r\n").starts_with("HTTP/1.1 400 "));

@@ -12,7 +12,7 @@ use signal_hook::consts::SIGKILL;
 use tempfile::TempDir;
 
 /// An operation that takes this long has hung.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server. Dropping it kills the process, and fails the test if the server had crashed.
 pub(crate) struct Node {
@@ -73,14 +73,14 @@ impl Node {
 
     pub(crate) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address()).expect("it listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("it is a duration");
-        stream.set_write_timeout(Some(PATIENCE)).expect("it is a duration");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("it is a duration");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("it is a duration");
         stream
     }
 
     /// Waits until the node has written `text` to standard error.
     pub(crate) fn wait_for(&self, text: &str) {
-        let by = Instant::now() + PATIENCE;
+        let by = Instant::now() + TIMEOUT;
         while !self.log().contains(text) {
             assert!(Instant::now() < by, "no '{text}' in {}", self.log());
             self.assert_serves();

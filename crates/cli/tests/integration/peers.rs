@@ -13,7 +13,7 @@ use crate::node::{Node, ask, command, read_to_end, server};
 /// The arguments for a peer listener on any free port.
 pub(crate) const ANY_PEER: [&str; 2] = ["--peer", "127.0.0.1:0"];
 /// The most bytes that a node sends to a peer that has not started the handshake.
-const GREETING_BEGINS: usize = 4;
+const HANDSHAKE_PREFIX_LEN: usize = 4;
 
 /// Sends a command, and returns the first line of the reply.
 fn ask_line(node: &Node, words: &[&[u8]]) -> String {
@@ -30,7 +30,7 @@ fn peer_port(node: &Node) -> u16 {
 }
 
 /// Connects to the node's peer port.
-pub(crate) fn knock(node: &Node) -> TcpStream {
+pub(crate) fn connect_as_peer(node: &Node) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", peer_port(node))).expect("it listens");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("it is a duration");
     stream
@@ -60,7 +60,7 @@ pub(crate) fn assert_follows(follower: &Node, leader: &Node, value: &[u8]) {
 /// Connects to the peer port and completes the handshake, so that the node treats further bytes as
 /// peer messages.
 fn greeted(node: &Node) -> TcpStream {
-    let mut stream = knock(node);
+    let mut stream = connect_as_peer(node);
     let own = Hello {
         versions: PEER_VERSIONS,
         node: NodeId(7),
@@ -133,7 +133,7 @@ fn a_node_with_another_secret_or_none_is_turned_away_and_both_sides_say_so() {
 #[test]
 fn garbage_is_turned_away_before_and_after_the_greeting() {
     let leader = leader(&[]);
-    let mut stranger = knock(&leader);
+    let mut stranger = connect_as_peer(&leader);
     stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it is read");
     read_to_end(&mut stranger);
     leader.wait_for("rejected");
@@ -160,12 +160,12 @@ fn a_node_that_is_open_to_other_hosts_says_that_they_need_a_proof() {
 }
 
 #[test]
-fn who_connects_and_says_nothing_or_half_a_greeting_is_let_go() {
+fn a_peer_that_does_not_finish_the_handshake_is_disconnected() {
     let leader = leader(&[]);
-    let mut silent = knock(&leader);
-    let mut halting = knock(&leader);
+    let mut silent = connect_as_peer(&leader);
+    let mut halting = connect_as_peer(&leader);
     halting.write_all(b"TR").expect("it is read");
-    assert!(read_to_end(&mut silent).len() <= GREETING_BEGINS);
+    assert!(read_to_end(&mut silent).len() <= HANDSHAKE_PREFIX_LEN);
     read_to_end(&mut halting);
     leader.assert_serves();
 }
@@ -195,7 +195,7 @@ fn a_link_that_ends_in_the_middle_of_a_frame_harms_nobody() {
 #[test]
 fn there_is_a_limit_of_links_and_room_again_when_they_are_gone() {
     let leader = leader(&[]);
-    let mut crowd: Vec<TcpStream> = (0..300).map(|_| knock(&leader)).collect();
+    let mut crowd: Vec<TcpStream> = (0..300).map(|_| connect_as_peer(&leader)).collect();
     leader.wait_for(": too many links");
     let mut last = crowd.pop().expect("there are some");
     read_to_end(&mut last);

@@ -11,7 +11,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 
 use crate::node::{Node, server};
-use crate::peers::{assert_follows, follower, knock, leader};
+use crate::peers::{assert_follows, follower, connect_as_peer, leader};
 use crate::process::stop;
 
 /// A certificate authority that signs the nodes' certificates.
@@ -138,7 +138,7 @@ fn the_port_for_nodes_is_not_asked_for_over_tls_and_that_is_said() {
 }
 
 #[test]
-fn who_shows_no_certificate_is_turned_away() {
+fn a_peer_without_a_certificate_is_rejected() {
     let authority = Authority::new();
     let leader = leader(&borrowed(&authority.words("127.0.0.1")));
     let mut roots = RootCertStore::empty();
@@ -151,7 +151,7 @@ fn who_shows_no_certificate_is_turned_away() {
         .with_no_client_auth();
     let name = ServerName::try_from("127.0.0.1").expect("an address");
     let session = ClientConnection::new(Arc::new(config), name).expect("a good configuration");
-    let stream: TcpStream = knock(&leader);
+    let stream: TcpStream = connect_as_peer(&leader);
     let mut stranger = StreamOwned::new(session, stream);
     let mut answer = [0; 1];
     let refused = stranger.write_all(b"hello").and_then(|()| stranger.read_exact(&mut answer));

@@ -17,7 +17,7 @@ pub(super) const CONNECTIONS: u32 = 50;
 
 /// A command prefix that gives a program real-time priority, so that it preempts all normal threads
 /// on its core.
-pub(super) const PRECEDENCE: [&str; 3] = ["chrt", "--fifo", "1"];
+pub(super) const REALTIME_PRIORITY: [&str; 3] = ["chrt", "--fifo", "1"];
 
 /// The polling interval of a generator that shares its core.
 const REST_MICROSECONDS: u32 = 50;
@@ -49,7 +49,7 @@ pub(super) enum ClientCore {
     Own,
     /// A core shared with a follower. The generator sleeps between polls, and preempts the follower
     /// when it wakes.
-    SharedWithPrecedence,
+    SharedWithPriority,
 }
 
 impl Load {
@@ -160,13 +160,13 @@ pub(super) fn start(server: &Running, load: &Load) -> Result<Generator> {
         words.push(format!("--rate={rate}"));
         words.push(match load.core {
             ClientCore::Own => "--spin".to_owned(),
-            ClientCore::SharedWithPrecedence => format!("--rest={REST_MICROSECONDS}"),
+            ClientCore::SharedWithPriority => format!("--rest={REST_MICROSECONDS}"),
         });
     }
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match load.core {
         ClientCore::Own => spawn(server, &words),
-        ClientCore::SharedWithPrecedence => spawn_with(&PRECEDENCE, server, &words),
+        ClientCore::SharedWithPriority => spawn_with(&REALTIME_PRIORITY, server, &words),
     }
 }
 

@@ -28,7 +28,7 @@ use anyhow::{Context, Result, bail};
 use xtask::terminal::warn;
 use xtask::workspace;
 
-use crate::wait::{heed_signals, rest};
+use crate::wait::{install_signal_handlers, rest};
 use machine::Meter;
 use plan::Plan;
 use record::{Record, Step};
@@ -52,7 +52,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut record = Record::new(&plan, options)?;
     // A mistake in the template should show now, and not after the measurements.
     page::render(&record)?;
-    heed_signals()?;
+    install_signal_handlers()?;
     let samples = folder.join(format!("samples-{}.json", record.setup.started.replace(':', "")));
     let outcome = measure(&plan, &mut record, &samples);
     report::print(&record);

@@ -10,7 +10,7 @@ use super::nodes::Nodes;
 use crate::wait::wait_until;
 
 /// How long the cluster may take to have a leader that accepts writes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Nemesis {
     /// Injects one fault and waits for a leader. `victim` is the target of a partial failure.
@@ -42,7 +42,7 @@ impl Nemesis {
             _ if fault.is_partial() => self.fail_in_part(fault, leader)?,
             Fault::Failover => {
                 // FAILOVER is refused until another node has caught up.
-                wait_until("the leader hands over", PATIENCE, || {
+                wait_until("the leader hands over", LEADER_TIMEOUT, || {
                     self.nodes.ask(leader, &["FAILOVER"]).map(Some)
                 })?;
             }
@@ -64,7 +64,7 @@ impl Nemesis {
     /// Changes the acknowledgement policy for a while, like [`Nemesis::alter`].
     fn alter_agreed(&mut self) -> Result<()> {
         let alter = |nodes: &Nodes, acks: String| {
-            wait_until("another rule is agreed upon", PATIENCE, || {
+            wait_until("another rule is agreed upon", LEADER_TIMEOUT, || {
                 let words = ["KEYSPACE", "ALTER", "default", "acks", &acks];
                 nodes.ask(nodes.leader(), &words).map(Some)
             })
@@ -78,7 +78,7 @@ impl Nemesis {
 
 /// Waits until the leader of the newest epoch accepts writes, and records it as the leader.
 fn find_leader(nodes: &Nodes) -> Result<()> {
-    wait_until("a leader takes writes", PATIENCE, || {
+    wait_until("a leader takes writes", LEADER_TIMEOUT, || {
         let newest = (0..nodes.count()).filter_map(|node| Some((led_epoch(nodes, node)?, node)));
         let Some((epoch, leader)) = newest.max() else { bail!("nobody says that it leads") };
         nodes.ask(leader, &["SET", "probe", "1"])?;
@@ -104,7 +104,7 @@ fn led_epoch(nodes: &Nodes, node: usize) -> Option<u64> {
 /// leader.
 pub(super) fn wait_for_voters(nodes: &Nodes) -> Result<()> {
     let wanted = if nodes.count() < 3 { 1 } else { 3 };
-    wait_until("nodes vote", PATIENCE, || {
+    wait_until("nodes vote", LEADER_TIMEOUT, || {
         let info = nodes.ask(nodes.leader(), &["INFO", "cluster"])?;
         let line = info.text().and_then(|text| text.split("cluster_voters:").nth(1));
         let voters = line.and_then(|line| line.lines().next()).context("INFO has no voters")?;

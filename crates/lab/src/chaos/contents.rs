@@ -12,9 +12,9 @@ use super::workload::{element, values_of};
 use crate::wait::wait_until;
 
 /// How long the nodes may take to converge once the faults have ended.
-const PATIENCE: Duration = Duration::from_secs(90);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long reading one page of keys may take.
-const PAGE_PATIENCE: Duration = Duration::from_secs(20);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// All keys and their values. Fields, members and scores count as keys of their own.
 pub(super) type Contents = BTreeMap<String, String>;
@@ -24,7 +24,7 @@ pub(super) fn converge(nodes: &Nodes) -> Result<()> {
     let leader = nodes.leader();
     for follower in nodes.followers() {
         let what = format!("node {follower} holds what its leader, node {leader}, holds");
-        wait_until(&what, PATIENCE, || {
+        wait_until(&what, CONVERGE_TIMEOUT, || {
             let ours = nodes.ask(leader, &["ROLE"])?;
             let theirs = nodes.ask(follower, &["ROLE"])?;
             let (end, applied) = (offset(&ours, 1)?, offset(&theirs, 4)?);
@@ -45,7 +45,7 @@ fn offset(role: &Reply, at: usize) -> Result<i64> {
 
 /// Reads all of a node's data from its local copy.
 pub(super) fn read(nodes: &Nodes, node: usize) -> Result<Contents> {
-    let mut connection = Connection::open(nodes.client_port(node), PAGE_PATIENCE)?;
+    let mut connection = Connection::open(nodes.client_port(node), PAGE_TIMEOUT)?;
     if node != nodes.leader() {
         connection.call(&["CONSISTENCY", "eventual"])?;
     }
@@ -61,7 +61,7 @@ pub(super) fn read(nodes: &Nodes, node: usize) -> Result<Contents> {
         let kinds: Vec<Reply> =
             keys.iter().map(|_| connection.receive()).collect::<Result<_, _>>()?;
         for (key, kind) in keys.iter().zip(&kinds) {
-            connection.send(&question(key, kind.text().unwrap_or("none")))?;
+            connection.send(&read_command(key, kind.text().unwrap_or("none")))?;
         }
         for (key, kind) in keys.iter().zip(&kinds) {
             let reply = connection.receive()?;
@@ -78,7 +78,7 @@ pub(super) fn read(nodes: &Nodes, node: usize) -> Result<Contents> {
 }
 
 /// The command that reads the whole value of a key of this type.
-fn question<'k>(key: &'k str, kind: &str) -> Vec<&'k str> {
+fn read_command<'k>(key: &'k str, kind: &str) -> Vec<&'k str> {
     match kind {
         "list" => vec!["LRANGE", key, "0", "-1"],
         "hash" => vec!["HGETALL", key],

@@ -14,7 +14,7 @@ use super::nodes::Nodes;
 use crate::wait::wait_until;
 
 /// How long a promotion may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The acknowledgement policy: how many followers a write waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,7 +110,7 @@ pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
 pub(super) fn promote_best(nodes: &Nodes, candidates: &[usize]) -> Result<usize> {
     let mut best = None;
     for &candidate in candidates {
-        let position = wait_until("a follower tells its position", PATIENCE, || {
+        let position = wait_until("a follower tells its position", PROMOTION_TIMEOUT, || {
             position(nodes, candidate).map(Some)
         })?;
         best = best.max(Some((position, candidate)));
@@ -154,7 +154,7 @@ pub(super) fn follow(
 /// Waits until a node accepts writes, which means that it leads and has committed a record of its
 /// epoch.
 pub(super) fn wait_until_leads(nodes: &Nodes, node: usize) -> Result<()> {
-    wait_until(&format!("node {node} takes writes"), PATIENCE, || {
+    wait_until(&format!("node {node} takes writes"), PROMOTION_TIMEOUT, || {
         nodes.ask(node, &["SET", "probe", "1"]).map(|_| Some(()))
     })
 }

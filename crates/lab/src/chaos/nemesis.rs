@@ -16,13 +16,13 @@ use rustix::process::Signal;
 
 use super::failover::{self, Acks, Plan};
 use super::nodes::Nodes;
-use super::proxy::Weather;
+use super::proxy::Condition;
 use super::terms::Terms;
 use super::topology::Topology;
 use crate::wait::wait_until;
 
 /// How long a node may take to answer after a start, which replays the log of the whole run.
-const START_PATIENCE: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -134,7 +134,7 @@ impl Nemesis {
     }
 
     /// Injects faults for `duration`. Every fault has been repaired when this returns successfully.
-    pub(super) fn plague(&mut self, duration: Duration, tell: impl Fn(&str)) -> Result<()> {
+    pub(super) fn inject_faults(&mut self, duration: Duration, tell: impl Fn(&str)) -> Result<()> {
         let end = Instant::now() + duration;
         while Instant::now() < end {
             self.wait(100..800);
@@ -184,19 +184,19 @@ impl Nemesis {
                 self.pause(follower)
             }
             Fault::PauseLeader => self.pause(leader),
-            Fault::CutLink => self.disturb(Weather::Cut),
-            Fault::StallLink => self.disturb(Weather::Stalled),
+            Fault::CutLink => self.disturb(Condition::Cut),
+            Fault::StallLink => self.disturb(Condition::Stalled),
             Fault::OneWayLink => {
                 let to_leader = self.rng.random_bool(0.5);
                 self.disturb(if to_leader {
-                    Weather::StalledToLeader
+                    Condition::StalledToLeader
                 } else {
-                    Weather::StalledToFollower
+                    Condition::StalledToFollower
                 })
             }
             Fault::SlowLink => {
                 let delay_ms = self.rng.random_range(5..100);
-                self.disturb(Weather::Slow { delay_ms })
+                self.disturb(Condition::Slow { delay_ms })
             }
             Fault::Failover => self.fail_over(leader),
             Fault::AlterAcks => self.alter(leader),
@@ -232,7 +232,7 @@ impl Nemesis {
 
     pub(super) fn wait_for_answers(&self, node: usize) -> Result<()> {
         let nodes = &self.nodes;
-        wait_until(&format!("node {node} answers"), START_PATIENCE, || {
+        wait_until(&format!("node {node} answers"), START_TIMEOUT, || {
             nodes.ask(node, &["PING"]).map(|_| Some(()))
         })
     }
@@ -245,14 +245,14 @@ impl Nemesis {
     }
 
     /// Applies a network fault for a while to the link of one follower, or of all followers.
-    fn disturb(&mut self, weather: Weather) -> Result<()> {
+    fn disturb(&mut self, condition: Condition) -> Result<()> {
         let leader = self.nodes.leader();
         let mut hit = self.nodes.followers();
         if self.rng.random_bool(0.7) {
             hit = vec![self.a_follower()];
         }
         for follower in &hit {
-            self.nodes.link(*follower, leader).set(weather);
+            self.nodes.link(*follower, leader).set(condition);
         }
         self.wait(100..3_000);
         self.nodes.clear_links();

@@ -12,14 +12,14 @@ use rustix::process::Signal;
 
 use super::Options;
 use super::partial::Preload;
-use super::proxy::{Link, Weather};
+use super::proxy::{Link, Condition};
 use super::resp::{Connection, Reply};
 use super::topology::Topology;
 use crate::ports::free_ports;
 use crate::process::Process;
 
 /// The timeout of an administrative command.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One node's ports, directory and process.
 struct Node {
@@ -132,7 +132,7 @@ impl Nodes {
 
     /// Removes the network faults from all links.
     pub(super) fn clear_links(&self) {
-        self.nodes.iter().flat_map(|node| &node.links).for_each(|link| link.set(Weather::Clear));
+        self.nodes.iter().flat_map(|node| &node.links).for_each(|link| link.set(Condition::Clear));
     }
 
     fn process(&self, node: usize) -> MutexGuard<'_, Option<Process>> {
@@ -198,7 +198,7 @@ impl Nodes {
 
     /// Runs one command on a new connection. An error reply is returned as an error.
     pub(super) fn ask(&self, node: usize, words: &[&str]) -> Result<Reply> {
-        let mut connection = Connection::open(self.client_port(node), PATIENCE)?;
+        let mut connection = Connection::open(self.client_port(node), COMMAND_TIMEOUT)?;
         let reply =
             connection.call(words).with_context(|| format!("node {node}: {}", words.join(" ")))?;
         match reply {

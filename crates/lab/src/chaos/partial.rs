@@ -64,8 +64,8 @@ impl Nemesis {
         let flag = match fault {
             Fault::StuckWorker => {
                 let seconds = format!("{:.3}", self.rng.random_range(200..LONGEST_MS) as f64 / 1e3);
-                let patience = Duration::from_millis(4 * LONGEST_MS);
-                Connection::open(self.nodes.client_port(node), patience)?
+                let timeout = Duration::from_millis(4 * LONGEST_MS);
+                Connection::open(self.nodes.client_port(node), timeout)?
                     .call(&["DEBUG", "SLEEP", &seconds])?;
                 return Ok(());
             }

@@ -16,7 +16,7 @@ const PACE: Duration = Duration::from_millis(10);
 
 /// The network condition of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Weather {
+pub(super) enum Condition {
     /// Data is forwarded normally.
     Clear,
     /// All connections are closed, including new ones.
@@ -45,14 +45,14 @@ pub(super) struct Link {
 
 struct Shared {
     target: u16,
-    weather: Mutex<Weather>,
+    condition: Mutex<Condition>,
     /// Incremented by each cut. A connection closes if this has changed since it was accepted.
     cuts: AtomicU64,
 }
 
 impl Shared {
-    fn weather(&self) -> Weather {
-        *self.weather.lock().unwrap_or_else(PoisonError::into_inner)
+    fn condition(&self) -> Condition {
+        *self.condition.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -61,8 +61,8 @@ impl Link {
     pub(super) fn open(target: u16) -> io::Result<Link> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let port = listener.local_addr()?.port();
-        let weather = Mutex::new(Weather::Clear);
-        let shared = Arc::new(Shared { target, weather, cuts: AtomicU64::new(0) });
+        let condition = Mutex::new(Condition::Clear);
+        let shared = Arc::new(Shared { target, condition, cuts: AtomicU64::new(0) });
         let for_acceptor = Arc::clone(&shared);
         thread::Builder::new()
             .name("link".into())
@@ -74,9 +74,9 @@ impl Link {
         self.port
     }
 
-    pub(super) fn set(&self, weather: Weather) {
-        *self.shared.weather.lock().unwrap_or_else(PoisonError::into_inner) = weather;
-        if weather == Weather::Cut {
+    pub(super) fn set(&self, condition: Condition) {
+        *self.shared.condition.lock().unwrap_or_else(PoisonError::into_inner) = condition;
+        if condition == Condition::Cut {
             self.shared.cuts.fetch_add(1, Ordering::SeqCst);
         }
     }
@@ -86,7 +86,7 @@ fn accept(listener: &TcpListener, shared: &Arc<Shared>) {
     for stream in listener.incoming() {
         let Ok(near) = stream else { continue };
         let cuts = shared.cuts.load(Ordering::SeqCst);
-        if shared.weather() == Weather::Cut {
+        if shared.condition() == Condition::Cut {
             continue;
         }
         let target = SocketAddr::from((Ipv4Addr::LOCALHOST, shared.target));
@@ -125,7 +125,7 @@ fn pump(
     let mut piece = vec![0; 64 << 10];
     let is_cut = || shared.cuts.load(Ordering::SeqCst) != cuts;
     while !is_cut() {
-        if holds(shared.weather(), direction) {
+        if holds(shared.condition(), direction) {
             thread::sleep(PACE);
             continue;
         }
@@ -137,10 +137,10 @@ fn pump(
             }
             Err(error) => return Err(error),
         };
-        if let Weather::Slow { delay_ms } = shared.weather() {
+        if let Condition::Slow { delay_ms } = shared.condition() {
             thread::sleep(Duration::from_millis(delay_ms));
         }
-        while holds(shared.weather(), direction) && !is_cut() {
+        while holds(shared.condition(), direction) && !is_cut() {
             thread::sleep(PACE);
         }
         if !is_cut() {
@@ -150,12 +150,12 @@ fn pump(
     Ok(())
 }
 
-fn holds(weather: Weather, direction: Direction) -> bool {
-    match weather {
-        Weather::Stalled => true,
-        Weather::StalledToLeader => direction == Direction::ToLeader,
-        Weather::StalledToFollower => direction == Direction::ToFollower,
-        Weather::Clear | Weather::Cut | Weather::Slow { .. } => false,
+fn holds(condition: Condition, direction: Direction) -> bool {
+    match condition {
+        Condition::Stalled => true,
+        Condition::StalledToLeader => direction == Direction::ToLeader,
+        Condition::StalledToFollower => direction == Direction::ToFollower,
+        Condition::Clear | Condition::Cut | Condition::Slow { .. } => false,
     }
 }
 
@@ -195,24 +195,24 @@ mod tests {
         let link = echo();
         let stream = connect(&link);
         assert_eq!(ask(&stream, 7).ok(), Some(7));
-        link.set(Weather::Cut);
+        link.set(Condition::Cut);
         assert!(ask(&stream, 8).is_err());
         assert!(ask(&connect(&link), 9).is_err());
-        link.set(Weather::Clear);
+        link.set(Condition::Clear);
         assert_eq!(ask(&connect(&link), 9).ok(), Some(9));
     }
 
     #[test]
     fn what_was_sent_during_a_stall_arrives_when_it_ends() {
         let link = echo();
-        for weather in [Weather::Stalled, Weather::StalledToLeader, Weather::StalledToFollower] {
+        for condition in [Condition::Stalled, Condition::StalledToLeader, Condition::StalledToFollower] {
             let stream = connect(&link);
             assert_eq!(ask(&stream, 1).ok(), Some(1));
-            link.set(weather);
+            link.set(condition);
             stream.set_read_timeout(Some(PACE * 4)).expect("a timeout");
             let error = ask(&stream, 2).expect_err("nothing arrives");
             assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{error}");
-            link.set(Weather::Clear);
+            link.set(Condition::Clear);
             stream.set_read_timeout(None).expect("no timeout");
             let mut answer = [0];
             (&stream).read_exact(&mut answer).expect("it arrives now");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::{Cmd, Parser, Value};
 
 /// A local node accepts connections at once, unless it is paused, partitioned or dead.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A RESP2 reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,20 +55,20 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to a port on loopback, with the given timeout for reads and writes.
-    pub(crate) fn open(port: u16, patience: Duration) -> io::Result<Connection> {
-        Connection::open_at(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), patience)
+    pub(crate) fn open(port: u16, timeout: Duration) -> io::Result<Connection> {
+        Connection::open_at(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), timeout)
     }
 
     /// Like [`Connection::open`], for any address.
-    pub(crate) fn open_at(address: SocketAddr, patience: Duration) -> io::Result<Connection> {
-        Connection::new(TcpStream::connect_timeout(&address, CONNECT_PATIENCE)?, patience)
+    pub(crate) fn open_at(address: SocketAddr, timeout: Duration) -> io::Result<Connection> {
+        Connection::new(TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?, timeout)
     }
 
     /// Wraps a connected socket.
-    pub(crate) fn new(stream: TcpStream, patience: Duration) -> io::Result<Connection> {
+    pub(crate) fn new(stream: TcpStream, timeout: Duration) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         Ok(Connection { stream, parser: Parser::new() })
     }
 

@@ -4,7 +4,7 @@
 use super::nodes::Nodes;
 use std::sync::Arc;
 
-use super::workload::Arena;
+use super::workload::RunState;
 
 /// One leader's uninterrupted period of leadership.
 #[derive(Clone, Copy, Debug)]
@@ -18,28 +18,28 @@ pub(super) struct Term {
 
 /// All terms so far.
 pub(super) struct Terms {
-    arena: Arc<Arena>,
+    run_state: Arc<RunState>,
     pub(super) list: Vec<Term>,
 }
 
 impl Terms {
     /// Begins the first term.
-    pub(super) fn new(arena: Arc<Arena>) -> Terms {
-        let first = Term { begun_us: arena.now_us(), ended_us: None, failed_over: false };
-        Terms { arena, list: vec![first] }
+    pub(super) fn new(run_state: Arc<RunState>) -> Terms {
+        let first = Term { begun_us: run_state.now_us(), ended_us: None, failed_over: false };
+        Terms { run_state, list: vec![first] }
     }
 
     /// Ends the current term. Call it just before the leader's fault is injected.
     pub(super) fn end(&mut self, nodes: &Nodes, failed_over: bool) {
         nodes.end_term();
         let last = self.list.last_mut().expect("there is a first term");
-        last.ended_us = Some(self.arena.now_us());
+        last.ended_us = Some(self.run_state.now_us());
         last.failed_over = failed_over;
     }
 
     /// Begins a term. Call it once a leader accepts writes again.
     pub(super) fn begin(&mut self, nodes: &Nodes) {
         nodes.end_term();
-        self.list.push(Term { begun_us: self.arena.now_us(), ended_us: None, failed_over: false });
+        self.list.push(Term { begun_us: self.run_state.now_us(), ended_us: None, failed_over: false });
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct Errors {
 }
 
 /// The state that all clients share.
-pub(super) struct Arena {
+pub(super) struct RunState {
     pub(super) nodes: Arc<Nodes>,
     /// Whether a failover may lose acknowledged writes. If so, it also ends all sessions.
     pub(super) lossy: bool,
@@ -58,9 +58,9 @@ pub(super) struct Arena {
     errors: Mutex<BTreeMap<String, Errors>>,
 }
 
-impl Arena {
-    pub(super) fn new(nodes: Arc<Nodes>, lossy: bool) -> Arena {
-        Arena {
+impl RunState {
+    pub(super) fn new(nodes: Arc<Nodes>, lossy: bool) -> RunState {
+        RunState {
             nodes,
             lossy,
             start: Instant::now(),
@@ -126,7 +126,7 @@ pub(super) fn places(place: &str) -> Option<(&str, Vec<String>)> {
 type Body = fn(&mut Client, u64);
 
 /// Starts all clients. Each thread returns the operations that it recorded.
-pub(super) fn start(arena: &Arc<Arena>, seed: u64) -> std::io::Result<Vec<JoinHandle<Vec<Entry>>>> {
+pub(super) fn start(run_state: &Arc<RunState>, seed: u64) -> std::io::Result<Vec<JoinHandle<Vec<Entry>>>> {
     let bodies: [(u64, Body); 7] = [
         (4, registers::run),
         (2, logs::run),
@@ -136,7 +136,7 @@ pub(super) fn start(arena: &Arc<Arena>, seed: u64) -> std::io::Result<Vec<JoinHa
         (3, queues::run),
         (2, mixed::run),
     ];
-    let bodies = match arena.nodes.topology() {
+    let bodies = match run_state.nodes.topology() {
         Topology::SingleLeader => &bodies[..],
         _ => &[(anywhere::CLIENTS, anywhere::run as Body)],
     };
@@ -146,9 +146,9 @@ pub(super) fn start(arena: &Arc<Arena>, seed: u64) -> std::io::Result<Vec<JoinHa
             let number = threads.len() as u64;
             let rng =
                 SmallRng::seed_from_u64(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            let arena = Arc::clone(arena);
+            let run_state = Arc::clone(run_state);
             let work = move || {
-                let mut client = Client::new(arena, rng);
+                let mut client = Client::new(run_state, rng);
                 body(&mut client, index);
                 client.into_entries()
             };

@@ -5,37 +5,37 @@ use std::collections::BTreeMap;
 use xtask::terminal::table;
 
 use super::regions::NAMES;
-use super::tale::{Phase, Tale};
+use super::tale::{Phase, Timeline};
 use crate::failover::{Change, SILENT, check_epochs, to_ms};
 
 /// The target for the time from the heal to full recovery.
 const NORMAL_MS: f64 = 10_000.0;
 
-pub(super) fn print(tale: &Tale<'_>, errors: &BTreeMap<String, (u64, String)>) {
-    print_writes(tale);
-    print_course(tale);
-    print_archives(tale);
-    let phases = tale.phases;
+pub(super) fn print(timeline: &Timeline<'_>, errors: &BTreeMap<String, (u64, String)>) {
+    print_writes(timeline);
+    print_course(timeline);
+    print_archives(timeline);
+    let phases = timeline.phases;
     println!(
         "after the heal: all nodes follow one leader after {:.0} ms, every client writes after {:.0} ms",
-        to_ms(phases.whole_us - phases.healed_us),
+        to_ms(phases.healthy_us - phases.healed_us),
         to_ms(phases.writing_us - phases.healed_us)
     );
     println!(
         "acknowledged and not there: {}, of these found in archives with receipts: {}",
-        tale.audit.lost(),
-        tale.audit.accounted()
+        timeline.audit.lost(),
+        timeline.audit.accounted()
     );
     for (word, (count, first)) in errors {
         println!("error {word}, {count} times, first: {first}");
     }
 }
 
-fn print_writes(tale: &Tale<'_>) {
+fn print_writes(timeline: &Timeline<'_>) {
     let mut rows = table(["clients", "phase", "acknowledged", "refused", "unknown"]);
     for region in NAMES {
         for phase in Phase::ALL {
-            let counts = tale.counts(region, phase);
+            let counts = timeline.counts(region, phase);
             rows.add_row([
                 region.to_owned(),
                 phase.name().to_owned(),
@@ -47,7 +47,7 @@ fn print_writes(tale: &Tale<'_>) {
     }
     println!("{rows}");
     for region in NAMES {
-        match tale.acked_while_apart_us(region) {
+        match timeline.acked_while_apart_us(region) {
             Some((first_us, last_us)) => println!(
                 "{region} had writes acknowledged from {:.1} s to {:.1} s after the cut",
                 first_us as f64 / 1e6,
@@ -59,16 +59,16 @@ fn print_writes(tale: &Tale<'_>) {
 }
 
 /// Prints each node's changes of role and epoch, in seconds since the partition began.
-fn print_course(tale: &Tale<'_>) {
+fn print_course(timeline: &Timeline<'_>) {
     let mut rows = table(["seconds from the cut", "node", "region", "is", "epoch"]);
-    for Change { at_us, node, role, epoch } in tale.changes {
-        let after_cut = (*at_us as f64 - tale.phases.cut_us as f64) / 1e6;
+    for Change { at_us, node, role, epoch } in timeline.changes {
+        let after_cut = (*at_us as f64 - timeline.phases.cut_us as f64) / 1e6;
         // A busy machine can make a poll time out, so an unresponsive node is not reported.
         if role != SILENT {
             rows.add_row([
                 format!("{after_cut:.1}"),
                 node.to_string(),
-                tale.regions.name_of(*node).to_owned(),
+                timeline.regions.name_of(*node).to_owned(),
                 role.clone(),
                 epoch.to_string(),
             ]);
@@ -77,9 +77,9 @@ fn print_course(tale: &Tale<'_>) {
     println!("{rows}");
 }
 
-fn print_archives(tale: &Tale<'_>) {
+fn print_archives(timeline: &Timeline<'_>) {
     let mut rows = table(["node", "archive", "epoch", "records", "acks", "acknowledged", "keys"]);
-    for (node, archive) in tale.audit.archives() {
+    for (node, archive) in timeline.audit.archives() {
         let receipt = archive.receipt.as_ref();
         let of = |text: Option<String>| text.unwrap_or_else(|| "no receipt".to_owned());
         rows.add_row([
@@ -92,7 +92,7 @@ fn print_archives(tale: &Tale<'_>) {
             of(receipt.map(|receipt| receipt.keys.to_string())),
         ]);
     }
-    if tale.audit.archives().next().is_none() {
+    if timeline.audit.archives().next().is_none() {
         println!("nothing was cut off from any log");
     } else {
         println!("cut off and archived:\n{rows}");
@@ -100,13 +100,13 @@ fn print_archives(tale: &Tale<'_>) {
 }
 
 /// Returns every violated guarantee and missed target.
-pub(super) fn wrong(tale: &Tale<'_>) -> Vec<String> {
-    let mut wrong = tale.audit.complaints();
-    let epochs = check_epochs(tale.changes);
+pub(super) fn wrong(timeline: &Timeline<'_>) -> Vec<String> {
+    let mut wrong = timeline.audit.complaints();
+    let epochs = check_epochs(timeline.changes);
     if !epochs.holds() {
         wrong.push(epochs.to_string());
     }
-    let normal_ms = to_ms(tale.phases.normal_after_us());
+    let normal_ms = to_ms(timeline.phases.normal_after_us());
     if normal_ms >= NORMAL_MS {
         wrong.push(format!(
             "all was well {normal_ms:.0} ms after the heal; the target is under {NORMAL_MS:.0}"
@@ -114,7 +114,7 @@ pub(super) fn wrong(tale: &Tale<'_>) -> Vec<String> {
     }
     for region in NAMES {
         for phase in [Phase::Before, Phase::After] {
-            if tale.counts(region, phase).acked == 0 {
+            if timeline.counts(region, phase).acked == 0 {
                 wrong.push(format!("{region} had no write acknowledged {}", phase.name()));
             }
         }

@@ -10,7 +10,7 @@ pub(super) struct Phases {
     pub(super) cut_us: u64,
     pub(super) healed_us: u64,
     /// When all nodes followed one leader again and were electable.
-    pub(super) whole_us: u64,
+    pub(super) healthy_us: u64,
     /// When every client had had a write acknowledged after the heal.
     pub(super) writing_us: u64,
 }
@@ -18,7 +18,7 @@ pub(super) struct Phases {
 impl Phases {
     /// The time from the heal to full recovery, in microseconds.
     pub(super) fn normal_after_us(&self) -> u64 {
-        self.whole_us.max(self.writing_us) - self.healed_us
+        self.healthy_us.max(self.writing_us) - self.healed_us
     }
 }
 
@@ -43,7 +43,7 @@ impl Phase {
 }
 
 /// The data from which the report is built.
-pub(super) struct Tale<'a> {
+pub(super) struct Timeline<'a> {
     pub(super) regions: &'a Regions,
     pub(super) phases: Phases,
     pub(super) samples: &'a [Sample],
@@ -51,7 +51,7 @@ pub(super) struct Tale<'a> {
     pub(super) audit: &'a Audit,
 }
 
-impl Tale<'_> {
+impl Timeline<'_> {
     /// A write belongs to the phase in which it was sent.
     fn phase_of(&self, sample: &Sample) -> Phase {
         match sample.invoked_us {
@@ -119,15 +119,15 @@ mod tests {
             sample(1, (205, 240), Outcome::Acked),
         ];
         let regions = Regions::new(3, LeaderSide::Minority);
-        let phases = Phases { cut_us: 100, healed_us: 200, whole_us: 260, writing_us: 250 };
+        let phases = Phases { cut_us: 100, healed_us: 200, healthy_us: 260, writing_us: 250 };
         let audit = Audit::new(Acks::Sync, 2);
-        let tale =
-            Tale { regions: &regions, phases, samples: &samples, changes: &[], audit: &audit };
-        assert_eq!(tale.counts("east", Phase::Before).acked, 1);
-        assert_eq!(tale.counts("east", Phase::Apart).acked, 2);
-        assert_eq!(tale.counts("west", Phase::Apart).refused, 1);
-        assert_eq!(tale.acked_while_apart_us("east"), Some((15, 130)));
-        assert_eq!(tale.acked_while_apart_us("west"), None);
+        let timeline =
+            Timeline { regions: &regions, phases, samples: &samples, changes: &[], audit: &audit };
+        assert_eq!(timeline.counts("east", Phase::Before).acked, 1);
+        assert_eq!(timeline.counts("east", Phase::Apart).acked, 2);
+        assert_eq!(timeline.counts("west", Phase::Apart).refused, 1);
+        assert_eq!(timeline.acked_while_apart_us("east"), Some((15, 130)));
+        assert_eq!(timeline.acked_while_apart_us("west"), None);
         assert_eq!(phases.normal_after_us(), 60);
         assert_eq!(all_write_us(&samples, 200, 2), None);
         assert_eq!(all_write_us(&samples, 150, 2), Some(240));

@@ -17,7 +17,7 @@ use crate::chaos::resp::{Connection, Reply};
 use crate::wait::rest;
 
 /// How long reading one page may take, and how long two nodes may take to converge.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const BETWEEN_COMPARISONS: Duration = Duration::from_millis(500);
 /// The number of keys in one MGET.
 const PAGE: usize = 500;
@@ -60,7 +60,7 @@ impl Audit {
         leader: usize,
         outcomes: &[Vec<Outcome>],
     ) -> Result<()> {
-        let mut connection = Connection::open_at(addresses[leader], PATIENCE)?;
+        let mut connection = Connection::open_at(addresses[leader], TIMEOUT)?;
         let from = self.read.clone();
         for (write, outcome, found) in Pages::new(&mut connection, outcomes, &from).all()? {
             self.take_in(write, outcome, found.as_deref());
@@ -80,7 +80,7 @@ impl Audit {
             // A write whose client has timed out may still be replicating.
             let begun = Instant::now();
             let mut differ = differing((addresses[leader], addresses[node]), outcomes)?;
-            while !differ.is_empty() && begun.elapsed() < PATIENCE {
+            while !differ.is_empty() && begun.elapsed() < TIMEOUT {
                 rest(BETWEEN_COMPARISONS)?;
                 differ = differing((addresses[leader], addresses[node]), outcomes)?;
             }
@@ -180,7 +180,7 @@ fn complaint<'a>(what: &str, writes: impl ExactSizeIterator<Item = &'a Write>) -
 fn differing(nodes: (SocketAddr, SocketAddr), outcomes: &[Vec<Outcome>]) -> Result<Vec<Write>> {
     let nothing_read = vec![0; outcomes.len()];
     let held = |node: SocketAddr| {
-        let mut connection = Connection::open_at(node, PATIENCE)?;
+        let mut connection = Connection::open_at(node, TIMEOUT)?;
         connection.call(&["CONSISTENCY", "eventual"])?;
         Pages::new(&mut connection, outcomes, &nothing_read).all()
     };

@@ -22,7 +22,7 @@ const PEER_PORT: u16 = 7379;
 const SECRET: &str = "three leaves, one stem";
 
 /// The executable and the settings that all nodes share.
-pub(crate) struct Recipe {
+pub(crate) struct NodeConfig {
     pub(crate) binary: PathBuf,
     pub(crate) acks: String,
     /// More options for each node, as `trefoil server` takes them.
@@ -40,7 +40,7 @@ struct Place {
 
 /// All nodes, indexed by number. Dropping the cluster kills those that are running.
 pub(crate) struct Cluster {
-    recipe: Recipe,
+    node_config: NodeConfig,
     places: Vec<Place>,
     dir: PathBuf,
     processes: Vec<Option<Process>>,
@@ -50,19 +50,19 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Lays out the nodes on free loopback ports, but does not start them.
-    pub(crate) fn on_this_host(recipe: Recipe, dir: &Path, count: usize) -> Result<Cluster> {
+    pub(crate) fn on_this_host(node_config: NodeConfig, dir: &Path, count: usize) -> Result<Cluster> {
         let ports = free_ports(2 * count)?;
         let place = |pair: &[u16]| {
             let ip = Ipv4Addr::LOCALHOST;
             Place { ip, client_port: pair[0], peer_port: pair[1], region: None }
         };
         let places = ports.chunks(2).map(place).collect();
-        Cluster::new(recipe, dir, places, None)
+        Cluster::new(node_config, dir, places, None)
     }
 
     /// Lays out one node per host in the given regions, but does not start them.
     pub(crate) fn on_hosts(
-        recipe: Recipe,
+        node_config: NodeConfig,
         dir: &Path,
         hosts: Hosts,
         regions: &[Option<&'static str>],
@@ -72,11 +72,11 @@ impl Cluster {
             Place { ip, client_port: CLIENT_PORT, peer_port: PEER_PORT, region: *region }
         };
         let places = regions.iter().enumerate().map(place).collect();
-        Cluster::new(recipe, dir, places, Some(hosts))
+        Cluster::new(node_config, dir, places, Some(hosts))
     }
 
     fn new(
-        recipe: Recipe,
+        node_config: NodeConfig,
         dir: &Path,
         places: Vec<Place>,
         hosts: Option<Hosts>,
@@ -85,7 +85,7 @@ impl Cluster {
             fs::remove_dir_all(dir).with_context(|| format!("cannot clear {}", dir.display()))?;
         }
         let processes = places.iter().map(|_| None).collect();
-        Ok(Cluster { recipe, places, dir: dir.to_path_buf(), processes, hosts })
+        Ok(Cluster { node_config, places, dir: dir.to_path_buf(), processes, hosts })
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -110,7 +110,7 @@ impl Cluster {
 
     /// Starts a node. For a node that is new to the cluster, `join` is the member to contact.
     pub(crate) fn start(&mut self, node: usize, join: Option<usize>) -> Result<()> {
-        let binary = &self.recipe.binary;
+        let binary = &self.node_config.binary;
         let mut command = match &self.hosts {
             Some(hosts) => hosts.command(node, binary),
             None => Command::new(binary),
@@ -132,7 +132,7 @@ impl Cluster {
         put("peer-secret", SECRET);
         put("http", "off");
         put("threads", "1");
-        put("acks", &self.recipe.acks);
+        put("acks", &self.node_config.acks);
         if self.hosts.is_some() {
             put("bind", &ip.to_string());
             put("protected-mode", "no");
@@ -144,7 +144,7 @@ impl Cluster {
             let Place { ip, peer_port, .. } = self.places[member];
             put("join", &format!("{ip}:{peer_port}"));
         }
-        words.extend(self.recipe.parameters.iter().cloned());
+        words.extend(self.node_config.parameters.iter().cloned());
         words
     }
 
@@ -190,8 +190,8 @@ mod tests {
     fn nodes_join_the_first_one_when_they_start_for_the_first_time() {
         let dir = std::env::temp_dir().join(format!("trefoil-failover-{}", std::process::id()));
         let parameters = vec!["--fsync".to_owned(), "always".to_owned()];
-        let recipe = Recipe { binary: "trefoil".into(), acks: "sync".into(), parameters };
-        let cluster = Cluster::on_this_host(recipe, &dir, 2).expect("ports and a folder");
+        let node_config = NodeConfig { binary: "trefoil".into(), acks: "sync".into(), parameters };
+        let cluster = Cluster::on_this_host(node_config, &dir, 2).expect("ports and a folder");
         let first = cluster.places[0];
         let join = format!("--join 127.0.0.1:{}", first.peer_port);
         let again = cluster.words(1, None).join(" ");

@@ -89,7 +89,7 @@ pub(crate) fn strike(cluster: &mut Cluster, fault: Fault, victim: usize) -> Resu
 }
 
 /// Repairs the fault. `join` is the member that a restarted node must contact, if any.
-pub(crate) fn mend(
+pub(crate) fn repair(
     cluster: &mut Cluster,
     fault: Fault,
     victim: usize,

@@ -18,13 +18,13 @@ pub(crate) struct Strike {
 impl Strike {
     /// Whether the write proves recovery: it was sent after the fault took effect, and a node other
     /// than the victim acknowledged it.
-    fn is_sign_of_life(&self, sample: &Sample) -> bool {
+    fn proves_recovery(&self, sample: &Sample) -> bool {
         sample.is_acked() && sample.invoked_us >= self.struck_us && sample.node != self.victim
     }
 
     /// Microseconds from the fault to the first write that proves recovery.
     pub(crate) fn first_write_us(&self, samples: &[Sample]) -> Option<u64> {
-        let signs = samples.iter().filter(|sample| self.is_sign_of_life(sample));
+        let signs = samples.iter().filter(|sample| self.proves_recovery(sample));
         signs.map(|sample| sample.answered_us - self.at_us).min()
     }
 
@@ -33,7 +33,7 @@ impl Strike {
     pub(crate) fn all_write_us(&self, samples: &[Sample], clients: usize) -> Option<u64> {
         let of = |client| {
             let its = samples.iter().filter(|sample| sample.write.client == client);
-            let signs = its.filter(|sample| self.is_sign_of_life(sample));
+            let signs = its.filter(|sample| self.proves_recovery(sample));
             signs.map(|sample| sample.answered_us - self.at_us).min()
         };
         (0..clients).map(of).try_fold(0, |last, first| Some(last.max(first?)))

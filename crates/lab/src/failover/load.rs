@@ -21,18 +21,18 @@ use client::Client;
 
 /// The clients' configuration.
 #[derive(Clone, Debug)]
-pub(crate) struct Habits {
+pub(crate) struct LoadConfig {
     /// For each client, the nodes that it can reach. The first is its home node.
     pub(crate) reach: Vec<Vec<usize>>,
     /// Writes per second per client.
     pub(crate) rate: u32,
     /// How long a client waits for a reply.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// How long a failed write is retried. Zero disables retries.
     pub(crate) retry_for: Duration,
 }
 
-impl Habits {
+impl LoadConfig {
     /// Assigns the home nodes round-robin, and lets every client reach every node.
     pub(crate) fn spread(clients: usize, nodes: usize) -> Vec<Vec<usize>> {
         let from = |home: usize| (0..nodes).map(|step| (home + step) % nodes).collect();
@@ -42,7 +42,7 @@ impl Habits {
 
 /// One client's record of its writes.
 #[derive(Default)]
-struct Book {
+struct History {
     /// The outcome of every write, indexed by its sequence number.
     outcomes: Vec<Outcome>,
     /// The samples taken since the last [`Load::clear_samples`].
@@ -52,13 +52,13 @@ struct Book {
 /// The state that all clients share.
 struct Shared {
     addresses: Vec<SocketAddr>,
-    habits: Habits,
+    load_config: LoadConfig,
     start: Instant,
     is_over: AtomicBool,
     is_resting: AtomicBool,
     /// Incremented to send all clients back to their home nodes.
     calls: AtomicU64,
-    books: Vec<Mutex<Book>>,
+    histories: Vec<Mutex<History>>,
     /// The count and the first full text of each kind of error, keyed by its first word.
     errors: Mutex<BTreeMap<String, (u64, String)>>,
 }
@@ -68,8 +68,8 @@ impl Shared {
         u64::try_from(self.start.elapsed().as_micros()).expect("a run is shorter than an age")
     }
 
-    fn book(&self, client: usize) -> MutexGuard<'_, Book> {
-        self.books[client].lock().unwrap_or_else(PoisonError::into_inner)
+    fn history(&self, client: usize) -> MutexGuard<'_, History> {
+        self.histories[client].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn count_error(&self, text: &str) {
@@ -87,16 +87,16 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the client threads. They are paused until [`Load::go`] is called.
-    pub(crate) fn start(addresses: Vec<SocketAddr>, habits: Habits) -> Result<Load> {
-        let clients = habits.reach.len();
+    pub(crate) fn start(addresses: Vec<SocketAddr>, load_config: LoadConfig) -> Result<Load> {
+        let clients = load_config.reach.len();
         let shared = Arc::new(Shared {
             addresses,
-            habits,
+            load_config,
             start: Instant::now(),
             is_over: AtomicBool::new(false),
             is_resting: AtomicBool::new(true),
             calls: AtomicU64::new(0),
-            books: (0..clients).map(|_| Mutex::default()).collect(),
+            histories: (0..clients).map(|_| Mutex::default()).collect(),
             errors: Mutex::default(),
         });
         let mut load = Load { shared, threads: Vec::new() };
@@ -109,7 +109,7 @@ impl Load {
     }
 
     pub(crate) fn clients(&self) -> usize {
-        self.shared.books.len()
+        self.shared.histories.len()
     }
 
     /// The clock of all samples: microseconds since the load started.
@@ -135,12 +135,12 @@ impl Load {
 
     /// Discards the samples, but keeps the outcomes.
     pub(crate) fn clear_samples(&self) {
-        (0..self.clients()).for_each(|client| self.shared.book(client).samples.clear());
+        (0..self.clients()).for_each(|client| self.shared.history(client).samples.clear());
     }
 
     /// All samples since they were last cleared, ordered by the time of the reply.
     pub(crate) fn samples(&self) -> Vec<Sample> {
-        let of = |client| self.shared.book(client).samples.clone();
+        let of = |client| self.shared.history(client).samples.clone();
         let mut samples: Vec<Sample> = (0..self.clients()).flat_map(of).collect();
         samples.sort_by_key(|sample| sample.answered_us);
         samples
@@ -148,7 +148,7 @@ impl Load {
 
     /// All outcomes, indexed by client and sequence number.
     pub(crate) fn outcomes(&self) -> Vec<Vec<Outcome>> {
-        (0..self.clients()).map(|client| self.shared.book(client).outcomes.clone()).collect()
+        (0..self.clients()).map(|client| self.shared.history(client).outcomes.clone()).collect()
     }
 
     /// The count and the first full text of each kind of error, keyed by its first word.
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn homes_are_taken_in_turn_and_everybody_reaches_everybody() {
-        let reach = Habits::spread(4, 3);
+        let reach = LoadConfig::spread(4, 3);
         assert_eq!(reach, [[0, 1, 2], [1, 2, 0], [2, 0, 1], [0, 1, 2]]);
     }
 }

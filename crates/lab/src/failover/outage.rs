@@ -8,7 +8,7 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 use super::rounds::{self, Rules};
-use super::{Audit, Cluster, Fault, Habits, Load, Recipe, found, views, wait_until_whole};
+use super::{Audit, Cluster, Fault, LoadConfig, Load, NodeConfig, start_cluster, views, wait_until_healthy};
 use crate::chaos::Acks;
 
 const NODES: usize = 3;
@@ -31,21 +31,21 @@ pub(crate) fn measure_outage(
     failover_timeout_ms: u32,
 ) -> Result<Outage> {
     let acks: Acks = "semi-sync:1".parse().expect("it is a valid mode");
-    let recipe = Recipe { binary: binary.into(), acks: acks.to_string(), parameters: Vec::new() };
-    let mut cluster = Cluster::on_this_host(recipe, dir, NODES)?;
-    found(&mut cluster)?;
+    let node_config = NodeConfig { binary: binary.into(), acks: acks.to_string(), parameters: Vec::new() };
+    let mut cluster = Cluster::on_this_host(node_config, dir, NODES)?;
+    start_cluster(&mut cluster)?;
     let addresses = cluster.addresses();
-    let (leader, _) = wait_until_whole(&mut cluster)?;
+    let (leader, _) = wait_until_healthy(&mut cluster)?;
     let timeout = failover_timeout_ms.to_string();
     views::ask(addresses[leader], &["KEYSPACE", "ALTER", "default", "failover-timeout", &timeout])?;
 
-    let habits = Habits {
-        reach: Habits::spread(CLIENTS, NODES),
+    let load_config = LoadConfig {
+        reach: LoadConfig::spread(CLIENTS, NODES),
         rate: 250,
-        patience: Duration::from_secs(1),
+        timeout: Duration::from_secs(1),
         retry_for: Duration::ZERO,
     };
-    let load = Load::start(addresses.clone(), habits)?;
+    let load = Load::start(addresses.clone(), load_config)?;
     let rules = Rules { fault, hold: Duration::ZERO, by_hand: false };
     let mut rng = SmallRng::seed_from_u64(rand::random());
     let round = rounds::play(&mut cluster, &load, &rules, &mut rng)?;

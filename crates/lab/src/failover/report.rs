@@ -89,9 +89,9 @@ pub(crate) fn missed(fault: Fault, rounds: &[Round]) -> Vec<String> {
         }
         Demand::NoFailure | Demand::NoNotice => {}
     }
-    let reigns =
+    let has_new_leader =
         |round: &&Round| (round.leader, round.epoch) != (round.leader_before, round.epoch_before);
-    let changes = rounds.iter().filter(reigns).count();
+    let changes = rounds.iter().filter(has_new_leader).count();
     if fault.demand() == Demand::NoNotice && changes > 0 {
         missed.push(format!("in {changes} rounds the leadership changed; the target is 0"));
     }

@@ -17,7 +17,7 @@ use super::views;
 use crate::wait::{rest, wait_until};
 
 /// How long the cluster may take to become healthy again.
-pub(crate) const WHOLE_PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the clients write before a round's fault, in milliseconds, and after its repair.
 const LEAD_IN_MS: std::ops::Range<u64> = 500..1_500;
 const LEAD_OUT: Duration = Duration::from_millis(500);
@@ -69,7 +69,7 @@ pub(crate) fn play(
     rules: &Rules,
     rng: &mut SmallRng,
 ) -> Result<Round> {
-    let (leader, epoch_before) = wait_until_whole(cluster)?;
+    let (leader, epoch_before) = wait_until_healthy(cluster)?;
     load.clear_samples();
     load.go();
     rest(Duration::from_millis(rng.random_range(LEAD_IN_MS)))?;
@@ -97,16 +97,16 @@ pub(crate) fn play(
     sum_up(&samples, struck_us, &mut round);
     round.fault = rules.fault.name();
     (round.leader_before, round.epoch_before) = (leader, epoch_before);
-    (round.leader, round.epoch) = wait_until_whole(cluster)?;
+    (round.leader, round.epoch) = wait_until_healthy(cluster)?;
     Ok(round)
 }
 
 /// Waits until all nodes are running, follow one leader and are electable. Returns the leader and
 /// its epoch.
-pub(crate) fn wait_until_whole(cluster: &mut Cluster) -> Result<(usize, u64)> {
+pub(crate) fn wait_until_healthy(cluster: &mut Cluster) -> Result<(usize, u64)> {
     let addresses = cluster.addresses();
-    let found = wait_until("all nodes follow one leader and are electable", WHOLE_PATIENCE, || {
-        views::whole(&addresses)
+    let found = wait_until("all nodes follow one leader and are electable", RECOVERY_TIMEOUT, || {
+        views::healthy_leader(&addresses)
     });
     cluster.check_alive()?;
     found
@@ -134,18 +134,18 @@ fn take_away(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -
         rest(Duration::from_millis(millis(rules.hold).saturating_sub(passed_ms)))?;
     }
     let samples = load.samples();
-    let mended_us = load.now_us();
+    let repaired_us = load.now_us();
     if let Some(new) = promoted {
         follow_by_hand(cluster, fault, victim, new)?;
     } else {
-        faults::mend(cluster, fault, victim, None)?;
+        faults::repair(cluster, fault, victim, None)?;
     }
-    wait_until_whole(cluster)?;
+    wait_until_healthy(cluster)?;
     Ok(Round {
         victim,
         first_ms: strike.first_write_us(&samples).map(to_ms),
         all_ms: strike.all_write_us(&samples, clients).map(to_ms),
-        whole_ms: to_ms(load.now_us() - mended_us),
+        whole_ms: to_ms(load.now_us() - repaired_us),
         ..Round::default()
     })
 }
@@ -154,10 +154,10 @@ fn take_away(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -
 fn disturb(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -> Result<Round> {
     faults::strike(cluster, rules.fault, victim)?;
     rest(rules.hold)?;
-    let mended_us = load.now_us();
-    faults::mend(cluster, rules.fault, victim, None)?;
-    wait_until_whole(cluster)?;
-    let whole_ms = to_ms(load.now_us() - mended_us);
+    let repaired_us = load.now_us();
+    faults::repair(cluster, rules.fault, victim, None)?;
+    wait_until_healthy(cluster)?;
+    let whole_ms = to_ms(load.now_us() - repaired_us);
     Ok(Round { victim, whole_ms, ..Round::default() })
 }
 
@@ -165,9 +165,9 @@ fn disturb(cluster: &mut Cluster, load: &Load, rules: &Rules, victim: usize) -> 
 fn follow_by_hand(cluster: &mut Cluster, fault: Fault, victim: usize, new: usize) -> Result<()> {
     if fault == Fault::Kill {
         cluster.forget_role(victim)?;
-        return faults::mend(cluster, fault, victim, Some(new));
+        return faults::repair(cluster, fault, victim, Some(new));
     }
-    faults::mend(cluster, fault, victim, None)?;
+    faults::repair(cluster, fault, victim, None)?;
     let address = cluster.address(new);
     let (ip, port) = (address.ip().to_string(), address.port().to_string());
     views::ask(cluster.address(victim), &["REPLICAOF", &ip, &port]).map(drop)
@@ -181,7 +181,7 @@ fn hand_over(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Round>
     wait_until("another node leads after FAILOVER", OUTAGE_MAX, || {
         Ok(views::leader(&addresses).filter(|(now, _)| *now != leader))
     })?;
-    wait_until_whole(cluster)?;
+    wait_until_healthy(cluster)?;
     let whole_ms = to_ms(load.now_us() - asked_us);
     Ok(Round { victim: leader, whole_ms, ..Round::default() })
 }
@@ -194,7 +194,7 @@ fn restart_all(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Roun
     for node in order {
         cluster.stop(node)?;
         cluster.start(node, None)?;
-        wait_until_whole(cluster)?;
+        wait_until_healthy(cluster)?;
     }
     let whole_ms = to_ms(load.now_us() - begun_us);
     Ok(Round { victim: leader, whole_ms, ..Round::default() })

@@ -8,21 +8,21 @@ use anyhow::{Context, Result, bail};
 use crate::chaos::resp::{Connection, Reply};
 
 /// The timeout of an administrative command.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a node that may be paused or partitioned.
-const SHORT_PATIENCE: Duration = Duration::from_millis(300);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The number of voters in a cluster of three or more nodes.
 const VOTERS: u64 = 3;
 
 /// Runs one command on a new connection. An error reply is returned as an error.
 pub(crate) fn ask(address: SocketAddr, words: &[&str]) -> Result<Reply> {
-    ask_within(PATIENCE, address, words)
+    ask_within(COMMAND_TIMEOUT, address, words)
 }
 
-fn ask_within(patience: Duration, address: SocketAddr, words: &[&str]) -> Result<Reply> {
+fn ask_within(timeout: Duration, address: SocketAddr, words: &[&str]) -> Result<Reply> {
     let question = || format!("{address}: {}", words.join(" "));
-    let mut connection = Connection::open_at(address, patience).with_context(question)?;
+    let mut connection = Connection::open_at(address, timeout).with_context(question)?;
     match connection.call(words).with_context(question)? {
         Reply::Error(text) => bail!("{}: {text}", question()),
         reply => Ok(reply),
@@ -76,7 +76,7 @@ impl View {
 
 /// Fetches a node's view. Fails unless the node replies quickly.
 pub(crate) fn view(address: SocketAddr) -> Result<View> {
-    let reply = ask_within(SHORT_PATIENCE, address, &["INFO", "replication", "cluster"])?;
+    let reply = ask_within(SHORT_TIMEOUT, address, &["INFO", "replication", "cluster"])?;
     View::parse(reply.text().context("INFO is a text")?)
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn leader(addresses: &[SocketAddr]) -> Option<(usize, u64)> {
 /// Returns the leader and its epoch if the cluster is healthy: every node responds, exactly one
 /// leads, and the others stream from it in its epoch and are electable. Otherwise the error names
 /// the condition that is not met yet.
-pub(crate) fn whole(addresses: &[SocketAddr]) -> Result<Option<(usize, u64)>> {
+pub(crate) fn healthy_leader(addresses: &[SocketAddr]) -> Result<Option<(usize, u64)>> {
     let views = addresses.iter().map(|address| view(*address)).collect::<Result<Vec<View>>>()?;
     let leaders: Vec<usize> = (0..views.len()).filter(|node| views[*node].leads()).collect();
     let [leader] = leaders[..] else { bail!("{} nodes lead", leaders.len()) };

@@ -4,7 +4,7 @@
 //! its locks and registers only with the clients there. The counters are common to all.
 
 use rand::RngExt as _;
-use trefoil_check::{Action, Reply as Told};
+use trefoil_check::{Action, Reply as HistoryReply};
 
 use super::client::{Client, LINEAR};
 use crate::chaos::record::View;
@@ -19,7 +19,7 @@ const PERIOD_US: u64 = 1_000_000;
 
 /// The client's main loop, which mixes write-once keys, counters, locks and registers.
 pub(super) fn run(client: &mut Client, index: u64) {
-    let topology = client.arena.nodes.topology();
+    let topology = client.run_state.nodes.topology();
     let region = (topology == Topology::MultiLeader).then_some(index as usize % 2);
     let greeting = if topology == Topology::Leaderless { &[] } else { LINEAR };
     let go_elsewhere = |client: &mut Client| loop {
@@ -41,7 +41,7 @@ pub(super) fn run(client: &mut Client, index: u64) {
             continue;
         }
         let key = client.rng.random_range(0..KEYS);
-        let shared = format!("{}:{}:{key}", region.unwrap_or(0), client.arena.now_us() / PERIOD_US);
+        let shared = format!("{}:{}:{key}", region.unwrap_or(0), client.run_state.now_us() / PERIOD_US);
         written += 1;
         let value = format!("c{index}#{written}");
         match choice {
@@ -63,6 +63,6 @@ pub(super) fn run(client: &mut Client, index: u64) {
 
 fn lock(client: &mut Client, key: String, owner: String) {
     let words = ["SET", &key.clone(), &owner.clone(), "NX"];
-    let told = |reply: &Reply| Some(Told::Number(reply.text().is_some().into()));
+    let told = |reply: &Reply| Some(HistoryReply::Number(reply.text().is_some().into()));
     client.request(&words, (key, Action::SetIfAbsent(owner)), told);
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use trefoil_check::{Action, End, Operation, Reply as Told};
+use trefoil_check::{Action, End, Operation, Reply as HistoryReply};
 
-use super::Arena;
+use super::RunState;
 use crate::chaos::record::{Entry, View};
 use crate::chaos::resp::{Connection, Reply};
 
 /// A client gives up on a reply after this long, and records the outcome as unknown.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The error codes that guarantee that the command had no effect.
 pub(crate) const REFUSALS: [&str; 11] = [
     "NOQUORUM",
@@ -31,14 +31,14 @@ pub(crate) const REFUSALS: [&str; 11] = [
 
 /// The outcome of a request.
 pub(super) enum Answer {
-    Told(Reply),
+    Replied(Reply),
     Refused,
     Unknown,
 }
 
 /// A client's connections, its current session, and the operations that it has recorded.
 pub(super) struct Client {
-    pub(super) arena: Arc<Arena>,
+    pub(super) run_state: Arc<RunState>,
     pub(super) rng: SmallRng,
     /// The session's number in the history.
     pub(super) number: u32,
@@ -62,10 +62,10 @@ pub(super) struct Asked {
 }
 
 impl Client {
-    pub(super) fn new(arena: Arc<Arena>, rng: SmallRng) -> Client {
-        let (number, node, term) = (arena.new_client(), arena.nodes.leader(), arena.nodes.term());
+    pub(super) fn new(run_state: Arc<RunState>, rng: SmallRng) -> Client {
+        let (number, node, term) = (run_state.new_client(), run_state.nodes.leader(), run_state.nodes.term());
         Client {
-            arena,
+            run_state,
             rng,
             number,
             node,
@@ -81,7 +81,7 @@ impl Client {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.arena.is_over()
+        self.run_state.is_over()
     }
 
     /// Sleeps briefly, so that each key's history stays readable and all clients get a turn.
@@ -106,9 +106,9 @@ impl Client {
     /// token, or the new node rejects it, the session's guarantees end and a new session begins.
     pub(super) fn move_with_token(&mut self, greetings: &[&[&str]]) {
         // A token covers the client's earlier connections only after a successful read on this one.
-        let has_read = matches!(self.ask(&["EXISTS", "unused"]), Answer::Told(_));
+        let has_read = matches!(self.ask(&["EXISTS", "unused"]), Answer::Replied(_));
         let token = match self.ask(&["SESSION", "TOKEN"]) {
-            Answer::Told(reply) if has_read => reply.text().map(str::to_owned),
+            Answer::Replied(reply) if has_read => reply.text().map(str::to_owned),
             _ => None,
         };
         self.go_anywhere();
@@ -120,13 +120,13 @@ impl Client {
             None => false,
         };
         if !resumed {
-            self.number = self.arena.new_client();
+            self.number = self.run_state.new_client();
         }
     }
 
     /// Switches to the current leader, unless the client is already there.
     pub(super) fn go_to_leader(&mut self) {
-        let leader = self.arena.nodes.leader();
+        let leader = self.run_state.nodes.leader();
         if self.node != leader {
             self.go_to(leader);
         }
@@ -134,7 +134,7 @@ impl Client {
 
     /// Switches to a random node.
     pub(super) fn go_anywhere(&mut self) {
-        let node = self.rng.random_range(0..self.arena.nodes.count());
+        let node = self.rng.random_range(0..self.run_state.nodes.count());
         self.go_to(node);
     }
 
@@ -144,9 +144,9 @@ impl Client {
         if self.connection.is_some() {
             return true;
         }
-        let port = self.arena.nodes.client_port(self.node);
+        let port = self.run_state.nodes.client_port(self.node);
         let greet = || {
-            let mut connection = Connection::open(port, PATIENCE)?;
+            let mut connection = Connection::open(port, REPLY_TIMEOUT)?;
             for words in greetings {
                 if let Reply::Error(text) = connection.call(words)? {
                     let said = words.join(" ");
@@ -158,7 +158,7 @@ impl Client {
         match greet() {
             Ok(connection) => self.connection = Some(connection),
             Err(error) if error.get_ref().is_some() => {
-                self.arena.count_error(self.number, self.node, &error.to_string());
+                self.run_state.count_error(self.number, self.node, &error.to_string());
             }
             Err(_) => {}
         }
@@ -170,14 +170,14 @@ impl Client {
 
     /// Marks the start of a request. Call it before sending the request.
     pub(super) fn begin(&mut self) -> Asked {
-        let term = self.arena.nodes.term();
-        if self.arena.lossy && term != self.term {
+        let term = self.run_state.nodes.term();
+        if self.run_state.lossy && term != self.term {
             // Writes that the session has seen may have been lost, so start a new session.
             self.term = term;
-            self.number = self.arena.new_client();
+            self.number = self.run_state.new_client();
         }
-        let leader = self.arena.nodes.leader();
-        Asked { invoked_us: self.arena.now_us(), term, leader }
+        let leader = self.run_state.nodes.leader();
+        Asked { invoked_us: self.run_state.now_us(), term, leader }
     }
 
     /// Sends one command and waits for its outcome. Without a connection, nothing is sent and the
@@ -205,8 +205,8 @@ impl Client {
     }
 
     fn read(&self, reply: Reply) -> Answer {
-        let Reply::Error(text) = &reply else { return Answer::Told(reply) };
-        self.arena.count_error(self.number, self.node, text);
+        let Reply::Error(text) = &reply else { return Answer::Replied(reply) };
+        self.run_state.count_error(self.number, self.node, text);
         let is_refusal = REFUSALS.iter().any(|word| text.starts_with(word));
         if is_refusal { Answer::Refused } else { Answer::Unknown }
     }
@@ -217,10 +217,10 @@ impl Client {
         view: View,
         (key, action): (String, Action),
         asked: &Asked,
-        (answer, told): (&Answer, impl Fn(&Reply) -> Option<Told>),
+        (answer, told): (&Answer, impl Fn(&Reply) -> Option<HistoryReply>),
     ) {
-        let at_leader = [asked.leader, self.arena.nodes.leader()] == [self.node; 2];
-        if view == View::Linear && action == Action::Get && !at_leader && self.arena.nodes.by_hand()
+        let at_leader = [asked.leader, self.run_state.nodes.leader()] == [self.node; 2];
+        if view == View::Linear && action == Action::Get && !at_leader && self.run_state.nodes.by_hand()
         {
             // The leader changed during the read, and with manual failover the old leader is not
             // notified. No guarantee covers this read.
@@ -229,15 +229,15 @@ impl Client {
         let end = match answer {
             Answer::Refused => End::Refused,
             Answer::Unknown => End::Unknown,
-            Answer::Told(reply) => match told(reply) {
-                Some(reply) => End::Returned { at_us: self.arena.now_us(), reply },
+            Answer::Replied(reply) => match told(reply) {
+                Some(reply) => End::Returned { at_us: self.run_state.now_us(), reply },
                 None => End::Unknown,
             },
         };
         // A request that spans the end of a term belongs to neither the old session nor the new
         // one.
-        let torn = self.arena.lossy && asked.term != self.arena.nodes.term();
-        let client = if torn { self.arena.new_client() } else { self.number };
+        let torn = self.run_state.lossy && asked.term != self.run_state.nodes.term();
+        let client = if torn { self.run_state.new_client() } else { self.number };
         let node = u32::try_from(self.node).expect("few nodes");
         let invoked_us = asked.invoked_us;
         let operation = Operation { client, node, key, action, invoked_us, end };
@@ -251,7 +251,7 @@ impl Client {
 
     /// Marks the last `count` recorded operations as one transaction.
     pub(super) fn join_last(&mut self, count: usize) {
-        let transaction = Some(self.arena.new_transaction());
+        let transaction = Some(self.run_state.new_transaction());
         for entry in self.entries.iter_mut().rev().take(count) {
             entry.transaction = transaction;
         }
@@ -262,7 +262,7 @@ impl Client {
         &mut self,
         words: &[&str],
         what: (String, Action),
-        told: impl Fn(&Reply) -> Option<Told>,
+        told: impl Fn(&Reply) -> Option<HistoryReply>,
     ) {
         self.request_as(View::Linear, words, what, told);
     }
@@ -272,7 +272,7 @@ impl Client {
         view: View,
         words: &[&str],
         what: (String, Action),
-        told: impl Fn(&Reply) -> Option<Told>,
+        told: impl Fn(&Reply) -> Option<HistoryReply>,
     ) {
         let asked = self.begin();
         let answer = self.ask(words);
@@ -309,22 +309,22 @@ impl Asked {
 }
 
 /// Converts the OK reply of a write.
-pub(super) fn done(reply: &Reply) -> Option<Told> {
-    (reply.text() == Some("OK")).then_some(Told::Done)
+pub(super) fn done(reply: &Reply) -> Option<HistoryReply> {
+    (reply.text() == Some("OK")).then_some(HistoryReply::Done)
 }
 
 /// Converts the reply of a write that counts new elements. Any count means success.
-pub(super) fn written(reply: &Reply) -> Option<Told> {
-    reply.number().map(|_| Told::Done)
+pub(super) fn written(reply: &Reply) -> Option<HistoryReply> {
+    reply.number().map(|_| HistoryReply::Done)
 }
 
-pub(super) fn value(reply: &Reply) -> Option<Told> {
+pub(super) fn value(reply: &Reply) -> Option<HistoryReply> {
     match reply {
-        Reply::Text(value) => Some(Told::Value(value.clone())),
+        Reply::Text(value) => Some(HistoryReply::Value(value.clone())),
         _ => None,
     }
 }
 
-pub(super) fn number(reply: &Reply) -> Option<Told> {
-    reply.number().map(Told::Number)
+pub(super) fn number(reply: &Reply) -> Option<HistoryReply> {
+    reply.number().map(HistoryReply::Number)
 }

@@ -2,7 +2,7 @@
 //! separate register. Some hash fields have a short TTL.
 
 use rand::RngExt as _;
-use trefoil_check::{Action, PRESENT, Reply as Told};
+use trefoil_check::{Action, PRESENT, Reply as HistoryReply};
 
 use super::client::{Answer, Client, LINEAR, number, value, written};
 use super::registers::current_group;
@@ -82,7 +82,7 @@ fn use_set(client: &mut Client, key: &str, member: &str) {
         3..5 => client.request(&["SREM", key, member], (name, Action::Delete), number),
         _ => {
             let told = |reply: &Reply| {
-                Some(Told::Value((reply.number()? == 1).then(|| PRESENT.to_owned())))
+                Some(HistoryReply::Value((reply.number()? == 1).then(|| PRESENT.to_owned())))
             };
             client.request(&["SISMEMBER", key, member], (name, Action::Get), told);
         }
@@ -96,7 +96,7 @@ fn use_sorted_set(client: &mut Client, key: &str, member: &str, new: &str) {
         0..3 => client.request(&["ZADD", key, new, member], (name, set), written),
         3 => client.request(&["ZREM", key, member], (name, Action::Delete), number),
         4 | 5 => {
-            let told = |reply: &Reply| Some(Told::Number(reply.text()?.parse().ok()?));
+            let told = |reply: &Reply| Some(HistoryReply::Number(reply.text()?.parse().ok()?));
             let sum = element(key, "sum");
             client.request(&["ZINCRBY", key, "2", "sum"], (sum, Action::Add(2)), told);
         }

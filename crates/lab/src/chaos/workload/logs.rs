@@ -1,7 +1,7 @@
 //! A workload that writes each key only once, so that the final data shows which writes were lost.
 
 use rand::RngExt as _;
-use trefoil_check::{Action, Reply as Told};
+use trefoil_check::{Action, Reply as HistoryReply};
 
 use super::client::{Answer, Client, LINEAR};
 use super::registers::exec;
@@ -38,7 +38,7 @@ fn set_several(client: &mut Client, id: u64, written: u64) {
     let commands: Vec<[&str; 3]> = keys.iter().map(|key| ["SET", key.as_str(), &value]).collect();
     let commands: Vec<&[&str]> = commands.iter().map(<[&str; 3]>::as_slice).collect();
     let answer: Answer = exec(client, &commands);
-    let told = |reply: &Reply| (reply.elements().len() == 3).then_some(Told::Done);
+    let told = |reply: &Reply| (reply.elements().len() == 3).then_some(HistoryReply::Done);
     for key in keys {
         let what = (key, Action::Set(value.clone()));
         client.note(View::Linear, what, &asked, (&answer, told));

@@ -2,7 +2,7 @@
 //! checked together as one register.
 
 use rand::RngExt as _;
-use trefoil_check::{Action, Reply as Told};
+use trefoil_check::{Action, Reply as HistoryReply};
 
 use super::client::{Client, LINEAR};
 use super::registers::{current_group, exec, joined};
@@ -48,7 +48,7 @@ pub(super) fn run(client: &mut Client, index: u64) {
                     &["ZADD", &sorted, &new, "m"],
                 ],
             );
-            let told = |reply: &Reply| (reply.elements().len() == 5).then_some(Told::Done);
+            let told = |reply: &Reply| (reply.elements().len() == 5).then_some(HistoryReply::Done);
             client.note(view, (name, Action::Set(new)), &asked, (&answer, told));
         } else {
             let answer = exec(
@@ -63,7 +63,7 @@ pub(super) fn run(client: &mut Client, index: u64) {
             let told = |reply: &Reply| {
                 let parts = reply.elements().iter().map(|part| part.text().map(str::to_owned));
                 let parts: Vec<Option<String>> = parts.collect();
-                (parts.len() == PLACES.len()).then(|| Told::Value(joined(&parts)))
+                (parts.len() == PLACES.len()).then(|| HistoryReply::Value(joined(&parts)))
             };
             client.note(view, (name, Action::Get), &asked, (&answer, told));
         }

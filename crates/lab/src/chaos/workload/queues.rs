@@ -2,7 +2,7 @@
 //! blocking commands.
 
 use rand::RngExt as _;
-use trefoil_check::{Action, Reply as Told};
+use trefoil_check::{Action, Reply as HistoryReply};
 
 use super::client::{Answer, Client, LINEAR, number, value};
 use super::registers::current_group;
@@ -47,7 +47,7 @@ pub(super) fn run(client: &mut Client, index: u64) {
             _ => {
                 let words = ["LRANGE", &queue, "0", "-1"];
                 client.request(&words, (queue.clone(), Action::Get), |reply| {
-                    Some(Told::Value(values_of(reply)))
+                    Some(HistoryReply::Value(values_of(reply)))
                 });
             }
         }
@@ -62,13 +62,13 @@ fn wait_for_either(client: &mut Client, queues: [String; 2]) {
     let answer = client.ask(&["BLPOP", &queues[0], &queues[1], "0.05"]);
     for queue in queues {
         let source = match &answer {
-            Answer::Told(reply) => reply.elements().first().and_then(Reply::text),
+            Answer::Replied(reply) => reply.elements().first().and_then(Reply::text),
             Answer::Refused | Answer::Unknown => None,
         };
         let is_source = source == Some(&queue);
         let told = |reply: &Reply| {
             let taken = reply.elements().get(1).filter(|_| is_source).and_then(Reply::text);
-            Some(Told::Value(taken.map(str::to_owned)))
+            Some(HistoryReply::Value(taken.map(str::to_owned)))
         };
         client.note(View::Linear, (queue, Action::Pop), &asked, (&answer, told));
         if is_source {

@@ -2,7 +2,7 @@
 //! through any node.
 
 use rand::RngExt as _;
-use trefoil_check::{Action, Reply as Told};
+use trefoil_check::{Action, Reply as HistoryReply};
 
 use super::client::{Answer, Client, LINEAR, done};
 use crate::chaos::record::View;
@@ -28,7 +28,7 @@ pub(super) fn run(client: &mut Client, index: u64) {
         if !client.is_connected(LINEAR) {
             continue;
         }
-        let period = client.arena.now_us() / PERIOD_US;
+        let period = client.run_state.now_us() / PERIOD_US;
         let key = client.rng.random_range(0..KEYS);
         let register = format!("reg:{period}:{key}");
         written += 1;
@@ -80,7 +80,7 @@ fn set_group(client: &mut Client, period: u64, key: u64, value: String) {
     };
     let name = format!("group:{period}:{key}");
     let told = |reply: &Reply| match reply {
-        Reply::Many(replies) if replies.iter().all(|r| r.text() == Some("OK")) => Some(Told::Done),
+        Reply::Many(replies) if replies.iter().all(|r| r.text() == Some("OK")) => Some(HistoryReply::Done),
         reply => done(reply),
     };
     client.note(View::Linear, (name, Action::Set(value)), &asked, (&answer, told));
@@ -90,7 +90,7 @@ fn set_group(client: &mut Client, period: u64, key: u64, value: String) {
 /// commands are not sent, because they would run immediately.
 pub(super) fn exec(client: &mut Client, commands: &[&[&str]]) -> Answer {
     match client.ask(&["MULTI"]) {
-        Answer::Told(Reply::Status(_)) => {}
+        Answer::Replied(Reply::Status(_)) => {}
         _ => return Answer::Refused,
     }
     let exec: &[&[&str]] = &[&["EXEC"]];
@@ -105,14 +105,14 @@ pub(super) fn read_group(client: &mut Client, view: View, period: u64, key: u64)
     let told = |reply: &Reply| {
         let part = |reply: &Reply| reply.text().map(str::to_owned);
         let parts: Vec<Option<String>> = reply.elements().iter().map(part).collect();
-        (parts.len() == 2).then(|| Told::Value(joined(&parts)))
+        (parts.len() == 2).then(|| HistoryReply::Value(joined(&parts)))
     };
     client.note(view, (format!("group:{period}:{key}"), Action::Get), &asked, (&answer, told));
 }
 
 /// Returns the current period and a random key number.
 pub(super) fn current_group(client: &mut Client) -> (u64, u64) {
-    (client.arena.now_us() / PERIOD_US, client.rng.random_range(0..KEYS))
+    (client.run_state.now_us() / PERIOD_US, client.rng.random_range(0..KEYS))
 }
 
 #[cfg(test)]

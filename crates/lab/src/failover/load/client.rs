@@ -34,7 +34,7 @@ impl Client {
 
     /// Writes until the run ends.
     pub(super) fn run(&mut self) {
-        let period = Duration::from_secs(1) / self.shared.habits.rate.max(1);
+        let period = Duration::from_secs(1) / self.shared.load_config.rate.max(1);
         let mut next = Instant::now();
         while !self.is_over() {
             if self.shared.is_resting.load(Ordering::SeqCst) {
@@ -61,12 +61,12 @@ impl Client {
     }
 
     fn node(&self) -> usize {
-        self.shared.habits.reach[self.number][self.at]
+        self.shared.load_config.reach[self.number][self.at]
     }
 
     fn move_on(&mut self) {
         self.connection = None;
-        self.at = (self.at + 1) % self.shared.habits.reach[self.number].len();
+        self.at = (self.at + 1) % self.shared.load_config.reach[self.number].len();
         thread::sleep(AFTER_ERROR);
     }
 
@@ -74,15 +74,15 @@ impl Client {
     /// recorded as unknown before it is first sent.
     fn write_next(&mut self) {
         let number = {
-            let mut book = self.shared.book(self.number);
-            book.outcomes.push(Outcome::Unknown);
-            book.outcomes.len() - 1
+            let mut history = self.shared.history(self.number);
+            history.outcomes.push(Outcome::Unknown);
+            history.outcomes.len() - 1
         };
         let write = Write { client: self.number, number };
         let (key, value) = (write.key(), write.value());
         let invoked_us = self.shared.now_us();
         let retry_until_us =
-            invoked_us + u64::try_from(self.shared.habits.retry_for.as_micros()).unwrap_or(0);
+            invoked_us + u64::try_from(self.shared.load_config.retry_for.as_micros()).unwrap_or(0);
         let (mut outcome, mut tries) = (Outcome::Refused, 0);
         let sample = loop {
             let node = self.node();
@@ -99,9 +99,9 @@ impl Client {
                 break Sample { write, node, invoked_us, answered_us, outcome, tries };
             }
         };
-        let mut book = self.shared.book(self.number);
-        book.outcomes[number] = outcome;
-        book.samples.push(sample);
+        let mut history = self.shared.history(self.number);
+        history.outcomes[number] = outcome;
+        history.samples.push(sample);
     }
 
     /// Makes one attempt. Unless it is acknowledged, the client moves to the next node.
@@ -132,7 +132,7 @@ impl Client {
 
     fn connect(&self) -> io::Result<Connection> {
         let address = self.shared.addresses[self.node()];
-        Connection::open_at(address, self.shared.habits.patience)
+        Connection::open_at(address, self.shared.load_config.timeout)
     }
 
     fn read(&self, reply: &Reply) -> Outcome {
@@ -157,7 +157,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
     use super::*;
-    use crate::failover::load::{Habits, Load};
+    use crate::failover::load::{LoadConfig, Load};
 
     /// Starts a mock node that replies to every write with `answer`, or disconnects if that is
     /// empty.
@@ -179,8 +179,8 @@ mod tests {
 
     fn first_sample(nodes: Vec<SocketAddr>, retry_for: Duration) -> Sample {
         let reach = vec![(0..nodes.len()).collect()];
-        let patience = Duration::from_secs(30);
-        let load = Load::start(nodes, Habits { reach, rate: 100, patience, retry_for });
+        let timeout = Duration::from_secs(30);
+        let load = Load::start(nodes, LoadConfig { reach, rate: 100, timeout, retry_for });
         let load = load.expect("a thread");
         load.go();
         loop {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_tells_what_it_was_told_and_no_more() {
+    fn a_client_records_the_outcome_of_each_kind_of_reply() {
         for (answer, outcome) in [
             ("+OK\r\n", Outcome::Acked),
             ("-NOREPLICAS too few\r\n", Outcome::Refused),

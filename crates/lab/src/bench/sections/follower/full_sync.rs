@@ -32,11 +32,11 @@ fn measure(turn: &mut Turn<'_>) -> Result<()> {
         load::preload(&pair.leader, scale.keys)?;
     }
     if server.is_trefoil() {
-        forget_the_log(&pair.leader)?;
+        trim_log(&pair.leader)?;
     }
     let load = Load {
         rate: Some(scale.rate.into()),
-        core: ClientCore::SharedWithPrecedence,
+        core: ClientCore::SharedWithPriority,
         warmup_seconds: 0.5,
         ..Load::sets(1, scale.keys, LONGEST_SECONDS)
     };
@@ -57,7 +57,7 @@ fn measure(turn: &mut Turn<'_>) -> Result<()> {
 
 /// Makes the leader trim its log. If the log still began with its first record, the leader would
 /// send the log instead of a snapshot.
-fn forget_the_log(leader: &Running) -> Result<()> {
+fn trim_log(leader: &Running) -> Result<()> {
     let mut connection = leader.connect()?;
     connection.call(&["CONFIG", "SET", "max-retained-log", "1mb"])?;
     connection.call(&["SAVE"]).map(drop)

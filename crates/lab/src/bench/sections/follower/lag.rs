@@ -48,7 +48,7 @@ fn at_fixed_rate(turn: &mut Turn<'_>, pair: &Pair) -> Result<()> {
     let seconds = scale.latency_seconds();
     let load = Load {
         rate: Some(scale.rate.into()),
-        core: ClientCore::SharedWithPrecedence,
+        core: ClientCore::SharedWithPriority,
         ..Load::sets(1, scale.few_keys, seconds + 1.0)
     };
     let generator = load::start(&pair.leader, &load)?;

@@ -13,7 +13,7 @@ use xtask::workspace;
 
 use super::pair::Pair;
 use crate::bench::cores;
-use crate::bench::load::PRECEDENCE;
+use crate::bench::load::REALTIME_PRIORITY;
 
 /// One stamp per millisecond.
 const PERIOD: Duration = Duration::from_millis(1);
@@ -27,7 +27,7 @@ const KEY: &str = "lag-probe";
 pub(super) fn lags_of_clients(pair: &Pair, seconds: f64) -> Result<Vec<f64>> {
     // The probe has its own thread, so that the raised priority ends with that thread.
     let probe = || -> Result<Vec<f64>> {
-        go_first(&cores::list(&pair.leader.generator_cpus))?;
+        pin_with_priority(&cores::list(&pair.leader.generator_cpus))?;
         probe(pair, seconds)
     };
     let mut lags =
@@ -77,11 +77,11 @@ fn probe(pair: &Pair, seconds: f64) -> Result<Vec<f64>> {
 
 /// Pins this thread to the load generator's core, with priority over the follower there. Otherwise
 /// the probe's own scheduling delay would be measured as lag.
-fn go_first(cpus: &str) -> Result<()> {
+fn pin_with_priority(cpus: &str) -> Result<()> {
     let path = std::fs::read_link("/proc/thread-self").context("cannot read /proc/thread-self")?;
     let thread =
         path.file_name().and_then(|name| name.to_str()).context("a thread has a number")?;
-    let [program, policy, priority] = PRECEDENCE;
+    let [program, policy, priority] = REALTIME_PRIORITY;
     for words in [
         ["taskset", "--cpu-list", "--pid", cpus, thread],
         [program, policy, "--pid", priority, thread],
