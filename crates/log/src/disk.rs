@@ -101,6 +101,17 @@ pub fn write_all_at(file: &impl DiskFile, bytes: &[u8], offset: u64) -> Result<(
     Ok(())
 }
 
+/// Creates an empty file that will be renamed, in place of any leftover from an earlier attempt.
+pub fn create_temporary<D: Disk>(disk: &D, name: &str) -> io::Result<D::File> {
+    match disk.remove(name) {
+        // Otherwise a crash could keep only the rename, which would publish the leftover.
+        Ok(()) => disk.sync_dir()?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    disk.create(name)
+}
+
 /// Reads a whole file.
 pub(crate) fn read_all(file: &impl DiskFile) -> io::Result<Vec<u8>> {
     let size = usize::try_from(file.size()?).map_err(|_| io::ErrorKind::FileTooLarge)?;

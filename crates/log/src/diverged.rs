@@ -14,7 +14,7 @@ use std::io;
 use thiserror::Error;
 use trefoil_clock::{Epoch, Hlc, Lsn};
 
-use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
+use crate::disk::{Disk, DiskFile, create_temporary, read_full_at, write_all_at};
 use crate::error::{Fault, WriteError};
 use crate::frame::{FrameBody, FrameHeader, FrameMix, put_run_prefix};
 use crate::frame_kind::FrameKind;
@@ -126,11 +126,7 @@ impl<'a, D: Disk> DivergedWriter<'a, D> {
         stream: Stream,
         version: FormatVersion,
     ) -> io::Result<Self> {
-        match disk.remove(PART) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
-        let file = disk.create(PART)?;
+        let file = create_temporary(disk, PART)?;
         let (number, first_seq) = (SegmentNo::default(), FrameSeq(1));
         let header =
             SegmentHeader { version, identity, number, first_seq, created: Hlc::default() };

@@ -50,7 +50,7 @@ mod writer;
 
 pub use aftermath::{Torn, Verdict};
 pub use damaged::{is_media_error, remove_damaged, set_damaged_aside};
-pub use disk::{Disk, DiskFile, FileMemory, PartialWrite, read_full_at, write_all_at};
+pub use disk::{Disk, DiskFile, FileMemory, PartialWrite, create_temporary, read_full_at, write_all_at};
 pub use diverged::{ArchiveError, DivergedName, DivergedReader, list_diverged, remove_diverged};
 pub use end_mark::{BootId, EndMark, LOG_END, Reach, read_log_end, reset_log_end};
 pub use error::{Damage, Fault, LOSS_ADVICE, Lost, RecoverError, ScanError, WriteError};

@@ -9,7 +9,7 @@
 use std::io;
 
 use crate::aftermath::{Verdict, classify_tail};
-use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
+use crate::disk::{Disk, DiskFile, create_temporary, read_full_at, write_all_at};
 use crate::error::ScanError;
 use crate::frame::{FrameBody, FrameMix};
 use crate::note::Note;
@@ -139,10 +139,7 @@ fn copy_from<D: Disk>(
     target: &str,
 ) -> io::Result<u64> {
     let part = format!("{target}.part");
-    if disk.list()?.contains(&part) {
-        disk.remove(&part)?;
-    }
-    let (source, copy) = (disk.open(source)?, disk.create(&part)?);
+    let (source, copy) = (disk.open(source)?, create_temporary(disk, &part)?);
     write_all_at(&copy, prefix, 0).map_err(|partial| partial.source)?;
     let mut buffer = vec![0; COPY_BYTES];
     let (mut from, mut size) = (offset, prefix.len() as u64);

@@ -110,6 +110,8 @@ impl<D: Disk> Reseed<D> {
         if let Some(part) = &with.part {
             older = staging::detach(disk, part, with.identity)?;
             seed = Some((part.clone(), own(disk, part, with.identity)?.end_lsn));
+            // A crash must not keep the marker without the file that it names.
+            disk.sync_dir()?;
         }
         let aside = match with.old {
             OldData::Aside => Some(aside::unused_number(disk)?),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
+use crate::disk::{Disk, DiskFile, create_temporary, read_full_at, write_all_at};
 
 /// Anything beyond this is not read.
 const BYTES_MAX: u64 = 1 << 20;
@@ -29,13 +29,7 @@ pub fn replace_small_file<D: Disk>(disk: &D, name: &str, bytes: &[u8]) -> io::Re
 /// Writes and syncs the next contents of a file under a temporary name, which it returns.
 pub(crate) fn stage<D: Disk>(disk: &D, name: &str, bytes: &[u8]) -> io::Result<String> {
     let part = format!("{name}.part");
-    match disk.remove(&part) {
-        // Otherwise a crash could keep only the rename, which would publish the leftover.
-        Ok(()) => disk.sync_dir()?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    let file = disk.create(&part)?;
+    let file = create_temporary(disk, &part)?;
     write_all_at(&file, bytes, 0).map_err(|partial| partial.source)?;
     file.sync_data()?;
     Ok(part)

@@ -6,12 +6,12 @@ use trefoil_clock::{Epoch, Lsn, NodeId};
 
 use super::ReseedError;
 use crate::cursor::Cursor;
-use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
+use crate::disk::{Disk, read_full_at};
 use crate::frame::crc32c;
 use crate::position::{ClusterId, Identity};
+use crate::small_file::replace_small_file;
 
 const NAME: &str = "reseed";
-const PART: &str = "reseed.part";
 const MAGIC: [u8; 8] = *b"TREFOILR";
 const VERSION: u32 = 1;
 const BYTES_MAX: usize = 1024;
@@ -61,15 +61,7 @@ impl Marker {
 
     /// Durably creates the marker.
     pub(super) fn write<D: Disk>(&self, disk: &D) -> io::Result<()> {
-        match disk.remove(PART) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
-        let file = disk.create(PART)?;
-        write_all_at(&file, &self.encode(), 0).map_err(|partial| partial.source)?;
-        file.sync_data()?;
-        disk.rename(PART, NAME)?;
-        disk.sync_dir()
+        replace_small_file(disk, NAME, &self.encode())
     }
 
     pub(super) fn read<D: Disk>(disk: &D) -> Result<Option<Marker>, ReseedError> {

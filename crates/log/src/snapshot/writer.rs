@@ -6,7 +6,7 @@ use std::io;
 
 use super::catalog::{part_name, snapshot_name};
 use super::format::{PieceHead, SnapshotEnd, SnapshotFooter, SnapshotHeader};
-use crate::disk::{Disk, DiskFile, write_all_at};
+use crate::disk::{Disk, DiskFile, create_temporary, write_all_at};
 
 /// The number of bytes between two syncs, which keeps the disk's queue and the final sync short.
 const SYNC_BYTES: u64 = 8 << 20;
@@ -37,11 +37,7 @@ impl<D: Disk> SnapshotWriter<D> {
     /// Starts a snapshot, replacing any unfinished one with the same start LSN.
     pub fn create(disk: D, header: &SnapshotHeader) -> io::Result<SnapshotWriter<D>> {
         let part = part_name(header.start_lsn);
-        match disk.remove(&part) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
-        let file = disk.create(&part)?;
+        let file = create_temporary(&disk, &part)?;
         Ok(SnapshotWriter {
             disk,
             file,

@@ -61,7 +61,6 @@ fn node() -> FaultDisk {
     let part = disk.create(PART).expect("created");
     write_all_at(&part, &bytes, 0).expect("written");
     part.sync_data().expect("synced");
-    disk.sync_dir().expect("synced");
     disk
 }
 

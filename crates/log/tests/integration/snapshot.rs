@@ -117,6 +117,24 @@ fn a_crash_at_every_change_leaves_a_whole_snapshot_or_none() {
 }
 
 #[test]
+fn a_crash_does_not_publish_an_unfinished_earlier_attempt() {
+    for last_change in 0..12 {
+        for seed in 0..64 {
+            let disk = FaultDisk::new();
+            drop(SnapshotWriter::create(disk.clone(), &header(50)).expect("created"));
+            disk.sync_dir().expect("synced");
+            let power_off_after = Some(disk.changes_done() + last_change);
+            disk.plan(FaultPlan { power_off_after, ..FaultPlan::default() });
+            _ = write(&disk, 50, 2);
+            disk.crash(seed);
+            let (_, rejected) =
+                newest_valid(&disk, identity(), ShardId(0), Lsn(u64::MAX)).expect("listed");
+            assert!(rejected.is_empty(), "change {last_change}, seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn the_newest_valid_snapshot_within_the_log_is_chosen() {
     let disk = FaultDisk::new();
     for start in [10, 20, 30] {

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::io;
 
 use trefoil_clock::Lsn;
-use trefoil_log::{Disk, DiskFile, DivergedName, DivergedReader, read_full_at, write_all_at};
+use trefoil_log::{Disk, DiskFile, DivergedName, DivergedReader, create_temporary, read_full_at, write_all_at};
 use trefoil_replication::single_leader::{AckPolicy, Acks};
 use trefoil_store::record::Effect;
 
@@ -153,11 +153,7 @@ fn write<D: Disk>(disk: &D, archive: &str, receipt: &Receipt) -> io::Result<()> 
     for key in &receipt.keys_named {
         text.push_str(&format!("key {key}\n"));
     }
-    match disk.remove(PART) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let file = disk.create(PART)?;
+    let file = create_temporary(disk, PART)?;
     write_all_at(&file, text.as_bytes(), 0).map_err(|partial| partial.source)?;
     file.sync_data()?;
     disk.rename(PART, &format!("{archive}{SUFFIX}"))?;

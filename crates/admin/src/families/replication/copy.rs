@@ -1,10 +1,10 @@
 //! REPLICATION DIVERGED FETCH and STORE, which `trefoil diverged apply` uses to copy an archive to
 //! the leader. The copy gets its final name only once it is complete and synced.
 
-use std::io::{self, ErrorKind};
+use std::io;
 
 use trefoil_commands::{CommandError, parse_i64};
-use trefoil_log::{Disk, DiskFile, DivergedName, DivergedReader, read_full_at, write_all_at};
+use trefoil_log::{Disk, DiskFile, DivergedName, DivergedReader, create_temporary, read_full_at, write_all_at};
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::diverged::{self, DivergedError};
 
@@ -57,11 +57,7 @@ fn number(word: &[u8]) -> Result<u64, CommandError> {
 /// Chunks must arrive in order. Offset 0 restarts the copy.
 fn add(disk: &impl Disk, offset: u64, piece: &[u8]) -> io::Result<()> {
     if offset == 0 {
-        match disk.remove(PART) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        disk.create(PART)?;
+        create_temporary(disk, PART)?;
     }
     let file = disk.open(PART)?;
     if file.size()? != offset {
