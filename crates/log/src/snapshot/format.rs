@@ -103,30 +103,33 @@ impl SnapshotHeader {
         out
     }
 
-    /// Returns the length of the header after its fixed part. Returns `None` if `fixed` is not from
-    /// a snapshot, and `Err` with the version if this release cannot read it.
-    pub(super) fn rest_len(fixed: &[u8]) -> Option<Result<usize, u32>> {
+    /// Returns the length of the header after its fixed part, or `None` if `fixed` is not from a
+    /// snapshot.
+    pub(super) fn rest_len(fixed: &[u8]) -> Option<usize> {
         let mut cursor = Cursor::new(fixed);
         if cursor.take(MAGIC.len())? != MAGIC {
             return None;
         }
-        let version = cursor.u32()?;
-        if !FormatVersion(version).is_known() {
-            return Some(Err(version));
-        }
+        let _version = cursor.u32()?;
         let rest = cursor.u32()? as usize;
-        (HEADER_BODY_BYTES + 4..=HEADER_REST_MAX).contains(&rest).then_some(Ok(rest))
+        (HEADER_BODY_BYTES + 4..=HEADER_REST_MAX).contains(&rest).then_some(rest)
     }
 
-    /// Decodes a header. `bytes` must be exactly the header.
-    pub(super) fn decode(bytes: &[u8]) -> Option<SnapshotHeader> {
+    /// Decodes a header. `bytes` must be exactly the header. Returns `None` if it is damaged, and
+    /// `Err` with the version if this release cannot read it.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Result<SnapshotHeader, u32>> {
         let (covered, crc) = bytes.split_last_chunk::<4>()?;
         if u32::from_le_bytes(*crc) != crc32c(covered) {
             return None;
         }
+        // Check the version after the CRC, so that a flipped bit is not mistaken for a newer one.
+        let version = FormatVersion(Cursor::new(covered.get(MAGIC.len()..)?).u32()?);
+        if !version.is_known() {
+            return Some(Err(version.0));
+        }
         let mut cursor = Cursor::new(covered.get(HEADER_FIXED_BYTES..)?);
         let mut header = SnapshotHeader {
-            version: FormatVersion(Cursor::new(covered.get(MAGIC.len()..)?).u32()?),
+            version,
             identity: Identity { node: NodeId(cursor.u128()?), cluster: ClusterId(cursor.u128()?) },
             shard: ShardId(cursor.u32()?),
             start_lsn: Lsn(cursor.u64()?),
@@ -137,7 +140,7 @@ impl SnapshotHeader {
             let (epoch, leader) = (Epoch(cursor.u64()?), NodeId(cursor.u128()?));
             header.epochs.push(EpochEntry { epoch, leader, first_lsn: Lsn(cursor.u64()?) });
         }
-        cursor.is_empty().then_some(header)
+        cursor.is_empty().then_some(Ok(header))
     }
 }
 

@@ -88,10 +88,11 @@ impl<F: DiskFile> SnapshotReader<F> {
     pub(crate) fn read_header(file: &F) -> Result<(SnapshotHeader, u64), SnapshotError> {
         let fixed = read_exactly(file, 0, HEADER_FIXED_BYTES)?.ok_or(SnapshotError::Header)?;
         let rest = SnapshotHeader::rest_len(&fixed).ok_or(SnapshotError::Header)?;
-        let header_bytes = HEADER_FIXED_BYTES + rest.map_err(SnapshotError::Version)?;
+        let header_bytes = HEADER_FIXED_BYTES + rest;
         let header = read_exactly(file, 0, header_bytes)?;
         let header = header.as_deref().and_then(SnapshotHeader::decode);
-        Ok((header.ok_or(SnapshotError::Header)?, header_bytes as u64))
+        let header = header.ok_or(SnapshotError::Header)?.map_err(SnapshotError::Version)?;
+        Ok((header, header_bytes as u64))
     }
 
     /// The size of the snapshot at the start of a file that may have further bytes. Reads the heads

@@ -2,7 +2,7 @@
 
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
 use trefoil_log::{
-    Disk, EpochEntry, FaultDisk, FaultPlan, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotReader,
+    Disk, EpochEntry, FaultDisk, FaultPlan, PieceHead, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotReader,
     SnapshotWriter, list_snapshots, newest_valid, remove_unfinished,
 };
 
@@ -91,6 +91,20 @@ fn every_flipped_bit_and_every_cut_is_noticed() {
         disk.open(&name).expect("opened").truncate(size as u64).expect("cut");
         assert!(!is_valid(), "size {size}");
     }
+}
+
+#[test]
+fn a_damaged_version_is_not_mistaken_for_a_newer_one() {
+    let disk = FaultDisk::new();
+    let name = write(&disk, 10, 3).expect("written");
+    disk.flip_bit(&name, 8, 6);
+    assert!(matches!(SnapshotReader::open(&disk, &name), Err(SnapshotError::Header)));
+
+    let newer = SnapshotHeader { version: trefoil_log::FormatVersion(66), ..header(20) };
+    let end = SnapshotEnd { lsn: Lsn(20), hlc: Hlc(99) };
+    let writer = SnapshotWriter::create(disk.clone(), &newer).expect("created");
+    let name = writer.finish(end).expect("written");
+    assert!(matches!(SnapshotReader::open(&disk, &name), Err(SnapshotError::Version(66))));
 }
 
 #[test]
