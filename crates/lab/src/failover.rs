@@ -252,7 +252,7 @@ fn line(fault: Fault, round: &Round, audit: &Audit) -> String {
     let lost = audit.lost();
     format!(
         "node {victim}, then {leader} leads in epoch {epoch}: {times}longest {longest_ms:.0} ms \
-         (answered by node {longest_node}, {longest_after_ms:.0} ms after the fault), \
+         (sent {longest_after_ms:.0} ms after the fault, answered by node {longest_node}), \
          whole {whole_ms:.0} ms, {acked} acked, {failed} failed, {lost} lost so far"
     )
 }
