@@ -46,7 +46,7 @@ fn as_records(bytes: &[u8]) {
     let mut log = open(&disk).expect("created").0;
     for record in &records {
         match log.write(std::slice::from_ref(record)) {
-            Ok(()) | Err(ControlLogError::Disorder(_)) => {}
+            Ok(()) | Err(ControlLogError::SequenceError(_)) => {}
             Err(other) => panic!("{other}"),
         }
     }

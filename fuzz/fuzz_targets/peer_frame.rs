@@ -20,7 +20,9 @@ fn handshake(bytes: &[u8]) {
     let mut handshaker = Handshaker::accept(hello, None);
     if let Ok(progress) = handshaker.read(bytes, &mut out) {
         assert!(progress.used <= bytes.len());
-        assert!(progress.peer.is_none() || matches!(Handshaker::requested_kind(bytes), Ok(Some(_))));
+        assert!(
+            progress.peer.is_none() || matches!(Handshaker::requested_kind(bytes), Ok(Some(_)))
+        );
     }
 }
 

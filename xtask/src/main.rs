@@ -26,7 +26,8 @@ use xtask::{peers, terminal, workspace};
 enum Task {
     /// Run all checks and tests, as CI does
     Test(test::Options),
-    /// Run the slow checks: upgrades, packages, Kubernetes, dependencies, Valgrind, fuzzing, new seeds
+    /// Run the slow checks: upgrades, packages, Kubernetes, dependencies, Valgrind, fuzzing, new
+    /// seeds
     ReleaseCheck(release_check::Options),
     /// Run the simulations and property tests with many more seeds
     Soak,

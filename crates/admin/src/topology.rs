@@ -184,10 +184,9 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
     if is_master(replication) {
         let rows = replication.followers();
         let attached = rows.iter().filter(|row| row.state.is_attached());
-        instances
-            .extend(attached.filter_map(|row| {
-                Some(instance(row.node, row.ip?.to_string(), row.port, row.applied))
-            }));
+        instances.extend(attached.filter_map(|row| {
+            Some(instance(row.node, row.ip?.to_string(), row.port, row.applied))
+        }));
     } else {
         let link = replication.leader();
         leader = link.map(|link| {

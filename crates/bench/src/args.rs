@@ -52,8 +52,8 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=3), help_heading = "Server")]
     pub resp: u8,
 
-    /// Process id of a server on this machine: also report its CPU time per request, summed over its
-    /// threads, and its resident memory before and after.
+    /// Process id of a server on this machine: also report its CPU time per request, summed over
+    /// its threads, and its resident memory before and after.
     #[arg(long, value_name = "PID", help_heading = "Server")]
     pub server_pid: Option<u32>,
 
@@ -118,8 +118,8 @@ pub struct BenchArgs {
     #[arg(long, requires = "preload", help_heading = "Workload")]
     pub preload_only: bool,
 
-    /// Fail if any reply is null. Misses are cheaper for a server than hits, so a benchmark of reads
-    /// over keys that do not exist says little; misses are always counted.
+    /// Fail if any reply is null. Misses are cheaper for a server than hits, so a benchmark of
+    /// reads over keys that do not exist says little; misses are always counted.
     #[arg(long, help_heading = "Workload")]
     pub expect_hits: bool,
 

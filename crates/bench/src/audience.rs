@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::greeting;
+use crate::handshake;
 use crate::plan::{CHANNEL, Target};
 use crate::replies::ReplyCounter;
 use crate::stats::Tally;
@@ -57,9 +57,9 @@ impl Audience {
         let poll = Poll::new()?;
         let mut subscribers = Vec::new();
         for index in 0..count as usize {
-            let mut stream = greeting::open(target)
+            let mut stream = handshake::open(target)
                 .with_context(|| format!("subscriber {} of {count}", index + 1))?;
-            greeting::ask(&mut stream, &["SUBSCRIBE", CHANNEL])?;
+            handshake::ask(&mut stream, &["SUBSCRIBE", CHANNEL])?;
             stream.set_nonblocking(true)?;
             let mut stream = TcpStream::from_std(stream);
             poll.registry().register(&mut stream, Token(index), Interest::READABLE)?;

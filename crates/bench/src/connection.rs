@@ -187,7 +187,10 @@ impl Connection {
     }
 
     /// Reads the available replies, matches them to batches, and returns their number.
-    pub(crate) fn on_readable(&mut self, context: &mut ReadContext<'_>) -> Result<u32, WorkerFault> {
+    pub(crate) fn on_readable(
+        &mut self,
+        context: &mut ReadContext<'_>,
+    ) -> Result<u32, WorkerFault> {
         let mut answered = 0;
         loop {
             let len = match self.stream.read(context.scratch) {

@@ -12,7 +12,7 @@ use anyhow::Context;
 use crate::audience::{Audience, Published};
 use crate::connection::{Connection, RunClock, WorkerFault};
 use crate::cpu::ServerSample;
-use crate::greeting;
+use crate::handshake;
 use crate::plan::{Length, Load, Target};
 use crate::progress::Progress;
 use crate::schedule::Schedule;
@@ -44,7 +44,7 @@ pub(crate) fn drive(
 ) -> anyhow::Result<Outcome> {
     let mut connections = (0..load.connections)
         .map(|n| {
-            let stream = greeting::open(target)
+            let stream = handshake::open(target)
                 .with_context(|| format!("connection {} of {}", n + 1, load.connections))?;
             Ok(Connection::new(stream)?)
         })

@@ -22,7 +22,7 @@ mod audience;
 mod connection;
 mod cpu;
 mod drive;
-mod greeting;
+mod handshake;
 mod keys;
 mod plan;
 mod preload;

@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 
 use crate::args::{Distribution, Ratio};
 use crate::drive::drive;
-use crate::greeting;
+use crate::handshake;
 use crate::plan::{Length, Load, Plan, Target};
 use crate::report::PreloadReport;
 use crate::workload::Mix;
@@ -62,9 +62,9 @@ fn filling(load: &Load) -> Load {
 }
 
 fn key_count(target: &Target) -> anyhow::Result<u64> {
-    let mut stream = greeting::open(target)?;
-    let reply =
-        greeting::ask(&mut stream, &["DBSIZE"]).context("cannot count the keys after --preload")?;
+    let mut stream = handshake::open(target)?;
+    let reply = handshake::ask(&mut stream, &["DBSIZE"])
+        .context("cannot count the keys after --preload")?;
     let text = String::from_utf8_lossy(&reply);
     text.strip_prefix(':')
         .and_then(|number| number.trim_end().parse().ok())

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use mio::{Events, Poll, Token};
 
-use crate::connection::{Batch, Connection, RunClock, ReadContext, WorkerFault};
+use crate::connection::{Batch, Connection, ReadContext, RunClock, WorkerFault};
 use crate::cpu::thread_cpu_ns;
 use crate::plan::{ClosingTime, Waiting};
 use crate::schedule::Schedule;

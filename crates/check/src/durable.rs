@@ -52,7 +52,9 @@ fn loss(key: &str, writes: &[&Operation], found: Option<&str>) -> Option<String>
     let overwrites = |operation: &&&Operation| {
         operation.is_acknowledged_write()
             && !writes_final_value(operation)
-            && candidates.iter().all(|m| m.returned_us().is_some_and(|at| at < operation.invoked_us))
+            && candidates
+                .iter()
+                .all(|m| m.returned_us().is_some_and(|at| at < operation.invoked_us))
     };
     let lost = writes.iter().filter(overwrites).max_by_key(|operation| operation.invoked_us)?;
     let around = excerpt(candidates.iter().copied().rev().take(3).chain([*lost]));
@@ -216,7 +218,11 @@ mod tests {
         (operations, survived.to_vec())
     }
 
-    fn check_term(operations: &[Operation], survived: &[bool], transaction: Option<u64>) -> Findings {
+    fn check_term(
+        operations: &[Operation],
+        survived: &[bool],
+        transaction: Option<u64>,
+    ) -> Findings {
         let written = |(operation, &survived): (_, &bool)| Written {
             operation,
             order: None,

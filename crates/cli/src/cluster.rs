@@ -74,7 +74,8 @@ pub(crate) struct ClusterOptions {
     /// Also serve memcached clients: the first node on this port, the others on the following ones.
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "11211", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     memcache: Option<u16>,
-    /// Also serve Yjs editors over WebSocket: the first node on this port, the others on the following ones.
+    /// Also serve Yjs editors over WebSocket: the first node on this port, the others on the
+    /// following ones.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     websocket: Option<u16>,
     /// Where the nodes keep their data: DIR/node-0, DIR/node-1, ...

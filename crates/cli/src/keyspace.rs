@@ -132,7 +132,9 @@ fn alter(options: &AlterOptions) -> Result<String> {
     let before = info(&mut connection, target, name)?;
     let mut words = vec!["KEYSPACE", "ALTER", name];
     words.extend(policies.iter().flat_map(|(policy, value)| [*policy, *value]));
-    connection.ask_within(ALTER_TIMEOUT, &words).map_err(|error: AskError| target.explain(error))?;
+    connection
+        .ask_within(ALTER_TIMEOUT, &words)
+        .map_err(|error: AskError| target.explain(error))?;
     if policies.iter().any(|(policy, _)| policy.eq_ignore_ascii_case("n")) {
         crate::member_table::follow(&mut connection, target)?;
     }

@@ -20,7 +20,8 @@ pub(crate) enum LogCommand {
     Show(ShowOptions),
     /// Check the whole log and summarize its contents.
     Verify(LogOptions),
-    /// Accept the loss of damaged or missing records, so that the node can start. Nothing is deleted.
+    /// Accept the loss of damaged or missing records, so that the node can start. Nothing is
+    /// deleted.
     Repair(LogOptions),
 }
 

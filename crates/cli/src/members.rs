@@ -41,10 +41,12 @@ pub(crate) enum MembersCommand {
     DemoteVoter(OneOptions),
     /// Permanently remove a node or a region from the cluster.
     ///
-    /// A leaderless node or a region keeps running while it hands over its data; stop it afterwards.
+    /// A leaderless node or a region keeps running while it hands over its data; stop it
+    /// afterwards.
     ///
-    /// A node of a single-leader cluster or of a region must be stopped, and the remaining reachable
-    /// voters must form a majority. For a running one, use `trefoil cluster drain NODE --remove`.
+    /// A node of a single-leader cluster or of a region must be stopped, and the remaining
+    /// reachable voters must form a majority. For a running one, use
+    /// `trefoil cluster drain NODE --remove`.
     Remove(RemoveOptions),
     /// Remove a dead leaderless node or region, and reserve its place for the next one that joins.
     Replace(OneOptions),
@@ -247,9 +249,9 @@ fn remove(options: &OneOptions) -> Result<()> {
             bail!("cannot remove a node while there is no leader; see `trefoil status`")
         };
         let connector = options.target.connector()?;
-        let forgotten = connector
-            .open(host, port)
-            .and_then(|mut leader| leader.ask_within(CHANGE_TIMEOUT, &["REPLICATION", "FORGET", &node]));
+        let forgotten = connector.open(host, port).and_then(|mut leader| {
+            leader.ask_within(CHANGE_TIMEOUT, &["REPLICATION", "FORGET", &node])
+        });
         forgotten.map_err(|error| options.explain(error, &names))?;
     }
     let reply = connection.ask_within(CHANGE_TIMEOUT, &["CLUSTER", "FORGET", &node]);

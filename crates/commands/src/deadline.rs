@@ -22,10 +22,10 @@ pub(crate) enum Timing {
 }
 
 /// The expiry options of SET and GETEX, for COMMAND DOCS.
-pub(crate) const EX: Arg = Arg::behind("seconds", "EX", ArgKind::Integer);
-pub(crate) const PX: Arg = Arg::behind("milliseconds", "PX", ArgKind::Integer);
-pub(crate) const EXAT: Arg = Arg::behind("unix-time-seconds", "EXAT", ArgKind::UnixTime);
-pub(crate) const PXAT: Arg = Arg::behind("unix-time-milliseconds", "PXAT", ArgKind::UnixTime);
+pub(crate) const EX: Arg = Arg::with_token("seconds", "EX", ArgKind::Integer);
+pub(crate) const PX: Arg = Arg::with_token("milliseconds", "PX", ArgKind::Integer);
+pub(crate) const EXAT: Arg = Arg::with_token("unix-time-seconds", "EXAT", ArgKind::UnixTime);
+pub(crate) const PXAT: Arg = Arg::with_token("unix-time-milliseconds", "PXAT", ArgKind::UnixTime);
 
 /// The expiry argument of SET and related commands, for COMMAND DOCS.
 pub(crate) const EXPIRATION: Arg = Arg::optional(
@@ -149,7 +149,11 @@ pub(crate) fn seconds(millis: u64) -> u64 {
 
 /// Sets or clears a key's deadline, and returns whether the key existed. If the deadline has
 /// already passed, the key is deleted immediately.
-pub(crate) fn set_deadline_or_expire(txn: &mut Txn<'_>, key: &Key<'_>, deadline: Option<u64>) -> bool {
+pub(crate) fn set_deadline_or_expire(
+    txn: &mut Txn<'_>,
+    key: &Key<'_>,
+    deadline: Option<u64>,
+) -> bool {
     match deadline {
         Some(moment) if moment <= txn.expiry_ms() => txn.expire(key),
         _ => txn.set_deadline(key, deadline),

@@ -4,7 +4,7 @@
 //! before it replies or changes anything. If the cost is too high, the command is run again where
 //! it blocks no other client: [detached], on a snapshot of the same keys.
 //!
-//! [detached]: trefoil_store::txn::Txn::set_apart
+//! [detached]: trefoil_store::txn::Txn::detach_keys
 
 use crate::error::CommandError;
 

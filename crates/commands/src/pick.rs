@@ -62,7 +62,10 @@ impl SampleSize {
 
     /// Parses `key count [word]`, where `word` requests pairs (WITHVALUES or WITHSCORES). Also
     /// returns whether `word` was given.
-    pub(crate) fn parse(call: &Call<'_, '_>, word: &str) -> Result<(SampleSize, bool), CommandError> {
+    pub(crate) fn parse(
+        call: &Call<'_, '_>,
+        word: &str,
+    ) -> Result<(SampleSize, bool), CommandError> {
         let count = call.negatable(2)?;
         let in_pairs = call.len() == 4 && call.is(3, word);
         if call.len() > 4 || (call.len() == 4 && !in_pairs) {

@@ -561,14 +561,14 @@ impl Arg {
 
     /// A required value after a keyword, as one of several choices or within a block.
     #[must_use]
-    pub const fn behind(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
+    pub const fn with_token(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
         Arg { name, kind, token, optional: false, multiple: false }
     }
 
     /// A keyword without a value, as one of several choices.
     #[must_use]
     pub const fn word(name: &'static str, token: &'static str) -> Arg {
-        Arg::behind(name, token, ArgKind::PureToken)
+        Arg::with_token(name, token, ArgKind::PureToken)
     }
 
     /// A required argument that may be repeated.

@@ -48,7 +48,7 @@ impl Server {
     pub(crate) fn in_region(origin: Origin) -> Server {
         let (server, mut writer) = (Server::new(), Writer::new(0, origin.0));
         writer.now_ms = START_MS;
-        Server { keyspace: server.keyspace.written_by_regions(origin), writer, ..server }
+        Server { keyspace: server.keyspace.with_crdt(origin), writer, ..server }
     }
 
     /// The encoded effects of each record that was logged since the last call.

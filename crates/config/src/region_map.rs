@@ -160,14 +160,14 @@ impl RegionMap {
     pub fn prepare(&self, keyspace: Keyspace) -> Keyspace {
         let origin = Origin::of_region(self.own(), Epoch::default());
         match self.copies() {
-            None => keyspace.written_by_regions(origin),
+            None => keyspace.with_crdt(origin),
             Some(_) => {
                 // The shards stored here from the start. A new member, or one that replaces a
                 // retired member, copies its shards from the others.
                 let begins =
                     self.placement().map_or(Shards::DATA, |it| it.of(self.own(), |_| true));
                 let serves = self.initial_shards.unwrap_or(begins);
-                keyspace.written_in_shards(
+                keyspace.with_sharded_crdt(
                     origin,
                     ShardOwnership { serves, ..ShardOwnership::default() },
                 )

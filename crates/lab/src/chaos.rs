@@ -42,8 +42,8 @@ use observer::Observer;
 use record::Entry;
 use terms::Terms;
 use topology::Topology;
-use workload::RunState;
 pub(crate) use workload::REFUSALS;
+use workload::RunState;
 
 /// Options of `cargo xtask chaos`.
 #[derive(clap::Args)]
@@ -152,10 +152,11 @@ fn run_and_check(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Res
     let mut nemesis =
         Nemesis::new(Arc::clone(&nodes), seed, options.acks, Terms::new(Arc::clone(&run_state)));
     let progress = progress();
-    let injected = nemesis.inject_faults(Duration::from_secs_f64(options.minutes * 60.0), |fault| {
-        progress.set_message(fault.to_owned());
-        progress.tick();
-    });
+    let injected =
+        nemesis.inject_faults(Duration::from_secs_f64(options.minutes * 60.0), |fault| {
+            progress.set_message(fault.to_owned());
+            progress.tick();
+        });
     progress.finish_and_clear();
     run_state.stop();
     let mut entries = Vec::new();
@@ -294,8 +295,11 @@ fn print_counts(
     }
     println!("{faults}");
     println!("{states} distinct states of the cluster and {epochs} epochs were seen");
-    let errors: Vec<String> =
-        run_state.errors().iter().map(|(word, errors)| format!("{word} {}", errors.count)).collect();
+    let errors: Vec<String> = run_state
+        .errors()
+        .iter()
+        .map(|(word, errors)| format!("{word} {}", errors.count))
+        .collect();
     println!(
         "error replies: {}",
         if errors.is_empty() { "none".into() } else { errors.join(", ") }

@@ -8,7 +8,7 @@
 
 mod regions;
 mod report;
-mod tale;
+mod timeline;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use xtask::workspace;
 
 use crate::chaos::Acks;
 use crate::failover::{
-    Audit, Cluster, LoadConfig, Load, NodeConfig, RECOVERY_TIMEOUT, Watch, binary, start_cluster, install_signal_handlers, rest,
-    wait_until, wait_until_healthy, healthy_leader,
+    Audit, Cluster, Load, LoadConfig, NodeConfig, RECOVERY_TIMEOUT, Watch, binary, healthy_leader,
+    install_signal_handlers, rest, start_cluster, wait_until, wait_until_healthy,
 };
 use crate::hosts::{Hosts, between};
 use regions::{LeaderSide, Regions};
-use tale::{Phases, Timeline};
+use timeline::{Phases, Timeline};
 
 /// How long the clients write before the partition, and again after the recovery.
 const LEAD: Duration = Duration::from_secs(3);
@@ -118,7 +118,8 @@ fn play(cluster: &mut Cluster, regions: &Regions, options: &Options) -> Result<V
     let mut audit = Audit::new(options.acks, load.clients());
     audit.finish(&addresses, leader, &load.outcomes())?;
     let samples = load.samples();
-    let timeline = Timeline { regions, phases, samples: &samples, changes: &changes, audit: &audit };
+    let timeline =
+        Timeline { regions, phases, samples: &samples, changes: &changes, audit: &audit };
     report::print(&timeline, &load.errors());
     Ok(report::wrong(&timeline))
 }
@@ -144,7 +145,7 @@ fn partition_and_heal(
         if healthy_us.is_none() && healthy_leader(&addresses)?.is_some() {
             healthy_us = Some(load.now_us());
         }
-        let writing_us = tale::all_write_us(&load.samples(), healed_us, load.clients());
+        let writing_us = timeline::all_write_us(&load.samples(), healed_us, load.clients());
         Ok(healthy_us.zip(writing_us))
     });
     cluster.check_alive()?;

@@ -37,10 +37,10 @@ pub(crate) use audit::Audit;
 pub(crate) use cluster::{Cluster, NodeConfig};
 use faults::Demand;
 pub(crate) use faults::Fault;
-pub(crate) use load::{LoadConfig, Load};
+pub(crate) use load::{Load, LoadConfig};
 pub(crate) use outage::measure_outage;
-use rounds::{Round, Rules};
 pub(crate) use rounds::{RECOVERY_TIMEOUT, to_ms, wait_until_healthy};
+use rounds::{Round, Rules};
 pub(crate) use views::healthy_leader;
 pub(crate) use watch::{Change, SILENT, Watch, check as check_epochs, leaders};
 

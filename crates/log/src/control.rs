@@ -36,7 +36,7 @@ use self::read::Scanned;
 use self::rewrite::{CurrentFile, publish, remove_part, write_part};
 use crate::disk::{Disk, DiskFile, read_all, write_all_at};
 
-pub use self::contents::{Disorder, Recovered};
+pub use self::contents::{Recovered, SequenceError};
 pub use self::error::{ControlFault, ControlLogError};
 pub use self::header::CONTROL_LOG_VERSION;
 pub use self::mirrored::{CONTROL_LOG_COPY, Mirrored, MirroredFile};

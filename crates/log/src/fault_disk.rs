@@ -10,15 +10,15 @@
 //! * A failed sync makes nothing durable.
 
 mod damage;
-mod dice;
 mod file;
+mod rng;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use self::dice::CrashRng;
 use self::file::Inode;
+use self::rng::CrashRng;
 use crate::disk::{Disk, DiskFile, FileMemory};
 
 /// The error number of a failed read.

@@ -17,7 +17,6 @@
 
 #![forbid(unsafe_code)]
 
-mod aftermath;
 pub mod control;
 mod cursor;
 mod damaged;
@@ -43,14 +42,16 @@ mod segment_check;
 mod small_file;
 mod snapshot;
 mod tail;
+mod tail_check;
 mod verify;
 mod version;
 mod voids;
 mod writer;
 
-pub use aftermath::{Torn, Verdict};
 pub use damaged::{is_media_error, remove_damaged, set_damaged_aside};
-pub use disk::{Disk, DiskFile, FileMemory, PartialWrite, create_temporary, read_full_at, write_all_at};
+pub use disk::{
+    Disk, DiskFile, FileMemory, PartialWrite, create_temporary, read_full_at, write_all_at,
+};
 pub use diverged::{ArchiveError, DivergedName, DivergedReader, list_diverged, remove_diverged};
 pub use end_mark::{BootId, EndMark, LOG_END, Reach, read_log_end, reset_log_end};
 pub use error::{Damage, Fault, LOSS_ADVICE, Lost, RecoverError, ScanError, WriteError};
@@ -86,6 +87,7 @@ pub use snapshot::{
     seeded_until, void_snapshots_after,
 };
 pub use tail::{TailError, TailRead, TailReader};
+pub use tail_check::{Torn, Verdict};
 pub use verify::{VerifyReport, verify};
 pub use version::FormatVersion;
 pub use voids::{Void, Voids};

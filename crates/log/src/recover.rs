@@ -13,7 +13,6 @@ use std::io;
 
 use trefoil_clock::{Epoch, Hlc, ShardId};
 
-use crate::aftermath::{Torn, Verdict, classify_tail};
 use crate::disk::{Disk, DiskFile};
 use crate::end_mark::Reach;
 use crate::error::{RecoverError, ScanError};
@@ -22,6 +21,7 @@ use crate::note::EpochEntry;
 use crate::position::{FrameSeq, Identity, Positions, SegmentNo, Stream};
 use crate::scan::{LogScan, SegmentFile, Stop, Tally, is_needed, read_header};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentInfo, parse_spare_name};
+use crate::tail_check::{Torn, Verdict, classify_tail};
 use crate::voids::Voids;
 
 /// The end of the recovered log, where writing resumes.
@@ -116,11 +116,12 @@ pub fn recover_up_to<D: Disk>(
         }
     }
     let stop = scan.stopped();
-    let torn = match classify_tail(disk, scan.identity(), scan.files(), &stop, &scan.tally().positions)? {
-        Verdict::End => None,
-        Verdict::Torn(torn) => Some(torn),
-        Verdict::Damaged(damage) => return Err(RecoverError::Damaged(damage)),
-    };
+    let torn =
+        match classify_tail(disk, scan.identity(), scan.files(), &stop, &scan.tally().positions)? {
+            Verdict::End => None,
+            Verdict::Torn(torn) => Some(torn),
+            Verdict::Damaged(damage) => return Err(RecoverError::Damaged(damage)),
+        };
     if let Some((stream, required)) = required.end {
         let found = scan.tally().reach(stream, from.get(stream));
         if found.is_short_of(required) {

@@ -8,7 +8,6 @@
 
 use std::io;
 
-use crate::aftermath::{Verdict, classify_tail};
 use crate::disk::{Disk, DiskFile, create_temporary, read_full_at, write_all_at};
 use crate::error::ScanError;
 use crate::frame::{FrameBody, FrameMix};
@@ -19,6 +18,7 @@ use crate::reseed::keep_used_epoch;
 use crate::scan::{LogScan, SegmentFile, Stop, find_frames, list_segments, read_header};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use crate::snapshot::SnapshotHeader;
+use crate::tail_check::{Verdict, classify_tail};
 
 const COPY_BYTES: usize = 1 << 20;
 

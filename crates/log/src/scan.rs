@@ -2,7 +2,7 @@
 //! `log show` share this code.
 //!
 //! A scan stops at the first position that has no valid frame with the expected sequence number. It
-//! changes nothing, and leaves it to `aftermath.rs` to tell a torn tail from corruption.
+//! changes nothing, and leaves it to `tail_check.rs` to tell a torn tail from corruption.
 //!
 //! Invariants:
 //! * A scan yields frames with consecutive sequence numbers, and records with consecutive LSNs per

@@ -130,7 +130,7 @@ impl<D: Disk> TailReader<D> {
         if after == written.lsn {
             return self.seek_end(written);
         }
-        if let Some(near) = written.waypoints.before(after, written.floor.cut_by)
+        if let Some(near) = written.waypoints.before(after, written.floor.truncate_frame)
             && self.enter(written, near.segment).is_ok()
         {
             let place = self.place.as_mut().expect("a segment was entered");
@@ -170,7 +170,7 @@ impl<D: Disk> TailReader<D> {
             if let Some(first) = first.filter(&is_old_enough) {
                 return Ok(first);
             }
-            if file.first_seq <= written.floor.cut_by {
+            if file.first_seq <= written.floor.truncate_frame {
                 break;
             }
             continued = file.first_seq;
@@ -206,7 +206,7 @@ impl<D: Disk> TailReader<D> {
                 return Err(self.lost(fault));
             }
             if let FrameBody::Runs(runs) = self.frame()?.body
-                && self.next > written.floor.cut_by
+                && self.next > written.floor.truncate_frame
             {
                 let mut of_stream = runs.iter().filter(|run| run.header.stream() == self.stream);
                 if let Some(run) = of_stream.next() {
@@ -232,7 +232,7 @@ impl<D: Disk> TailReader<D> {
         mut deliver: impl FnMut(Run<'_>),
     ) -> Result<TailRead, TailError> {
         let floor = written.floor;
-        if self.after.next() < floor.lsn || self.next < floor.cut_by {
+        if self.after.next() < floor.lsn || self.next < floor.truncate_frame {
             return Err(TailError::Gone { after: self.after });
         }
         let up_to = up_to.min(written.lsn);

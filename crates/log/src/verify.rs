@@ -1,11 +1,11 @@
 //! Verifies a whole log without changing it.
 
-use crate::aftermath::{Verdict, classify_tail};
 use crate::disk::Disk;
 use crate::error::ScanError;
 use crate::position::Identity;
 use crate::scan::{LogScan, Tally};
 use crate::segment::parse_spare_name;
+use crate::tail_check::{Verdict, classify_tail};
 
 /// The result of verifying a log.
 #[derive(Clone, Debug)]

@@ -1,8 +1,8 @@
 //! Runs long commands on a background thread, with optimistic concurrency control.
 //!
-//! The worker detaches a snapshot of the keys (`Txn::set_apart`), submits the command and parks the
-//! connection. When the result is ready, the worker installs it if the keys have not changed. Locks
-//! are held only briefly, so other clients do not wait.
+//! The worker detaches a snapshot of the keys (`Txn::detach_keys`), submits the command and parks
+//! the connection. When the result is ready, the worker installs it if the keys have not changed.
+//! Locks are held only briefly, so other clients do not wait.
 //!
 //! The thread runs one command at a time. While it is busy, workers run long commands themselves,
 //! also on detached keys and outside the exclusive gate.
@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Call, CommandError, Hold};
-use trefoil_store::txn::{Apart, Writer};
+use trefoil_store::txn::{DetachedKeys, Writer};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use crate::mail::{Address, Mail, Post};
@@ -44,7 +44,7 @@ pub(crate) struct LongCall {
     pub(crate) string_len_max: usize,
     /// See [`ReplyBuf::allow`].
     pub(crate) reply_len_max: u64,
-    pub(crate) apart: Apart,
+    pub(crate) apart: DetachedKeys,
     pub(crate) writer: Writer,
     pub(crate) effort: Effort,
 }
@@ -62,7 +62,7 @@ pub(crate) struct Effort {
 
 /// The result of a long command.
 pub(crate) struct Finished {
-    pub(crate) apart: Apart,
+    pub(crate) apart: DetachedKeys,
     pub(crate) writer: Writer,
     pub(crate) reply: Vec<u8>,
     /// `Ok(true)` if the command found nothing and would block.

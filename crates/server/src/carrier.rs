@@ -95,7 +95,7 @@ impl Connection {
     fn exchange(&mut self, link: &mut Link) -> bool {
         let result = if !link.unsent().is_empty() {
             self.transport.write(link.unsent()).map(|count| link.on_sent(count))
-        } else if self.transport.holds_back() {
+        } else if self.transport.has_buffered_output() {
             self.transport.push()
         } else if !link.wants_input() {
             return false;

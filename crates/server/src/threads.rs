@@ -274,9 +274,9 @@ fn run_log(mut tasks: LogTasks<FsDisk>, combiner: &Combiner) {
         if !tasks.turn(&mut driver).unwrap_or_else(|error| give_up(&error)) {
             return;
         }
-        let patience = driver.patience();
+        let timeout = driver.next_timeout();
         drop(driver);
-        combiner.queue.wait(patience);
+        combiner.queue.wait(timeout);
         // Before the next turn, which may wait for the disk.
         combiner.run(|| ());
     }

@@ -40,7 +40,8 @@ struct Options {
     /// Instead of simulating, check that a history of real clients (JSON) is linearizable.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Instead of injecting faults, measure the control plane of an idle cluster with this many shards.
+    /// Instead of injecting faults, measure the control plane of an idle cluster with this many
+    /// shards.
     #[arg(long, value_name = "SHARDS", value_parser = clap::value_parser!(u8).range(2..=128))]
     scale: Option<u8>,
     /// Plant this defect in the production code. It needs a build with debug assertions.

@@ -34,7 +34,7 @@ pub enum Arrival {
 
 /// Whether an effect may unblock a client.
 #[inline(always)]
-pub(crate) fn may_bring(effect: &Effect<'_>) -> bool {
+pub(crate) fn may_unblock(effect: &Effect<'_>) -> bool {
     match effect {
         Effect::PutCollection { content, .. } => is_awaited(content.kind()),
         Effect::Edit { edits, .. } => is_awaited(edits.kind()),

@@ -103,17 +103,17 @@ impl Keyspace {
     /// Enables CRDT merging, so that several regions can write the keyspace. `origin` identifies
     /// the records of the local region.
     #[must_use]
-    pub fn written_by_regions(mut self, origin: Origin) -> Keyspace {
+    pub fn with_crdt(mut self, origin: Origin) -> Keyspace {
         self.is_merged = true;
         self.crdt = Some(Box::new(CrdtState::new(origin, None)));
         self
     }
 
-    /// Like [`Keyspace::written_by_regions`], for partial replication. `holdings` names the shards
+    /// Like [`Keyspace::with_crdt`], for partial replication. `holdings` names the shards
     /// that this replica stores initially.
     #[must_use]
-    pub fn written_in_shards(mut self, origin: Origin, holdings: ShardOwnership) -> Keyspace {
-        self = self.written_by_regions(origin);
+    pub fn with_sharded_crdt(mut self, origin: Origin, holdings: ShardOwnership) -> Keyspace {
+        self = self.with_crdt(origin);
         self.crdt = Some(Box::new(CrdtState::new(origin, Some(holdings))));
         self
     }
@@ -132,7 +132,7 @@ impl Keyspace {
 
     /// Creates an empty keyspace with the same settings, for a single writer. Its sequencer
     /// continues from this keyspace's last record, and it shares this keyspace's lazy-free queue.
-    pub(crate) fn alike(&self) -> Keyspace {
+    pub(crate) fn empty_like(&self) -> Keyspace {
         let Stamp { lsn, hlc } = self.sequencer.last();
         let mut other = Keyspace::new(self.hasher, Sequencer::starting_after(lsn, hlc), 1);
         other.access_mode = self.access_mode.clone();

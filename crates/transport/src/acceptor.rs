@@ -15,7 +15,7 @@ use trefoil_wire::peer::{LinkKind, Peer};
 use super::Connector;
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
 use crate::descriptors::{HANDSHAKES_MAX, is_reserved, share};
-use crate::tcp::is_scarcity;
+use crate::tcp::is_resource_exhaustion;
 
 /// How often deadlines, missing handlers and exhausted descriptors are checked.
 const TICK: Duration = Duration::from_millis(20);
@@ -97,7 +97,7 @@ impl Acceptor {
                     }
                     return;
                 }
-                Err(error) if is_scarcity(&error) => {
+                Err(error) if is_resource_exhaustion(&error) => {
                     if !std::mem::replace(&mut self.is_exhausted, true) {
                         tracing::warn!("cannot accept peer connections, retrying: {error}");
                     }

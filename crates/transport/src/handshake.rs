@@ -137,7 +137,7 @@ impl Handshake {
             self.unread.drain(..progress.used);
             self.peer = self.peer.or(progress.peer);
             if self.peer.is_some() || !self.receive()? {
-                let is_sent = self.unsent.is_empty() && !self.transport.holds_back();
+                let is_sent = self.unsent.is_empty() && !self.transport.has_buffered_output();
                 return Ok(self.peer.filter(|_| is_sent));
             }
         }

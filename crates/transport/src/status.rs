@@ -77,7 +77,7 @@ pub fn send(mut stream: PeerStream, report: &[u8]) -> io::Result<()> {
 pub fn write(stream: &mut PeerStream, mut report: &[u8]) -> io::Result<()> {
     retry(&mut stream.transport, Interest::WRITABLE, WRITE_TIMEOUT, |transport| {
         report = &report[write_some(transport, report)?..];
-        match report.is_empty() && !transport.holds_back() {
+        match report.is_empty() && !transport.has_buffered_output() {
             true => Ok(()),
             false => Err(ErrorKind::WouldBlock.into()),
         }

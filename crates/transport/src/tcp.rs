@@ -36,7 +36,7 @@ pub fn tune(stream: &impl AsFd) {
 }
 
 /// Whether accepting fails because descriptors or memory have run out.
-pub fn is_scarcity(error: &std::io::Error) -> bool {
+pub fn is_resource_exhaustion(error: &std::io::Error) -> bool {
     use rustix::io::Errno;
     [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM]
         .iter()

@@ -71,7 +71,8 @@ pub(super) fn ask(
     };
     match answer {
         Some(Err(error))
-            if is_early(&error) && now_ms < until_ms.saturating_sub(REQUEST_TIMEOUT_MS - EARLY_MS) =>
+            if is_early(&error)
+                && now_ms < until_ms.saturating_sub(REQUEST_TIMEOUT_MS - EARLY_MS) =>
         {
             note(call, Asked::Again);
             Ok(None)

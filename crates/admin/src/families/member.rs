@@ -232,7 +232,8 @@ fn submit(
             return Err(IN_EXEC);
         }
         let request = request(call, &live.view().ok_or(NOT_LIVE)?.table)?;
-        let mut waiting = Waiting::new(now_ms + REQUEST_TIMEOUT_MS, Lsn::ZERO, &node.counters.waiting);
+        let mut waiting =
+            Waiting::new(now_ms + REQUEST_TIMEOUT_MS, Lsn::ZERO, &node.counters.waiting);
         waiting.asked = Asked::Answer(live.requests.ask(request).ok_or(BUSY)?);
         call.session.waiting = Some(Box::new(waiting));
         return Ok(Flow::Retry);

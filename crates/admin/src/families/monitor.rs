@@ -76,7 +76,7 @@ mod tests {
         node.check(&mut monitor, &[("RESET", "+RESET")]);
         node.check(&mut there, &[("GET nothing", "$-1")]);
         assert_eq!(shown(&node), []);
-        assert!(node.node.timing.notice_ns() > 0, "commands are not looked at any more");
+        assert!(node.node.timing.report_threshold_ns() > 0, "commands are not looked at any more");
     }
 
     #[test]

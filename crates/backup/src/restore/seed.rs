@@ -69,11 +69,8 @@ impl Seed {
         let served = self.target.holdings().map_or(SlotSet::ALL, |it| slots_of(it.serves));
         let slots = slots.without(SlotSet::ALL.without(served));
         let is_crdt = self.target.standing().is_some();
-        let converted = if is_crdt {
-            plain_keyspace().written_by_regions(seed_origin())
-        } else {
-            plain_keyspace()
-        };
+        let converted =
+            if is_crdt { plain_keyspace().with_crdt(seed_origin()) } else { plain_keyspace() };
         self.copy(
             keyspace,
             slots,
@@ -212,7 +209,7 @@ fn convert(from: &Keyspace, to: &Keyspace, db: u8, name: &[u8], deadline: Option
     let (old_key, key) = (from.key(name), to.key(name));
     let mut source = Txn::single(from, &mut reader, db, &old_key);
     let mut txn = Txn::single(to, &mut writer, db, &key);
-    let value = source.peek_collection(&old_key).expect("the walk has just met the key");
+    let value = source.peek_collection(&old_key).expect("the walk has just visited the key");
     if let Some(other) = value.other() {
         spec_of(other.data_type()).restore(&mut txn, &key, other).expect("the key is new");
     } else if let Some(list) = value.list(&source) {

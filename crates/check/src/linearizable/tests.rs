@@ -61,7 +61,9 @@ fn a_write_without_an_answer_may_happen_late_or_never_but_not_twice() {
     let first = set("a", "1", (3, 4));
     let reads = [get("a", Some("1"), (5, 6)), get("a", Some("2"), (7, 8))];
     assert!(check_history(&[late.clone(), first.clone(), reads[0].clone()]).holds());
-    assert!(check_history(&[late.clone(), first.clone(), reads[0].clone(), reads[1].clone()]).holds());
+    assert!(
+        check_history(&[late.clone(), first.clone(), reads[0].clone(), reads[1].clone()]).holds()
+    );
     let again = [set("a", "3", (9, 10)), get("a", Some("2"), (11, 12))];
     broken(&[vec![late, first], reads.to_vec(), again.to_vec()].concat());
 }
@@ -111,7 +113,9 @@ fn a_deleted_key_that_comes_back_is_caught() {
     let start = [set("a", "1", (1, 2)), delete((3, 4), 1)];
     broken(&[&start[..], &[get("a", Some("1"), (5, 6))]].concat());
     broken(&[&start[..], &[delete((5, 6), 1)]].concat());
-    assert!(check_history(&[&start[..], &[delete((5, 6), 0), get("a", None, (7, 8))]].concat()).holds());
+    assert!(
+        check_history(&[&start[..], &[delete((5, 6), 0), get("a", None, (7, 8))]].concat()).holds()
+    );
 }
 
 #[test]

@@ -108,7 +108,8 @@ pub(super) struct RestorePoint {
     /// Use only the slots that this shard of a sharded cluster held.
     #[arg(long, value_name = "N")]
     shard: Option<u32>,
-    /// Use this branch of a forked or restored archive. May be repeated for several members or shards.
+    /// Use this branch of a forked or restored archive. May be repeated for several members or
+    /// shards.
     #[arg(long, value_name = "NAME")]
     branch: Vec<String>,
     /// Also restore the keys and hash fields that have expired since, without an expiry time.

@@ -176,7 +176,8 @@ fn read_secret(name: &str) -> Result<String> {
 fn new_login(target: &Target, pairs: &[(&str, String)]) -> Result<Option<Connector>> {
     let connector = target.connector()?;
     let password = pairs.iter().find(|(name, _)| *name == "requirepass");
-    Ok(password.map(|(_, password)| Connector { login: Some((None, password.clone())), ..connector }))
+    Ok(password
+        .map(|(_, password)| Connector { login: Some((None, password.clone())), ..connector }))
 }
 
 /// Fails if the change cannot reach every node, or cannot be saved there.

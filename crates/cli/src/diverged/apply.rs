@@ -75,7 +75,8 @@ fn copy(from: &mut Connection, to: &mut Connection, id: &str, file: &str) -> Res
     let mut offset = 0_u64;
     loop {
         let at = offset.to_string();
-        let piece = from.ask_within(ARCHIVE_TIMEOUT, &["REPLICATION", "DIVERGED", "FETCH", id, &at])?;
+        let piece =
+            from.ask_within(ARCHIVE_TIMEOUT, &["REPLICATION", "DIVERGED", "FETCH", id, &at])?;
         let Value::Bulk(piece) = piece else {
             return Err(AskError::Unreachable("the node returned an invalid archive chunk".into()));
         };

@@ -25,7 +25,8 @@ pub(crate) enum MaintenanceCommand {
     /// Prepare a node for maintenance, and return when it is safe to stop.
     ///
     /// The node fails /readyz, and gives up its leadership and, if another node can take it, its
-    /// vote. It keeps replicating and serving its clients. The drain ends with --cancel or a restart.
+    /// vote. It keeps replicating and serving its clients. The drain ends with --cancel or a
+    /// restart.
     #[command(after_help = DRAIN_EXAMPLES, after_long_help = DRAIN_EXAMPLES)]
     Drain(DrainOptions),
     /// Remove the numbered nodes that a smaller cluster no longer has, and add or remove shards.
@@ -90,7 +91,8 @@ pub(crate) struct ScaleOptions {
     /// load balancers stop sending clients to them.
     #[arg(long, value_name = "SECONDS", default_value_t = GRACE_SECONDS)]
     grace: u32,
-    /// Keep trying to reach the cluster for this long, for example while a new pod's network starts.
+    /// Keep trying to reach the cluster for this long, for example while a new pod's network
+    /// starts.
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     connect_timeout: u32,
     /// Only show the plan.

@@ -28,8 +28,12 @@ impl Watch {
     /// Starts with the target, whose latest view is `view`.
     pub(super) fn new(target: &Target, connection: Connection, view: &View) -> Result<Watch> {
         let addresses = VecDeque::from([target.address()]);
-        let mut watch =
-            Watch { connector: target.connector()?, connection: Some(connection), addresses, version: 0 };
+        let mut watch = Watch {
+            connector: target.connector()?,
+            connection: Some(connection),
+            addresses,
+            version: 0,
+        };
         watch.learn(view);
         Ok(watch)
     }

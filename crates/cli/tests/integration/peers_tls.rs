@@ -11,7 +11,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 
 use crate::node::{Node, server};
-use crate::peers::{assert_follows, follower, connect_as_peer, leader};
+use crate::peers::{assert_follows, connect_as_peer, follower, leader};
 use crate::process::stop;
 
 /// A certificate authority that signs the nodes' certificates.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use trefoil_store::Kind;
-use trefoil_store::collection::{Content, Score, split_placed};
+use trefoil_store::collection::{Content, Score, split_positioned};
 use trefoil_store::record::{Edit, Edits};
 use trefoil_wire::resp::format_double;
 
@@ -17,7 +17,7 @@ pub(super) fn value(content: Content<'_>, is_merged: bool, feed: &mut Feed<'_>) 
     for edit in Edit::of_content(content) {
         element_words(edit, is_merged, |word| words.push(word));
         match edit {
-            Edit::Append(element) if is_merged => positions.push(hex(split_placed(element).0)),
+            Edit::Append(element) if is_merged => positions.push(hex(split_positioned(element).0)),
             Edit::SetUntil(..) => expiring.push(edit),
             _ => {}
         }
@@ -40,7 +40,7 @@ pub(super) fn element_words<'e>(
     mut out: impl FnMut(Cow<'e, [u8]>),
 ) {
     match edit {
-        Edit::Append(element) if is_merged => out(split_placed(element).1.into()),
+        Edit::Append(element) if is_merged => out(split_positioned(element).1.into()),
         Edit::Append(word) | Edit::Add(word) => out(word.into()),
         Edit::Set(field, value) | Edit::SetUntil(field, value, _) => {
             out(field.into());
@@ -65,7 +65,7 @@ pub(super) fn edits(edits: Edits<'_>, is_merged: bool, feed: &mut Feed<'_>) {
         match edit {
             Edit::Remove(name) => _ = removed.insert(name),
             Edit::Append(element) | Edit::Insert(_, element) | Edit::Replace(_, element) => {
-                removed.remove(split_placed(element).0);
+                removed.remove(split_positioned(element).0);
             }
             Edit::Add(name)
             | Edit::Set(name, _)
@@ -96,7 +96,7 @@ pub(super) fn emit<'e>(
             Edit::Append(element) | Edit::Insert(_, element) | Edit::Replace(_, element)
                 if is_merged =>
             {
-                let (position, value) = split_placed(element);
+                let (position, value) = split_positioned(element);
                 batch.add("lput", [hex(position), value.into()]);
             }
             Edit::Append(value) => batch.add("rpush", [value]),

@@ -6,9 +6,9 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use trefoil_store::Kind;
-use trefoil_store::collection::{Content, split_placed};
+use trefoil_store::collection::{Content, split_positioned};
 use trefoil_store::record::{Edit, Effect};
-use trefoil_store::txn::{Carried, Kept};
+use trefoil_store::txn::{DetachedValue, Kept};
 
 use super::collections::{element_words, emit, hex};
 use super::describe;
@@ -19,7 +19,7 @@ use crate::types::spec_of;
 const FRAMING_BYTES: usize = 16;
 
 /// Emits the operations for a key's whole value.
-pub fn describe_value(value: &Carried, is_merged: bool, out: &mut dyn FnMut(Operation<'_>)) {
+pub fn describe_value(value: &DetachedValue, is_merged: bool, out: &mut dyn FnMut(Operation<'_>)) {
     if let Some(other) = value.collection().and_then(Kept::other) {
         let (of, deadline) = (other.data_type(), value.deadline());
         let feed = &mut Feed { kind: Kind::Other(of), deadline, is_new: false, out };
@@ -33,7 +33,7 @@ pub fn describe_value(value: &Carried, is_merged: bool, out: &mut dyn FnMut(Oper
 /// Like [`describe_value`], without copying the value. Returns `None` if it cannot be divided.
 #[must_use]
 pub fn describe_in_parts(
-    value: &Carried,
+    value: &DetachedValue,
     key_len: usize,
     is_merged: bool,
 ) -> Option<Vec<Streamed>> {
@@ -58,7 +58,7 @@ pub fn describe_in_parts(
     if kind == Kind::List && is_merged {
         let positions = list(kept, 0..kept.len(), |edit, out| {
             if let Edit::Append(element) = edit {
-                out(&hex(split_placed(element).0));
+                out(&hex(split_positioned(element).0));
             }
         });
         details.push(("positions", positions));

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use super::Options;
 use super::partial::Preload;
-use super::proxy::{Link, Condition};
+use super::proxy::{Condition, Link};
 use super::resp::{Connection, Reply};
 use super::topology::Topology;
 use crate::ports::free_ports;

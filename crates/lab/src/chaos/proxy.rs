@@ -205,7 +205,9 @@ mod tests {
     #[test]
     fn what_was_sent_during_a_stall_arrives_when_it_ends() {
         let link = echo();
-        for condition in [Condition::Stalled, Condition::StalledToLeader, Condition::StalledToFollower] {
+        for condition in
+            [Condition::Stalled, Condition::StalledToLeader, Condition::StalledToFollower]
+        {
             let stream = connect(&link);
             assert_eq!(ask(&stream, 1).ok(), Some(1));
             link.set(condition);

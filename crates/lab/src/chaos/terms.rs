@@ -40,6 +40,10 @@ impl Terms {
     /// Begins a term. Call it once a leader accepts writes again.
     pub(super) fn begin(&mut self, nodes: &Nodes) {
         nodes.end_term();
-        self.list.push(Term { begun_us: self.run_state.now_us(), ended_us: None, failed_over: false });
+        self.list.push(Term {
+            begun_us: self.run_state.now_us(),
+            ended_us: None,
+            failed_over: false,
+        });
     }
 }

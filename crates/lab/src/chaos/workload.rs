@@ -126,7 +126,10 @@ pub(super) fn places(place: &str) -> Option<(&str, Vec<String>)> {
 type Body = fn(&mut Client, u64);
 
 /// Starts all clients. Each thread returns the operations that it recorded.
-pub(super) fn start(run_state: &Arc<RunState>, seed: u64) -> std::io::Result<Vec<JoinHandle<Vec<Entry>>>> {
+pub(super) fn start(
+    run_state: &Arc<RunState>,
+    seed: u64,
+) -> std::io::Result<Vec<JoinHandle<Vec<Entry>>>> {
     let bodies: [(u64, Body); 7] = [
         (4, registers::run),
         (2, logs::run),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use xtask::terminal::table;
 
 use super::regions::NAMES;
-use super::tale::{Phase, Timeline};
+use super::timeline::{Phase, Timeline};
 use crate::failover::{Change, SILENT, check_epochs, to_ms};
 
 /// The target for the time from the heal to full recovery.

@@ -50,7 +50,11 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Lays out the nodes on free loopback ports, but does not start them.
-    pub(crate) fn on_this_host(node_config: NodeConfig, dir: &Path, count: usize) -> Result<Cluster> {
+    pub(crate) fn on_this_host(
+        node_config: NodeConfig,
+        dir: &Path,
+        count: usize,
+    ) -> Result<Cluster> {
         let ports = free_ports(2 * count)?;
         let place = |pair: &[u16]| {
             let ip = Ipv4Addr::LOCALHOST;

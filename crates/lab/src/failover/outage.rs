@@ -8,7 +8,9 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 use super::rounds::{self, Rules};
-use super::{Audit, Cluster, Fault, LoadConfig, Load, NodeConfig, start_cluster, views, wait_until_healthy};
+use super::{
+    Audit, Cluster, Fault, Load, LoadConfig, NodeConfig, start_cluster, views, wait_until_healthy,
+};
 use crate::chaos::Acks;
 
 const NODES: usize = 3;
@@ -31,7 +33,8 @@ pub(crate) fn measure_outage(
     failover_timeout_ms: u32,
 ) -> Result<Outage> {
     let acks: Acks = "semi-sync:1".parse().expect("it is a valid mode");
-    let node_config = NodeConfig { binary: binary.into(), acks: acks.to_string(), parameters: Vec::new() };
+    let node_config =
+        NodeConfig { binary: binary.into(), acks: acks.to_string(), parameters: Vec::new() };
     let mut cluster = Cluster::on_this_host(node_config, dir, NODES)?;
     start_cluster(&mut cluster)?;
     let addresses = cluster.addresses();

@@ -105,9 +105,10 @@ pub(crate) fn play(
 /// its epoch.
 pub(crate) fn wait_until_healthy(cluster: &mut Cluster) -> Result<(usize, u64)> {
     let addresses = cluster.addresses();
-    let found = wait_until("all nodes follow one leader and are electable", RECOVERY_TIMEOUT, || {
-        views::healthy_leader(&addresses)
-    });
+    let found =
+        wait_until("all nodes follow one leader and are electable", RECOVERY_TIMEOUT, || {
+            views::healthy_leader(&addresses)
+        });
     cluster.check_alive()?;
     found
 }

@@ -39,7 +39,7 @@ pub struct Recovered {
 
 /// The reason why a record cannot be applied to the current state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum Disorder {
+pub enum SequenceError {
     /// An entry does not have the next index.
     #[error("expected entry {expected}, found {found}")]
     EntryGap {
@@ -89,7 +89,7 @@ impl Bounds {
         self.first == self.next
     }
 
-    fn after(self, record: &ControlRecord) -> Result<Bounds, Disorder> {
+    fn after(self, record: &ControlRecord) -> Result<Bounds, SequenceError> {
         match *record {
             ControlRecord::Hard(_) => Ok(self),
             ControlRecord::Reset => Ok(Bounds::starting_at(1)),
@@ -103,27 +103,27 @@ impl Bounds {
         }
     }
 
-    fn with_entry(self, index: u64) -> Result<Bounds, Disorder> {
+    fn with_entry(self, index: u64) -> Result<Bounds, SequenceError> {
         if index != self.next {
-            return Err(Disorder::EntryGap { expected: self.next, found: index });
+            return Err(SequenceError::EntryGap { expected: self.next, found: index });
         }
         if index > INDEX_MAX {
-            return Err(Disorder::IndexOverflow(index));
+            return Err(SequenceError::IndexOverflow(index));
         }
         Ok(Bounds { next: index + 1, ..self })
     }
 
-    fn with_snapshot(self, index: u64, keep_from: u64) -> Result<Bounds, Disorder> {
+    fn with_snapshot(self, index: u64, keep_from: u64) -> Result<Bounds, SequenceError> {
         if let Some(have) = self.snapshot.filter(|have| *have > index) {
-            return Err(Disorder::SnapshotBack { have, found: index });
+            return Err(SequenceError::SnapshotBack { have, found: index });
         }
         if index > INDEX_MAX {
-            return Err(Disorder::IndexOverflow(index));
+            return Err(SequenceError::IndexOverflow(index));
         }
         let first = keep_from.clamp(self.first, self.next);
         let bounds = Bounds { snapshot: Some(index), first, ..self }.normalized();
         if bounds.first > index + 1 {
-            return Err(Disorder::SnapshotGap { index, first: bounds.first });
+            return Err(SequenceError::SnapshotGap { index, first: bounds.first });
         }
         Ok(bounds)
     }
@@ -174,12 +174,12 @@ impl Contents {
     }
 
     /// Checks that all of `records` could be applied in order.
-    pub(super) fn check(&self, records: &[ControlRecord]) -> Result<(), Disorder> {
+    pub(super) fn check(&self, records: &[ControlRecord]) -> Result<(), SequenceError> {
         records.iter().try_fold(self.bounds, Bounds::after).map(drop)
     }
 
     /// Applies a record. Changes nothing on error.
-    pub(super) fn apply(&mut self, record: ControlRecord) -> Result<(), Disorder> {
+    pub(super) fn apply(&mut self, record: ControlRecord) -> Result<(), SequenceError> {
         let after = self.bounds.after(&record)?;
         match record {
             ControlRecord::Hard(bytes) => self.hard = Some(bytes),
@@ -279,10 +279,10 @@ mod tests {
         let mut contents = applied(&records);
         let before = contents.recovered(0);
         let refused = [
-            (entry(4), Disorder::EntryGap { expected: 5, found: 4 }),
-            (snapshot(1, 1), Disorder::SnapshotBack { have: 2, found: 1 }),
-            (snapshot(2, 4), Disorder::SnapshotGap { index: 2, first: 4 }),
-            (snapshot(u64::MAX, 0), Disorder::IndexOverflow(u64::MAX)),
+            (entry(4), SequenceError::EntryGap { expected: 5, found: 4 }),
+            (snapshot(1, 1), SequenceError::SnapshotBack { have: 2, found: 1 }),
+            (snapshot(2, 4), SequenceError::SnapshotGap { index: 2, first: 4 }),
+            (snapshot(u64::MAX, 0), SequenceError::IndexOverflow(u64::MAX)),
         ];
         for (record, disorder) in refused {
             assert_eq!(contents.check(std::slice::from_ref(&record)), Err(disorder));

@@ -6,7 +6,7 @@ use thiserror::Error;
 use trefoil_clock::NodeId;
 
 use super::CONTROL_LOG;
-use super::contents::Disorder;
+use super::contents::SequenceError;
 
 /// The evidence that synced data is corrupt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -68,7 +68,7 @@ pub enum ControlLogError {
     },
     /// The caller's records cannot be applied to the current state. Nothing was changed.
     #[error("the records were not written to {CONTROL_LOG}: {0}")]
-    Disorder(#[from] Disorder),
+    SequenceError(#[from] SequenceError),
     /// The batch is too large for the length field of its header. Nothing was changed.
     #[error("a batch of {bytes} bytes exceeds the limit of {max}")]
     TooLarge {

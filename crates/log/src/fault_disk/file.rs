@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::dice::CrashRng;
+use super::rng::CrashRng;
 
 const SECTOR_BYTES: usize = 512;
 

@@ -98,7 +98,10 @@ impl<F: DiskFile> SegmentScan<F> {
 
     /// Starts a scan of a segment that is still being written, or of which little may be needed.
     /// Until [`SegmentScan::read_to`] is called, it uses small reads and stops at `end`.
-    pub(crate) fn open_bounded(file: F, end: u64) -> io::Result<Result<SegmentScan<F>, HeaderError>> {
+    pub(crate) fn open_bounded(
+        file: F,
+        end: u64,
+    ) -> io::Result<Result<SegmentScan<F>, HeaderError>> {
         SegmentScan::start(Window {
             file,
             base: 0,

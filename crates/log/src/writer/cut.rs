@@ -58,8 +58,10 @@ impl<D: Disk> Writer<D> {
         archive: &mut DivergedWriter<'_, D>,
     ) -> Result<(), ArchiveError> {
         let file = segment.name();
-        let opened =
-            self.disk.open(&file).and_then(|opened| SegmentScan::open_bounded(opened, segment.bytes));
+        let opened = self
+            .disk
+            .open(&file)
+            .and_then(|opened| SegmentScan::open_bounded(opened, segment.bytes));
         let opened = opened.map_err(|source| ArchiveError::io(&file, source))?;
         let damaged = |offset, fault| ArchiveError::Damaged { file: file.clone(), offset, fault };
         let mut scan = opened.map_err(|_| damaged(0, Fault::SegmentHeader))?;

@@ -16,7 +16,7 @@ pub struct StreamFloor {
     pub lsn: Lsn,
     /// The frame of the stream's newest Truncate note, or 0 if there is none. Only later frames are
     /// streamed.
-    pub cut_by: FrameSeq,
+    pub truncate_frame: FrameSeq,
     /// The oldest record that is in the log and not void. If it precedes a Truncate note, reading
     /// it needs [`WrittenEnd::branch_after`].
     pub oldest: Lsn,
@@ -54,22 +54,23 @@ pub struct WrittenEnd {
 impl WrittenEnd {
     /// The part of the log that has the valid record following `after`. It lies between two
     /// Truncate notes, and ends before any record that they void. A reader must seek again when its
-    /// `floor.cut_by` changes.
+    /// `floor.truncate_frame` changes.
     #[must_use]
     pub fn branch_after(&self, voids: &Voids, stream: Stream, after: Lsn) -> WrittenEnd {
         if after.next() >= self.floor.lsn || after.next() < self.floor.oldest {
             return *self;
         }
-        let is_written = |void: &&Void| void.stream == stream && void.seq <= self.floor.cut_by;
+        let is_written =
+            |void: &&Void| void.stream == stream && void.seq <= self.floor.truncate_frame;
         let cuts = || voids.iter().filter(is_written);
         let before = cuts().filter(|void| void.lsn <= after).max_by_key(|void| void.seq);
-        let (lsn, cut_by) =
+        let (lsn, truncate_frame) =
             before.map_or((self.floor.oldest, FrameSeq::default()), |it| (it.lsn.next(), it.seq));
-        let Some(next) = cuts().find(|void| void.seq > cut_by) else { return *self };
+        let Some(next) = cuts().find(|void| void.seq > truncate_frame) else { return *self };
         WrittenEnd {
             seq: FrameSeq(next.seq.0 - 1),
-            lsn: voids.end_of(stream, cut_by),
-            floor: StreamFloor { lsn, cut_by, ..self.floor },
+            lsn: voids.end_of(stream, truncate_frame),
+            floor: StreamFloor { lsn, truncate_frame, ..self.floor },
             waypoints: Waypoints::default(),
             ..*self
         }
@@ -105,13 +106,13 @@ impl<D: Disk> Writer<D> {
         let end = self.streams.get(stream).appended.next();
         let first = first.map_or(end, |range| range.first);
         let Some(cut) = self.voids.newest(stream) else {
-            return StreamFloor { lsn: first, cut_by: FrameSeq::default(), oldest: first };
+            return StreamFloor { lsn: first, truncate_frame: FrameSeq::default(), oldest: first };
         };
         // A note may have left the log with its segment, and not be forgotten yet.
         let first_seq = self.segments().next().map_or(self.appended.next(), |it| it.first_seq);
         let kept = self.voids.end_of(stream, FrameSeq(first_seq.0.saturating_sub(1)));
         let oldest = first.min(Lsn(kept.0.saturating_add(1)));
-        StreamFloor { lsn: cut.lsn.next(), cut_by: cut.seq, oldest }
+        StreamFloor { lsn: cut.lsn.next(), truncate_frame: cut.seq, oldest }
     }
 
     /// The total number of bytes in use in all segments.

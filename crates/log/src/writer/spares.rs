@@ -135,7 +135,8 @@ impl<D: Disk> SparePool<D> {
     /// searches upwards for that of a damaged header. A spare that was overtaken while it was
     /// prepared therefore gets a new one.
     pub(super) fn number_for(&mut self, spare: &Spare<D::File>) -> SegmentNo {
-        self.last_used = if spare.number >= self.last_used { spare.number } else { self.allocate_number() };
+        self.last_used =
+            if spare.number >= self.last_used { spare.number } else { self.allocate_number() };
         self.last_used
     }
 

@@ -47,9 +47,9 @@ impl Waypoints {
     }
 
     /// Returns the latest position that precedes the record following `after`, and that follows
-    /// frame `cut_by`.
-    pub(crate) fn before(&self, after: Lsn, cut_by: FrameSeq) -> Option<Place> {
-        let serves = |point: &&Waypoint| point.lsn <= after && point.place.next > cut_by;
+    /// frame `truncate_frame`.
+    pub(crate) fn before(&self, after: Lsn, truncate_frame: FrameSeq) -> Option<Place> {
+        let serves = |point: &&Waypoint| point.lsn <= after && point.place.next > truncate_frame;
         self.0
             .iter()
             .flatten()

@@ -166,7 +166,7 @@ impl Expected {
             match log.write(&records) {
                 Ok(()) => self.synced = model,
                 Err(ControlLogError::SyncFailed { .. }) => self.under_way = Some(model),
-                Err(ControlLogError::Disorder(disorder)) => panic!("{disorder}"),
+                Err(ControlLogError::SequenceError(disorder)) => panic!("{disorder}"),
                 Err(_) => {}
             }
             assert!(log.used_bytes() < 40_000, "the file is rewritten at times");

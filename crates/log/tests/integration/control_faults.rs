@@ -2,7 +2,7 @@
 
 use trefoil_clock::NodeId;
 use trefoil_log::control::{
-    CONTROL_LOG, ControlFault, ControlLog, ControlLogError, ControlRecord, Disorder,
+    CONTROL_LOG, ControlFault, ControlLog, ControlLogError, ControlRecord, SequenceError,
 };
 use trefoil_log::{Disk, FaultDisk, FaultPlan, FsDisk};
 
@@ -38,9 +38,9 @@ fn records_that_do_not_follow_are_refused_as_a_whole() {
     let disk = FaultDisk::new();
     let mut log = small(&disk);
     let before = contents(&disk);
-    let gap = Disorder::EntryGap { expected: 5, found: 6 };
+    let gap = SequenceError::EntryGap { expected: 5, found: 6 };
     match log.write(&[entry(4, 1), entry(6, 1)]) {
-        Err(ControlLogError::Disorder(disorder)) => assert_eq!(disorder, gap),
+        Err(ControlLogError::SequenceError(disorder)) => assert_eq!(disorder, gap),
         other => panic!("{other:?}"),
     }
     assert_eq!(contents(&disk), before);

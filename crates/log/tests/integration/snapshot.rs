@@ -2,8 +2,8 @@
 
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
 use trefoil_log::{
-    Disk, EpochEntry, FaultDisk, FaultPlan, PieceHead, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotReader,
-    SnapshotWriter, list_snapshots, newest_valid, remove_unfinished,
+    Disk, EpochEntry, FaultDisk, FaultPlan, PieceHead, SnapshotEnd, SnapshotError, SnapshotHeader,
+    SnapshotReader, SnapshotWriter, list_snapshots, newest_valid, remove_unfinished,
 };
 
 use crate::fixture::identity;

@@ -426,7 +426,7 @@ impl Model {
             }
             Err(TailError::Gone { .. }) => {
                 let floor = self.writer.stream_floor(stream());
-                let cut = floor.cut_by.0 > 0;
+                let cut = floor.truncate_frame.0 > 0;
                 assert!(cut || Lsn(at).next() < floor.lsn, "{at} is behind {floor:?}");
                 self.at = None;
             }

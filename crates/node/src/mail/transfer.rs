@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Migrate, dumped};
-use trefoil_store::txn::{Apart, Writer};
+use trefoil_store::txn::{DetachedKeys, Writer};
 use trefoil_wire::resp::client::encode_command;
 
 use crate::mail::{Address, Mail, Post};
@@ -60,7 +60,7 @@ pub struct Transfer {
     /// The target and the options.
     pub request: Migrate,
     pub(crate) keys: Vec<SentKey>,
-    pub(crate) snapshot: Apart,
+    pub(crate) snapshot: DetachedKeys,
     pub(crate) writer: Writer,
     /// The database on this node.
     pub(crate) db: u8,

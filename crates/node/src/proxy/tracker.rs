@@ -116,7 +116,7 @@ impl Tracker {
         // Forwarding waits for a new leader only in a managed cluster.
         node.control_plane.set_managed(true);
         node.replication.set_role(Role::Following);
-        node.restrain();
+        node.update_write_admission();
         Tracker {
             seeds,
             links: BTreeMap::new(),

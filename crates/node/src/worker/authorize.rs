@@ -27,7 +27,7 @@ impl Worker {
             // A change made through this follower is in force here once it is acknowledged.
             if self.node.awaits_users() {
                 self.expect_change();
-                self.puts_off = true;
+                self.needs_timed_retry = true;
                 return Some(Ran::independent(Flow::Retry));
             }
             session.login.changes_users &= is_in_flight || is_in_multi;

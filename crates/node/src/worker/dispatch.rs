@@ -201,8 +201,8 @@ impl Worker {
                 None => return Ran::independent(Flow::Retry),
             },
         };
-        let insists = self.insists || !self.may_detach(entry);
-        let hold = if locks == Locks::Everything || insists { Hold::Long } else { Hold::Brief };
+        let keeps_locks = self.keeps_locks || !self.may_detach(entry);
+        let hold = if locks == Locks::Everything || keeps_locks { Hold::Long } else { Hold::Brief };
         let node = &*self.node;
         let (keyspace, writer, db) = (&node.keyspace, &mut self.writer, session.db);
         let (writer_ms, start) = (writer.now_ms, out.position());

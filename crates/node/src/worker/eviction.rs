@@ -88,7 +88,7 @@ impl Worker {
         if debt <= DEBT_BYTES_MAX {
             return Room::Enough;
         }
-        self.puts_off = true;
+        self.needs_timed_retry = true;
         Room::Soon
     }
 

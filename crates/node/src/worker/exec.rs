@@ -245,7 +245,7 @@ impl Worker {
         // The transaction may have started a pause.
         self.writer.hides_expired |= stand_in.hides_expired;
         // Notifications were sent for each command as it ran.
-        self.told_len = self.writer.log.len();
+        self.notified_len = self.writer.log.len();
         if !stand_in.log.is_empty() {
             // A server command changed data in a separate record.
             depends_on = node.keyspace.sequencer().last_lsn();

@@ -104,7 +104,7 @@ impl Worker {
         if alone && self.are_slots_stale() {
             // Slots may have been frozen since the command was admitted.
             self.leave_exclusive();
-            self.puts_off = true;
+            self.needs_timed_retry = true;
             return false;
         }
         alone

@@ -67,7 +67,7 @@ impl Worker {
         effort: Effort,
         out: &mut ReplyBuf,
     ) -> Ran {
-        let call = self.set_apart(session, (entry, args), effort);
+        let call = self.detach_keys(session, (entry, args), effort);
         if effort.elements < HANDED_OVER_MIN {
             // Later records of other workers cannot be published before this worker's.
             self.publish();
@@ -93,7 +93,7 @@ impl Worker {
         promised
     }
 
-    fn set_apart(
+    fn detach_keys(
         &mut self,
         session: &Session,
         (entry, args): (&'static Entry, Args<'_>),
@@ -103,7 +103,8 @@ impl Worker {
         let keyspace = &self.node.keyspace;
         let (db, table) = (session.db, keyspace.table_of(session.db));
         let keys = entry.key_indexes(args).map(|at| (table, args.get(at)));
-        let apart = Txn::several(keyspace, &mut self.writer, db, &mut self.stripes).set_apart(keys);
+        let apart =
+            Txn::several(keyspace, &mut self.writer, db, &mut self.stripes).detach_keys(keys);
         let writer = apart.writer(&mut self.writer);
         let string_len_max = self.node.settings.proto_max_bulk_len.load(Relaxed) as usize;
         let (request, protocol) = (Request::new(entry, args), session.protocol);
@@ -177,9 +178,9 @@ impl Worker {
         let Run::Data(handler, locking) = entry.run else {
             unreachable!("only commands on data take long")
         };
-        self.insists = true;
+        self.keeps_locks = true;
         let ran = self.run_data(session, args, (entry, handler, locking), None, out);
-        self.insists = false;
+        self.keeps_locks = false;
         ran
     }
 

@@ -73,7 +73,7 @@ impl Worker {
             Some(SentKey { name: name.into(), version: meta.version, deadline: meta.deadline })
         });
         let keys: Vec<SentKey> = existing.collect();
-        let snapshot = txn.set_apart(keys.iter().map(|key| (migration.table, &*key.name)));
+        let snapshot = txn.detach_keys(keys.iter().map(|key| (migration.table, &*key.name)));
         let outcome = txn.commit();
         self.settle(Events::default(), outcome.written, usize::MAX);
         migration.depends_on = migration.depends_on.max(outcome.depends_on);

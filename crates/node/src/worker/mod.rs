@@ -87,7 +87,7 @@ pub struct Worker {
     publications: Option<Vec<Publication>>,
     stripes: Vec<StripeId>,
     /// The current command keeps its locks however long it takes.
-    insists: bool,
+    keeps_locks: bool,
     /// The current command's reply will be delivered after those of the forwarded commands in
     /// flight.
     queues_reply: bool,
@@ -113,13 +113,13 @@ pub struct Worker {
     /// The same counter, read before this turn checked the role.
     changes_before: u64,
     /// A command of this turn must be retried after a short delay.
-    puts_off: bool,
+    needs_timed_retry: bool,
     /// The step-downs as shard primary for which blocked clients have been rerouted.
     step_downs: u64,
     /// The other workers' bytes of data, cached for this turn.
     others_bytes: Option<i64>,
     /// The length of the unpublished records for which keyspace notifications were sent.
-    told_len: usize,
+    notified_len: usize,
     eviction: eviction::Eviction,
     /// Measures how long commands take.
     stopwatch: Stopwatch,
@@ -186,7 +186,7 @@ impl Worker {
             pass: GateHandle::new(index),
             publications: None,
             stripes: Vec::new(),
-            insists: false,
+            keeps_locks: false,
             queues_reply: false,
             served: Vec::new(),
             scripts: script::Scripts::default(),
@@ -199,10 +199,10 @@ impl Worker {
             unled_since_ms: None,
             changes_seen: None,
             changes_before: 0,
-            puts_off: false,
+            needs_timed_retry: false,
             step_downs: 0,
             others_bytes: None,
-            told_len: 0,
+            notified_len: 0,
             eviction: eviction::Eviction::default(),
             stopwatch: Stopwatch::default(),
             tracks_latency: true,
@@ -306,7 +306,7 @@ impl Worker {
             if event_classes::is_on(classes) {
                 self.notify_of_records(classes, None);
             }
-            self.told_len = 0;
+            self.notified_len = 0;
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
             if self.node.settings.memcache.persistence.load(Relaxed) {
                 self.spare = self.node.log.put(batch);
@@ -351,7 +351,7 @@ impl Worker {
 
     /// Whether a command needs a timed retry, since no event will wake it.
     pub fn take_timed_retry(&mut self) -> bool {
-        std::mem::take(&mut self.puts_off)
+        std::mem::take(&mut self.needs_timed_retry)
     }
 }
 

@@ -44,7 +44,7 @@ impl Worker {
         nanos: u64,
     ) {
         self.calls[usize::from(entry.id)].on_ran(nanos, self.tracks_latency);
-        if nanos >= self.node.timing.notice_ns() {
+        if nanos >= self.node.timing.report_threshold_ns() {
             self.notice(entry, session, args, nanos);
         }
     }

@@ -65,7 +65,7 @@ impl Worker {
     #[cold]
     pub(super) fn notify_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
         let log = &self.writer.log;
-        let from = std::mem::replace(&mut self.told_len, log.len());
+        let from = std::mem::replace(&mut self.notified_len, log.len());
         let records: Vec<&[u8]> = log.batch().effects_from(from).collect();
         let last = records.len().saturating_sub(1);
         let keyspace = &self.node.keyspace;

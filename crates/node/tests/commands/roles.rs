@@ -32,7 +32,7 @@ pub(crate) fn become_one(node: &TestNode, role: Role) {
     let replication = &node.node.replication;
     replication.set_role(role);
     replication.set_leader(if role == Role::Following { leader_at(1) } else { None });
-    let special = if role == Role::Leading { 0 } else { Replica::RESTRAINED };
+    let special = if role == Role::Leading { 0 } else { Replica::WRITES_RESTRICTED };
     node.node.special.store(special, std::sync::atomic::Ordering::SeqCst);
 }
 
@@ -224,7 +224,7 @@ fn data_that_was_replaced_must_not_show_less_to_those_who_saw_more() {
     node.node.replication.set_epochs(epochs(&[(1, 1), (2, 5)]));
     assert!(node.run(&mut client, "GET k").starts_with("-LOSTBRANCH"));
     // After a move to another cluster, the positions observed so far no longer count.
-    node.node.sessions.begin_anew();
+    node.node.sessions.reset_all();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     answer_probe(&node, 1);
     node.check(&mut client, &[("GET k", "$4 here")]);
@@ -423,7 +423,7 @@ fn a_leader_with_too_few_followers_refuses_writes() {
     let mut client = node.client();
     node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
     node.node.replication.set_admission(true, false);
-    node.node.special.store(Replica::RESTRAINED, std::sync::atomic::Ordering::SeqCst);
+    node.node.special.store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
     let noreplicas = "-NOREPLICAS Not enough good replicas to write.";
     assert_eq!(
         node.run(&mut client, "EXEC"),
@@ -497,7 +497,7 @@ fn a_refused_forwarded_command_gets_the_final_commit_position() {
     node.node.unpause();
     // A node that becomes the leader again has a new role generation.
     become_one(&node, Role::Leading);
-    node.node.special.store(Replica::RESTRAINED, std::sync::atomic::Ordering::SeqCst);
+    node.node.special.store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
     node.check(&mut peer, &[("GET k", &expected)]);
     node.check(&mut late, &[(&own, "+OK"), ("GET k", "$1 v")]);
 }
@@ -581,7 +581,7 @@ fn the_writes_of_one_that_has_just_begun_to_lead_wait_for_its_followers() {
     managed(&node);
     let mut client = node.client();
     node.node.replication.set_admission(true, false);
-    node.node.special.store(Replica::RESTRAINED, std::sync::atomic::Ordering::SeqCst);
+    node.node.special.store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);
     node.check(&mut client, &[("GET k", "$-1")]);
     node.pass_ms(5_000);

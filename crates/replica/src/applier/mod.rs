@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use trefoil_clock::{Lsn, defect};
-use trefoil_store::apply::{Record, Stop, apply_alone, apply_live};
+use trefoil_store::apply::{Record, Stop, apply_exclusive, apply_live};
 use trefoil_store::txn::Writer;
 use trefoil_telemetry::timing::Event;
 
@@ -146,7 +146,7 @@ impl Applier {
         self.pass.begin(&replica.exclusive);
         let before = share.applied;
         let slice = match self.needs_alone {
-            true => self.apply_alone(share),
+            true => self.apply_exclusive(share),
             false if self.pass.is_inside() => self.apply(share),
             false => Ok(Slice::Blocked),
         };
@@ -176,16 +176,16 @@ impl Applier {
             (share.cursor, share.applied) = (cursor, applied);
         }
         match stop {
-            Stop::NeedsAlone => {
+            Stop::NeedsExclusive => {
                 self.needs_alone = true;
-                self.apply_alone(share)
+                self.apply_exclusive(share)
             }
             Stop::Malformed(error) => Err(ApplyFailure::Malformed { lsn: stopped_at, error }),
         }
     }
 
     /// Applies the next record with exclusive access, if that is available now.
-    fn apply_alone(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
+    fn apply_exclusive(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
         let replica = Arc::clone(&self.replica);
         if !self.pass.try_exclusive(&replica.exclusive) {
             return Ok(Slice::Blocked);
@@ -195,7 +195,7 @@ impl Applier {
         let done = share.gather(1).and_then(|(records, cursor)| {
             let Some(record) = records.first() else { return Ok((cursor, share.applied)) };
             let lsn = record.stamp.lsn;
-            apply_alone(&replica.keyspace, &mut self.writer, *record)
+            apply_exclusive(&replica.keyspace, &mut self.writer, *record)
                 .map_err(|error| ApplyFailure::Malformed { lsn, error })?;
             self.note_time(Some(record));
             Ok((cursor, lsn))

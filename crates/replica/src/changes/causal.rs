@@ -29,7 +29,9 @@ pub(super) fn advance(
             // Another replica need not have the records that change no key.
             let is_data = !matches!(
                 first,
-                Some(Effect::Note(Note::Catalog { .. } | Note::Begins { .. } | Note::Lies { .. }))
+                Some(Effect::Note(
+                    Note::Catalog { .. } | Note::Begins { .. } | Note::Ownership { .. }
+                ))
             );
             if is_data {
                 causal.seen.advance(dot);
@@ -66,7 +68,7 @@ pub(super) fn advance(
         }
         Effect::Note(Note::Spans { shards }) => shards.iter().for_each(|it| add(own(it), None)),
         // The progress report after these has their dots.
-        Effect::Note(Note::Kept { .. } | Note::Begins { .. } | Note::Lies { .. }) => {}
+        Effect::Note(Note::Kept { .. } | Note::Begins { .. } | Note::Ownership { .. }) => {}
         _ => {
             let key = first.key().filter(|_| within.is_some());
             add(own(key.map_or(ShardId(0), |(_, key)| shard_of_slot(slot_of(key)))), Some(first));

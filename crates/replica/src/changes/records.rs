@@ -17,7 +17,7 @@ pub(super) struct Records<D: Disk> {
     disk: D,
     reader: Option<TailReader<D>>,
     /// The truncation of the log after which the reader is.
-    cut_by: FrameSeq,
+    truncate_frame: FrameSeq,
     /// The history that the reader and the buffer belong to.
     pub(super) epochs: EpochTable,
     bytes: Vec<u8>,
@@ -27,8 +27,8 @@ pub(super) struct Records<D: Disk> {
 
 impl<D: Disk> Records<D> {
     pub(super) fn new(disk: D) -> Records<D> {
-        let (cut_by, epochs, bytes, unread) = Default::default();
-        Records { disk, reader: None, cut_by, epochs, bytes, unread }
+        let (truncate_frame, epochs, bytes, unread) = Default::default();
+        Records { disk, reader: None, truncate_frame, epochs, bytes, unread }
     }
 
     /// Starts a request, and forgets what was read from another history.
@@ -55,12 +55,12 @@ impl<D: Disk> Records<D> {
     }
 
     fn fill(&mut self, replica: &Replica, after: Lsn, end: Lsn) -> Result<(), FeedError> {
-        let Records { disk, reader, cut_by, bytes, unread, .. } = self;
+        let Records { disk, reader, truncate_frame, bytes, unread, .. } = self;
         let written = replica.log.written_end().ok_or_else(unreadable)?;
         let written =
             written.branch_after(&replica.log.changes_hold.layout().voids, stream(), after);
-        let is_same_branch =
-            std::mem::replace(cut_by, written.floor.cut_by) == written.floor.cut_by;
+        let is_same_branch = std::mem::replace(truncate_frame, written.floor.truncate_frame)
+            == written.floor.truncate_frame;
         let failed = |error| {
             replica.on_log_error(&error);
             match error {

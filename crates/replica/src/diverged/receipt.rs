@@ -7,7 +7,9 @@ use std::collections::HashSet;
 use std::io;
 
 use trefoil_clock::Lsn;
-use trefoil_log::{Disk, DiskFile, DivergedName, DivergedReader, create_temporary, read_full_at, write_all_at};
+use trefoil_log::{
+    Disk, DiskFile, DivergedName, DivergedReader, create_temporary, read_full_at, write_all_at,
+};
 use trefoil_replication::single_leader::{AckPolicy, Acks};
 use trefoil_store::record::Effect;
 

@@ -3,7 +3,7 @@
 use trefoil_commands::types::{Quoting, spec_of};
 use trefoil_log::{Disk, DivergedName, DivergedReader};
 use trefoil_store::Kind;
-use trefoil_store::collection::{Content, split_placed};
+use trefoil_store::collection::{Content, split_positioned};
 use trefoil_store::record::{Cause, Edit, Effect, Note};
 
 use super::DivergedError;
@@ -44,7 +44,7 @@ pub fn line(effect: &Effect<'_>) -> String {
 /// Like [`line()`], for multi-leader and leaderless logs, whose list values start with a position.
 #[must_use]
 pub fn crdt_line(effect: &Effect<'_>) -> String {
-    describe(effect, |element| split_placed(element).1)
+    describe(effect, |element| split_positioned(element).1)
 }
 
 /// Extracts the value that clients see from a list element.

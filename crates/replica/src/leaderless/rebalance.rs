@@ -6,7 +6,7 @@ use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{RebalanceAction, RebalanceView, majority};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership};
-use trefoil_store::txn::{hold, tell_holdings};
+use trefoil_store::txn::{hold, log_ownership};
 
 use crate::regions::{Merger, Regions, UnownedKeys};
 use crate::replica::Replica;
@@ -101,7 +101,7 @@ impl Regions {
         if may_drop && let Some(mut report) = keyspace.standing() {
             report.holdings.serves = report.holdings.serves.without(shards);
             self.with_sync_barrier(replica, || {
-                tell_holdings(keyspace, &mut merger.writer, report.holdings);
+                log_ownership(keyspace, &mut merger.writer, report.holdings);
                 merger.log_progress(keyspace, report);
             });
             merger.rebalancer.on_dropped(shard);
@@ -134,7 +134,7 @@ impl Merger {
 
     fn announce(&mut self, keyspace: &Keyspace, holdings: ShardOwnership) {
         let Some(report) = keyspace.standing() else { return };
-        self.rebalancer.on_announced(tell_holdings(keyspace, &mut self.writer, holdings));
+        self.rebalancer.on_announced(log_ownership(keyspace, &mut self.writer, holdings));
         self.hints.retain(|shard, _| holdings.keeps.has(*shard));
         if !holdings.merges().includes(report.holdings.merges()) {
             self.unowned_keys = UnownedKeys::ANYWHERE;

@@ -9,7 +9,7 @@ use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note, Run};
 use trefoil_store::txn::{
-    Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state, prefetch_told,
+    Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state, prefetch_received,
     set_handler,
 };
 
@@ -52,7 +52,7 @@ impl Merger {
         let (before, mut ahead) = (records.len(), records.len());
         for _ in 0..SLICE_RECORDS {
             if records.len() == ahead {
-                ahead -= prefetch_told(&replica.keyspace, records);
+                ahead -= prefetch_received(&replica.keyspace, records);
             }
             if records.is_empty() {
                 return Ok(Delivery::All);
@@ -273,7 +273,7 @@ impl Merger {
             }
         }
         // This node's own announcements come back after a crash.
-        if let Effect::Note(Note::Lies { holdings }) = first
+        if let Effect::Note(Note::Ownership { holdings }) = first
             && dot.origin.region() != regions.map().own()
         {
             self.on_announcement(keyspace, dot.origin.region(), holdings, std::iter::once(dot));
@@ -305,7 +305,7 @@ impl Merger {
                     return Ok(true);
                 }
                 Merged::TooEarly => return Ok(false),
-                Merged::NeedsAlone => {}
+                Merged::NeedsExclusive => {}
             }
         }
         Ok(self.exclusively(replica, from, |writer| merge(writer, true)).transpose()?.is_some())

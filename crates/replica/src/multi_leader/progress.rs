@@ -8,7 +8,7 @@ use trefoil_replication::leaderless::ExpiryGate;
 use trefoil_replication::multi_leader::{RemoteRun, Stability};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership};
-use trefoil_store::txn::{begin_reign, hold};
+use trefoil_store::txn::{hold, log_leadership_start};
 
 use super::merge::are_writes_paused;
 use crate::regions::{Merger, Regions, Retention, UnownedKeys};
@@ -66,7 +66,7 @@ impl Regions {
         merger.writer.now_ms = wall_ms;
         let origin = Origin::of_region(map.own(), replica.replication.epoch());
         merger.log_progress(keyspace, RegionProgress { origin, ..report });
-        let first = begin_reign(keyspace, &mut merger.writer);
+        let first = log_leadership_start(keyspace, &mut merger.writer);
         merger.stability.on_epoch_start(first);
         merger.rebalancer.begin_epoch(first);
         merger.orphans.on_epoch_start(keyspace.ahead());
@@ -108,7 +108,7 @@ impl Regions {
         }
         replica.wake(merger.gate.end(&replica.exclusive));
         drop(merger);
-        replica.keyspace.forget_settled();
+        replica.keyspace.drop_stable_metadata();
     }
 
     fn run_timers(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {

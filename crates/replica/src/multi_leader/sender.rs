@@ -10,7 +10,7 @@ use trefoil_store::crdt::clock_of_bytes;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::DecodeError;
 use trefoil_store::record::codec::TABLES;
-use trefoil_store::txn::tell_digest;
+use trefoil_store::txn::encode_stripe_digest;
 use trefoil_wire::peer::Subscribe;
 
 use super::state_transfer::{Sent, StateTransfer, served};
@@ -132,7 +132,9 @@ impl<D: Disk> WalSender<D> {
         let regions = replica.regions.as_ref().expect("a node of several regions");
         while let Some(&(table, stripe)) = self.compared.front() {
             if regions
-                .with_shared_gate(replica, || tell_digest(&replica.keyspace, table, stripe, out))
+                .with_shared_gate(replica, || {
+                    encode_stripe_digest(&replica.keyspace, table, stripe, out)
+                })
                 .is_none()
             {
                 break;

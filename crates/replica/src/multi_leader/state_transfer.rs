@@ -9,7 +9,7 @@ use trefoil_store::crdt::{Handler, clock_to_bytes};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::Note;
 use trefoil_store::record::codec::TABLES;
-use trefoil_store::txn::tell_stripe;
+use trefoil_store::txn::encode_stripe_state;
 
 use crate::replica::Replica;
 
@@ -90,7 +90,7 @@ impl StateTransfer {
                     (0..TABLES).filter(|table| !is_new || replica.keyspace.has_table(*table));
                 for table in tables.filter(|_| is_sent) {
                     let place = (table, self.next_stripe);
-                    last = tell_stripe(&replica.keyspace, place, is_new, &mut bytes);
+                    last = encode_stripe_state(&replica.keyspace, place, is_new, &mut bytes);
                 }
                 self.next_stripe += 1;
             }

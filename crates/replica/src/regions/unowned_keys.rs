@@ -1,7 +1,7 @@
 //! Deletes the keys of dropped shards in small steps, because each step holds the merge lock.
 
 use trefoil_store::Keyspace;
-use trefoil_store::txn::{Writer, clear_strays};
+use trefoil_store::txn::{Writer, delete_unowned_keys};
 
 /// The deletion rate. Busy links tick often, so their steps are small.
 const KEYS_PER_MS: u64 = 20;
@@ -32,6 +32,6 @@ impl UnownedKeys {
         let Some(from) = self.from_stripe else { return };
         let count = (wall_ms.abs_diff(self.cleared_ms) * KEYS_PER_MS).clamp(KEYS_PER_MS, KEYS_MAX);
         (writer.now_ms, self.cleared_ms) = (wall_ms, wall_ms);
-        self.from_stripe = clear_strays(keyspace, writer, from, count as usize);
+        self.from_stripe = delete_unowned_keys(keyspace, writer, from, count as usize);
     }
 }

@@ -103,10 +103,10 @@ mod tests {
     fn only_a_leader_takes_the_fast_path() {
         let replica = Replica::for_tests(NoHost);
         replica.replication.set_role(Role::Following);
-        replica.restrain();
+        replica.update_write_admission();
         assert!(replica.is_special());
         replica.replication.set_role(Role::Leading);
-        replica.restrain();
+        replica.update_write_admission();
         assert!(!replica.is_special());
     }
 

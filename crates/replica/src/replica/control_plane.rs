@@ -21,7 +21,7 @@ impl Replica {
     pub fn renew_lease(&self, until_ms: u64) {
         if self.control_plane.lease.renew(until_ms) {
             tracing::info!("leader lease acquired: a majority of the cluster is reachable");
-            self.restrain();
+            self.update_write_admission();
             self.replication.note_change();
             self.host.wake_waiting();
         }
@@ -37,7 +37,7 @@ impl Replica {
     pub fn check_lease_expiry(&self) -> bool {
         let lapsed = self.control_plane.lease.mark_expired();
         if lapsed {
-            self.restrain();
+            self.update_write_admission();
         }
         lapsed
     }

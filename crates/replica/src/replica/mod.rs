@@ -102,7 +102,7 @@ pub struct Replica {
     pub special: AtomicU64,
     /// Pub/sub messages for the followers' clients or, on a follower, for its own.
     pub outbox: Outbox,
-    /// Serializes updates of [`Replica::RESTRAINED`].
+    /// Serializes updates of [`Replica::WRITES_RESTRICTED`].
     restraint: Mutex<()>,
     /// The state of multi-leader or leaderless replication. `None` in single-leader mode.
     pub regions: Option<Regions>,
@@ -124,7 +124,7 @@ impl Replica {
     pub const PAUSED: u64 = 1;
     /// In [`Replica::special`]: this node is not the leader, its lease has expired, or too few
     /// followers are attached.
-    pub const RESTRAINED: u64 = 2;
+    pub const WRITES_RESTRICTED: u64 = 2;
     /// In [`Replica::special`]: multi-leader or leaderless mode, which refuses some commands.
     pub const MERGES: u64 = 4;
     /// In [`Replica::special`]: a script has exceeded `busy-reply-threshold`.
@@ -186,7 +186,7 @@ impl Replica {
         };
         replica.replication.observe_stream_ms(replica.keyspace.sequencer().last().hlc.millis());
         replica.reconfigure();
-        replica.restrain();
+        replica.update_write_admission();
         replica.retain_for_slots();
         replica
     }
@@ -194,7 +194,7 @@ impl Replica {
     /// Makes this replica the leader. Only for one without a replication driver, such as a cache.
     pub fn lead_alone(&self) {
         self.replication.set_role(Role::Leading);
-        self.restrain();
+        self.update_write_admission();
     }
 
     /// An empty replica with two workers, whose log is never written.
@@ -265,15 +265,15 @@ impl Replica {
         self.workers + 4
     }
 
-    /// Recomputes the `RESTRAINED` flag from the role, the lease and write admission.
-    pub fn restrain(&self) {
+    /// Recomputes the `WRITES_RESTRICTED` flag from the role, the lease and write admission.
+    pub fn update_write_admission(&self) {
         // Two threads call this, each after its own change. The lock makes the later one see both.
         let _telling = self.restraint.lock().unwrap_or_else(PoisonError::into_inner);
         let lapsed = self.control_plane.lease.expired_for_ms().is_some();
         if lapsed || !self.replication.is_leading() || self.replication.is_blocked() {
-            self.special.fetch_or(Replica::RESTRAINED, Ordering::SeqCst);
+            self.special.fetch_or(Replica::WRITES_RESTRICTED, Ordering::SeqCst);
         } else {
-            self.special.fetch_and(!Replica::RESTRAINED, Ordering::SeqCst);
+            self.special.fetch_and(!Replica::WRITES_RESTRICTED, Ordering::SeqCst);
         }
     }
 

@@ -30,7 +30,11 @@ impl Replica {
     /// Recomputes the duration above which a command is reported to SLOWLOG, LATENCY or MONITOR.
     pub fn decide_notice(&self) {
         self.host.with_monitors(&|is_empty| {
-            self.timing.set_notice_ns(if is_empty { self.settings.timing.limit_ns() } else { 0 });
+            self.timing.set_report_threshold_ns(if is_empty {
+                self.settings.timing.limit_ns()
+            } else {
+                0
+            });
         });
     }
 

@@ -97,7 +97,7 @@ impl Sessions {
     }
 
     /// Resets all sessions after the node has joined another cluster.
-    pub fn begin_anew(&self) {
+    pub fn reset_all(&self) {
         lock(&self.clocks).clear();
         self.record(Reload::OtherCluster);
     }
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(sessions.reload_after(0), Some(Reload::SameCluster(at(1, 9))));
         assert_eq!(sessions.reload_after(1), Some(Reload::SameCluster(at(2, 20))));
         assert_eq!(sessions.reload_after(2), None);
-        sessions.begin_anew();
+        sessions.reset_all();
         assert_eq!(sessions.reload_after(0), Some(Reload::OtherCluster));
     }
 }

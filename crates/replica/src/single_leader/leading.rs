@@ -436,7 +436,7 @@ impl<D: Disk> Peers<D> {
         let lacks_zone = core.policy().acks == Acks::CrossZone && core.is_blocked();
         let blocked = self.replica.refuses_writes() || core.is_at_max_loss() || lacks_zone;
         replication.set_admission(blocked, core.is_degraded());
-        self.replica.restrain();
+        self.replica.update_write_admission();
         let is_awaited = self.replica.regions.as_ref().is_some_and(|it| it.quorum.is_awaited());
         self.replica
             .log

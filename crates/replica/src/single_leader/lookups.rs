@@ -73,12 +73,14 @@ impl<D: Disk> Pass<D> {
             error.to_string()
         };
         let reader = match &mut self.reader {
-            Some((reader, cut_by)) if *cut_by == written.floor.cut_by => reader,
+            Some((reader, truncate_frame)) if *truncate_frame == written.floor.truncate_frame => {
+                reader
+            }
             _ => {
                 let mut reader =
                     TailReader::new(disk.clone(), replica.replication.identity(), stream());
                 reader.seek(&written, after).map_err(failed)?;
-                &mut self.reader.insert((reader, written.floor.cut_by)).0
+                &mut self.reader.insert((reader, written.floor.truncate_frame)).0
             }
         };
         let mut is_intact = true;

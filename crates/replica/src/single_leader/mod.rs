@@ -679,7 +679,7 @@ impl<D: Disk> Peers<D> {
             // Only the change of role keeps a former leader's waiting replies from leaving now.
             replica.control_plane.lease.release();
         }
-        replica.restrain();
+        replica.update_write_admission();
         // The control thread maintains the lease.
         replica.host.wake_control();
     }

@@ -399,7 +399,7 @@ impl<D: Disk> Peers<D> {
         let end = replica.log.appended();
         replica.applier.clear(end);
         if replica.replication.cluster() != report.identity.cluster {
-            replica.sessions.begin_anew();
+            replica.sessions.reset_all();
         }
         self.options.ready_after = report.ready_after;
         replica.replication.set_identity(report.identity);

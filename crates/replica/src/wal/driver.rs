@@ -350,7 +350,7 @@ impl<D: Disk> LogDriver<D> {
     /// How long to [wait](LogQueue::wait) before the next turn, unless work arrives or the sync
     /// thread finishes a job.
     #[must_use]
-    pub fn patience(&self) -> Option<Duration> {
+    pub fn next_timeout(&self) -> Option<Duration> {
         if self.failing {
             return Some(RETRY_AFTER);
         }

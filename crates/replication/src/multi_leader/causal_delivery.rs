@@ -186,7 +186,9 @@ impl ReceiverView<'_> {
     fn needs_no_history(&self, record: &Foreign<'_>, first: &Effect<'_>) -> bool {
         let origin = record.dot.origin;
         match first {
-            Effect::Note(Note::Lies { .. } | Note::Handler { .. } | Note::Catalog { .. }) => true,
+            Effect::Note(Note::Ownership { .. } | Note::Handler { .. } | Note::Catalog { .. }) => {
+                true
+            }
             Effect::Note(Note::Begins { after }) => {
                 let local = (self.clock)(causal_scope(origin.shard()));
                 let serves_none =

@@ -26,7 +26,7 @@ use trefoil_node::node::Node;
 use trefoil_transport::certificates::Reloadable;
 use trefoil_transport::descriptors::is_reserved;
 use trefoil_transport::socket::Transport;
-use trefoil_transport::tcp::is_scarcity;
+use trefoil_transport::tcp::is_resource_exhaustion;
 use trefoil_websocket::handshake::refusal;
 
 use super::{Listener, ListenerKind};
@@ -133,8 +133,10 @@ impl Acceptor {
                         tracing::info!("accepting client connections again");
                     }
                     tracing::debug!(client = %peer, "new connection");
-                    let (kind, mut local) =
-                        (state.listener.kind, stream.local_addr().unwrap_or(state.listener.address));
+                    let (kind, mut local) = (
+                        state.listener.kind,
+                        stream.local_addr().unwrap_or(state.listener.address),
+                    );
                     if matches!(kind, ListenerKind::Unix | ListenerKind::Sentinel) {
                         local.set_port(data_port);
                     }
@@ -148,7 +150,7 @@ impl Acceptor {
                     );
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                Err(error) if is_scarcity(&error) => {
+                Err(error) if is_resource_exhaustion(&error) => {
                     if !state.scarce {
                         tracing::warn!("cannot accept client connections, retrying: {error}");
                     }

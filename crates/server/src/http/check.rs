@@ -9,7 +9,7 @@ use trefoil_config::settings::Settings;
 use trefoil_transport::text;
 
 use super::answers::WITNESS;
-use super::door::resolve;
+use super::listener::resolve;
 
 /// A node's answers are much shorter.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;

@@ -11,7 +11,7 @@ mod answers;
 mod balancer;
 mod check;
 mod console;
-mod door;
+mod listener;
 mod message;
 mod probe;
 mod serving;
@@ -43,7 +43,7 @@ impl Http {
     /// Starts serving on the address in the `http` parameter, if there is one.
     pub(crate) fn start(settings: &Settings) -> Result<Http> {
         let answers = Arc::new(Answers::default());
-        let serving = match door::bind(settings)? {
+        let serving = match listener::bind(settings)? {
             Some(listener) => Some(Serving::start(listener, Arc::clone(&answers))?),
             None => None,
         };

@@ -10,7 +10,7 @@
 //! * A link reads and writes a bounded number of bytes before the other links get their turn.
 
 mod dial;
-mod farewell;
+mod linger;
 mod mailbox;
 mod socket;
 mod thread;
@@ -35,7 +35,7 @@ use trefoil_transport::{Arrival, Connector, Ends};
 use crate::clock::wall_ms;
 use dial::Dialler;
 pub(crate) use dial::{connect, look_up_peer_port};
-use farewell::LingeringSockets;
+use linger::LingeringSockets;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
 pub(crate) use thread::{PeersThread, SharedLinks};

@@ -134,7 +134,7 @@ impl Socket {
                 Err(error) => return Err(error),
             }
         }
-        match self.transport.holds_back() {
+        match self.transport.has_buffered_output() {
             true => self.transport.push(),
             false => Ok(()),
         }
@@ -142,12 +142,12 @@ impl Socket {
 
     /// Whether all output has been handed to the operating system.
     pub(super) fn has_sent(&self, out: &Outbound) -> bool {
-        out.unsent().is_empty() && !self.transport.holds_back()
+        out.unsent().is_empty() && !self.transport.has_buffered_output()
     }
 
     /// Ends the TLS session, if there is one, and returns the TCP stream.
     pub(super) fn into_stream(mut self) -> TcpStream {
-        self.transport.say_goodbye();
+        self.transport.send_tls_close();
         self.transport.into_stream()
     }
 }

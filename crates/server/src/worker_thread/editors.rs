@@ -65,7 +65,7 @@ impl Network for SystemNetwork {
 
     fn close(&mut self, socket: Box<dyn Socket>) {
         if let Some(mut transport) = self.0.borrow().deregister(socket) {
-            transport.say_goodbye();
+            transport.send_tls_close();
         }
     }
 }

@@ -126,7 +126,7 @@ impl Environment for SystemEnvironment {
 
     fn on_close(&mut self, socket: Box<dyn Socket>, replica: Option<Session>) {
         let Some(mut transport) = self.poller.borrow().deregister(socket) else { return };
-        let Some(session) = replica else { return transport.say_goodbye() };
+        let Some(session) = replica else { return transport.send_tls_close() };
         if let Err(error) = redis_links::serve(&self.thread.node, session, transport) {
             tracing::warn!("cannot serve a Redis replica: {error}");
         }

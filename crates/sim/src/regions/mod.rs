@@ -47,7 +47,7 @@ const BAD_CLOCK_MS: u64 = 8_000;
 
 /// What a run has met, so that a test can tell whether the runs mean anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Met {
+pub struct Coverage {
     /// Records that came to another region.
     pub records: u64,
     /// Times that all there is was told instead.
@@ -78,9 +78,9 @@ pub struct Met {
     pub late_edits: u64,
 }
 
-impl Met {
+impl Coverage {
     /// Adds another run's.
-    pub fn add(&mut self, other: &Met) {
+    pub fn add(&mut self, other: &Coverage) {
         self.records += other.records;
         self.states += other.states;
         self.crashes += other.crashes;
@@ -109,7 +109,7 @@ struct World {
     editors: Editors,
     /// Then no handler is set, and who acknowledges does not forget.
     quorums: Option<Quorums>,
-    met: Met,
+    met: Coverage,
     now_ms: u64,
     /// So many regions there are to be, with those that are gone.
     count: u32,
@@ -127,7 +127,7 @@ struct World {
 ///
 /// # Errors
 /// A promise was broken.
-pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
+pub fn run(seed: u64, defect: Defect) -> Result<Coverage, Failure> {
     defect.plant();
     let mut world = draw_world(seed, defect);
     panics::catch(|| world.go()).map_err(|what| Failure { seed, mode: "merges", what })??;
@@ -157,7 +157,7 @@ fn draw_world(seed: u64, defect: Defect) -> World {
     let mut regions: Vec<Region> = regions.collect();
     let pairs = (0..count).flat_map(|to| (0..count).map(move |from| (to, from)));
     let links = pairs.filter(|(to, from)| to != from).map(|(to, from)| Link::new(to, from));
-    let (links, ledger, met) = (links.collect(), Ledger::default(), Met::default());
+    let (links, ledger, met) = (links.collect(), Ledger::default(), Coverage::default());
     if defect == Defect::WritesBlindly {
         // Without a bound, so that it is found soon.
         regions.iter_mut().for_each(|region| region.skew_ms_max = BAD_CLOCK_MS);

@@ -1,4 +1,5 @@
-//! A client: it sends small pipelines to a random node, reports the replies to the checker, and reconnects elsewhere.
+//! A client: it sends small pipelines to a random node, reports the replies to the checker, and
+//! reconnects elsewhere.
 
 use std::collections::VecDeque;
 
@@ -112,7 +113,8 @@ impl Client {
         world.trace(format_args!("c{number} asks n{host}: {:?}", self.pending));
         (self.sent_at, self.import_at) = (world.now, checker.last_import_at(world, host));
         let timeout = world.rng.one_of([SECOND / 2, 2 * SECOND, 7 * SECOND]);
-        // While some racing clients wait for an isolated primary, the others must reach its successor.
+        // While some racing clients wait for an isolated primary, the others must reach its
+        // successor.
         let is_patient = self.only_races && self.number % 2 == 1;
         self.due = world.now + if is_patient { 7 * SECOND } else { timeout };
     }

@@ -1,4 +1,5 @@
-//! The cluster of a run: the world, the checker that watches it, and the supervisor that restarts its processes.
+//! The cluster of a run: the world, the checker that watches it, and the supervisor that restarts
+//! its processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

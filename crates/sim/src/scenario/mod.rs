@@ -252,7 +252,8 @@ impl Run {
         }
     }
 
-    /// Starts the clients and the faults once the cluster has formed. Otherwise returns what is missing.
+    /// Starts the clients and the faults once the cluster has formed. Otherwise returns what is
+    /// missing.
     fn form(&mut self) -> Option<String> {
         let change = self.unfinished_change().filter(|_| self.cluster.plan.is_merging());
         let cluster = &mut self.cluster;
@@ -283,7 +284,8 @@ impl Run {
         missing
     }
 
-    /// Stops the clients once the cluster is healthy and has served each of them. Otherwise returns what is missing.
+    /// Stops the clients once the cluster is healthy and has served each of them. Otherwise returns
+    /// what is missing.
     fn heal(&mut self, since: Micros) -> Option<String> {
         let unserved =
             self.clients.iter().position(|it| it.last_write.is_none_or(|(_, at)| at < since));
@@ -330,7 +332,8 @@ impl Run {
         true
     }
 
-    /// A HEALTHY cluster must survive the loss of a leader or replica. Returns whether this run tests that now.
+    /// A HEALTHY cluster must survive the loss of a leader or replica. Returns whether this run
+    /// tests that now.
     fn fail_once_more(&mut self) -> bool {
         let cluster = &mut self.cluster;
         let plan = &cluster.plan;
@@ -378,7 +381,8 @@ impl Run {
         true
     }
 
-    /// Restarts the former leader once another node has taken over. Otherwise returns what is missing.
+    /// Restarts the former leader once another node has taken over. Otherwise returns what is
+    /// missing.
     fn survive(&mut self, since: Micros, former: Host) -> Option<String> {
         let cluster = &mut self.cluster;
         let is_successor = |host: Host| {

@@ -1,4 +1,5 @@
-//! What a seed decides before the run starts: the cluster's shape, its policies and the pace of faults.
+//! What a seed decides before the run starts: the cluster's shape, its policies and the pace of
+//! faults.
 
 use trefoil_cluster::control::ControlOptions;
 use trefoil_config::settings::Settings;
@@ -12,8 +13,8 @@ use crate::world::{
     CLIENT_PORT, Clock, Config, Host, MS, Machine, Micros, SECOND, ip_of, peer_address,
 };
 
-/// The largest drift that leases tolerate: two clocks may differ by 25 ms over a lease and the wait after it, less
-/// what whole milliseconds lose.
+/// The largest drift that leases tolerate: two clocks may differ by 25 ms over a lease and the wait
+/// after it, less what whole milliseconds lose.
 const DRIFT_PPM_MAX: i64 = 33_000;
 const DRIFT_PPM_USUAL: u64 = 200;
 /// The most addresses in a `join` list.
@@ -46,7 +47,8 @@ pub(super) struct Plan {
     pub(super) discovers: bool,
     pub(super) drifts_most: bool,
     pub(super) faults_for: Micros,
-    /// The mean times between two faults, two of the operator's actions, and two requests of a client.
+    /// The mean times between two faults, two of the operator's actions, and two requests of a
+    /// client.
     pub(super) fault_gap: Micros,
     pub(super) action_gap: Micros,
     pub(super) request_gap: Micros,
@@ -62,12 +64,14 @@ pub(super) struct Plan {
     pub(super) priority: Option<(Host, u64)>,
 }
 
-/// A fault that a run injects much more often than the others, because it does harm only in rare states.
+/// A fault that a run injects much more often than the others, because it does harm only in rare
+/// states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Focus {
     OldCopies,
     IsolatedLeaders,
-    /// Most clients read eventually consistent data, while followers stop receiving or applying records.
+    /// Most clients read eventually consistent data, while followers stop receiving or applying
+    /// records.
     LaggingFollowers,
     /// Most clients race for the lock, while its primary is isolated. In regions, all clients
     /// use quorums.
@@ -188,8 +192,8 @@ impl Plan {
         self.focus == Some(Focus::DamagedFiles)
     }
 
-    /// Whether the nodes have a `node-name`, so that one with an empty disk replaces its predecessor by
-    /// itself. This holds in a third of the runs.
+    /// Whether the nodes have a `node-name`, so that one with an empty disk replaces its
+    /// predecessor by itself. This holds in a third of the runs.
     pub(super) fn has_names(&self) -> bool {
         self.is_managed() && self.faults_for.is_multiple_of(3)
     }
@@ -276,7 +280,8 @@ impl Plan {
         }
     }
 
-    /// How long the cluster may take to form, to heal after the last fault, and to converge after the last write.
+    /// How long the cluster may take to form, to heal after the last fault, and to converge after
+    /// the last write.
     pub(super) fn stage_timeout(&self) -> Micros {
         if self.topology == Topology::Leaderless { 120 * SECOND } else { 30 * SECOND }
     }
@@ -382,7 +387,8 @@ pub(super) fn draw_policy(data_nodes: usize, rng: &mut Rng) -> AckPolicy {
     }
 }
 
-/// The lease and the failure detection have their real timers. Those that take minutes are shortened.
+/// The lease and the failure detection have their real timers. Those that take minutes are
+/// shortened.
 fn control_timing(rng: &mut Rng) -> ControlOptions {
     let compact_entries = rng.one_of([8, 64, 512]);
     let mut options =

@@ -23,8 +23,8 @@ pub struct Load {
     pub failover: Duration,
 }
 
-/// Forms a cluster with three nodes per shard, measures it for some simulated seconds, and kills the last
-/// shard's leader.
+/// Forms a cluster with three nodes per shard, measures it for some simulated seconds, and kills
+/// the last shard's leader.
 ///
 /// # Panics
 /// If the cluster does not form or fail over, or if the failover affects another shard.

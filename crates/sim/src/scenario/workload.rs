@@ -98,7 +98,8 @@ pub(super) fn draw_race(world: &mut World, races: &mut Races, host: Host) -> (Re
     (Request::Lock(races.begin(world.now, host, action)), line)
 }
 
-/// Turns a drawn line into a command. `EVAL key a ; b ;` stands for a script that runs both commands.
+/// Turns a drawn line into a command. `EVAL key a ; b ;` stands for a script that runs both
+/// commands.
 fn typed_command(line: &str) -> Vec<String> {
     let Some((key, commands)) = line.strip_prefix("EVAL ").and_then(|rest| rest.split_once(' '))
     else {

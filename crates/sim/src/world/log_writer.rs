@@ -36,7 +36,7 @@ impl LogWriter {
             Ok(goes_on) => self.is_stopped = !goes_on,
             Err(failure) => self.failure = Some(failure),
         }
-        self.driver.patience().map(|patience| now_ms + patience.as_millis() as u64)
+        self.driver.next_timeout().map(|timeout| now_ms + timeout.as_millis() as u64)
     }
 
     pub(super) fn write_inline(&mut self) {

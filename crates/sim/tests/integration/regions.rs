@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use trefoil_sim::regions::{Defect, Met, run};
+use trefoil_sim::regions::{Coverage, Defect, run};
 
 use crate::sweep;
 
@@ -11,19 +11,19 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
     // This is the longest test, so it uses all cores.
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let share = |first: usize| {
-        let mut met = Met::default();
+        let mut met = Coverage::default();
         for seed in (0..sweep::seeds(150)).skip(first).step_by(cores) {
             met.add(&run(seed, Defect::None).unwrap_or_else(|failure| panic!("{failure}")));
         }
         met
     };
-    let mut met = Met::default();
+    let mut met = Coverage::default();
     thread::scope(|scope| {
         let shares: Vec<_> = (0..cores).map(|first| scope.spawn(move || share(first))).collect();
         shares.into_iter().for_each(|share| met.add(&share.join().expect("all seeds pass")));
     });
-    let Met { records, states, crashes, cuts, stuck, snapshots, .. } = met;
-    let Met { reads, leased, came, lost, parted, renewals, late_edits, .. } = met;
+    let Coverage { records, states, crashes, cuts, stuck, snapshots, .. } = met;
+    let Coverage { reads, leased, came, lost, parted, renewals, late_edits, .. } = met;
     let often = [records / 100, reads / 10, leased, states, crashes, cuts, 10 * stuck, snapshots];
     let rarest =
         often.into_iter().chain([came, lost, parted, renewals / 10, late_edits / 10]).min();

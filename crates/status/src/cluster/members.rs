@@ -129,7 +129,8 @@ fn lag(row: &FollowerRow) -> Lag {
 
 fn put_answer(member: &mut Member, answer: &Answer) {
     member.trouble = answer.trouble.clone();
-    let is_heard = member.gossip.as_deref() == Some("alive") && member.silent_ms < Some(HEARTBEAT_TIMEOUT_MS);
+    let is_heard =
+        member.gossip.as_deref() == Some("alive") && member.silent_ms < Some(HEARTBEAT_TIMEOUT_MS);
     member.is_late = answer.is_late && is_heard;
     let (report, process) = (&answer.report, &answer.report.process);
     member.is_linked = answer.status().is_some_and(|it| it.link_state() == LinkState::Streaming);

@@ -42,11 +42,11 @@ pub struct Progress {
 /// Why a record was not applied. None of its effects were.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stop {
-    /// The record flushes or swaps tables, or needs too many stripes. Pass it to [`apply_alone`]
-    /// while holding the exclusive gate.
+    /// The record flushes or swaps tables, or needs too many stripes. Pass it to
+    /// [`apply_exclusive`] while holding the exclusive gate.
     ///
-    /// [`apply_alone`]: super::apply_alone
-    NeedsAlone,
+    /// [`apply_exclusive`]: super::apply_exclusive
+    NeedsExclusive,
     /// The record is corrupt or was written by a newer release.
     Malformed(DecodeError),
 }
@@ -161,14 +161,14 @@ fn apply_any(
     }
     for (effect, hash) in &decoded {
         let (Some((table, _)), Some(hash)) = (effect.key(), hash) else {
-            return Err(Stop::NeedsAlone);
+            return Err(Stop::NeedsExclusive);
         };
         stripes.push(StripeId::new(table, hash.stripe() as u16));
     }
     stripes.sort_unstable();
     stripes.dedup();
     if stripes.len() > STRIPES_MAX {
-        return Err(Stop::NeedsAlone);
+        return Err(Stop::NeedsExclusive);
     }
     let recall = || Txn::recall_conflicts(keyspace, decoded.iter().map(|(effect, _)| effect));
     if effects_len > HELD_LEN_MAX {
@@ -196,7 +196,7 @@ fn apply_detached<'k>(
     &Record { stamp, effects }: &Record<'_>,
     (stripes, keys): (&[StripeId], impl Iterator<Item = (Table, &'k [u8])>),
 ) -> Result<(), DecodeError> {
-    let apart = Txn::replaying_several(keyspace, writer, stamp, stripes).set_apart(keys);
+    let apart = Txn::replaying_several(keyspace, writer, stamp, stripes).detach_keys(keys);
     apply(apart.keyspace(), &mut apart.writer(writer), stamp, effects)?;
     writer.now_ms = stamp.hlc.millis();
     let mut txn = Txn::replaying_several(keyspace, writer, stamp, stripes);
@@ -214,7 +214,7 @@ fn add_stripes(
 ) -> Result<(), Stop> {
     while !effects.is_empty() {
         let effect = Effect::decode(&mut effects).map_err(Stop::Malformed)?;
-        let (table, bytes) = effect.key().ok_or(Stop::NeedsAlone)?;
+        let (table, bytes) = effect.key().ok_or(Stop::NeedsExclusive)?;
         stripes.push(StripeId::new(table, keyspace.key(bytes).stripe() as u16));
     }
     Ok(())

@@ -5,7 +5,7 @@
 //! Until replay passes the end of the snapshot, a missing key is not an error, because a later
 //! record deletes or creates it.
 //!
-//! [`apply`] and [`apply_alone`] need exclusive access to the keyspace. [`apply_live`] runs
+//! [`apply`] and [`apply_exclusive`] need exclusive access to the keyspace. [`apply_live`] runs
 //! concurrently with readers, and stops at a record that needs exclusive access.
 //!
 //! Invariant: a record that cannot be decoded completely changes nothing.
@@ -69,7 +69,7 @@ pub fn apply(
 }
 
 /// Applies a record at which [`apply_live`] stopped. The caller holds the exclusive gate.
-pub fn apply_alone(
+pub fn apply_exclusive(
     keyspace: &Keyspace,
     writer: &mut Writer,
     Record { stamp, effects }: Record<'_>,

@@ -52,7 +52,7 @@ fn a_damaged_record_stops_there_and_changes_nothing() {
         else {
             panic!("{damaged:?} is taken for a record");
         };
-        assert_eq!(apply_alone(&keyspace, &mut writer, records[1]), Err(error));
+        assert_eq!(apply_exclusive(&keyspace, &mut writer, records[1]), Err(error));
         assert_eq!(keyspace.sequencer().last_lsn(), Lsn(1));
         assert_eq!(contents(&keyspace, 0), [(b"key:0".to_vec(), b"1".to_vec(), None)]);
     }
@@ -74,7 +74,7 @@ fn an_empty_record_counts_and_a_keyspace_wide_one_needs_the_exclusive_gate() {
     for (stamp, effects) in &records {
         let record = Record { stamp: *stamp, effects };
         let expected = match alone.contains(effects) {
-            true => Progress { done: 0, stop: Some(Stop::NeedsAlone) },
+            true => Progress { done: 0, stop: Some(Stop::NeedsExclusive) },
             false => Progress { done: 1, stop: None },
         };
         let before = keyspace.sequencer().last_lsn();

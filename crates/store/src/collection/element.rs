@@ -198,14 +198,14 @@ impl<'a> ScoredElement<'a> {
 }
 
 /// Appends an element of a CRDT list: its position, followed by its value.
-pub(crate) fn put_placed(out: &mut Vec<u8>, position: &[u8], value: &[u8]) {
+pub(crate) fn put_positioned(out: &mut Vec<u8>, position: &[u8], value: &[u8]) {
     put_bytes(out, position);
     out.extend_from_slice(value);
 }
 
 /// Splits an element of a CRDT list into its position and its value.
 #[inline]
-pub fn split_placed(element: &[u8]) -> (&[u8], &[u8]) {
+pub fn split_positioned(element: &[u8]) -> (&[u8], &[u8]) {
     let mut rest = element;
     let len = checked_len(&mut rest).filter(|&len| len <= rest.len());
     len.map_or((&[], element), |len| rest.split_at(len))

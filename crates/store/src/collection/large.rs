@@ -49,7 +49,7 @@ impl<'a> Content<'a> {
     }
 
     /// Wraps elements that the store wrote itself. Only debug builds validate them.
-    pub(crate) fn of_own(kind: Kind, elements: &'a [u8]) -> Content<'a> {
+    pub(crate) fn from_trusted(kind: Kind, elements: &'a [u8]) -> Content<'a> {
         debug_assert!(whole(kind, elements).is_some());
         Content { kind, elements }
     }

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use super::Direction;
-use super::element::{put_bytes, split_placed, take_bytes};
+use super::element::{put_bytes, split_positioned, take_bytes};
 use super::tree::{Cut, Order, Splice, Tree, by_index, count, cut_in_order, walk_row};
 
 /// Removing at least this many values detaches whole subtrees instead of editing row by row.
@@ -95,12 +95,12 @@ impl<'t> ListView<'t> {
     }
 
     fn value_of(self, element: &'t [u8]) -> &'t [u8] {
-        if self.is_placed { split_placed(element).1 } else { element }
+        if self.is_placed { split_positioned(element).1 } else { element }
     }
 
     /// The position of the value at an index.
     pub(crate) fn position(self, index: u64) -> Option<&'t [u8]> {
-        Some(split_placed(self.element(index)?).0)
+        Some(split_positioned(self.element(index)?).0)
     }
 
     /// Returns the index of the value with this position, or `Err` with the index where it belongs.
@@ -179,7 +179,8 @@ impl Tree<()> {
         if count == self.len() {
             return Some(std::mem::replace(self, Tree::of_row::<InOrder>(&[])));
         }
-        let detached = if count >= DETACH_COUNT_MIN { self.detach_range(start, count) } else { None };
+        let detached =
+            if count >= DETACH_COUNT_MIN { self.detach_range(start, count) } else { None };
         count -= detached.as_ref().map_or(0, Tree::len);
         while count > 0 && start < self.len() {
             let at = self.offset(start);

@@ -20,7 +20,7 @@ mod tests;
 mod timed;
 mod tree;
 
-pub use element::{Score, split_placed};
+pub use element::{Score, split_positioned};
 pub use large::{Content, LargeCollection, SharedCollection};
 pub use lazy_free::LazyFreeCounts;
 pub(crate) use lazy_free::{FlushedKeys, LazyFreeQueue};

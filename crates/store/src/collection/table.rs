@@ -184,7 +184,7 @@ impl<'t> TableView<'t> {
     /// An upper bound of the fields that [`TableView::len`] scans. It is 0 unless more than a few
     /// have expired.
     #[must_use]
-    pub fn len_effort(self) -> u64 {
+    pub fn len_cost(self) -> u64 {
         let Form::Tree(tree) = self.form else { return 0 };
         let mut expired = 0;
         let mut count = |_: FieldElement<'_>| {

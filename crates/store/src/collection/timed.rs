@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use super::element::FieldElement;
 use super::table::Field;
 use super::tree::Node;
-use crate::toil;
+use crate::row_counter;
 
 impl Node<u64> {
     /// Visits the fields that have expired by `now_ms`, until `visit` breaks.
@@ -20,7 +20,7 @@ impl Node<u64> {
     ) -> ControlFlow<()> {
         match self {
             Node::Leaf(row) => {
-                toil::on_row();
+                row_counter::on_row();
                 let mut rest = &row[..];
                 while !rest.is_empty() {
                     let element = FieldElement::take(&mut rest);
@@ -66,7 +66,7 @@ impl<'t, I: Iterator<Item = u64>, V: FnMut(Field<'t>)> FieldPicker<I, V> {
     }
 
     pub(super) fn in_row(&mut self, mut row: &'t [u8]) {
-        toil::on_row();
+        row_counter::on_row();
         while !row.is_empty() {
             let element = FieldElement::take(&mut row);
             if element.has_expired(self.now_ms) {

@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use super::{Direction, ROW_LEN_MAX};
 use crate::prefetch::{prefetch, prefetch_all};
+use crate::row_counter;
 use crate::size_class::size_class;
-use crate::toil;
 
 /// The maximum number of children of a branch.
 const FANOUT_MAX: usize = 64;
@@ -164,7 +164,7 @@ impl<B: Clone + Default> Tree<B> {
         loop {
             match node {
                 Node::Leaf(row) => {
-                    toil::on_row();
+                    row_counter::on_row();
                     prefetch_all(row);
                     return row;
                 }
@@ -300,7 +300,7 @@ impl<B> Node<B> {
     fn for_each_row(&self, visit: &mut impl FnMut(&[u8])) {
         match self {
             Node::Leaf(row) => {
-                toil::on_row();
+                row_counter::on_row();
                 visit(row);
             }
             Node::Branch(children) => {
@@ -409,7 +409,7 @@ where
     }
 
     fn leaf(&mut self, row: &mut Arc<[u8]>, count: u64, edge: Edge) -> Option<Child<O::Bound>> {
-        toil::on_row();
+        row_counter::on_row();
         prefetch_all(row);
         self.splice = (self.find)(row);
         let Splice { at, removed, added, change } = self.splice;
@@ -581,7 +581,7 @@ fn walk_node<'t, O: Order>(
     }
     match (node, direction) {
         (Node::Leaf(row), _) => {
-            toil::on_row();
+            row_counter::on_row();
             walk_row::<O>(row, direction, skip, visit)
         }
         (Node::Branch(children), Direction::Forward) => children

@@ -13,7 +13,9 @@ use super::sketch::{places_of_string, places_of_updates};
 use super::{Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, Place, Write};
 use crate::Kind;
 use crate::collection::Content;
-use crate::collection::element::{FieldElement, Score, ScoredElement, split_placed, take_bytes};
+use crate::collection::element::{
+    FieldElement, Score, ScoredElement, split_positioned, take_bytes,
+};
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, DecodeError, Edit, Edits, Effect, Note};
 
@@ -128,7 +130,7 @@ fn elements(content: Content<'_>) -> impl Iterator<Item = (Place, PlaceValue)> {
             _ if rest.is_empty() => return None,
             Kind::String => (&[][..], std::mem::take(&mut rest).into()),
             Kind::List => {
-                let (position, value) = split_placed(take_bytes(&mut rest));
+                let (position, value) = split_positioned(take_bytes(&mut rest));
                 (position, value.into())
             }
             Kind::Other(_) => (take_bytes(&mut rest), take_bytes(&mut rest).into()),
@@ -156,7 +158,7 @@ fn of_edit(edit: &Edit<'_>, kind: Kind) -> Option<(Place, PlaceValue)> {
         Edit::Score(member, score) => (member, Some(score.to_bytes().into())),
         Edit::Remove(name) => (name, None),
         Edit::Append(element) | Edit::Insert(_, element) | Edit::Replace(_, element) => {
-            let (position, value) = split_placed(element);
+            let (position, value) = split_positioned(element);
             (position, Some(value.into()))
         }
         // A CRDT keyspace never logs this, because list indexes differ between replicas.

@@ -207,7 +207,7 @@ impl<'a> Edits<'a> {
 
     /// Wraps the output of [`Edit::encode`] for a collection of this type. Only debug builds
     /// validate it.
-    pub(crate) fn of_own(kind: Kind, bytes: &'a [u8]) -> Edits<'a> {
+    pub(crate) fn from_trusted(kind: Kind, bytes: &'a [u8]) -> Edits<'a> {
         debug_assert!(Edits::new(kind, bytes).is_ok());
         Edits { kind, bytes }
     }

@@ -105,7 +105,7 @@ pub enum Note<'a> {
     },
     /// This replica's shard ownership changes. The note is a record of its own, so version vectors
     /// show which replicas have learned of the change.
-    Lies {
+    Ownership {
         /// The new ownership.
         holdings: ShardOwnership,
     },
@@ -227,7 +227,7 @@ impl<'a> Note<'a> {
             | Note::Completed(_)
             | Note::Digest { .. }
             | Note::Spans { .. }
-            | Note::Lies { .. }
+            | Note::Ownership { .. }
             | Note::Kept { .. }
             | Note::Begins { .. } => None,
         }
@@ -273,7 +273,7 @@ impl<'a> Note<'a> {
                 put_all(out, &[clock, acked, held, stable]);
                 put_holdings(out, holdings);
             }
-            Note::Lies { holdings } => {
+            Note::Ownership { holdings } => {
                 out.extend_from_slice(&[OWNERSHIP, 0]);
                 put_holdings(out, holdings);
             }
@@ -344,7 +344,7 @@ impl<'a> Note<'a> {
                 let (stable, holdings) = (take_bytes(input)?, take_holdings(input)?);
                 Note::Progress { origin, clock, acked, held, stable, holdings }
             }
-            OWNERSHIP => Note::Lies { holdings: take_holdings(input)? },
+            OWNERSHIP => Note::Ownership { holdings: take_holdings(input)? },
             KEPT => {
                 let dot = take_dot(input)?;
                 Note::Kept { dot, clock: take_bytes(input)?, effects: take_bytes(input)? }
@@ -439,7 +439,7 @@ mod tests {
             Note::Digest { table, stripe, clock, keys: b"keys" },
             Note::Holds { clock },
             Note::Progress { origin, clock, acked: b"vouched", held, stable, holdings },
-            Note::Lies { holdings },
+            Note::Ownership { holdings },
             Note::Kept { dot, clock, effects: b"effects" },
             Note::Spans { shards: Shards::DATA },
             Note::Begins { after: Hlc(5) },

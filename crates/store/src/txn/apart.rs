@@ -9,7 +9,7 @@
 //! In the merging modes, adoption also records the effects in the CRDT metadata; see
 //! `merged::staged`.
 //!
-//! [detaches]: Txn::set_apart
+//! [detaches]: Txn::detach_keys
 //! [adopts]: Txn::adopt
 
 use trefoil_clock::{Dot, Hlc, Lsn};
@@ -24,7 +24,7 @@ use super::mutate::mutation;
 use super::{StripeId, Txn, Writer};
 
 /// Private copies of some keys, with the versions that the originals had when they were detached.
-pub struct Apart {
+pub struct DetachedKeys {
     keyspace: Keyspace,
     keys: Vec<DetachedKey>,
     /// The version of the mapping from databases to tables when the keys were detached.
@@ -40,7 +40,7 @@ struct DetachedKey {
     version: Option<u64>,
 }
 
-impl Apart {
+impl DetachedKeys {
     /// Creates a writer for transactions on the detached keys, with the settings of `writer`.
     pub fn writer(&self, writer: &mut Writer) -> Writer {
         // Only the real keyspace knows whether another replica may have renewed an expired key.
@@ -80,10 +80,13 @@ impl Apart {
 impl Txn<'_> {
     /// Copies keys into a private keyspace, and leaves the originals in place. The transaction must
     /// hold their stripes.
-    pub fn set_apart<'k>(&mut self, keys: impl IntoIterator<Item = (Table, &'k [u8])>) -> Apart {
+    pub fn detach_keys<'k>(
+        &mut self,
+        keys: impl IntoIterator<Item = (Table, &'k [u8])>,
+    ) -> DetachedKeys {
         let (names_version, author) = (self.keyspace.names_version(), self.reserve_author());
-        let keyspace = self.keyspace.alike();
-        let mut apart = Apart { keyspace, keys: Vec::new(), names_version, author };
+        let keyspace = self.keyspace.empty_like();
+        let mut apart = DetachedKeys { keyspace, keys: Vec::new(), names_version, author };
         let mut writer = Writer::new(0, 1);
         let nothing = Stamp { lsn: Lsn::ZERO, hlc: Hlc(0) };
         let mut copy = Txn::replaying(&apart.keyspace, &mut writer, nothing);
@@ -111,7 +114,7 @@ impl Txn<'_> {
     /// Stores the values of the detached keys, and logs the record in `writer`, which may hold at
     /// most one. Returns false, and changes nothing, if a key has changed since it was detached or
     /// the effects could not be staged.
-    pub fn adopt(&mut self, apart: &Apart, writer: &mut Writer) -> bool {
+    pub fn adopt(&mut self, apart: &DetachedKeys, writer: &mut Writer) -> bool {
         if writer.log.is_empty() {
             return true;
         }
@@ -156,12 +159,12 @@ impl Txn<'_> {
     }
 
     /// Stores the value of each detached key that was changed.
-    pub(crate) fn take_over(&mut self, apart: &Apart, stamp: Stamp) {
+    pub(crate) fn take_over(&mut self, apart: &DetachedKeys, stamp: Stamp) {
         let keyspace = self.keyspace;
         self.install(apart, stamp, |key| keyspace.observer().on_key_changed(key, Cause::Command));
     }
 
-    fn install(&mut self, apart: &Apart, stamp: Stamp, on_changed: impl Fn(&[u8])) {
+    fn install(&mut self, apart: &DetachedKeys, stamp: Stamp, on_changed: impl Fn(&[u8])) {
         for known in &apart.keys {
             let new = apart.entry(known);
             if new.map(Entry::version) == known.version {
@@ -226,9 +229,9 @@ mod tests {
         KEYS.iter().map(|key| StripeId::of(keyspace, 0, &keyspace.key(key))).collect()
     }
 
-    fn set_apart(keyspace: &Keyspace, writer: &mut Writer) -> Apart {
+    fn detach_keys(keyspace: &Keyspace, writer: &mut Writer) -> DetachedKeys {
         let mut txn = Txn::several(keyspace, writer, 0, &mut stripes(keyspace));
-        txn.set_apart(KEYS.iter().map(|key| (0, *key)))
+        txn.detach_keys(KEYS.iter().map(|key| (0, *key)))
     }
 
     #[test]
@@ -237,7 +240,7 @@ mod tests {
         work(&mut Txn::several(&expected, &mut writer, 0, &mut stripes(&expected)));
 
         let (keyspace, mut writer) = filled();
-        let apart = set_apart(&keyspace, &mut writer);
+        let apart = detach_keys(&keyspace, &mut writer);
         let mut theirs = apart.writer(&mut writer);
         let mut txn = apart.txn(&mut theirs, 0);
         work(&mut txn);
@@ -270,7 +273,7 @@ mod tests {
         ];
         for change in changes {
             let (keyspace, mut writer) = filled();
-            let apart = set_apart(&keyspace, &mut writer);
+            let apart = detach_keys(&keyspace, &mut writer);
             let mut theirs = apart.writer(&mut writer);
             work(&mut apart.txn(&mut theirs, 0));
             change(&mut Txn::exclusive(&keyspace, &mut writer, 0));

@@ -13,7 +13,7 @@ use super::{Deadline, Kept, NewString, OverBudget, RecordTooLong, Txn};
 /// A value of any type with its deadline, independent of its key. Large values are shared with the
 /// store; small ones are copied.
 #[derive(Clone, Debug)]
-pub struct Carried {
+pub struct DetachedValue {
     value: CarriedValue,
     deadline: Option<u64>,
     item: Option<Item>,
@@ -26,7 +26,7 @@ enum CarriedValue {
     Collection { kept: Kept, marks: Marks },
 }
 
-impl Carried {
+impl DetachedValue {
     /// The key's expiry in Unix milliseconds.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
@@ -76,8 +76,8 @@ impl Carried {
 
 const BYTES_PER_ELEMENT: u64 = 256;
 
-impl Carried {
-    pub(super) fn of_entry(entry: Entry) -> Option<Carried> {
+impl DetachedValue {
+    pub(super) fn of_entry(entry: Entry) -> Option<DetachedValue> {
         let marks = entry.marks();
         let raw = marks.has(Marks::RAW);
         let value = match entry.payload() {
@@ -89,7 +89,7 @@ impl Carried {
             }
             _ => CarriedValue::Collection { kept: Kept::of_entry(entry)?, marks },
         };
-        Some(Carried { value, deadline: entry.deadline(), item: entry.item() })
+        Some(DetachedValue { value, deadline: entry.deadline(), item: entry.item() })
     }
 
     /// Appends the effect that stores this value under `key`.
@@ -100,7 +100,7 @@ impl Carried {
             CarriedValue::Large { shared, raw } => (&shared[..], *raw),
             CarriedValue::Collection { kept, marks } => {
                 let elements = kept.shared().elements();
-                let content = Content::of_own(kept.kind(), &elements);
+                let content = Content::from_trusted(kept.kind(), &elements);
                 let marks = *marks;
                 return Effect::PutCollection { table, key, content, deadline, marks }.encode(out);
             }
@@ -115,7 +115,7 @@ impl Txn<'_> {
     ///
     /// # Errors
     /// The value does not fit in this transaction's record.
-    pub fn pick_up(&mut self, key: &Key<'_>) -> Result<Option<Carried>, RecordTooLong> {
+    pub fn pick_up(&mut self, key: &Key<'_>) -> Result<Option<DetachedValue>, RecordTooLong> {
         let carried = self.carry(key);
         // A value's memory exceeds its encoded length, so compute the length only if the memory
         // does not fit.
@@ -131,16 +131,16 @@ impl Txn<'_> {
     ///
     /// # Errors
     /// The process is too close to its memory limit.
-    pub fn reserve_for(&mut self, carried: &Carried) -> Result<(), OverBudget> {
+    pub fn reserve_for(&mut self, carried: &DetachedValue) -> Result<(), OverBudget> {
         self.reserve_shared(carried.collection().map_or(1, Kept::len), || carried.encoded_len())
     }
 
-    fn carry(&mut self, key: &Key<'_>) -> Option<Carried> {
-        Carried::of_entry(self.find(key)?.1)
+    fn carry(&mut self, key: &Key<'_>) -> Option<DetachedValue> {
+        DetachedValue::of_entry(self.find(key)?.1)
     }
 
     /// Replaces the value and deadline of `key` with those from [`Txn::pick_up`].
-    pub fn put_down(&mut self, key: &Key<'_>, carried: &Carried) {
+    pub fn put_down(&mut self, key: &Key<'_>, carried: &DetachedValue) {
         let deadline = carried.deadline.map_or(Deadline::None, Deadline::At);
         let new = match &carried.value {
             CarriedValue::Small { bytes, raw } => {

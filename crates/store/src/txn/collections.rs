@@ -67,7 +67,7 @@ impl Kept {
     /// Visits the elements from index `from` on, in their log encoding.
     pub fn walk(&self, from: u64, mut visit: impl FnMut(Content<'_>) -> ControlFlow<()>) {
         let kind = self.kind();
-        self.0.walk(from, |element| visit(Content::of_own(kind, element)));
+        self.0.walk(from, |element| visit(Content::from_trusted(kind, element)));
     }
 
     /// Its memory in bytes.

@@ -349,7 +349,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         let key = self.key.bytes();
         let stamp = self.txn.begin(key.len() + self.edits.len() + 16);
         let (table, creates) = (self.txn.table, self.found.is_none());
-        let edits = Edits::of_own(self.kind, &self.edits);
+        let edits = Edits::from_trusted(self.kind, &self.edits);
         let reach = Reach { added: &self.added, ..Reach::default() };
         self.txn.encode_as(&Effect::Edit { table, key, edits, creates }, reach);
         stamp

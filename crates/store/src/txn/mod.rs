@@ -50,14 +50,14 @@ use crate::item::CasIssuer;
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
 use crate::record::{Completion, LogBuffer, Note, Stamp};
+use crate::row_counter;
 use crate::stripe::Held;
 use crate::tally::Tally;
-use crate::toil;
 
 pub use crate::keyspace::release::INDEX_BYTES;
-pub use apart::Apart;
+pub use apart::DetachedKeys;
 pub use budget::{Budget, EXEMPT_BYTES, OverBudget};
-pub use carry::Carried;
+pub use carry::DetachedValue;
 pub use collections::Kept;
 pub(crate) use edit::EXPIRED_PER_STEP;
 pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
@@ -66,9 +66,9 @@ pub use import::{import_effects, purge_step};
 pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, change_catalog_with, merge_catalog_state};
 pub use merged::{
-    Comparison, Fit, Foreign, KeyDigest, KeySample, Merged, begin_reign, clear_strays, compare,
-    hold, key_digests, merge, merge_state, prefetch_told, set_handler, stand, stripe_digest,
-    tell_digest, tell_holdings, tell_stripe,
+    Comparison, Fit, Foreign, KeyDigest, KeySample, Merged, compare, delete_unowned_keys,
+    encode_stripe_digest, encode_stripe_state, hold, key_digests, log_leadership_start,
+    log_ownership, merge, merge_state, prefetch_received, set_handler, stand, stripe_digest,
 };
 pub use merged::{InspectedKey, StripeLocked, ValueHash};
 pub use mutate::{Deadline, NewString};
@@ -316,7 +316,7 @@ impl<'a> Txn<'a> {
             inserted: 0,
             headroom: Some(u64::MAX),
             seen: 0,
-            rows_before: toil::rows(),
+            rows_before: row_counter::rows(),
         }
     }
 
@@ -575,6 +575,6 @@ impl Drop for Txn<'_> {
     /// If a command handler panics between mutations, its changes so far form a complete record.
     fn drop(&mut self) {
         self.finish_record();
-        self.keyspace.on_rows(toil::rows() - self.rows_before);
+        self.keyspace.on_rows(row_counter::rows() - self.rows_before);
     }
 }

@@ -154,7 +154,7 @@ impl<'a> Txn<'a> {
             }
             effect.encode(self.writer.log.effects());
             self.keyspace.observer().on_effect(effect);
-            if arrivals::may_bring(effect) && self.keyspace.is_awaited() {
+            if arrivals::may_unblock(effect) && self.keyspace.is_awaited() {
                 arrivals::note(&mut self.writer.arrivals, effect);
             }
         }
@@ -236,7 +236,7 @@ impl<'a> Txn<'a> {
             let found = self.find(key);
             let deadline = deadline.resolve(found);
             let stamp = self.begin(key.bytes().len() + elements.len() + 24);
-            let content = Content::of_own(large.kind(), &elements);
+            let content = Content::from_trusted(large.kind(), &elements);
             let (table, key_bytes) = (self.table, key.bytes());
             let effect = Effect::PutCollection { table, key: key_bytes, content, deadline, marks };
             self.encode(&effect);

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use trefoil_clock::{Hlc, Lsn};
 
 use super::*;
-use crate::apply::{Progress, Record, Stop, apply, apply_alone, apply_live, load_piece};
+use crate::apply::{Progress, Record, Stop, apply, apply_exclusive, apply_live, load_piece};
 use crate::collection::{Content, Field, Score};
 use crate::entry::Payload;
 use crate::expiry::{ExpiryCursor, expire_step};
@@ -483,8 +483,8 @@ pub(crate) fn replay_live(keyspace: &Keyspace, writer: &mut Writer, records: &[(
         let Progress { done, stop } = apply_live(keyspace, writer, left);
         left = &left[done..];
         if let Some(stop) = stop {
-            assert_eq!(stop, Stop::NeedsAlone);
-            apply_alone(keyspace, writer, left[0]).expect("a whole record");
+            assert_eq!(stop, Stop::NeedsExclusive);
+            apply_exclusive(keyspace, writer, left[0]).expect("a whole record");
             left = &left[1..];
         }
     }

@@ -1,7 +1,7 @@
 //! Latency tracking for SLOWLOG, LATENCY and INFO.
 //!
-//! Each worker has its own histograms. A single comparison with [`Timing::notice_ns`] decides
-//! whether a command needs the shared state, because it was slow or MONITOR is active.
+//! Each worker has its own histograms. A single comparison with [`Timing::report_threshold_ns`]
+//! decides whether a command needs the shared state, because it was slow or MONITOR is active.
 
 mod command_log;
 mod event;
@@ -25,7 +25,7 @@ pub use stopwatch::{Lap, Stopwatch};
 pub struct Timing {
     /// Commands that take at least this many nanoseconds are checked for SLOWLOG, LATENCY and
     /// MONITOR.
-    notice_ns: AtomicU64,
+    report_threshold_ns: AtomicU64,
     /// The latency monitor's threshold, in milliseconds. Shorter events are not recorded, and 0
     /// turns the monitor off.
     threshold_ms: AtomicU64,
@@ -38,7 +38,7 @@ pub struct Timing {
 impl Default for Timing {
     fn default() -> Timing {
         Timing {
-            notice_ns: AtomicU64::new(u64::MAX),
+            report_threshold_ns: AtomicU64::new(u64::MAX),
             threshold_ms: AtomicU64::new(0),
             logs: Default::default(),
             events: std::array::from_fn(|_| Mutex::default()),
@@ -47,16 +47,16 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// See [`Timing::set_notice_ns`].
+    /// See [`Timing::set_report_threshold_ns`].
     #[inline]
     #[must_use]
-    pub fn notice_ns(&self) -> u64 {
-        self.notice_ns.load(Relaxed)
+    pub fn report_threshold_ns(&self) -> u64 {
+        self.report_threshold_ns.load(Relaxed)
     }
 
     /// Sets the duration from which commands are checked for SLOWLOG, LATENCY and MONITOR.
-    pub fn set_notice_ns(&self, nanos: u64) {
-        self.notice_ns.store(nanos, Relaxed);
+    pub fn set_report_threshold_ns(&self, nanos: u64) {
+        self.report_threshold_ns.store(nanos, Relaxed);
     }
 
     /// Sets the duration from which events are recorded, in milliseconds. 0 turns the monitor off.

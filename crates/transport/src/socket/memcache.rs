@@ -61,8 +61,8 @@ impl Memcache {
     }
 
     #[inline(never)]
-    pub(super) fn holds_back(&self) -> bool {
-        !self.gateway.responses().is_empty() || self.inner.holds_back()
+    pub(super) fn has_buffered_output(&self) -> bool {
+        !self.gateway.responses().is_empty() || self.inner.has_buffered_output()
     }
 
     /// Sends responses until the socket is full, which is not an error.

@@ -78,11 +78,11 @@ impl Transport {
     }
 
     /// Whether written bytes are still buffered because the socket has not accepted them.
-    pub fn holds_back(&self) -> bool {
+    pub fn has_buffered_output(&self) -> bool {
         match self {
             Transport::Plain(_) => false,
             Transport::Tls(tls) => tls.session.wants_write(),
-            Transport::Memcache(memcache) => memcache.holds_back(),
+            Transport::Memcache(memcache) => memcache.has_buffered_output(),
         }
     }
 
@@ -96,13 +96,13 @@ impl Transport {
     }
 
     /// Sends TLS's `close_notify` alert. Does nothing on a connection without TLS.
-    pub fn say_goodbye(&mut self) {
+    pub fn send_tls_close(&mut self) {
         if let Transport::Tls(tls) = self {
             tls.session.send_close_notify();
             // A failure is harmless, because the peer may already have disconnected.
             let _ = tls.push();
         } else if let Transport::Memcache(memcache) = self {
-            memcache.inner.say_goodbye();
+            memcache.inner.send_tls_close();
         }
     }
 
@@ -169,7 +169,7 @@ impl Socket for Transport {
     }
 
     fn has_unsent(&self) -> bool {
-        self.holds_back()
+        self.has_buffered_output()
     }
 
     fn send_unsent(&mut self) -> io::Result<()> {

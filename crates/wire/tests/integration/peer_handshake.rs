@@ -170,7 +170,8 @@ fn the_newest_common_version_is_spoken_or_none() {
 
 #[test]
 fn a_node_does_not_follow_itself() {
-    let exchange = Exchange::new(hello(1), None, Handshaker::accept(hello(1), None)).run(usize::MAX);
+    let exchange =
+        Exchange::new(hello(1), None, Handshaker::accept(hello(1), None)).run(usize::MAX);
     let same = HandshakeError::SameNode { node: NodeId(1) };
     assert_eq!(exchange.outcomes(), (Err(same.clone()), Err(same)));
 }

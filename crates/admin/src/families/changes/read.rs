@@ -24,7 +24,7 @@ pub(super) const READ: Command<NodeHandler> = Command::new(
                 ArgKind::OneOf(&[
                     Arg::required("cursor", ArgKind::String),
                     Arg::word("snapshot", "SNAPSHOT"),
-                    Arg::behind("name", "SLOT", ArgKind::String),
+                    Arg::with_token("name", "SLOT", ArgKind::String),
                 ]),
             ),
             Arg::optional("pattern", "MATCH", ArgKind::Pattern),

@@ -26,7 +26,7 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
         args: &[Arg::required(
             "action",
             ArgKind::OneOf(&[
-                Arg::behind(
+                Arg::with_token(
                     "create",
                     "CREATE",
                     ArgKind::Block(&[
@@ -37,12 +37,12 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
                         Arg::optional("entries", "MAXLEN", ArgKind::Integer),
                     ]),
                 ),
-                Arg::behind(
+                Arg::with_token(
                     "ack",
                     "ACK",
                     ArgKind::Block(&[NAME, Arg::required("cursor", ArgKind::String)]),
                 ),
-                Arg::behind("name", "DROP", ArgKind::String),
+                Arg::with_token("name", "DROP", ArgKind::String),
                 Arg::word("list", "LIST"),
             ]),
         )],

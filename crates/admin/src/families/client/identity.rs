@@ -83,8 +83,8 @@ pub(super) const SETINFO: Command<NodeHandler> = Command::new(
         args: &[Arg::required(
             "attr",
             ArgKind::OneOf(&[
-                Arg::behind("libname", "LIB-NAME", ArgKind::String),
-                Arg::behind("libver", "LIB-VER", ArgKind::String),
+                Arg::with_token("libname", "LIB-NAME", ArgKind::String),
+                Arg::with_token("libver", "LIB-VER", ArgKind::String),
             ]),
         )],
         tips: TIPS,

@@ -25,11 +25,11 @@ pub(super) const TRACKING: Command<NodeHandler> = Command::new(
                 "status",
                 ArgKind::OneOf(&[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
             ),
-            Arg { optional: true, ..Arg::behind("client-id", "REDIRECT", ArgKind::Integer) },
+            Arg { optional: true, ..Arg::with_token("client-id", "REDIRECT", ArgKind::Integer) },
             Arg {
                 optional: true,
                 multiple: true,
-                ..Arg::behind("prefix", "PREFIX", ArgKind::String)
+                ..Arg::with_token("prefix", "PREFIX", ArgKind::String)
             },
             Arg { optional: true, ..Arg::word("bcast", "BCAST") },
             Arg { optional: true, ..Arg::word("optin", "OPTIN") },

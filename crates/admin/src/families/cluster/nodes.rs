@@ -89,7 +89,12 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
     },
 );
 
-fn line(topology: &Topology, placement: Option<&Placement>, instance: &Instance, now_ms: u64) -> String {
+fn line(
+    topology: &Topology,
+    placement: Option<&Placement>,
+    instance: &Instance,
+    now_ms: u64,
+) -> String {
     let leads = placement.is_some() || topology.leader == Some(instance.node);
     let is_own = instance.node == topology.own;
     let host = if instance.host.contains(':') && !instance.host.starts_with('[') {

@@ -109,7 +109,12 @@ fn placed_shards(reply: &mut Reply<'_>, placement: &Placement) {
     }
 }
 
-fn shard_node(reply: &mut Reply<'_>, master: Option<NodeId>, instance: &Instance, tls_port: Option<u16>) {
+fn shard_node(
+    reply: &mut Reply<'_>,
+    master: Option<NodeId>,
+    instance: &Instance,
+    tls_port: Option<u16>,
+) {
     let leads = master == Some(instance.node);
     reply.map(7 + usize::from(tls_port.is_some()));
     reply.bulk(b"id");

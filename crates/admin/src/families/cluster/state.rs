@@ -34,7 +34,8 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let led = || shards.iter().filter(is_master);
     let assigned: u32 = led().map(|it| it.slots.slot_count()).sum();
-    let well: u32 = led().filter(|it| it.has_working_leader()).map(|it| it.slots.slot_count()).sum();
+    let well: u32 =
+        led().filter(|it| it.has_working_leader()).map(|it| it.slots.slot_count()).sum();
     let instances = || shards.iter().flat_map(|shard| &shard.instances);
     let down = instances().filter(|instance| instance.is_down).count();
     let leaders_down = led().filter_map(Topology::leader).filter(|leader| leader.is_down).count();

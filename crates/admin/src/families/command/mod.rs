@@ -161,9 +161,9 @@ const LIST: Command<NodeHandler> = Command::new(
             "filterby",
             "FILTERBY",
             ArgKind::OneOf(&[
-                Arg::behind("module-name", "MODULE", ArgKind::String),
-                Arg::behind("category", "ACLCAT", ArgKind::String),
-                Arg::behind("pattern", "PATTERN", ArgKind::Pattern),
+                Arg::with_token("module-name", "MODULE", ArgKind::String),
+                Arg::with_token("category", "ACLCAT", ArgKind::String),
+                Arg::with_token("pattern", "PATTERN", ArgKind::Pattern),
             ]),
         )],
         tips: &["nondeterministic_output_order"],

@@ -26,7 +26,7 @@ pub(super) const CONSISTENCY: Command<NodeHandler> = Command::new(
                     ArgKind::OneOf(&[
                         Arg::word("eventual", "EVENTUAL"),
                         Arg::word("session", "SESSION"),
-                        Arg::behind("milliseconds", "BOUNDED", ArgKind::Integer),
+                        Arg::with_token("milliseconds", "BOUNDED", ArgKind::Integer),
                         Arg::word("linearizable", "LINEARIZABLE"),
                         Arg::word("quorum", "QUORUM"),
                         Arg::word("all", "ALL"),
@@ -35,8 +35,8 @@ pub(super) const CONSISTENCY: Command<NodeHandler> = Command::new(
                     ]),
                 )
             },
-            Arg { optional: true, ..Arg::behind("reads", "R", QUORUM_OR_COUNT) },
-            Arg { optional: true, ..Arg::behind("writes", "W", QUORUM_OR_COUNT) },
+            Arg { optional: true, ..Arg::with_token("reads", "R", QUORUM_OR_COUNT) },
+            Arg { optional: true, ..Arg::with_token("writes", "W", QUORUM_OR_COUNT) },
         ],
         ..BASE
     },

@@ -147,7 +147,7 @@ fn names(worker: &mut Worker, db: u8) -> Vec<Vec<u8>> {
     let node = Arc::clone(&worker.node);
     let mut names = Vec::new();
     let mut txn = Txn::several(&node.keyspace, &mut worker.writer, db, &mut Vec::new());
-    txn.each_key(|met| names.push(met.key.to_vec()));
+    txn.each_key(|visited| names.push(visited.key.to_vec()));
     txn.commit();
     names
 }

@@ -4,7 +4,9 @@
 use std::io;
 
 use trefoil_commands::{CommandError, parse_i64};
-use trefoil_log::{Disk, DiskFile, DivergedName, DivergedReader, create_temporary, read_full_at, write_all_at};
+use trefoil_log::{
+    Disk, DiskFile, DivergedName, DivergedReader, create_temporary, read_full_at, write_all_at,
+};
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::diverged::{self, DivergedError};
 

@@ -26,12 +26,12 @@ pub(super) const DIVERGED: Command<NodeHandler> = Command::new(
             "verb",
             ArgKind::OneOf(&[
                 Arg::word("list", "LIST"),
-                Arg::behind("show", "SHOW", ArgKind::String),
-                Arg::behind("diff", "DIFF", ArgKind::String),
-                Arg::behind("apply", "APPLY", ArgKind::String),
-                Arg::behind("drop", "DROP", ArgKind::String),
-                Arg::behind("fetch", "FETCH", ArgKind::String),
-                Arg::behind("store", "STORE", ArgKind::String),
+                Arg::with_token("show", "SHOW", ArgKind::String),
+                Arg::with_token("diff", "DIFF", ArgKind::String),
+                Arg::with_token("apply", "APPLY", ArgKind::String),
+                Arg::with_token("drop", "DROP", ArgKind::String),
+                Arg::with_token("fetch", "FETCH", ArgKind::String),
+                Arg::with_token("store", "STORE", ArgKind::String),
             ]),
         )],
         ..ABOUT

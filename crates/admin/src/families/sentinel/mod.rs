@@ -1,11 +1,11 @@
 //! SENTINEL: every node acts as a Sentinel for its own cluster, so that Sentinel clients can find
 //! the leader. The service names are those in `sentinel-name`, and the keyspace's name.
 
-mod asks;
+mod discovery;
+mod failover;
 mod names;
 mod refused;
 mod rows;
-mod tells;
 
 use trefoil_commands::{Arg, ArgKind, Command, Flags, Group, Spec};
 use trefoil_node::worker::NodeHandler;
@@ -25,30 +25,30 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     },
     run: container,
     subcommands: &[
-        asks::CKQUORUM,
+        failover::CKQUORUM,
         refused::CONFIG,
         refused::DEBUG,
-        asks::FAILOVER,
+        failover::FAILOVER,
         refused::FLUSHCONFIG,
-        tells::GET_MASTER_ADDR_BY_NAME,
-        tells::GET_PRIMARY_ADDR_BY_NAME,
+        discovery::GET_MASTER_ADDR_BY_NAME,
+        discovery::GET_PRIMARY_ADDR_BY_NAME,
         HELP,
-        asks::IS_MASTER_DOWN_BY_ADDR,
-        asks::IS_PRIMARY_DOWN_BY_ADDR,
-        tells::MASTER,
-        tells::MASTERS,
+        failover::IS_MASTER_DOWN_BY_ADDR,
+        failover::IS_PRIMARY_DOWN_BY_ADDR,
+        discovery::MASTER,
+        discovery::MASTERS,
         refused::MONITOR,
-        asks::MYID,
-        asks::PENDING_SCRIPTS,
-        tells::PRIMARIES,
-        tells::PRIMARY,
+        failover::MYID,
+        failover::PENDING_SCRIPTS,
+        discovery::PRIMARIES,
+        discovery::PRIMARY,
         refused::REMOVE,
-        tells::REPLICAS,
+        discovery::REPLICAS,
         refused::RESET,
-        tells::SENTINELS,
+        discovery::SENTINELS,
         refused::SET,
         refused::SIMULATE_FAILURE,
-        tells::SLAVES,
+        discovery::SLAVES,
     ],
 }];
 

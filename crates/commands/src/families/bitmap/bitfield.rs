@@ -33,7 +33,7 @@ pub(super) const BITFIELD: Command<DataHandler> = Command::new(
                 ..Arg::optional(
                     "operation",
                     "",
-                    ArgKind::OneOf(&[Arg::behind("get-block", "GET", GET), WRITE]),
+                    ArgKind::OneOf(&[Arg::with_token("get-block", "GET", GET), WRITE]),
                 )
             },
         ],
@@ -57,12 +57,12 @@ const WRITE: Arg = Arg::required(
         Arg::required(
             "write-operation",
             ArgKind::OneOf(&[
-                Arg::behind(
+                Arg::with_token(
                     "set-block",
                     "SET",
                     ArgKind::Block(&[ENCODING, OFFSET, Arg::required("value", ArgKind::Integer)]),
                 ),
-                Arg::behind(
+                Arg::with_token(
                     "incrby-block",
                     "INCRBY",
                     ArgKind::Block(&[

@@ -46,8 +46,8 @@ pub(super) const MIGRATE: Command<DataHandler> = Command::new(
                 "authentication",
                 "",
                 ArgKind::OneOf(&[
-                    Arg::behind("auth", "AUTH", ArgKind::String),
-                    Arg::behind("auth2", "AUTH2", ArgKind::Block(CREDENTIALS)),
+                    Arg::with_token("auth", "AUTH", ArgKind::String),
+                    Arg::with_token("auth2", "AUTH2", ArgKind::Block(CREDENTIALS)),
                 ]),
             ),
             Arg::optional("keys", "KEYS", ArgKind::Block(&[Arg::several("key", ArgKind::Key(1))])),

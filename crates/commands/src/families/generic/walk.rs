@@ -81,11 +81,11 @@ fn scan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let cursor = parse_u64(call.arg(1)).ok_or(CommandError::Other("ERR invalid cursor"))?;
     let filter = Filter::parse(call)?;
     let mut keys: Vec<Box<[u8]>> = Vec::new();
-    let next = call.txn.scan(cursor, filter.count, |met| {
-        let wanted = filter.type_name.is_none_or(|name| name == met.kind.name())
-            && filter.pattern.is_none_or(|pattern| glob_match(pattern, met.key));
+    let next = call.txn.scan(cursor, filter.count, |visited| {
+        let wanted = filter.type_name.is_none_or(|name| name == visited.kind.name())
+            && filter.pattern.is_none_or(|pattern| glob_match(pattern, visited.key));
         if wanted {
-            keys.push(met.key.into());
+            keys.push(visited.key.into());
         }
     });
     let mut digits = itoa::Buffer::new();
@@ -116,9 +116,9 @@ fn keys(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let pattern = call.arg(1);
     let (all, mut count) = (pattern == b"*", 0);
     let array = call.out.begin_aggregate();
-    call.txn.each_key(|met| {
-        if all || glob_match(pattern, met.key) {
-            call.out.bulk(met.key);
+    call.txn.each_key(|visited| {
+        if all || glob_match(pattern, visited.key) {
+            call.out.bulk(visited.key);
             count += 1;
         }
     });
@@ -179,17 +179,17 @@ mod tests {
             server.check(&[(&format!("SET key:{i} v"), "+OK")]);
             expected.insert(format!("key:{i}"));
         }
-        let (mut met, mut cursor) = (BTreeSet::new(), "0".to_owned());
+        let (mut visited, mut cursor) = (BTreeSet::new(), "0".to_owned());
         loop {
             let reply = server.run(&format!("SCAN {cursor} COUNT 50"));
             let words: Vec<&str> = reply.split(' ').collect();
             cursor = words[2].to_owned();
-            met.extend(words[4..].iter().skip(1).step_by(2).map(|&key| key.to_owned()));
+            visited.extend(words[4..].iter().skip(1).step_by(2).map(|&key| key.to_owned()));
             if cursor == "0" {
                 break;
             }
         }
-        assert_eq!(met, expected);
+        assert_eq!(visited, expected);
         assert!(server.run("KEYS *").starts_with("*1000 "));
         assert!(server.run("KEYS key:99?").starts_with("*10 "));
         assert!(server.run("KEYS *7").starts_with("*100 "));

@@ -20,8 +20,8 @@ const RADIUS: Arg = Arg::required("radius", ArgKind::Double);
 const FROM: Arg = Arg::required(
     "from",
     ArgKind::OneOf(&[
-        Arg::behind("member", "FROMMEMBER", ArgKind::String),
-        Arg::behind("fromlonlat", "FROMLONLAT", ArgKind::Block(&[LONGITUDE, LATITUDE])),
+        Arg::with_token("member", "FROMMEMBER", ArgKind::String),
+        Arg::with_token("fromlonlat", "FROMLONLAT", ArgKind::Block(&[LONGITUDE, LATITUDE])),
     ]),
 );
 const BOX: &[Arg] =
@@ -29,8 +29,8 @@ const BOX: &[Arg] =
 const BY: Arg = Arg::required(
     "by",
     ArgKind::OneOf(&[
-        Arg::behind("circle", "BYRADIUS", ArgKind::Block(&[RADIUS, UNIT])),
-        Arg::behind("box", "BYBOX", ArgKind::Block(BOX)),
+        Arg::with_token("circle", "BYRADIUS", ArgKind::Block(&[RADIUS, UNIT])),
+        Arg::with_token("box", "BYBOX", ArgKind::Block(BOX)),
     ]),
 );
 const ORDER: Arg = Arg::optional(
@@ -53,8 +53,8 @@ const STORE: Arg = Arg::optional(
     "store",
     "",
     ArgKind::OneOf(&[
-        Arg::behind("storekey", "STORE", ArgKind::Key(1)),
-        Arg::behind("storedistkey", "STOREDIST", ArgKind::Key(2)),
+        Arg::with_token("storekey", "STORE", ArgKind::Key(1)),
+        Arg::with_token("storedistkey", "STOREDIST", ArgKind::Key(2)),
     ]),
 );
 

@@ -20,7 +20,7 @@ const NUMFIELDS: CommandError = CommandError::Other(
     "ERR numfields should be greater than 0 and match the provided number of fields",
 );
 
-pub(super) const COUNTED_FIELDS: Arg = Arg::behind(
+pub(super) const COUNTED_FIELDS: Arg = Arg::with_token(
     "fields",
     "FIELDS",
     ArgKind::Block(&[Arg::required("numfields", ArgKind::Integer), FIELDS]),
@@ -179,7 +179,11 @@ const READS_EXPIRY: Spec = Spec {
 };
 
 pub(super) const HTTL: Command<DataHandler> = Command::new(
-    Spec { name: "httl", summary: "Returns the time to live of hash fields in seconds.", ..READS_EXPIRY },
+    Spec {
+        name: "httl",
+        summary: "Returns the time to live of hash fields in seconds.",
+        ..READS_EXPIRY
+    },
     |call| reply_expiry(call, |deadline, now_ms| seconds(deadline.saturating_sub(now_ms))),
 );
 

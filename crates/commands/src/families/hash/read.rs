@@ -99,7 +99,7 @@ fn hlen(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
 /// Counts the fields of a hash, which is 0 if it is missing, and declares the cost of counting.
 pub(super) fn len(hold: Hold, hash: Option<TableView<'_>>) -> Result<u64, CommandError> {
     let Some(hash) = hash else { return Ok(0) };
-    hold.reads(hash.len_effort())?;
+    hold.reads(hash.len_cost())?;
     Ok(hash.len())
 }
 

@@ -35,7 +35,9 @@ impl Expiry {
     /// Parses EX, PX, EXAT or PXAT at `at`, if present. Also returns the index of the next option.
     fn parse(call: &Call<'_, '_>, at: usize) -> Result<Option<(Expiry, usize)>, CommandError> {
         match Timing::from_option(call.arg(at)) {
-            Some(timing) if at + 1 < call.len() => Ok(Some((Expiry::Given(timing, at + 1), at + 2))),
+            Some(timing) if at + 1 < call.len() => {
+                Ok(Some((Expiry::Given(timing, at + 1), at + 2)))
+            }
             Some(_) => Err(CommandError::Syntax),
             None => Ok(None),
         }
@@ -200,7 +202,9 @@ struct SetConditions {
     key: bool,
 }
 
-fn hsetex_options(call: &Call<'_, '_>) -> Result<(SetConditions, Expiry, Range<usize>), CommandError> {
+fn hsetex_options(
+    call: &Call<'_, '_>,
+) -> Result<(SetConditions, Expiry, Range<usize>), CommandError> {
     let (mut conditions, mut wanted, mut at) = (SetConditions::default(), Expiry::NotGiven, 2);
     while at < call.len() && !call.is(at, "FIELDS") {
         if let Some((next, next_at)) = Expiry::parse(call, at)? {

@@ -30,9 +30,9 @@ pub(super) const EXPIREALL: Command<DataHandler> = Command::new(
 fn expire_all(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let deadline = deadline_ms(call.integer(1)?, call.txn.now_ms()).unwrap_or(0);
     let mut names: Vec<Box<[u8]>> = Vec::new();
-    call.txn.each_key(|met| {
-        if met.deadline.is_none_or(|own| own > deadline) {
-            names.push(met.key.into());
+    call.txn.each_key(|visited| {
+        if visited.deadline.is_none_or(|own| own > deadline) {
+            names.push(visited.key.into());
         }
     });
     call.txn.check_room(names.iter().map(|name| name.len()))?;
@@ -73,11 +73,11 @@ fn list(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         return Err(CommandError::Syntax);
     }
     let mut names: Vec<Box<[u8]>> = Vec::new();
-    call.txn.each_key(|met| {
+    call.txn.each_key(|visited| {
         // A cachedump has no escapes, so a key with a space or a newline would corrupt it.
-        let is_printable = is_detailed || met.key.iter().all(|&byte| byte > b' ');
+        let is_printable = is_detailed || visited.key.iter().all(|&byte| byte > b' ');
         if is_printable && (limit == 0 || (names.len() as u64) < limit) {
-            names.push(met.key.into());
+            names.push(visited.key.into());
         }
     });
     let (now_ms, mode, mut text) =

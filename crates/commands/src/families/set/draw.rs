@@ -4,7 +4,7 @@ use super::{IntsetOrder, KEY, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, WRITES_FAST};
-use crate::pick::{Sampler, SampleSize};
+use crate::pick::{SampleSize, Sampler};
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const COUNT: Arg = Arg::optional("count", "", ArgKind::Integer);

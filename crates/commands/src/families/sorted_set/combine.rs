@@ -284,7 +284,10 @@ impl Request {
 }
 
 /// Fetches the sets and sorted sets at these keys, with `None` for a missing key.
-fn fetch_sources(call: &mut Call<'_, '_>, keys: Range<usize>) -> Result<Vec<Option<Kept>>, CommandError> {
+fn fetch_sources(
+    call: &mut Call<'_, '_>,
+    keys: Range<usize>,
+) -> Result<Vec<Option<Kept>>, CommandError> {
     let mut sources = Vec::with_capacity(keys.len());
     for at in keys {
         let key = call.key(at);

@@ -9,10 +9,10 @@ use crate::hold::Hold;
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
-pub(super) const IFEQ: Arg = Arg::behind("comparison-value", "IFEQ", ArgKind::String);
-pub(super) const IFNE: Arg = Arg::behind("ifne-value", "IFNE", ArgKind::String);
-pub(super) const IFDEQ: Arg = Arg::behind("ifdeq-digest", "IFDEQ", ArgKind::String);
-pub(super) const IFDNE: Arg = Arg::behind("ifdne-digest", "IFDNE", ArgKind::String);
+pub(super) const IFEQ: Arg = Arg::with_token("comparison-value", "IFEQ", ArgKind::String);
+pub(super) const IFNE: Arg = Arg::with_token("ifne-value", "IFNE", ArgKind::String);
+pub(super) const IFDEQ: Arg = Arg::with_token("ifdeq-digest", "IFDEQ", ArgKind::String);
+pub(super) const IFDNE: Arg = Arg::with_token("ifdne-digest", "IFDNE", ArgKind::String);
 
 const DIGEST_LEN: usize = 16;
 

@@ -112,7 +112,7 @@ const GET: Command<DataHandler> = Command::new(
                 "form",
                 "",
                 ArgKind::OneOf(&[
-                    Arg::behind("root", "TEXT", ArgKind::String),
+                    Arg::with_token("root", "TEXT", ArgKind::String),
                     Arg::word("state", "STATE"),
                 ]),
             ),

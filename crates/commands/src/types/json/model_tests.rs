@@ -236,7 +236,7 @@ fn step(draw: &mut Draw, root: &mut Tree) -> (String, String) {
 fn compare_with_model(is_merged: bool) {
     let (mut server, mut largest) = (Server::new(), 0);
     if is_merged {
-        server.keyspace = Server::new().keyspace.written_by_regions(Origin(1));
+        server.keyspace = Server::new().keyspace.with_crdt(Origin(1));
     }
     for seed in 0..100 {
         let random = Xoshiro256PlusPlus::seed_from_u64(seed);
@@ -268,7 +268,7 @@ fn commands_agree_with_a_model_in_a_merged_keyspace() {
 #[test]
 fn a_merged_keyspace_keeps_a_root_that_loses_its_last_child() {
     let mut server = Server::new();
-    server.keyspace = server.keyspace.written_by_regions(Origin(1));
+    server.keyspace = server.keyspace.with_crdt(Origin(1));
     server.check(&[
         ("JSON.SET k $ [1]", "+OK"),
         ("JSON.DEL k $[0]", ":1"),

@@ -20,7 +20,7 @@ pub(super) const OPTION: Arg = Arg::optional(
     "",
     ArgKind::OneOf(&[
         Arg { token: "IDMPAUTO", ..PRODUCER },
-        Arg::behind(
+        Arg::with_token(
             "idmp",
             "IDMP",
             ArgKind::Block(&[PRODUCER, Arg::required("iid", ArgKind::String)]),

@@ -10,7 +10,7 @@ use crate::error::CommandError;
 use crate::numbers::parse_u64;
 use crate::spec::{Arg, ArgKind};
 
-pub(super) const COUNTED_IDS: Arg = Arg::behind(
+pub(super) const COUNTED_IDS: Arg = Arg::with_token(
     "ids",
     "IDS",
     ArgKind::Block(&[

@@ -17,8 +17,11 @@ use crate::wait::Wait;
 use crate::words::Words;
 
 const BLOCK: Arg = Arg::optional("milliseconds", "BLOCK", ArgKind::Integer);
-const STREAMS: Arg =
-    Arg::behind("streams", "STREAMS", ArgKind::Block(&[Arg::several("key", ArgKind::Key(0)), IDS]));
+const STREAMS: Arg = Arg::with_token(
+    "streams",
+    "STREAMS",
+    ArgKind::Block(&[Arg::several("key", ArgKind::Key(0)), IDS]),
+);
 
 const fn stream_keys(search_from: i8) -> KeySpec {
     KeySpec { last: -1, ..KeySpec::after_keyword("STREAMS", search_from, Access::Read, key_range) }
@@ -45,7 +48,7 @@ pub(super) const XREADGROUP: Command<DataHandler> = Command::new(
         keys: &[stream_keys(4)],
         summary: "Delivers new or pending entries to a consumer of a group, or waits for new ones.",
         args: &[
-            Arg::behind("group-block", "GROUP", ArgKind::Block(&[GROUP, CONSUMER])),
+            Arg::with_token("group-block", "GROUP", ArgKind::Block(&[GROUP, CONSUMER])),
             COUNT,
             BLOCK,
             Arg::optional("noack", "NOACK", ArgKind::PureToken),

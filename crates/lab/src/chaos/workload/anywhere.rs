@@ -41,7 +41,8 @@ pub(super) fn run(client: &mut Client, index: u64) {
             continue;
         }
         let key = client.rng.random_range(0..KEYS);
-        let shared = format!("{}:{}:{key}", region.unwrap_or(0), client.run_state.now_us() / PERIOD_US);
+        let shared =
+            format!("{}:{}:{key}", region.unwrap_or(0), client.run_state.now_us() / PERIOD_US);
         written += 1;
         let value = format!("c{index}#{written}");
         match choice {

@@ -63,7 +63,8 @@ pub(super) struct Asked {
 
 impl Client {
     pub(super) fn new(run_state: Arc<RunState>, rng: SmallRng) -> Client {
-        let (number, node, term) = (run_state.new_client(), run_state.nodes.leader(), run_state.nodes.term());
+        let (number, node, term) =
+            (run_state.new_client(), run_state.nodes.leader(), run_state.nodes.term());
         Client {
             run_state,
             rng,
@@ -220,7 +221,10 @@ impl Client {
         (answer, told): (&Answer, impl Fn(&Reply) -> Option<HistoryReply>),
     ) {
         let at_leader = [asked.leader, self.run_state.nodes.leader()] == [self.node; 2];
-        if view == View::Linear && action == Action::Get && !at_leader && self.run_state.nodes.by_hand()
+        if view == View::Linear
+            && action == Action::Get
+            && !at_leader
+            && self.run_state.nodes.by_hand()
         {
             // The leader changed during the read, and with manual failover the old leader is not
             // notified. No guarantee covers this read.

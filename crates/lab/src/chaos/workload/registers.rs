@@ -80,7 +80,9 @@ fn set_group(client: &mut Client, period: u64, key: u64, value: String) {
     };
     let name = format!("group:{period}:{key}");
     let told = |reply: &Reply| match reply {
-        Reply::Many(replies) if replies.iter().all(|r| r.text() == Some("OK")) => Some(HistoryReply::Done),
+        Reply::Many(replies) if replies.iter().all(|r| r.text() == Some("OK")) => {
+            Some(HistoryReply::Done)
+        }
         reply => done(reply),
     };
     client.note(View::Linear, (name, Action::Set(value)), &asked, (&answer, told));

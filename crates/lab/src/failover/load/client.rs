@@ -157,7 +157,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
     use super::*;
-    use crate::failover::load::{LoadConfig, Load};
+    use crate::failover::load::{Load, LoadConfig};
 
     /// Starts a mock node that replies to every write with `answer`, or disconnects if that is
     /// empty.

@@ -398,8 +398,8 @@ impl Connection {
         for (disposition, (_, forwarded, frame)) in
             dispositions(&stages, tries_again).into_iter().zip(commands)
         {
-            let cancel =
-                cancel.filter(|_| forwarded.is_timeout_exempt && disposition != Disposition::Unknown);
+            let cancel = cancel
+                .filter(|_| forwarded.is_timeout_exempt && disposition != Disposition::Unknown);
             if let Some(cancel) = cancel {
                 self.answer_cancelled(&forwarded, cancel);
                 continue;

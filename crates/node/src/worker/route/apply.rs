@@ -115,7 +115,7 @@ impl Worker {
     /// Has the current command retried after a change or a short time.
     pub(in crate::worker) fn retry_later(&mut self) {
         self.expect_change();
-        self.puts_off = true;
+        self.needs_timed_retry = true;
     }
 
     fn send_parts(&mut self, session: &mut Session, entry: &Entry, parts: Vec<Part>) -> Ran {

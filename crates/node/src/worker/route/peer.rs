@@ -47,7 +47,11 @@ impl Worker {
     }
 
     /// Refuses all unanswered commands of a forwarding node, which then retries elsewhere.
-    pub(super) fn refuse_peer_commands(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
+    pub(super) fn refuse_peer_commands(
+        &mut self,
+        session: &mut Session,
+        out: &mut ReplyBuf,
+    ) -> Ran {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             // The refusal would be taken for the reply to a command that this node has passed on.
             return Ran::independent(Flow::Retry);

@@ -119,7 +119,7 @@ impl Worker {
         }
         misses.end = now_ms;
         let waits = now_ms.abs_diff(misses.start) < LIBRARY_WAIT_MS;
-        self.puts_off |= waits;
+        self.needs_timed_retry |= waits;
         waits
     }
 

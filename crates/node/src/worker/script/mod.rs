@@ -383,7 +383,7 @@ impl Worker {
         if call.is_exclusive {
             self.node.scripting.exclusive_runs.fetch_add(1, Relaxed);
         }
-        if self.node.timing.notice_ns() == 0 && !self.node.monitors.is_empty() {
+        if self.node.timing.report_threshold_ns() == 0 && !self.node.monitors.is_empty() {
             self.monitor(call.entry, session, call.args);
         }
         let invocation = Invocation {

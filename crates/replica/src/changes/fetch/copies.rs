@@ -11,7 +11,7 @@ use trefoil_commands::changes::{describe_in_parts, describe_value};
 use trefoil_log::Disk;
 use trefoil_store::record::codec::Table;
 use trefoil_store::record::{Cause, Effect};
-use trefoil_store::txn::Carried;
+use trefoil_store::txn::DetachedValue;
 use trefoil_store::walk::{copy_key, copy_slot};
 
 use super::Fetch;
@@ -103,7 +103,7 @@ impl Fetch<'_, '_> {
         &mut self,
         table: Table,
         key: &[u8],
-        value: Option<&Carried>,
+        value: Option<&DetachedValue>,
         cause: &'static str,
     ) -> Result<(), FeedError> {
         let Some(value) = value else {

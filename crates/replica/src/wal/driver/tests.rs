@@ -113,8 +113,8 @@ fn a_full_disk_refuses_writes_while_those_under_way_still_fit() {
     assert!((1..=10).all(|late| write_as_worker(&mut driver, last.0 + late)));
 
     disk.plan(FaultPlan::default());
-    let patience = driver.patience().expect("it checks for space without being woken");
-    now_ms.fetch_add(patience.as_millis() as u64, Ordering::Relaxed);
+    let timeout = driver.next_timeout().expect("it checks for space without being woken");
+    now_ms.fetch_add(timeout.as_millis() as u64, Ordering::Relaxed);
     driver.turn().expect("there is room again");
     assert_eq!(queue.health(), LogHealth::Writing);
 }
@@ -163,7 +163,7 @@ fn writes_go_on_while_the_sync_thread_is_stuck() {
     settle(&mut driver);
     assert_eq!((segments(&driver), queue.durable()), (2, Lsn(covered.0 + 1)));
     assert!(driver.writer.start_sync_names().is_none(), "the next rotation needs no sync");
-    assert_eq!(driver.patience(), None);
+    assert_eq!(driver.next_timeout(), None);
 }
 
 #[test]

@@ -69,7 +69,7 @@ impl Follower {
         out: &mut Vec<FollowerAction>,
     ) -> bool {
         if fence.cluster != self.options.cluster {
-            self.become_of(fence.cluster, out);
+            self.adopt_cluster(fence.cluster, out);
             self.unready();
             return true;
         }

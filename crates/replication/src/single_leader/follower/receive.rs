@@ -149,14 +149,14 @@ impl Follower {
 
     /// Discards the local history in favor of the leader's.
     fn adopt(&mut self, fence: &Fence, out: &mut Vec<FollowerAction>) {
-        self.become_of(fence.cluster, out);
+        self.adopt_cluster(fence.cluster, out);
         self.unready();
         self.ready_at = Lsn::ZERO;
         self.begin_cut(Position::default(), AfterCut::Rebuild, out);
     }
 
     /// Switches to the leader's cluster id, if it differs.
-    pub(super) fn become_of(&mut self, cluster: ClusterId, out: &mut Vec<FollowerAction>) {
+    pub(super) fn adopt_cluster(&mut self, cluster: ClusterId, out: &mut Vec<FollowerAction>) {
         if self.options.cluster != cluster {
             self.options.cluster = cluster;
             (self.commit, self.safe) = (Lsn::ZERO, Lsn::ZERO);

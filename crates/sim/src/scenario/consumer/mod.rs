@@ -1,7 +1,7 @@
 //! A consumer of the changes feed. It reads from random nodes and applies the events to a mirror.
 //!
-//! It only observes: it has its own random numbers, reads between two steps of the world, and retains no log. A seed
-//! therefore gives the same run with and without consumers.
+//! It only observes: it has its own random numbers, reads between two steps of the world, and
+//! retains no log. A seed therefore gives the same run with and without consumers.
 
 mod logs;
 
@@ -88,8 +88,8 @@ impl Consumer {
         }
     }
 
-    /// Reads from a cluster that has converged, until the mirror has been compared with all its keys. Otherwise
-    /// returns what is missing.
+    /// Reads from a cluster that has converged, until the mirror has been compared with all its
+    /// keys. Otherwise returns what is missing.
     pub(super) fn catch_up(&mut self, cluster: &mut Cluster) -> Option<String> {
         let since = *self.catching_up_since.get_or_insert(cluster.world.now);
         for _ in 0..CATCH_UP_READS {
@@ -228,7 +228,8 @@ impl Consumer {
         (self.catching_up_since, self.last_error) = (None, None);
     }
 
-    /// Compares each key that the cursor has read up to a source's last record. Returns whether that was every key.
+    /// Compares each key that the cursor has read up to a source's last record. Returns whether
+    /// that was every key.
     fn compare(&self, cluster: &mut Cluster, sources: &[Host]) -> bool {
         let Cluster { world, checker, plan, .. } = cluster;
         let Some(cursor) = &self.cursor else { return false };

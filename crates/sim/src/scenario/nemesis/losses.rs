@@ -58,7 +58,8 @@ impl Nemesis {
         let plan = &cluster.plan;
         let may_ack_unsynced = plan.policy.level == AckLevel::Received || plan.alters_policy;
         let is_promised = plan.policy.acks != Acks::Async || plan.alters_policy;
-        // An operator cannot tell that a follower has lost records, and `max-loss` counts received ones.
+        // An operator cannot tell that a follower has lost records, and `max-loss` counts received
+        // ones.
         if plan.max_loss.is_some() || (may_ack_unsynced && is_promised && !plan.is_managed()) {
             return false;
         }
@@ -104,7 +105,8 @@ impl Nemesis {
             && self.take_loss(cluster)
     }
 
-    /// Puts an old copy of a disk back under the same identity, once the others know that the node had more.
+    /// Puts an old copy of a disk back under the same identity, once the others know that the node
+    /// had more.
     pub(super) fn restore_old_copy(&mut self, cluster: &mut Cluster, host: Host) {
         let Some(node) = cluster.node_id(host) else { return };
         let Some(Ok(log)) = self.copies[host].as_ref().map(|copy| storage::read(copy, node)) else {
@@ -146,7 +148,8 @@ impl Nemesis {
         }
     }
 
-    /// Destroys the disks of a majority of the voters, or of all electable nodes, if another node has data.
+    /// Destroys the disks of a majority of the voters, or of all electable nodes, if another node
+    /// has data.
     fn strike_disaster(&mut self, cluster: &mut Cluster) {
         let is_allowed = cluster.plan.is_reckless
             && cluster.plan.shards == 1

@@ -1,6 +1,7 @@
 //! Injects faults: crashes, network faults, partial failures and the loss of data.
 //!
-//! Every fault ends by itself. Some wait for a moment that a node announces in its log, such as a full sync.
+//! Every fault ends by itself. Some wait for a moment that a node announces in its log, such as a
+//! full sync.
 
 mod files;
 mod losses;

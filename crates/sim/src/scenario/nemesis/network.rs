@@ -61,8 +61,8 @@ impl Nemesis {
             .trace(format_args!("    with n{other}, sides {:05b}, until {until}", sides % 32));
     }
 
-    /// Isolates the lock's primary, long enough for an election and shorter than `ack-timeout`. No other fault starts
-    /// meanwhile.
+    /// Isolates the lock's primary, long enough for an election and shorter than `ack-timeout`. No
+    /// other fault starts meanwhile.
     pub(super) fn isolate_primary(&mut self, cluster: &mut Cluster) {
         let is_primary = |host: &Host| {
             let node = cluster.world.machines[*host].node();

@@ -1,7 +1,8 @@
-//! The operator of a managed cluster. While faults occur, it also requests failovers and changes the voters.
+//! The operator of a managed cluster. While faults occur, it also requests failovers and changes
+//! the voters.
 //!
-//! Afterwards it acts only where the manual says that it must: for lost disks, with `failover manual`, and across
-//! regions. In all other runs the cluster has to heal by itself.
+//! Afterwards it acts only where the manual says that it must: for lost disks, with
+//! `failover manual`, and across regions. In all other runs the cluster has to heal by itself.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +63,8 @@ impl Operator {
         }
     }
 
-    /// Stops all nodes and recovers the most advanced one. One old member keeps its disk, so that it must be fenced.
+    /// Stops all nodes and recovers the most advanced one. One old member keeps its disk, so that
+    /// it must be fenced.
     pub(in crate::scenario) fn recover(&mut self, cluster: &mut Cluster) {
         let is_old = |host: &Host| {
             cluster.node_id(*host).is_some_and(|node| {
@@ -209,7 +211,8 @@ fn fail_over(
     (needs_choice || lacks_reports).then(|| request_failover(cluster, host, to, lacks_reports))
 }
 
-/// Removes a member whose disk is lost, and empties a directory that the cluster has reported as an old copy.
+/// Removes a member whose disk is lost, and empties a directory that the cluster has reported as an
+/// old copy.
 fn remove_lost(
     cluster: &mut Cluster,
     host: Host,

@@ -1,7 +1,8 @@
 //! The operator of a REPLICAOF group, who chooses the leader.
 //!
-//! Before a failover it detaches all followers, so that the old leader can commit nothing more. It then promotes the
-//! most advanced one, if enough members are left for one of them to have each committed record (safety rule 9).
+//! Before a failover it detaches all followers, so that the old leader can commit nothing more. It
+//! then promotes the most advanced one, if enough members are left for one of them to have each
+//! committed record (safety rule 9).
 
 use trefoil_clock::{Lsn, Position};
 use trefoil_node::node::Node;
@@ -83,7 +84,8 @@ impl Operator {
         Some((best, "REPLICAOF NO ONE".to_owned()))
     }
 
-    /// The end of a node's log, unless the node has another history than the leaders that the operator chose.
+    /// The end of a node's log, unless the node has another history than the leaders that the
+    /// operator chose.
     fn report(&self, cluster: &Cluster, node: &Node) -> Option<Position> {
         let (epochs, end) = (node.replication.epochs(), node.log.appended());
         let Some(last) = epochs.entry_of(end).filter(|_| end > Lsn::ZERO) else {
@@ -134,7 +136,8 @@ fn act(cluster: &mut Cluster) -> Option<Order> {
     }
 }
 
-/// Points a node at the intended leader. Repeating the command lets it discard a history that it would keep.
+/// Points a node at the intended leader. Repeating the command lets it discard a history that it
+/// would keep.
 fn repoint(cluster: &mut Cluster, stage: Stage) -> Option<Order> {
     let (host, leader) = (cluster.any_host(), ip_of(cluster.intended).to_string());
     let node = reach(cluster, host).filter(|_| host != cluster.intended)?;

@@ -1,5 +1,5 @@
-//! The operator of a multi-leader or leaderless cluster. It adds the last member and removes it again, and replaces
-//! members whose disks are lost.
+//! The operator of a multi-leader or leaderless cluster. It adds the last member and removes it
+//! again, and replaces members whose disks are lost.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The operator. It follows the manual's procedures with real commands, one at a time, and waits for each reply.
+//! The operator. It follows the manual's procedures with real commands, one at a time, and waits
+//! for each reply.
 //!
 //! It reads a node's state directly instead of parsing INFO, but only while that node could answer.
 
@@ -47,7 +48,8 @@ pub(super) struct Operator {
     next_action_at: Micros,
     /// Whether the spare machines are to be part of the cluster.
     wants_spares: bool,
-    /// Under REPLICAOF: the intended leader's last known history, and since when it has not been seen leading.
+    /// Under REPLICAOF: the intended leader's last known history, and since when it has not been
+    /// seen leading.
     history: EpochTable,
     missing_since: Option<Micros>,
     /// Under REPLICAOF: the intended leader has lost records, and leads without recovering them.

@@ -1,4 +1,5 @@
-//! The operator of a sharded cluster. It adds the last shard and removes it again, so that slots keep moving.
+//! The operator of a sharded cluster. It adds the last shard and removes it again, so that slots
+//! keep moving.
 
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::sharding::plan;

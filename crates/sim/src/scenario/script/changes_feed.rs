@@ -1,4 +1,5 @@
-//! The changes feed on a witness, on a slow node, and when the source of a migration loses the end of its log.
+//! The changes feed on a witness, on a slow node, and when the source of a migration loses the end
+//! of its log.
 
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
@@ -14,8 +15,9 @@ use crate::scenario::consumer::{Consumer, ReachableLogs};
 use crate::scenario::nemesis::strand_until;
 use crate::world::{Host, SECOND, Thread};
 
-/// Moves slots away from a leader whose followers miss its last writes, and then kills it. A consumer that has not read
-/// those writes must still end with the cluster's data. Returns how often it got GAP.
+/// Moves slots away from a leader whose followers miss its last writes, and then kills it. A
+/// consumer that has not read those writes must still end with the cluster's data. Returns how
+/// often it got GAP.
 fn lose_the_log_of_a_source(is_over: impl Fn(&Script) -> bool) -> u64 {
     let mut script = Script::forwarding(Topology::Sharded, 1);
     assert_eq!(script.call(0, "KEYSPACE ALTER default acks async"), "OK");

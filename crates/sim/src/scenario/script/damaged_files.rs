@@ -95,7 +95,8 @@ impl Script {
         self.cluster.damage(host, &name, &damage(offset));
     }
 
-    /// Crashes a process after this many changes to its disk. Returns false if `is_done` comes first.
+    /// Crashes a process after this many changes to its disk. Returns false if `is_done` comes
+    /// first.
     fn crash_after(&mut self, host: Host, changes: u64, is_done: impl Fn(&Script) -> bool) -> bool {
         let machine = &mut self.cluster.world.machines[host];
         let last = machine.disk.changes_done() + changes;

@@ -143,7 +143,8 @@ fn a_node_that_has_emptied_its_log_for_a_full_sync_is_not_elected() {
     assert_eq!(script.call(0, "SET k kept"), "OK");
     script.run(100);
     script.isolate(0, 3_000);
-    // Snapshots of diverged writes replace the start of the log, so the common prefix can't be loaded.
+    // Snapshots of diverged writes replace the start of the log, so the common prefix can't be
+    // loaded.
     for _ in 0..3 {
         assert_eq!(script.call(0, &format!("SET diverged {}", "v".repeat(40_000))), "OK");
         assert_eq!(script.call(0, "SAVE"), "OK");

@@ -1,4 +1,5 @@
-//! Exactly-once forwarding (P19): clients of nodes that stay up count through failovers and broken links.
+//! Exactly-once forwarding (P19): clients of nodes that stay up count through failovers and broken
+//! links.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
@@ -127,7 +128,8 @@ impl Script {
     }
 }
 
-/// Runs counters on the followers through one fault of the leader. Returns the number of recovered replies.
+/// Runs counters on the followers through one fault of the leader. Returns the number of recovered
+/// replies.
 fn count_through_a_fault(
     topology: Topology,
     seed: u64,

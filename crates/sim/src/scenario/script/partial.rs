@@ -29,8 +29,8 @@ fn short_stalls_cause_no_failover_and_a_long_one_does() {
     script.wait_for_successor(2_500, 0);
 }
 
-/// A firewall rejects the leader's connections, so the voters take it for crashed while it holds its
-/// lease. Their last renewals reach it late.
+/// A firewall rejects the leader's connections, so the voters take it for crashed while it holds
+/// its lease. Their last renewals reach it late.
 fn reject_the_leader(defect: Option<Defect>) {
     let mut script = Script::new(1);
     for voter in [1, 2] {

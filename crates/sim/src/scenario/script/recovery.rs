@@ -4,8 +4,8 @@ use trefoil_replica::control::recover::recover_cluster;
 
 use super::Script;
 
-/// Restores n1 from a copy of its disk. The synced indexes are committed twice after the copy is made, because the
-/// first entry records an index that the copy still has.
+/// Restores n1 from a copy of its disk. The synced indexes are committed twice after the copy is
+/// made, because the first entry records an index that the copy still has.
 fn restored() -> Script {
     let mut script = Script::new(1);
     let copy = script.cluster.world.machines[1].copy_disk().expect("a healthy disk");

@@ -1,4 +1,5 @@
-//! A REPLICAOF group in which the operator promotes a follower, and then points it back at the old leader.
+//! A REPLICAOF group in which the operator promotes a follower, and then points it back at the old
+//! leader.
 
 use trefoil_log::{Disk as _, list_diverged};
 

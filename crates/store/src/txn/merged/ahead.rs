@@ -11,7 +11,7 @@ const AHEAD: usize = 16;
 
 /// Prefetches the memory that the first notes in `told`, received from another region, will need.
 /// Returns how many bytes of `told` it has covered.
-pub fn prefetch_told(keyspace: &Keyspace, told: &[u8]) -> usize {
+pub fn prefetch_received(keyspace: &Keyspace, told: &[u8]) -> usize {
     let (mut rest, mut keys) = (told, [None; AHEAD]);
     for key in &mut keys {
         let Ok(Effect::Note(note)) = Effect::decode(&mut rest) else { break };

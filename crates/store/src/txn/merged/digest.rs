@@ -14,7 +14,7 @@ use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::record::codec::{Table, put_bytes, take_bytes};
 use crate::record::{DecodeError, Effect, Note};
-use crate::txn::Carried;
+use crate::txn::DetachedValue;
 
 /// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,10 +48,10 @@ impl Digest {
         held.state().index.for_each(|pointer| {
             let entry = Entry::from_pointer(pointer);
             newest = newest.max(entry.version());
-            values.push((Box::<[u8]>::from(entry.key()), Carried::of_entry(entry)));
+            values.push((Box::<[u8]>::from(entry.key()), DetachedValue::of_entry(entry)));
         });
         drop(held);
-        let number = |(key, value): (Box<[u8]>, Option<Carried>)| {
+        let number = |(key, value): (Box<[u8]>, Option<DetachedValue>)| {
             let number = value.map_or(0, |value| number(&value));
             (key, number)
         };
@@ -60,7 +60,7 @@ impl Digest {
 }
 
 /// Hashes a value independently of its in-memory layout.
-pub(super) fn number(value: &Carried) -> u64 {
+pub(super) fn number(value: &DetachedValue) -> u64 {
     let mut bytes = Vec::new();
     value.encode(0, b"", &mut bytes);
     let effect = Effect::decode(&mut &bytes[..]).expect("it was encoded just now");
@@ -126,7 +126,7 @@ pub fn stripe_digest(keys: &[KeyDigest]) -> u64 {
 /// # Panics
 ///
 /// The keyspace is in single-leader mode.
-pub fn tell_digest(keyspace: &Keyspace, table: Table, stripe: u16, out: &mut Vec<u8>) {
+pub fn encode_stripe_digest(keyspace: &Keyspace, table: Table, stripe: u16, out: &mut Vec<u8>) {
     let Digest { clock, keys, .. } = Digest::of(keyspace, table, stripe);
     let mut bytes = Vec::new();
     for (key, number) in &keys {

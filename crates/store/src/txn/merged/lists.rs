@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use trefoil_clock::Dot;
 
-use crate::collection::element::{put_placed, split_placed};
+use crate::collection::element::{put_positioned, split_positioned};
 use crate::collection::{Direction, ListView};
 use crate::crdt::position::{Inserted, between};
 use crate::record::Edit;
@@ -73,7 +73,7 @@ impl Editor<'_, '_> {
     pub(in crate::txn) fn replay_placed(&mut self, edit: Edit<'_>) {
         match edit {
             Edit::Append(element) | Edit::Insert(_, element) | Edit::Replace(_, element) => {
-                let (position, value) = split_placed(element);
+                let (position, value) = split_positioned(element);
                 self.put_at(position, Some(value));
             }
             Edit::Remove(position) => self.put_at(position, None),
@@ -90,7 +90,7 @@ impl Editor<'_, '_> {
                 return ControlFlow::Break(());
             }
             count -= 1;
-            Edit::Remove(split_placed(element).0).encode(&mut edits);
+            Edit::Remove(split_positioned(element).0).encode(&mut edits);
             ControlFlow::Continue(())
         });
         edits
@@ -99,6 +99,6 @@ impl Editor<'_, '_> {
 
 fn placed(position: &[u8], value: &[u8]) -> Vec<u8> {
     let mut element = Vec::with_capacity(position.len() + value.len() + 2);
-    put_placed(&mut element, position, value);
+    put_positioned(&mut element, position, value);
     element
 }

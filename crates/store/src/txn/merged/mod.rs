@@ -47,9 +47,11 @@ use crate::record::codec::Table;
 use crate::record::{DecodeError, Effect, Note};
 
 use super::{Mode, Outcome, StripeId, Txn, Writer};
-pub use ahead::prefetch_told;
+pub use ahead::prefetch_received;
 pub use conflict::set_handler;
-pub use digest::{Comparison, KeyDigest, compare, key_digests, stripe_digest, tell_digest};
+pub use digest::{
+    Comparison, KeyDigest, compare, encode_stripe_digest, key_digests, stripe_digest,
+};
 pub use inspect::{InspectedKey, StripeLocked, ValueHash};
 pub(super) use local::{Addition, Reach, Removal};
 use local::{catch_up, note};
@@ -59,9 +61,9 @@ pub use repair::KeySample;
 use show::Stored;
 pub(super) use staged::Staged;
 pub(crate) use standing::keep;
-pub use standing::{begin_reign, clear_strays, stand, tell_holdings};
+pub use standing::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
 use state::State;
-pub use state::{hold, merge_state, tell_stripe};
+pub use state::{encode_stripe_state, hold, merge_state};
 
 /// A record that is merged this long after it was written shows that the replica is catching up.
 const LATE_MS: u64 = 1_000;
@@ -116,7 +118,7 @@ pub enum Merged {
     /// The record is merged, by this call or an earlier one.
     Yes(Outcome),
     /// Nothing was done: the record needs the exclusive gate.
-    NeedsAlone,
+    NeedsExclusive,
     /// Nothing was done: a causal dependency is missing.
     TooEarly,
 }
@@ -165,7 +167,7 @@ pub fn merge(
         return Ok(Merged::TooEarly);
     }
     if record_delta.needs_alone() && !is_alone {
-        return Ok(Merged::NeedsAlone);
+        return Ok(Merged::NeedsExclusive);
     }
     let stripe_of = |(table, key): &(Table, Box<[u8]>)| {
         StripeId::new(*table, keyspace.key(key).stripe() as u16)
@@ -273,7 +275,9 @@ impl Txn<'_> {
                     Effect::Note(Note::Spans { shards }) => {
                         shards.iter().for_each(|it| _ = name(it));
                     }
-                    Effect::Note(Note::Begins { .. } | Note::Lies { .. }) => _ = name(ShardId(0)),
+                    Effect::Note(Note::Begins { .. } | Note::Ownership { .. }) => {
+                        _ = name(ShardId(0))
+                    }
                     _ if !crdt.is_divided() => _ = name(ShardId(0)),
                     _ => {}
                 }

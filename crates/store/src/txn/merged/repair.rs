@@ -12,7 +12,7 @@ use crate::crdt::{CrdtState, DotMap};
 use crate::key::Key;
 use crate::record::codec::Table;
 use crate::record::{Cause, DecodeError, Effect, Note};
-use crate::txn::{Carried, Mode, Touch, Txn};
+use crate::txn::{DetachedValue, Mode, Touch, Txn};
 
 use super::catch_up;
 use super::digest::{fnv, number};
@@ -25,7 +25,7 @@ pub struct KeySample {
     pub token: String,
     /// The records that the key's stripe reflects.
     pub clock: VersionVector,
-    value: Option<Carried>,
+    value: Option<DetachedValue>,
 }
 
 impl KeySample {
@@ -62,7 +62,7 @@ impl<'a> Txn<'a> {
     /// The keyspace has no CRDT state.
     pub fn sample(&mut self, key: &Key<'_>) -> KeySample {
         let crdt = self.crdt();
-        let value = self.look_up(key).and_then(|(_, entry)| Carried::of_entry(entry));
+        let value = self.look_up(key).and_then(|(_, entry)| DetachedValue::of_entry(entry));
         let own = crdt.clock_within(crdt.about(key.stripe()));
         let clock = crdt.keys(self.table, key.stripe()).clock(&own);
         KeySample { token: self.token(key), clock, value }

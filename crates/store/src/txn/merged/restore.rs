@@ -10,7 +10,7 @@ use crate::crdt::{Changes, Clocks, CrdtState, Delta, DotMap, Place, clock_to_byt
 use crate::entry::Entry;
 use crate::key::Key;
 use crate::record::{Effect, Note};
-use crate::txn::{Carried, Mode, Txn};
+use crate::txn::{DetachedValue, Mode, Txn};
 
 use super::catch_up;
 use super::show::{Stored, folded};
@@ -132,7 +132,7 @@ impl Txn<'_> {
 /// Lists the places of a stored value.
 fn places_of(entry: Entry) -> Vec<(Place, PlaceValue)> {
     let mut encoded = Vec::new();
-    Carried::of_entry(entry).inspect(|value| value.encode(0, b"", &mut encoded));
+    DetachedValue::of_entry(entry).inspect(|value| value.encode(0, b"", &mut encoded));
     Effect::decode(&mut &encoded[..])
         .map_or_else(|_| Vec::new(), |put| KeyWrite::of(&put).into_places().collect())
 }

@@ -79,7 +79,7 @@ impl Txn<'_> {
             self.select_table(table);
             match *change {
                 Change::Edit { kind, ref edits, creates, ref added } => {
-                    let edits = Edits::of_own(kind, edits);
+                    let edits = Edits::from_trusted(kind, edits);
                     let reach = Reach { added, ..Reach::default() };
                     self.encode_as(&Effect::Edit { table, key, edits, creates }, reach);
                 }

@@ -124,7 +124,7 @@ impl Keyspace {
     }
 
     /// Drops the CRDT metadata of causally stable writes.
-    pub fn forget_settled(&self) {
+    pub fn drop_stable_metadata(&self) {
         if let Some(crdt) = self.crdt() {
             crdt.compact();
         }
@@ -180,7 +180,7 @@ impl Keyspace {
 
 /// Logs this region's replication progress. Fills in [`RegionProgress::clock`], and adds it to the
 /// acknowledged records if `vouches` is set. Only the thread that merges remote records may call
-/// this. Call [`Keyspace::forget_settled`] once the log has the record.
+/// this. Call [`Keyspace::drop_stable_metadata`] once the log has the record.
 ///
 /// # Panics
 ///
@@ -215,7 +215,7 @@ pub fn stand(
 /// # Panics
 ///
 /// The keyspace is in single-leader mode.
-pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
+pub fn log_leadership_start(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let after = crdt.last_common();
     log_common_note(keyspace, writer, &Note::Begins { after })
@@ -228,8 +228,8 @@ pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
 /// # Panics
 ///
 /// The keyspace is in single-leader mode.
-pub fn tell_holdings(keyspace: &Keyspace, writer: &mut Writer, holdings: ShardOwnership) -> Dot {
-    log_common_note(keyspace, writer, &Note::Lies { holdings })
+pub fn log_ownership(keyspace: &Keyspace, writer: &mut Writer, holdings: ShardOwnership) -> Dot {
+    log_common_note(keyspace, writer, &Note::Ownership { holdings })
 }
 
 /// Writes a record in the common shard, which every node receives.
@@ -249,7 +249,7 @@ fn log_common_note(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) ->
 /// # Panics
 ///
 /// The keyspace is in single-leader mode.
-pub fn clear_strays(
+pub fn delete_unowned_keys(
     keyspace: &Keyspace,
     writer: &mut Writer,
     from: u16,

@@ -23,7 +23,7 @@ use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
 use crate::record::codec::{TABLES, Table, put_bytes, take_bytes};
 use crate::record::{DecodeError, Effect, Note};
-use crate::txn::{Carried, Deadline, Mode, Outcome, StripeId, Txn, Writer};
+use crate::txn::{Deadline, DetachedValue, Mode, Outcome, StripeId, Txn, Writer};
 
 use super::catch_up;
 
@@ -53,7 +53,7 @@ impl Keyspace {
 /// # Panics
 ///
 /// The keyspace is in single-leader mode.
-pub fn tell_stripe(
+pub fn encode_stripe_state(
     keyspace: &Keyspace,
     (table, stripe): (Table, u16),
     is_new: bool,
@@ -83,7 +83,7 @@ pub fn tell_stripe(
         let entry = Entry::from_pointer(pointer);
         match entry.version() < stable_lsn.0 && !keys.known.contains_key(entry.key()) {
             true => put_bytes(&mut unchanged, entry.key()),
-            false => values.push((Box::<[u8]>::from(entry.key()), Carried::of_entry(entry))),
+            false => values.push((Box::<[u8]>::from(entry.key()), DetachedValue::of_entry(entry))),
         }
     });
     for (key, dots) in keys.known.iter() {

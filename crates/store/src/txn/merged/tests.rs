@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 use trefoil_clock::{Hlc, MatrixClock, Origin, RegionId};
 
 use super::*;
-use crate::apply::{Record, Stop, apply, apply_alone, apply_live, load_piece};
+use crate::apply::{Record, Stop, apply, apply_exclusive, apply_live, load_piece};
 use crate::collection::{Direction, Field, Score};
 use crate::crdt::clock_of_bytes;
 use crate::hyperloglog::{Encoding, Registers, Update};
@@ -191,7 +191,7 @@ impl Region {
         let before = self.keyspace.standing().expect("a region");
         let standing = RegionProgress { origin: self.origin, held, stable, ..before };
         stand(&self.keyspace, &mut self.writer, standing, true);
-        self.keyspace.forget_settled();
+        self.keyspace.drop_stable_metadata();
         // Some leaders compact their deferred writes, which must not change any result.
         self.keyspace.compact_metadata(if self.origin.0 % 3 == 1 { 0 } else { u64::MAX });
         self.publish();
@@ -236,7 +236,7 @@ impl Region {
 }
 
 fn merging_keyspace(origin: Origin) -> Keyspace {
-    let keyspace = keyspace().written_by_regions(origin);
+    let keyspace = keyspace().with_crdt(origin);
     keyspace.expiry_limits().expect("it merges").set_reversible(true);
     keyspace
 }
@@ -246,7 +246,9 @@ fn follow(follower: &Keyspace, stamp: Stamp, effects: &[u8]) {
     let record = Record { stamp, effects };
     match apply_live(follower, &mut writer, &[record]).stop {
         None => {}
-        Some(Stop::NeedsAlone) => apply_alone(follower, &mut writer, record).expect("it is whole"),
+        Some(Stop::NeedsExclusive) => {
+            apply_exclusive(follower, &mut writer, record).expect("it is whole")
+        }
         Some(Stop::Malformed(error)) => panic!("{error}"),
     }
 }
@@ -355,7 +357,7 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     let mut try_merge =
         |is_alone| merge(&to.keyspace, &mut to.writer, &foreign, is_alone).expect("it is whole");
     let merged = match try_merge(false) {
-        Merged::NeedsAlone => try_merge(true),
+        Merged::NeedsExclusive => try_merge(true),
         merged => merged,
     };
     if merged == Merged::TooEarly {
@@ -381,7 +383,7 @@ fn transfer(regions: &mut [Region], from: usize, to: usize) {
     for stripe in (half..STRIPES as u16).step_by(2) {
         for table in regions[from].keyspace.tables().collect::<Vec<_>>() {
             let mut told = Vec::new();
-            tell_stripe(&regions[from].keyspace, (table, stripe), false, &mut told);
+            encode_stripe_state(&regions[from].keyspace, (table, stripe), false, &mut told);
             let Ok(Effect::Note(note)) = Effect::decode(&mut &told[..]) else {
                 panic!("this is no state")
             };
@@ -527,7 +529,7 @@ fn a_key_that_two_regions_hold_differently_is_found() {
     let compared = |regions: &[Region]| {
         let stripe = regions[0].keyspace.key(b"k").stripe() as u16;
         let mut told = Vec::new();
-        tell_digest(&regions[0].keyspace, 0, stripe, &mut told);
+        encode_stripe_digest(&regions[0].keyspace, 0, stripe, &mut told);
         let Ok(Effect::Note(note)) = Effect::decode(&mut &told[..]) else { panic!("no note") };
         compare(&regions[1].keyspace, &note).expect("it is whole")
     };
@@ -572,7 +574,7 @@ fn a_lagging_peer_does_not_resurrect_a_deleted_key_on_a_new_region() {
     let stripe = new.keyspace.key(b"key").stripe() as u16;
     for region in &regions[..2] {
         let mut told = Vec::new();
-        tell_stripe(&region.keyspace, (0, stripe), true, &mut told);
+        encode_stripe_state(&region.keyspace, (0, stripe), true, &mut told);
         let Ok(Effect::Note(note)) = Effect::decode(&mut &told[..]) else {
             panic!("this is no state")
         };

@@ -11,14 +11,14 @@ use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::slot::slot_of;
 use crate::stripe::place_of;
-use crate::txn::Carried;
+use crate::txn::DetachedValue;
 
 /// The keys of a hash slot in all tables.
 pub struct Copied {
     /// The copy includes exactly the records up to this one.
     pub lsn: Lsn,
     /// The table, name and value of each key.
-    pub keys: Vec<(Table, Box<[u8]>, Carried)>,
+    pub keys: Vec<(Table, Box<[u8]>, DetachedValue)>,
 }
 
 /// Copies the keys of a hash slot.
@@ -43,7 +43,7 @@ pub fn copy_slot(keyspace: &Keyspace, slot: u16) -> Copied {
                 let entry = Entry::from_pointer(pointer);
                 if slot_of(entry.key()) == slot {
                     keys.extend(
-                        Carried::of_entry(entry).map(|it| (*table, entry.key().into(), it)),
+                        DetachedValue::of_entry(entry).map(|it| (*table, entry.key().into(), it)),
                     );
                 }
             });
@@ -54,7 +54,7 @@ pub fn copy_slot(keyspace: &Keyspace, slot: u16) -> Copied {
 
 /// Copies one key's value, if it has one. The copy includes exactly the records up to the LSN.
 #[must_use]
-pub fn copy_key(keyspace: &Keyspace, table: Table, name: &[u8]) -> (Lsn, Option<Carried>) {
+pub fn copy_key(keyspace: &Keyspace, table: Table, name: &[u8]) -> (Lsn, Option<DetachedValue>) {
     let key = keyspace.key(name);
     let held = keyspace.hold(table, key.stripe() as u16);
     let mut value = None;
@@ -62,7 +62,7 @@ pub fn copy_key(keyspace: &Keyspace, table: Table, name: &[u8]) -> (Lsn, Option<
         let entry = Entry::from_pointer(pointer);
         let is_key = entry.key() == name;
         if is_key {
-            value = Carried::of_entry(entry);
+            value = DetachedValue::of_entry(entry);
         }
         is_key
     });

@@ -5,12 +5,12 @@
 
 use trefoil_clock::Shards;
 
-use super::{Met, count_within, each_key_of_table, random_key_of_table, scan_table};
+use super::{VisitedKey, count_within, each_key_of_table, random_key_of_table, scan_table};
 use crate::txn::Txn;
 
 impl Txn<'_> {
     /// Runs one SCAN step on the selected database; see [`crate::walk::scan`].
-    pub fn scan(&mut self, cursor: u64, count: usize, visit: impl FnMut(Met<'_>)) -> u64 {
+    pub fn scan(&mut self, cursor: u64, count: usize, visit: impl FnMut(VisitedKey<'_>)) -> u64 {
         self.prepare_to_walk();
         let next = scan_table(self.keyspace, self.writer, self.table, cursor, count, visit);
         self.depend_on_last_record();
@@ -27,7 +27,7 @@ impl Txn<'_> {
 
     /// Visits the live keys of the selected database that are served here, see
     /// [`crate::walk::each_key`].
-    pub fn each_key(&mut self, visit: impl FnMut(Met<'_>)) {
+    pub fn each_key(&mut self, visit: impl FnMut(VisitedKey<'_>)) {
         self.prepare_to_walk();
         let shards = self.writer.within.unwrap_or(Shards::ALL);
         each_key_of_table(self.keyspace, self.writer, self.table, shards, visit);

@@ -40,7 +40,7 @@ const SLOT_KEYS_MAX: usize = 10_000;
 
 /// A key that an iteration visits, with its metadata.
 #[derive(Clone, Copy, Debug)]
-pub struct Met<'a> {
+pub struct VisitedKey<'a> {
     /// Its name.
     pub key: &'a [u8],
     /// The type of its value.
@@ -79,7 +79,7 @@ pub fn scan(
     db: u8,
     cursor: u64,
     count: usize,
-    visit: impl FnMut(Met<'_>),
+    visit: impl FnMut(VisitedKey<'_>),
 ) -> u64 {
     scan_table(keyspace, writer, keyspace.table_of(db), cursor, count, visit)
 }
@@ -91,7 +91,7 @@ pub(crate) fn scan_table(
     table: Table,
     cursor: u64,
     count: usize,
-    mut visit: impl FnMut(Met<'_>),
+    mut visit: impl FnMut(VisitedKey<'_>),
 ) -> u64 {
     let holdings = keyspace.holdings();
     let spans_nodes = holdings.is_some() || writer.scans_all_shards;
@@ -104,7 +104,7 @@ pub(crate) fn scan_table(
         return cursor;
     }
     let mut place = cursor << PLACE_DROPPED_BITS;
-    let mut met = 0;
+    let mut visited = 0;
     // Empty stripes are cheap, but a sparse table must not make one call take a thousand locks. The
     // exception is a table whose keys all fit in one reply, which clients expect to get in a single
     // call.
@@ -123,20 +123,20 @@ pub(crate) fn scan_table(
         while let Some(place) = next {
             // The scan may continue on another node, whose hash order differs, so stop at a slot
             // boundary. `SLOT_KEYS_MAX` still bounds the size of the reply.
-            let needs_slot_boundary = spans_nodes && met < count.max(SLOT_KEYS_MAX);
+            let needs_slot_boundary = spans_nodes && visited < count.max(SLOT_KEYS_MAX);
             let shown = if needs_slot_boundary { place & SLOT_BITS } else { place };
             let reached = (u64::from(stripe) << STRIPE_SHIFT) | (shown >> PLACE_DROPPED_BITS);
             // A truncated position may fall into the previous bucket. Returning it would make no
             // progress, and the client would get the same cursor forever.
-            if (met >= count || steps == 0) && reached > cursor {
+            if (visited >= count || steps == 0) && reached > cursor {
                 return reached;
             }
             steps = steps.saturating_sub(1);
             next = held.state().index.visit_bucket(place, place_of(keyspace.hasher()), |pointer| {
                 let entry = Entry::from_pointer(pointer);
-                met += 1;
+                visited += 1;
                 if entry.deadline().is_none_or(|deadline| deadline > writer.stored_expiry_ms()) {
-                    visit(met_of(entry));
+                    visit(visited_key_of(entry));
                 }
             });
         }
@@ -153,7 +153,7 @@ pub fn each_key(
     writer: &Writer,
     db: u8,
     shards: Shards,
-    visit: impl FnMut(Met<'_>),
+    visit: impl FnMut(VisitedKey<'_>),
 ) {
     each_key_of_table(keyspace, writer, keyspace.table_of(db), shards, visit);
 }
@@ -163,13 +163,13 @@ pub(crate) fn each_key_of_table(
     writer: &Writer,
     table: Table,
     shards: Shards,
-    mut visit: impl FnMut(Met<'_>),
+    mut visit: impl FnMut(VisitedKey<'_>),
 ) {
     for stripe in stripes_within(keyspace, writer, table, shards) {
         keyspace.hold(table, stripe).state().index.for_each(|pointer| {
             let entry = Entry::from_pointer(pointer);
             if entry.deadline().is_none_or(|deadline| deadline > writer.stored_expiry_ms()) {
-                visit(met_of(entry));
+                visit(visited_key_of(entry));
             }
         });
     }
@@ -296,7 +296,7 @@ impl LargeEntry {
                 ControlFlow::Break(())
             }
         });
-        let content = Content::of_own(large.kind(), &elements);
+        let content = Content::from_trusted(large.kind(), &elements);
         match encoded {
             0 => Effect::PutCollection { table, key, content, deadline, marks }.encode(out),
             _ => Effect::Extend { table, key, content }.encode(out),
@@ -343,7 +343,7 @@ pub fn piece(
             Effect::PutString { table, key, value, deadline, raw, creates: false, item }
                 .encode(out);
         } else {
-            let content = Content::of_own(entry.kind(), value);
+            let content = Content::from_trusted(entry.kind(), value);
             Effect::PutCollection { table, key, content, deadline, marks }.encode(out);
         }
     });
@@ -355,8 +355,8 @@ pub fn piece(
     Piece { entries, large, next_place, lsn }
 }
 
-fn met_of<'a>(entry: Entry) -> Met<'a> {
-    Met {
+fn visited_key_of<'a>(entry: Entry) -> VisitedKey<'a> {
+    VisitedKey {
         key: entry.key(),
         kind: entry.kind(),
         deadline: entry.deadline(),

@@ -162,8 +162,7 @@ struct Store(Keyspace, Writer);
 
 impl Store {
     fn new(is_merged: bool) -> Store {
-        let keyspace =
-            if is_merged { keyspace().written_by_regions(Origin(1)) } else { keyspace() };
+        let keyspace = if is_merged { keyspace().with_crdt(Origin(1)) } else { keyspace() };
         Store(keyspace, writer())
     }
 

@@ -7,21 +7,21 @@ use super::histories::{Step, command, go_through, steps, take_step};
 use super::json::JsonCommand::{self, *};
 use super::json::{START, all, concurrently, shown};
 use super::*;
-use crate::txn::Apart;
+use crate::txn::DetachedKeys;
 use crate::types::Elements;
 use crate::types::json::Json;
 
 /// Commands that have run on a detached key.
 pub(super) struct Detached {
     name: Vec<u8>,
-    apart: Apart,
+    apart: DetachedKeys,
     writer: Writer,
 }
 
 impl Region {
     pub(super) fn detach(&mut self, name: &[u8], commands: &[Command]) -> Detached {
         let key = self.keyspace.key(name);
-        let apart = Txn::single(&self.keyspace, &mut self.writer, 0, &key).set_apart([(0, name)]);
+        let apart = Txn::single(&self.keyspace, &mut self.writer, 0, &key).detach_keys([(0, name)]);
         let mut writer = apart.writer(&mut self.writer);
         let mut txn = apart.txn(&mut writer, 0);
         commands.iter().for_each(|&command| _ = carry_out(&mut txn, &key, command));

@@ -139,7 +139,7 @@ fn stripes_that_a_state_transfer_has_flushed_keep_their_later_keys() {
 #[test]
 fn a_flush_of_one_shard_leaves_the_others() {
     let holdings = ShardOwnership { serves: Shards::DATA, ..ShardOwnership::default() };
-    let [node, recovered] = [(); 2].map(|()| keyspace().written_in_shards(Origin(0), holdings));
+    let [node, recovered] = [(); 2].map(|()| keyspace().with_sharded_crdt(Origin(0), holdings));
     let mut writer = writer();
     fill(&node, &mut writer, 10 * FILLERS);
     let shard_of = |key: &[u8]| shard_of_stripe(node.key(key).stripe());

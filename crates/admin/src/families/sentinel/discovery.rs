@@ -97,8 +97,11 @@ fn sentinels(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let members = call.worker.node.control_plane.membership.seen();
     let row = |instance: &Instance| {
         let record = || members.iter().find(|member| member.node == instance.node)?.record.as_ref();
-        let port =
-            if call.session.is_sentinel() { record()?.metadata.sentinel_port? } else { instance.port };
+        let port = if call.session.is_sentinel() {
+            record()?.metadata.sentinel_port?
+        } else {
+            instance.port
+        };
         Some(rows::sentinel(&topology, &Instance { port, ..instance.clone() }))
     };
     let all: Vec<Fields> = topology.others().filter_map(row).collect();
