@@ -133,7 +133,7 @@ impl<D: Disk> WalSender<D> {
         while let Some(&(table, stripe)) = self.compared.front() {
             if regions
                 .with_shared_gate(replica, || {
-                    encode_stripe_digest(&replica.keyspace, table, stripe, out)
+                    encode_stripe_digest(&replica.keyspace, table, stripe, out);
                 })
                 .is_none()
             {

@@ -11,6 +11,7 @@ use trefoil_membership::table::{State, Table};
 use super::{Operator, Order, Stage, reach};
 use crate::scenario::Topology;
 use crate::scenario::cluster::Cluster;
+use crate::world::Host;
 
 impl Operator {
     pub(super) fn tend_members(

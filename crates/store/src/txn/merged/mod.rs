@@ -276,7 +276,7 @@ impl Txn<'_> {
                         shards.iter().for_each(|it| _ = name(it));
                     }
                     Effect::Note(Note::Begins { .. } | Note::Ownership { .. }) => {
-                        _ = name(ShardId(0))
+                        _ = name(ShardId(0));
                     }
                     _ if !crdt.is_divided() => _ = name(ShardId(0)),
                     _ => {}

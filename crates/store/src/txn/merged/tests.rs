@@ -247,7 +247,7 @@ fn follow(follower: &Keyspace, stamp: Stamp, effects: &[u8]) {
     match apply_live(follower, &mut writer, &[record]).stop {
         None => {}
         Some(Stop::NeedsExclusive) => {
-            apply_exclusive(follower, &mut writer, record).expect("it is whole")
+            apply_exclusive(follower, &mut writer, record).expect("it is whole");
         }
         Some(Stop::Malformed(error)) => panic!("{error}"),
     }
