@@ -91,6 +91,28 @@ pub(crate) struct Life {
     lost: bool,
 }
 
+/// Stores a region's settings, and prepares its keyspace for merging.
+fn configure_region(keyspace: Keyspace, settings: &Settings, place: Place) -> Keyspace {
+    let Place { own, count, gone, copies, joins, sloppy } = place;
+    let names = (0..count).map(|region| match gone == Some(region) {
+        true => format!("r{region}="),
+        false => format!("r{region}=host:{}", region + 1),
+    });
+    let set = |text: &RwLock<Vec<u8>>, value: String| {
+        *text.write().unwrap_or_else(PoisonError::into_inner) = value.into_bytes();
+    };
+    set(&settings.replication.region, format!("r{own}"));
+    set(&settings.replication.regions, names.collect::<Vec<_>>().join(","));
+    settings.replication.write_quorum.store(QUORUM, Relaxed);
+    let word = copies.map_or(0, |copies| copies as u8 - 1);
+    settings.replication.copies.store(word, Relaxed);
+    settings.replication.region_joins.store(joins, Relaxed);
+    settings.replication.sloppy.store(sloppy, Relaxed);
+    let map = RegionMap::configured(&settings.replication).expect("it fits");
+    let keyspace = map.expect("there are several").prepare(keyspace);
+    keyspace.with_handlers(Box::new(|source| Arc::new(Handler(source.len()))))
+}
+
 impl Life {
     /// Starts a node by recovering from `disk`.
     pub(crate) fn begin(
@@ -118,25 +140,7 @@ impl Life {
         settings.fsync.store(fsync as u8, Relaxed);
         let keyspace = match region {
             None => keyspace,
-            Some(Place { own, count, gone, copies, joins, sloppy }) => {
-                let names = (0..count).map(|region| match gone == Some(region) {
-                    true => format!("r{region}="),
-                    false => format!("r{region}=host:{}", region + 1),
-                });
-                let set = |text: &RwLock<Vec<u8>>, value: String| {
-                    *text.write().unwrap_or_else(PoisonError::into_inner) = value.into_bytes();
-                };
-                set(&settings.replication.region, format!("r{own}"));
-                set(&settings.replication.regions, names.collect::<Vec<_>>().join(","));
-                settings.replication.write_quorum.store(QUORUM, Relaxed);
-                let word = copies.map_or(0, |copies| copies as u8 - 1);
-                settings.replication.copies.store(word, Relaxed);
-                settings.replication.region_joins.store(joins, Relaxed);
-                settings.replication.sloppy.store(sloppy, Relaxed);
-                let map = RegionMap::configured(&settings.replication).expect("it fits");
-                let keyspace = map.expect("there are several").prepare(keyspace);
-                keyspace.with_handlers(Box::new(|source| Arc::new(Handler(source.len()))))
-            }
+            Some(place) => configure_region(keyspace, &settings, place),
         };
         let mut loaded = load_into(&keyspace, disk.clone(), &options)?;
         loaded.lead()?;

@@ -1,4 +1,4 @@
-//! Limits files to 700 lines and functions to 70, so that they stay easy to read and review.
+//! Limits the length of files, functions and comment lines, so that they stay easy to review.
 
 use super::Violation;
 use super::source::{Source, item_end};
@@ -7,6 +7,8 @@ use super::source::{Source, item_end};
 pub(super) const FILE_WARN: usize = 400;
 const FILE_LIMIT: usize = 700;
 const FUNCTION_LIMIT: usize = 70;
+/// rustfmt wraps code at this width, but leaves comments as they are.
+const COLUMN_LIMIT: usize = 100;
 
 /// The keywords that may precede `fn`.
 const QUALIFIERS: [&str; 6] = ["pub", "const", "async", "unsafe", "extern", "default"];
@@ -27,6 +29,14 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
     if lines > FILE_LIMIT {
         let message = format!("{lines} lines, the limit is {FILE_LIMIT}: split the file");
         violations.push(Violation::new(&source.path, lines, message));
+    }
+    for (at, (line, prose)) in source.text.lines().zip(&source.prose).enumerate() {
+        let columns = line.chars().count();
+        if prose.trim_start().starts_with("//") && columns > COLUMN_LIMIT {
+            let message =
+                format!("{columns} columns, the limit is {COLUMN_LIMIT}: wrap the comment");
+            violations.push(Violation::new(&source.path, at + 1, message));
+        }
     }
     for (at, line) in source.code.iter().enumerate() {
         let Some(name) = function_name(line) else { continue };
@@ -81,6 +91,19 @@ mod tests {
     fn a_file_of_701_lines_is_caught_and_one_of_700_is_not() {
         assert_eq!(violations(&"use a;\n".repeat(700)), []);
         assert!(violations(&"use a;\n".repeat(701))[0].message.contains("701 lines"));
+    }
+
+    #[test]
+    fn a_destructured_parameter_does_not_end_a_function() {
+        let function = function_of(71).replace("long()", "long(Point { x, y }: Point)");
+        assert!(violations(&function)[0].message.contains("fn long has 71 lines"));
+    }
+
+    #[test]
+    fn a_comment_of_101_columns_is_caught_and_one_of_100_is_not() {
+        assert_eq!(violations(&format!("    /// {}\n", "µ".repeat(92))), []);
+        let found = violations(&format!("    /// {}\n", "µ".repeat(93)));
+        assert!(found[0].message.contains("101 columns"), "{found:?}");
     }
 
     #[test]

@@ -136,7 +136,7 @@ pub(super) fn item_end(code: &[String], start: usize) -> usize {
                 ';' if depth == 0 && nested == 0 => return at,
                 _ => {}
             }
-            if letter == '}' && depth <= 0 {
+            if letter == '}' && depth <= 0 && nested <= 0 {
                 return at;
             }
         }
