@@ -178,6 +178,7 @@ impl<'a, D: Disk> DivergedWriter<'a, D> {
     pub(crate) fn finish(mut self) -> io::Result<Option<DivergedName>> {
         let Some((first, last, epoch)) = self.extent else {
             self.disk.remove(PART)?;
+            self.disk.sync_dir()?;
             return Ok(None);
         };
         let mut end = Vec::new();

@@ -112,9 +112,10 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(name)
     }
 
-    /// Abandons the snapshot and removes its file.
+    /// Abandons the snapshot and durably removes its file, whose name a retry may use again.
     pub fn abandon(self) -> io::Result<()> {
-        self.disk.remove(&self.part)
+        self.disk.remove(&self.part)?;
+        self.disk.sync_dir()
     }
 
     fn flush(&mut self) -> io::Result<()> {
