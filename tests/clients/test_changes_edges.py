@@ -41,7 +41,7 @@ def test_a_shard_is_removed_only_after_a_slot_has_read_it(sharded, is_silent):
     client = forwarding(entry)
     if is_silent:
         with leaving.frozen():
-            await_postponement(cluster, entry, "none of its nodes reports")
+            await_postponement(cluster, entry, "no leader of it reports")
         await_postponement(cluster, entry, "until the changes feed has been read")
     client.rpush(key, "after")
     events = []

@@ -121,7 +121,11 @@ fn describe_lost(cluster: &mut Cluster<'_>, lost: &str) -> Result<String> {
     let reply = cluster.change(&["REPLACE-SHARD", lost])?;
     let shard = Record::new(&reply);
     let Some(slots) = shard.said("slots") else {
-        bail!("shard {lost} has no slots; remove it with `trefoil cluster remove-shard {lost}`");
+        bail!(
+            "shard {lost} has no slots; remove it with `trefoil cluster remove-shard {lost}`. If \
+             that waits for the changes feed, give up the shard's unread changes with: redis-cli \
+             CLUSTER REPLACE-SHARD {lost} WITH other-shard FORCE"
+        );
     };
     say(&format!("Shard {lost} has no running node with its data. It owns slots {slots}."));
     say("Its nodes will be removed, and cannot start again:");

@@ -176,7 +176,7 @@ impl Controller {
             out.push(Decision::Send { to: from, message: Message::StaysLearner { generation } });
         }
         self.reported.insert(from, Received { value: order, at_ms });
-        self.rebalancer.on_report(from);
+        self.rebalancer.on_report(from, &report, input.state);
         self.shard(report.shard, input).reports.insert(from, Received { value: report, at_ms });
     }
 

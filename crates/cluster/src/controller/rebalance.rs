@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{FeatureLevel, NodeId, ShardId};
 
 use super::{Controller, ControllerInput, Decision, Purpose};
+use crate::message::Report;
 use crate::raft::Index;
 use crate::sharding::next_step;
 use crate::state::{Command, ControlState, FIRST_SHARD, ShardCommand};
@@ -29,46 +30,66 @@ pub(super) struct Rebalancer {
     retry_ms: u64,
     /// When a node of each shard last reported that the changes feed needs its log.
     unread_ms: BTreeMap<ShardId, u64>,
-    /// The number of each node's status reports since then.
-    reports_since_unread: BTreeMap<NodeId, u8>,
+    /// The number of status reports from each shard's leader since then.
+    reports_since_unread: BTreeMap<ShardId, u8>,
 }
 
 impl Rebalancer {
-    pub(super) fn on_report(&mut self, from: NodeId) {
-        let count = self.reports_since_unread.entry(from).or_default();
-        *count = count.saturating_add(1);
+    /// Only a leader with all its data counts, because a follower may not know a feed slot yet.
+    pub(super) fn on_report(&mut self, from: NodeId, report: &Report, state: &ControlState) {
+        if report.whole && state.shards.get(&report.shard).is_some_and(|it| it.leader == from) {
+            let count = self.reports_since_unread.entry(report.shard).or_default();
+            *count = count.saturating_add(1);
+        }
+    }
+
+    fn on_unread_changes(&mut self, shard: ShardId, now_ms: u64) {
+        self.unread_ms.insert(shard, now_ms);
+        self.reports_since_unread.remove(&shard);
     }
 
     /// Why the changes feed may still need a drained shard, if it may.
     ///
     /// A shard that is down or cut off reports no unread changes, so silence does not release it.
-    fn reason_to_keep(&self, state: &ControlState, shard: ShardId, now_ms: u64) -> Option<String> {
+    fn reason_to_keep(
+        &self,
+        state: &ControlState,
+        shard: ShardId,
+        level: FeatureLevel,
+        now_ms: u64,
+    ) -> Option<String> {
+        // Earlier releases have no feed, and cannot read a postponement.
+        if level < FeatureLevel::V0_3 {
+            return None;
+        }
+        let id = shard.0;
         if self.unread_ms.get(&shard).is_some_and(|at_ms| now_ms < at_ms + UNREAD_MS) {
             return Some(format!(
-                "shard {} is kept until the changes feed has been read and acknowledged; see \
-                 CHANGES SLOT LIST, and drop any abandoned slot",
-                shard.0
+                "shard {id} is kept until the changes feed has been read and acknowledged; see \
+                 CHANGES SLOT LIST, and drop any abandoned slot"
             ));
         }
-        let has_had_slots = shard == FIRST_SHARD || state.sharding.shards[&shard].last_import > 0;
-        let has_confirmed = |node| self.reports_since_unread.get(node) >= Some(&CONFIRMING_REPORTS);
-        let is_confirmed = state.shards.get(&shard)?.electable.iter().any(has_confirmed);
-        (has_had_slots && !is_confirmed).then(|| {
+        let is_confirmed = self.reports_since_unread.get(&shard) >= Some(&CONFIRMING_REPORTS);
+        (may_have_had_slots(state, shard) && !is_confirmed).then(|| {
             format!(
-                "shard {id} is kept because none of its nodes reports whether the changes feed \
-                 needs it; start one, or give up its unread changes with CLUSTER REPLACE-SHARD \
-                 {id} WITH other-shard FORCE",
-                id = shard.0
+                "shard {id} is kept because no leader of it reports whether the changes feed needs \
+                 it; start its nodes, or give up its unread changes with CLUSTER REPLACE-SHARD \
+                 {id} WITH other-shard FORCE"
             )
         })
     }
 }
 
+fn may_have_had_slots(state: &ControlState, shard: ShardId) -> bool {
+    // The heir of a lost shard gets its slots without an import.
+    let may_be_heir = !state.lost_shards.fenced.is_empty();
+    let has_imported = state.sharding.shards[&shard].last_import > 0;
+    state.shards.contains_key(&shard) && (shard == FIRST_SHARD || has_imported || may_be_heir)
+}
+
 impl Controller {
     pub(crate) fn on_unread_changes(&mut self, from: NodeId, input: &ControllerInput<'_>) {
-        let (state, shard) = (input.state, input.state.shard_of(from));
-        self.rebalancer.unread_ms.insert(shard, input.now_ms);
-        self.rebalancer.reports_since_unread.retain(|node, _| state.shard_of(*node) != shard);
+        self.rebalancer.on_unread_changes(input.state.shard_of(from), input.now_ms);
     }
 
     pub(super) fn rebalance(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
@@ -97,7 +118,7 @@ impl Controller {
             }
             Some(remove @ ShardCommand::Remove(shard)) => self
                 .rebalancer
-                .reason_to_keep(input.state, shard, input.now_ms)
+                .reason_to_keep(input.state, shard, input.level, input.now_ms)
                 .map_or(remove, ShardCommand::Postpone),
             Some(command) => command,
             None => return self.rebalancer.idle_at = Some(input.committed),
@@ -106,5 +127,55 @@ impl Controller {
             command: Command::Shards(command),
             purpose: Purpose::Rebalance,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Lsn, Position};
+
+    use super::*;
+    use crate::sharding::tests::cluster;
+
+    fn report(whole: bool) -> Report {
+        Report {
+            shard: FIRST_SHARD,
+            generation: 1,
+            seq: 1,
+            index: Index::default(),
+            led: None,
+            fenced: None,
+            end: Position::default(),
+            applied: Lsn::ZERO,
+            whole,
+            intact: true,
+            healthy: true,
+            caught_up: [].into(),
+        }
+    }
+
+    #[test]
+    fn only_two_reports_of_a_leader_with_its_data_release_a_shard() {
+        let (state, mut rebalancer) = (cluster(2), Rebalancer::default());
+        let is_kept = |it: &Rebalancer| {
+            it.reason_to_keep(&state, FIRST_SHARD, FeatureLevel::V0_3, UNREAD_MS).is_some()
+        };
+        rebalancer.on_unread_changes(FIRST_SHARD, 0);
+        for (node, whole) in [(7, true), (7, true), (0, false), (0, false), (0, true), (0, true)] {
+            assert!(is_kept(&rebalancer));
+            rebalancer.on_report(NodeId(node), &report(whole), &state);
+        }
+        assert!(!is_kept(&rebalancer));
+        rebalancer.on_unread_changes(FIRST_SHARD, 0);
+        assert!(is_kept(&rebalancer));
+    }
+
+    #[test]
+    fn a_silent_shard_is_kept_only_if_a_feed_could_need_it() {
+        let (mut state, rebalancer) = (cluster(2), Rebalancer::default());
+        assert_eq!(rebalancer.reason_to_keep(&state, FIRST_SHARD, FeatureLevel::V0_2, 0), None);
+        assert_eq!(rebalancer.reason_to_keep(&state, ShardId(1), FeatureLevel::V0_3, 0), None);
+        state.lost_shards.fenced.insert(NodeId(9));
+        assert!(rebalancer.reason_to_keep(&state, ShardId(1), FeatureLevel::V0_3, 0).is_some());
     }
 }

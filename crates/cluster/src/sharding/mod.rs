@@ -14,7 +14,7 @@ mod export;
 mod plan;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use assign::{BY_NAME, Resident, choose_shard};
 pub use export::ExportStep;

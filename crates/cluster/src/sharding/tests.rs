@@ -34,7 +34,7 @@ fn add_shard(state: &mut ControlState) {
     state.apply(&Command::JoinShard(member(shard.0.into()), shard)).expect("the shard exists");
 }
 
-fn cluster(shards: u32) -> ControlState {
+pub(crate) fn cluster(shards: u32) -> ControlState {
     let mut state = ControlState::new(ClusterId(1));
     let (shard, policy) = (FIRST_SHARD, KeyspacePolicy::alone());
     let found = Command::Found { member: member(0), shard, epoch: Epoch(1), policy };
