@@ -114,21 +114,31 @@ pub(super) fn keep_waiting(call: &mut NodeCall<'_>, until_ms: Option<u64>) {
     call.session.waiting = Some(Box::new(Waiting::new(until_ms, Lsn::ZERO, waiters)));
 }
 
-/// Replies OK once a committed change has taken effect on this node, or the wait for that is over.
-pub(super) fn finish_when(
+/// Submits a change, and replies OK once it has taken effect on this node, or the wait for that is
+/// over. The Raft leader's answer can arrive first, and the client's next command must see the
+/// change.
+pub(super) fn commit(
     call: &mut NodeCall<'_>,
+    request: impl FnOnce() -> Request,
     is_in_force: impl FnOnce(&Node) -> bool,
-) -> Flow {
+) -> Result<Flow, CommandError> {
+    let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.until_ms));
+    if waiting.is_none_or(|(asked, _)| asked != Asked::Nothing) {
+        if ask(call, request)?.is_none() {
+            return Ok(Flow::Retry);
+        }
+        keep_waiting(call, waiting.map(|(_, until_ms)| until_ms));
+    }
     // Register before checking, so that a later change wakes this worker.
     call.worker.expect_change_since(call.worker.node.replication.changes());
     let is_over =
         call.session.waiting.as_ref().is_none_or(|it| it.until_ms <= call.worker.writer.now_ms);
     if !is_over && !is_in_force(&call.worker.node) {
-        return Flow::Retry;
+        return Ok(Flow::Retry);
     }
     call.session.waiting = None;
     call.reply().ok();
-    Flow::Continue
+    Ok(Flow::Continue)
 }
 
 /// Hands a request to the control thread, and returns its number.

@@ -121,18 +121,27 @@ fn the_keys_of_a_slot_are_counted_and_shown() {
 fn members_are_asked_to_vote_and_taken_out() {
     let (mut node, mut client) = node_of_three();
     let two = NodeId(2);
-    for (line, request) in [
-        (format!("CLUSTER PROMOTE-VOTER {two}"), Request::AddVoter(two)),
-        ("CLUSTER DEMOTE-VOTER 127.0.0.1:7002".into(), Request::RemoveVoter(two)),
-        (format!("CLUSTER FORGET {}", long_id(two)), Request::RemoveMember(two)),
-        ("CLUSTER VOTERS 5".into(), Request::SetVoters(5)),
+    let [plain, mut barred, mut gone, mut five] = [(); 4].map(|()| view_of_three());
+    barred.state.barred.insert(two);
+    gone.state.members.remove(&two);
+    five.state.voters = 5;
+    for (line, request, before, after) in [
+        (format!("CLUSTER PROMOTE-VOTER {two}"), Request::AddVoter(two), &barred, &plain),
+        ("CLUSTER DEMOTE-VOTER 127.0.0.1:7002".into(), Request::RemoveVoter(two), &plain, &barred),
+        (format!("CLUSTER FORGET {}", long_id(two)), Request::RemoveMember(two), &plain, &gone),
+        ("CLUSTER VOTERS 5".into(), Request::SetVoters(5), &plain, &five),
     ] {
+        node.node.control_plane.set_view(before.clone().into());
         assert_eq!(node.run(&mut client, &line), "");
         assert_eq!(client.flow, Flow::Retry);
         let asked = node.node.control_plane.requests.take().expect("it was asked");
         assert_eq!(asked.request, request);
         node.node.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
+        // The reply waits until this node has applied the change.
+        node.check(&mut client, &[(&line, "")]);
+        node.node.control_plane.set_view(after.clone().into());
         node.check(&mut client, &[(&line, "+OK")]);
+        node.node.control_plane.set_view(before.clone().into());
         node.check(&mut client, &[(&line, "")]);
         let asked = node.node.control_plane.requests.take().expect("it was asked anew");
         node.node.control_plane.requests.answer(asked.id, Err(RequestError::Quorum(two)));

@@ -1,9 +1,10 @@
 //! Changes voters and members. The Raft leader rejects a change that would lose the majority.
 
 use trefoil_clock::NodeId;
-use trefoil_cluster::control::Request;
+use trefoil_cluster::control::{ControlView, Request};
 use trefoil_cluster::state::VOTERS_ALLOWED;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
+use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::CHANGES;
@@ -20,12 +21,12 @@ pub(super) const PROMOTE_VOTER: Command<NodeHandler> = Command::new(
         args: NODE,
         ..CHANGES
     },
-    |call| ask_about(call, Request::AddVoter),
+    |call| change_member(call, Request::AddVoter, |view, node| !view.state.barred.contains(&node)),
 );
 
 pub(super) const DEMOTE_VOTER: Command<NodeHandler> = Command::new(
     Spec { name: "demote-voter", summary: "Makes a member a non-voter.", ..PROMOTE_VOTER.spec },
-    |call| ask_about(call, Request::RemoveVoter),
+    |call| change_member(call, Request::RemoveVoter, |view, node| view.state.is_barred(node)),
 );
 
 pub(super) const FORGET: Command<NodeHandler> = Command::new(
@@ -35,20 +36,27 @@ pub(super) const FORGET: Command<NodeHandler> = Command::new(
         args: NODE,
         ..CHANGES
     },
-    |call| ask_about(call, Request::RemoveMember),
+    // A node may never receive the entry that removes it.
+    |call| change_member(call, Request::RemoveMember, |view, node| node == view.own),
 );
 
-fn ask_about(
+/// Replies once the named node has left this node's view, or `is_applied` holds for it.
+fn change_member(
     call: &mut NodeCall<'_>,
     request: fn(NodeId) -> Request,
+    is_applied: fn(&ControlView, NodeId) -> bool,
 ) -> Result<Flow, CommandError> {
-    if call.session.waiting.is_some() {
-        // The member may already be gone when the waiting command runs again.
-        return answer(call, None);
-    }
-    let view = asked::view_of_cluster(call)?;
-    let node = member(&view, call.args.get(2))?;
-    answer(call, Some(request(node)))
+    let name = call.args.get(2).to_vec();
+    // The member may already be gone when the waiting command runs again.
+    let named = match call.session.waiting {
+        None => Some(member(&*asked::view_of_cluster(call)?, &name)?),
+        Some(_) => None,
+    };
+    let request = || request(named.expect("only the first run sends the request"));
+    asked::commit(call, request, |own| {
+        let view = own.control_plane.view();
+        view.is_none_or(|view| member(&view, &name).ok().is_none_or(|it| is_applied(&view, it)))
+    })
 }
 
 pub(super) const VOTERS: Command<NodeHandler> = Command::new(
@@ -64,17 +72,8 @@ pub(super) const VOTERS: Command<NodeHandler> = Command::new(
         let count = count
             .filter(|count| VOTERS_ALLOWED.contains(count))
             .ok_or(CommandError::Other("ERR the number of voters must be 1, 3, 5 or 7"))?;
-        answer(call, Some(Request::SetVoters(count)))
+        let is_applied =
+            |own: &Node| own.control_plane.view().is_none_or(|it| it.state.voters == count);
+        asked::commit(call, || Request::SetVoters(count), is_applied)
     },
 );
-
-/// Replies OK once the change is committed or already in effect.
-fn answer(call: &mut NodeCall<'_>, request: Option<Request>) -> Result<Flow, CommandError> {
-    // A waiting command has already sent its request.
-    let request = || request.expect("who does not wait yet has something to ask");
-    if asked::ask(call, request)?.is_none() {
-        return Ok(Flow::Retry);
-    }
-    call.reply().ok();
-    Ok(Flow::Continue)
-}

@@ -5,7 +5,6 @@ use trefoil_cluster::control::Request;
 use trefoil_cluster::state::{FAILOVER_TIMEOUTS_MS, NAME_BYTES_MAX};
 use trefoil_commands::{CommandError, parse_i64};
 use trefoil_node::node::Node;
-use trefoil_node::session::Asked;
 use trefoil_node::worker::{Flow, NodeCall};
 
 use super::Mode;
@@ -77,17 +76,10 @@ fn commit(
     request: Request,
     is_applied: impl Fn(&Node) -> bool,
 ) -> Result<Flow, CommandError> {
-    let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.until_ms));
-    if waiting.is_none() {
+    if call.session.waiting.is_none() {
         asked::view(call)?;
         let level = call.worker.node.feature_level.check(FeatureLevel::V0_3, name);
         level.map_err(CommandError::Detailed)?;
     }
-    if waiting.is_none_or(|(asked, _)| asked != Asked::Nothing) {
-        if asked::ask(call, || request)?.is_none() {
-            return Ok(Flow::Retry);
-        }
-        asked::keep_waiting(call, waiting.map(|(_, until_ms)| until_ms));
-    }
-    Ok(asked::finish_when(call, is_applied))
+    asked::commit(call, || request, is_applied)
 }

@@ -8,7 +8,6 @@ use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, PolicyO
 use trefoil_commands::{CommandError, parse_i64};
 use trefoil_config::{ConfigError, Value};
 use trefoil_node::node::Node;
-use trefoil_node::session::Asked;
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replication::single_leader::{AckLevel, Acks, OnLost};
 
@@ -112,17 +111,8 @@ pub(super) fn alter(
     // On a lone node, the configuration decides the acknowledgement policy.
     let acks = if is_managed { policy.acks } else { node.settings.policy() };
     let policy = KeyspacePolicy { acks, ..policy };
-    let is_asked =
-        call.session.waiting.as_ref().is_none_or(|waiting| waiting.asked != Asked::Nothing);
-    if is_asked {
-        let keyspace = DEFAULT_KEYSPACE.to_owned();
-        let until_ms = call.session.waiting.as_ref().map(|waiting| waiting.until_ms);
-        if asked::ask(call, || Request::SetPolicy { keyspace, policy })?.is_none() {
-            return Ok(Flow::Retry);
-        }
-        asked::keep_waiting(call, until_ms);
-    }
-    Ok(asked::finish_when(call, |node| is_in_force(node, policy)))
+    let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy };
+    asked::commit(call, request, |node| is_in_force(node, policy))
 }
 
 /// Whether this node has applied the committed policy.
