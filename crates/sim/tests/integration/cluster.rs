@@ -235,7 +235,7 @@ detects! {
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
     detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 892, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 74, ["state is history"];
-    detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 5, ["P9"];
+    detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 1, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
     detects_a_forgotten_session: Manual, SessionForgotten, 34, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
@@ -246,12 +246,12 @@ detects! {
     detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
     detects_a_skipped_set_removal: Manual, SetRemovalLost, 2, ["state is history"];
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
-    detects_replies_without_a_lease: Managed, LeaseNotChecked, 5, ["P9: lease"];
+    detects_replies_without_a_lease: Managed, LeaseNotChecked, 9, ["P9: lease"];
     detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 4, ["P9: epoch"];
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 1, ["P3/P4"];
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 14, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 71, ["P3/P4", "P9"];
-    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 27, ["P3/P4"];
+    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 57, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 7, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 4, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 12, ["self-healing", "P9", "P3/P4", "agreement"];
@@ -259,7 +259,7 @@ detects! {
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 5, ["honest errors"];
     detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 81, ["P22: lost"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 11, ["state is history", "deleted data", "P3/P4"];
-    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 19, ["deleted data", "P3/P4"];
+    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 25, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 22, ["one owner"];
