@@ -27,10 +27,14 @@ impl Operator {
         {
             return Some(order);
         }
+        if self.led_clusters.len() > 1 {
+            restart_stranded_proxy(cluster);
+        }
         let leader = reach(cluster, intended);
         match leader.as_ref().map(|node| node.replication.role()) {
             Some(Role::Leading) if !self.needs_promotion => {
                 let leader = leader?;
+                self.led_clusters.insert(leader.replication.cluster());
                 (self.history, self.missing_since) = (leader.replication.epochs(), None);
                 let order = acts.then(|| act(cluster)).flatten();
                 order.or_else(|| repoint(cluster, stage)).or_else(|| forget_lost(cluster, &leader))
@@ -95,6 +99,17 @@ impl Operator {
             || self.history.last().is_some_and(|known| known.leader == last.leader)
             || cluster.node_id(cluster.intended) == Some(last.leader);
         (is_known || !cluster.checker.promises.keeps_commits).then(|| epochs.position(end))
+    }
+}
+
+/// Promoting a node that has never synced creates a new cluster, so the proxy asks for a restart.
+fn restart_stranded_proxy(cluster: &mut Cluster) {
+    let asks = |complaint: String| complaint.contains("in another cluster");
+    if cluster.proxy_complaint().is_some_and(asks)
+        && let Some(proxy) = &mut cluster.world.proxy
+    {
+        cluster.world.coverage.note("proxies restarted for a new cluster");
+        proxy.restart(cluster.world.now);
     }
 }
 

@@ -12,7 +12,7 @@ mod sharded;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_clock::{EpochTable, NodeId};
+use trefoil_clock::{ClusterId, EpochTable, NodeId};
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::{AckPolicy, Acks, OnLost};
 
@@ -52,6 +52,8 @@ pub(super) struct Operator {
     /// seen leading.
     history: EpochTable,
     missing_since: Option<Micros>,
+    /// Under REPLICAOF: the cluster ids of the leaders that it has chosen.
+    led_clusters: BTreeSet<ClusterId>,
     /// Under REPLICAOF: the intended leader has lost records, and leads without recovering them.
     needs_promotion: bool,
     /// The nodes that a log message has called old copies.
@@ -70,6 +72,7 @@ impl Operator {
             wants_spares: false,
             history: EpochTable::default(),
             missing_since: None,
+            led_clusters: BTreeSet::new(),
             needs_promotion: false,
             old_copies: BTreeSet::new(),
             needs_all_reports: false,
