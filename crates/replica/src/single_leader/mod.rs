@@ -210,8 +210,7 @@ impl<D: Disk> Peers<D> {
             }
             SavedRole::Leader if peers.awaits_promotion() => peers.await_promotion(),
             SavedRole::Leader if peers.members.nodes.is_empty() || continues_epoch => {
-                let known = peers.members.nodes.is_empty();
-                peers.resume_leading(if known { peers.log_end() } else { Lsn::ZERO });
+                peers.resume_leading();
             }
             SavedRole::Leader => peers.begin_recovering(),
         }

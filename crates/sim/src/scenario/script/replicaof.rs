@@ -1,21 +1,27 @@
-//! A REPLICAOF group in which the operator promotes a follower, and then points it back at the old
-//! leader.
+//! A REPLICAOF group in which the operator promotes a follower.
 
+use trefoil_clock::Lsn;
 use trefoil_log::{Disk as _, list_diverged};
 
 use super::Script;
 use crate::rng::Rng;
 use crate::scenario::Topology;
+use crate::scenario::cluster::NOWHERE;
 use crate::scenario::consumer::Consumer;
 use crate::scenario::plan::Plan;
 use crate::world::{CLIENT_PORT, MS, ip_of};
 
-/// Two nodes that both lead. n1 has the newer epoch, and a write that n0 lacks.
-fn diverged() -> Script {
+/// Two nodes, of which n0 leads.
+fn pair() -> Script {
     let mut rng = Rng::new(1);
     let drawn = Plan::draw(Topology::Manual, &mut rng);
     let plan = Plan { nodes: 2, shard_size: 2, far_from: 2, restart_after: MS, ..drawn };
-    let mut script = Script::of(plan, rng);
+    Script::of(plan, rng)
+}
+
+/// Two nodes that both lead. n1 has the newer epoch, and a write that n0 lacks.
+fn diverged() -> Script {
+    let mut script = pair();
     script.cluster.checker.promises.keeps_commits = false;
     for host in 0..2 {
         assert_eq!(script.call(host, "KEYSPACE ALTER default acks async"), "OK");
@@ -72,4 +78,28 @@ fn a_truncation_survives_a_crash_after_each_disk_operation() {
         let is_archived = contents.any(|it| String::from_utf8_lossy(&it).contains("abandoned"));
         assert!(is_archived, "after {operations} operations: {:?}", disk.list());
     }
+}
+
+#[test]
+fn a_restart_does_not_commit_what_a_promoted_leader_has_inherited() {
+    let mut script = pair();
+    for host in 0..2 {
+        let policy = "KEYSPACE ALTER default acks semi-sync:1 on-lost-acks block";
+        assert_eq!(script.call(host, policy), "OK");
+    }
+    assert_eq!(script.call(0, "SET string inherited"), "OK");
+    assert_eq!(script.call(0, &format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")), "OK");
+    assert_eq!(script.call(1, "REPLICAOF NO ONE"), "OK");
+    script.cluster.intended = 1;
+    let commit = |it: &Script| it.cluster.world.machines[1].node().map(|it| it.released());
+    for _ in 0..2 {
+        script.run(100);
+        script.kill(1);
+        script.start(1);
+        script.run(1_000);
+        assert_eq!(commit(&script), Some(Lsn::ZERO));
+    }
+    assert_eq!(script.call(0, &format!("REPLICAOF {} {CLIENT_PORT}", ip_of(1))), "OK");
+    script.wait(15_000, has_converged);
+    assert_eq!(script.call(1, "GET string"), "inherited");
 }
