@@ -202,7 +202,9 @@ def test_a_write_that_would_not_fit_is_refused_before_any_change(limited):  # no
     assert client.pipeline().delete("kept").rename("list", "kept").execute() == [1, True]
     assert client.eval("redis.call('DEL', 'few') return redis.call('RENAME', 'kept', 'list')", 0)
     replace(server, "memory.max", 1_024 * MB)
-    until(lambda: not is_refused(client, "ONCE", "id", "RENAME", "list", "kept"), "room for the rename")
+    # Those renames may have passed the ceiling, and then the refusal has another text.
+    until(lambda: client.execute_command("ONCE", "id", "RENAME", "list", "kept"), "room for the rename")
+    assert client.llen("kept") == 15_000
 
 
 def test_a_slot_does_not_append_a_batch_that_would_not_fit(limited):  # noqa: F811
