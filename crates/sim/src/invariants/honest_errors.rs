@@ -22,6 +22,10 @@ const REFUSALS: [&str; 13] = [
     "ERR invalid session token",
 ];
 
+/// Only a forwarded write is refused after a failover has discarded its record. It finds no leader,
+/// or the new one lacks followers or what its session has seen.
+const REFUSALS_OF_A_RETRY: [&str; 3] = ["MASTERDOWN", "NOREPLICAS", "LOSTBRANCH"];
+
 /// Whether an error promises that its command was not executed.
 pub(crate) fn is_refusal(error: &str) -> bool {
     REFUSALS.iter().any(|code| error.starts_with(code))
@@ -40,11 +44,9 @@ impl Checker {
         let lists: Vec<BTreeSet<_>> = lists.iter().map(|list| list.iter().collect()).collect();
         let finding = self.history.writes.iter().enumerate().find_map(|(id, write)| {
             let kept = write.keys.iter().filter(|key| lists[**key].contains(&id)).count();
-            // Only a forwarded write is refused after a failover has discarded its record: it finds
-            // no leader, or the new one lacks what its session has seen.
             let has_run = |error: &str| {
                 write.record.is_some_and(|(epoch, _)| {
-                    !(error.contains("MASTERDOWN") || error.contains("LOSTBRANCH"))
+                    !REFUSALS_OF_A_RETRY.iter().any(|code| error.contains(code))
                         || write.lsn_max <= Survivor::last_of(survivors, epoch)
                 })
             };
@@ -59,5 +61,32 @@ impl Checker {
         if let Some(text) = finding {
             self.fail("honest errors", text);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Epoch, EpochEntry, EpochTable, Lsn, NodeId};
+
+    use super::*;
+
+    /// A write ran as record 5 and got `error`. The surviving log ends at `end`.
+    fn passes(error: &str, end: u64, list: &[WriteId]) -> bool {
+        let (mut checker, mut epochs) = (Checker::default(), EpochTable::default());
+        epochs.push(EpochEntry { epoch: Epoch(1), leader: NodeId(1), first_lsn: Lsn(1) });
+        let id = checker.history.begin_write(vec![0]);
+        checker.history.writes[id].record = Some(((Epoch(1), NodeId(1)), Lsn(5)));
+        checker.history.writes[id].lsn_max = Lsn(5);
+        checker.history.on_refused(id, error);
+        checker.check_errors(&[list.to_vec()], &[Survivor { epochs, end: Lsn(end) }]);
+        checker.violation().is_none()
+    }
+
+    #[test]
+    fn a_write_that_ran_may_be_refused_only_if_its_record_was_discarded() {
+        assert!(passes("NOREPLICAS", 4, &[]));
+        assert!(!passes("NOREPLICAS", 5, &[]), "the record has survived");
+        assert!(!passes("NOREPLICAS", 4, &[0]), "the element has survived");
+        assert!(!passes("READONLY", 4, &[]), "a retry never gets this error");
     }
 }
