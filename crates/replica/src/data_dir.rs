@@ -25,6 +25,10 @@ pub const INCOMING: &str = "incoming.part";
 /// Exists while a REPLICAOF leader lacks damaged records that another node may have.
 pub const LOG_SHORTENED: &str = "log.shortened";
 
+/// Exists from a promotion with REPLICAOF until the new leader's first commit. Without it, a
+/// restarted leader that has no followers takes its whole log for committed.
+pub(crate) const LOG_UNCOMMITTED: &str = "log.uncommitted";
+
 /// Creates [`LOG_SHORTENED`], and puts the log in doubt. The file is removed when the doubt ends.
 pub fn mark_shortened<D: Disk>(disk: &D) -> io::Result<()> {
     save_boot(disk, &Boot::Doubtful)?;

@@ -16,9 +16,9 @@ pub(crate) const MARKER: &str = "node.removed";
 /// A node's own files, which may also end in `.part`. The directory can hold an operator's files
 /// too.
 const OWN_FILES: &str = "control.log damaged.segment damaged.snapshot diverged incoming log.boot \
-    log.end log.shortened manifest members node.clock node.fenced node.generation node.id node.kind \
-    node.peers node.rejoin node.replicated receipt replication.former replication.members replication.policy \
-    replication.role reseed scrub.progress witness.users";
+    log.end log.shortened log.uncommitted manifest members node.clock node.fenced node.generation \
+    node.id node.kind node.peers node.rejoin node.replicated receipt replication.former \
+    replication.members replication.policy replication.role reseed scrub.progress witness.users";
 /// Its other files have one of these prefixes, followed by a number.
 const OWN_PREFIXES: &str = "aside- diverged- incoming-wal- seeded- snap- spare- used-epoch- wal-";
 

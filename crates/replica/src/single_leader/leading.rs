@@ -17,7 +17,7 @@ use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, RefuseReason};
 use super::link::{Inbound, release_if_large};
 use super::snapshots::HeldSnapshot;
 use super::{Part, Peers};
-use crate::data_dir::{SavedMembers, save_members, stream};
+use crate::data_dir::{LOG_UNCOMMITTED, SavedMembers, save_members, stream};
 use crate::replica::Replica;
 use crate::replication::PeerCommand;
 
@@ -42,6 +42,8 @@ pub(super) struct Leading<D: Disk> {
     /// The newest probe of each link that is waiting for the lease.
     unanswered: BTreeMap<LinkId, u64>,
     runs: Vec<u8>,
+    /// Whether the log that it started with has been committed.
+    has_settled: bool,
 }
 
 impl<D: Disk> Leading<D> {
@@ -55,6 +57,7 @@ impl<D: Disk> Leading<D> {
             sent_snapshots: BTreeMap::new(),
             unanswered: BTreeMap::new(),
             runs: Vec::new(),
+            has_settled: false,
         }
     }
 
@@ -425,7 +428,14 @@ impl<D: Disk> Peers<D> {
     pub(super) fn publish_watermarks(&mut self) {
         let waits = self.replies_wait();
         let Part::Leading(leading) = &mut self.part else { return };
-        let Leading { core, released, .. } = &mut **leading;
+        let Leading { core, released, has_settled, .. } = &mut **leading;
+        if core.is_settled()
+            && !std::mem::replace(has_settled, true)
+            && self.disk.open(LOG_UNCOMMITTED).is_ok()
+        {
+            // A leftover only makes a restarted leader wait for its `acks` again.
+            _ = self.disk.remove(LOG_UNCOMMITTED);
+        }
         let replication = &self.replica.replication;
         let more = core.released().0 - std::mem::replace(released, core.released()).0;
         if core.is_degraded() {

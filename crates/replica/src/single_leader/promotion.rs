@@ -1,13 +1,14 @@
 //! The transition that starts an epoch with this node as the leader.
 
 use trefoil_clock::{Epoch, EpochEntry, Lsn};
-use trefoil_log::{Disk, EpochCause, list_diverged, used_epoch};
+use trefoil_log::{Disk, EpochCause, list_diverged, replace_small_file, used_epoch};
+use trefoil_replication::single_leader::Acks;
 use trefoil_store::record::{LogBatch, Run};
 use trefoil_wire::peer::{Fence, Message};
 
 use super::transition::{NextEpoch, Stage, Transition};
 use super::{Part, Peers};
-use crate::data_dir::SavedRole;
+use crate::data_dir::{LOG_UNCOMMITTED, SavedRole};
 use crate::replica::Replica;
 use crate::replication::Role;
 use crate::wal::{LogHealth, Outcome, Task};
@@ -142,13 +143,25 @@ impl<D: Disk> Peers<D> {
         let mut epochs = self.replica.replication.epochs();
         epochs.push(entry);
         self.replica.replication.set_epochs(epochs);
-        let is_saved = self.role == SavedRole::Leader || self.save_role(SavedRole::Leader);
+        let is_saved = self.mark_uncommitted()
+            && (self.role == SavedRole::Leader || self.save_role(SavedRole::Leader));
         // After a restart, a cluster member gets its role from the control plane.
         if !is_saved && !self.is_managed() {
             self.depose(Epoch::default());
             return Ok(());
         }
         Err(Transition::Lead { epoch: next, stage: Stage::Quiet })
+    }
+
+    /// Creates [`LOG_UNCOMMITTED`] if the first commit will need a follower. Returns false if that
+    /// fails.
+    fn mark_uncommitted(&self) -> bool {
+        if self.is_managed() || self.acks() == Acks::Async {
+            return true;
+        }
+        replace_small_file(&self.disk, LOG_UNCOMMITTED, &[])
+            .inspect_err(|error| tracing::error!("cannot write {LOG_UNCOMMITTED}: {error}"))
+            .is_ok()
     }
 
     /// The newest epoch known to have been used, even in a discarded history. Reusing one would

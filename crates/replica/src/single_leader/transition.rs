@@ -9,7 +9,7 @@ use trefoil_log::{Disk, keep_used_epoch};
 use trefoil_replication::single_leader::{Acks, FollowerAction, Installed};
 
 use super::{Part, Peers};
-use crate::data_dir::{LeaderAddress, SavedMembers, SavedRole, save_members};
+use crate::data_dir::{LOG_UNCOMMITTED, LeaderAddress, SavedMembers, SavedRole, save_members};
 use crate::recovery::Report;
 use crate::replica::Replica;
 use crate::replication::Role;
@@ -81,30 +81,14 @@ impl<D: Disk> Peers<D> {
 
     /// Starts as the leader, continuing the last epoch.
     pub(super) fn resume_leading(&mut self) {
-        let is_committed = self.members.nodes.is_empty() && !self.awaits_first_follower();
+        let is_committed =
+            self.members.nodes.is_empty() && self.disk.open(LOG_UNCOMMITTED).is_err();
         let committed = if is_committed { self.log_end() } else { Lsn::ZERO };
         if let Some(regions) = &self.replica.regions {
             regions.begin_epoch(&self.replica, (self.options.wall_ms)());
         }
         Peers::<D>::publish_role(&self.replica, Role::Leading);
         self.begin_leading(self.replica.replication.epochs(), committed, None);
-    }
-
-    /// Whether this node was promoted under synchronous `acks`, and has logged only barriers since.
-    /// The records that it inherited are then not committed until a follower has them.
-    fn awaits_first_follower(&self) -> bool {
-        let replication = &self.replica.replication;
-        let (epochs, own) = (replication.epochs(), replication.identity().node);
-        let is_own_barrier = |lsn: &Lsn| {
-            epochs.entry_of(*lsn).is_some_and(|it| it.leader == own && it.first_lsn == *lsn)
-        };
-        let end = self.log_end();
-        let last_write = (1..=end.0).rev().map(Lsn).find(|lsn| !is_own_barrier(lsn));
-        let before_barriers = last_write.filter(|lsn| *lsn < end);
-        self.acks() != Acks::Async
-            && before_barriers
-                .and_then(|lsn| epochs.entry_of(lsn))
-                .is_some_and(|it| it.leader != own)
     }
 
     /// Handles `REPLICAOF host port`.

@@ -82,24 +82,30 @@ fn a_truncation_survives_a_crash_after_each_disk_operation() {
 
 #[test]
 fn a_restart_does_not_commit_what_a_promoted_leader_has_inherited() {
-    let mut script = pair();
-    for host in 0..2 {
-        let policy = "KEYSPACE ALTER default acks semi-sync:1 on-lost-acks block";
-        assert_eq!(script.call(host, policy), "OK");
+    for (leader, follower) in [(0, 1), (1, 0)] {
+        let mut script = pair();
+        for host in 0..2 {
+            let policy = "KEYSPACE ALTER default acks semi-sync:1 on-lost-acks block";
+            assert_eq!(script.call(host, policy), "OK");
+        }
+        assert_eq!(script.call(0, "SET string inherited"), "OK");
+        for host in 0..2 {
+            assert_eq!(script.call(host, &format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")), "OK");
+        }
+        assert_eq!(script.call(leader, "REPLICAOF NO ONE"), "OK");
+        script.cluster.intended = leader;
+        for _ in 0..2 {
+            script.run(100);
+            script.kill(leader);
+            script.start(leader);
+            script.run(1_000);
+            let node = script.cluster.world.machines[leader].node();
+            assert_eq!(node.map(|it| it.released()), Some(Lsn::ZERO));
+        }
+        let follow = format!("REPLICAOF {} {CLIENT_PORT}", ip_of(leader));
+        assert_eq!(script.call(follower, &follow), "OK");
+        script.wait(15_000, has_converged);
+        assert_eq!(script.call(leader, "GET string"), "inherited");
+        assert_eq!(script.cluster.world.machines[leader].disk.contents("log.uncommitted"), None);
     }
-    assert_eq!(script.call(0, "SET string inherited"), "OK");
-    assert_eq!(script.call(0, &format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")), "OK");
-    assert_eq!(script.call(1, "REPLICAOF NO ONE"), "OK");
-    script.cluster.intended = 1;
-    let commit = |it: &Script| it.cluster.world.machines[1].node().map(|it| it.released());
-    for _ in 0..2 {
-        script.run(100);
-        script.kill(1);
-        script.start(1);
-        script.run(1_000);
-        assert_eq!(commit(&script), Some(Lsn::ZERO));
-    }
-    assert_eq!(script.call(0, &format!("REPLICAOF {} {CLIENT_PORT}", ip_of(1))), "OK");
-    script.wait(15_000, has_converged);
-    assert_eq!(script.call(1, "GET string"), "inherited");
 }
