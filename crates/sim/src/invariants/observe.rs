@@ -124,6 +124,10 @@ impl Checker {
         if peers.is_in_transition() {
             self.nodes[host].compared = None;
             self.nodes[host].leading.take_if(|_| !node.replication.is_leading());
+            // A leader that starts a newer epoch still logs and acknowledges its earlier writes.
+            if self.nodes[host].leading.is_some() {
+                self.observe_log(host, &node);
+            }
             return;
         }
         self.observe_role(world, host, &node);
