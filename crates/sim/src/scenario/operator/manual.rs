@@ -80,7 +80,13 @@ impl Operator {
             cluster.world.coverage.note("failovers put off");
             return None;
         }
-        let (end, best) = reports.into_iter().max()?;
+        let (mut end, mut best) = reports.into_iter().max()?;
+        if end.lsn == Lsn::ZERO && cluster.checker.promises.keeps_commits {
+            // Promoting an empty node would create a new cluster, so any other history is better.
+            let end_of = |node: &Node| node.replication.epochs().position(node.log.appended());
+            let ends = nodes.iter().map(|node| end_of(node)).zip(hosts.iter().copied());
+            (end, best) = ends.max().filter(|_| hosts.len() == cluster.plan.nodes)?;
+        }
         cluster.checker.promises.has_skipped_epoch |=
             self.history.last().is_some_and(|last| end.epoch < last.epoch);
         cluster.note("promotions", best);
