@@ -4,7 +4,8 @@
 //! then promotes the most advanced one, if enough members are left for one of them to have each
 //! committed record (safety rule 9).
 
-use trefoil_clock::{Lsn, Position};
+use trefoil_clock::{FeatureLevel, Lsn, NodeId, Position};
+use trefoil_cluster::feature_level::Member;
 use trefoil_node::node::Node;
 use trefoil_replica::data_dir::load_members;
 use trefoil_replica::replication::{LinkState, Role};
@@ -175,11 +176,13 @@ fn is_refusing(link: &trefoil_replica::replication::LeaderLink) -> bool {
 }
 
 fn forget_lost(cluster: &mut Cluster, leader: &Node) -> Option<Order> {
-    let lost = leader
-        .replication
-        .members()
-        .into_iter()
-        .find(|node| cluster.checker.promises.lost.contains(node))?;
+    // A node of the former leader's group also keeps the feature level from rising.
+    let holdouts = leader.feature_level.holdouts(FeatureLevel::SUPPORTED);
+    let is_awaited = |node: &&NodeId| {
+        leader.replication.members().contains(*node)
+            || holdouts.iter().any(|it| it.member == Member::Node(**node))
+    };
+    let lost = *cluster.checker.promises.lost.iter().find(is_awaited)?;
     cluster.world.coverage.note("members forgotten");
     Some((cluster.intended, format!("REPLICATION FORGET {lost}")))
 }
