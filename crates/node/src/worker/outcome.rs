@@ -46,7 +46,7 @@ impl Node {
 
     /// Whether an operator may yet promote a node with more of the log from `since`. A REPLICAOF
     /// leader that restarts before it has had a follower releases its log without any
-    /// acknowledgement.
+    /// acknowledgement, unless its promotion has left the file `log.uncommitted`.
     fn may_be_superseded(&self, since: Position, end: Lsn) -> bool {
         !self.control_plane.is_managed()
             && since.epoch != self.replication.epoch()

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
+use trefoil_log::{Disk as _, FaultDisk};
 use trefoil_wire::resp::client::Value;
 
 use super::Script;
@@ -223,6 +224,15 @@ fn a_subscription_on_a_proxy_survives_a_failover() {
 
 #[test]
 fn a_leader_that_no_follower_has_acknowledged_rules_out_no_write() {
+    let reply = ask_restarted_leader(|_| {});
+    assert!(reply.starts_with("UNKNOWN") && reply.contains("leader-wait"), "{reply}");
+    // Earlier releases leave no marker, so the leader releases its log and answers.
+    let reply = ask_restarted_leader(|disk| disk.remove("log.uncommitted").expect("it exists"));
+    assert!(reply.starts_with("UNKNOWN") && !reply.contains("leader-wait"), "{reply}");
+}
+
+/// The reply to a write that is in doubt, if the next leader restarts before it has a follower.
+fn ask_restarted_leader(while_down: impl Fn(&FaultDisk)) -> String {
     let (mut script, proxy) = Script::with_proxy(Topology::Manual, 1);
     assert_eq!(script.call(1, "KEYSPACE ALTER default acks semi-sync:1"), "OK");
     let mut connection = script.send(proxy, "SET key first");
@@ -238,7 +248,7 @@ fn a_leader_that_no_follower_has_acknowledged_rules_out_no_write() {
     script.run(200);
     assert_eq!(script.call(1, "REPLICAOF NO ONE"), "OK");
     script.kill(1);
+    while_down(&script.cluster.world.machines[1].disk);
     script.start(1);
-    let reply = script.reply(10_000, &mut connection);
-    assert!(reply.starts_with("UNKNOWN") && !reply.contains("leader-wait"), "{reply}");
+    script.reply(10_000, &mut connection)
 }
