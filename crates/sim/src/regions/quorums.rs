@@ -1,5 +1,5 @@
-//! Clients that need several replicas: who reads sees what was acknowledged before he began, or
-//! something later (P14).
+//! Quorum clients. A read returns the last write that was acknowledged before it began, or a later
+//! one (P14).
 //!
 //! They all write and read one string. Both first wait until a majority has told what it held; a
 //! write is acknowledged once a majority holds it.

@@ -47,8 +47,7 @@ pub enum Defect {
     CountsOneSet,
     /// Who asks relies on answers to last that nobody has promised to.
     LeasesUnpromised,
-    /// Who was promised that nothing is shown that he lacks is not waited for where others wrote
-    /// it.
+    /// Replies show merged records without waiting for the holders of read leases to have them.
     MergedUnowed,
     /// An expiry is replicated as a plain delete, which no renewal reverses.
     ExpiryIsFinal,
