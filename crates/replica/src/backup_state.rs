@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use trefoil_clock::{Hlc, Lsn, Position};
-use trefoil_log::{FsDisk, FsFile, TailReader};
+use trefoil_log::{FsDisk, FsFile};
 
 use crate::clock::{now_ms, uptime_us};
+use crate::committed_log::Reader;
 use crate::sync::lock;
 
 /// Shared between the workers and the backup threads.
@@ -116,7 +117,7 @@ pub(crate) struct ExportFiles {
     pub(crate) keys: u64,
     pub(crate) opened_ms: u64,
     /// None until the last record is committed.
-    pub(crate) log: Option<TailReader<FsDisk>>,
+    pub(crate) log: Option<Reader<FsDisk>>,
     /// Runs that have been read but not yet sent.
     pub(crate) pending: std::collections::VecDeque<u8>,
     pub(crate) last_hlc: Hlc,

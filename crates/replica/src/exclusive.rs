@@ -206,6 +206,10 @@ impl GateHandle {
         }
         self.leave(gate);
         let claim = gate.claim(self.worker);
+        debug_assert!(
+            !(self.claiming && claim == Claim::Refused),
+            "a claim lasts until its owner releases it"
+        );
         self.claiming = claim != Claim::Refused;
         self.wanted |= claim != Claim::Alone;
         claim == Claim::Alone
@@ -237,6 +241,7 @@ impl GateHandle {
     }
 
     fn give_up(&mut self, gate: &ExclusiveGate) {
+        debug_assert!(self.claiming, "a handle releases only its own claim");
         gate.release(self.worker);
         self.claiming = false;
         self.wake = Wake::All;

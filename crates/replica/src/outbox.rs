@@ -39,13 +39,20 @@ pub type Queued = (Posted, Option<NodeId>);
 pub struct Outbox {
     /// Whether the queue has a consumer.
     wanted: AtomicBool,
-    waiting: Mutex<(VecDeque<Queued>, usize)>,
+    waiting: Mutex<Waiting>,
     /// The number of messages dropped because the queue was full.
     pub dropped: AtomicU64,
 }
 
+#[derive(Default)]
+struct Waiting {
+    messages: VecDeque<Queued>,
+    /// The total size of `messages`.
+    bytes: usize,
+}
+
 impl Outbox {
-    fn lock(&self) -> MutexGuard<'_, (VecDeque<Queued>, usize)> {
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -60,14 +67,14 @@ impl Outbox {
     pub fn set_wanted(&self, wanted: bool) {
         self.wanted.store(wanted, Ordering::Relaxed);
         if !wanted {
-            *self.lock() = Default::default();
+            *self.lock() = Waiting::default();
         }
     }
 
     /// Whether no message is waiting.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lock().0.is_empty()
+        self.lock().messages.is_empty()
     }
 
     /// Queues a message, or drops it if the queue is full.
@@ -78,13 +85,13 @@ impl Outbox {
     /// Like [`Outbox::put`], for a message that may have come from a follower.
     pub fn put_from(&self, posted: Posted, origin: Option<NodeId>) {
         let mut waiting = self.lock();
-        if waiting.1 + posted.bytes() > BYTES_MAX {
+        if waiting.bytes + posted.bytes() > BYTES_MAX {
             drop(waiting);
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        waiting.1 += posted.bytes();
-        waiting.0.push_back((posted, origin));
+        waiting.bytes += posted.bytes();
+        waiting.messages.push_back((posted, origin));
     }
 
     /// Takes the oldest message if the record that it waits for is at most `applied`.
@@ -95,8 +102,14 @@ impl Outbox {
     /// Like [`Outbox::take`], and also returns the follower that the message came from.
     pub fn take_with_origin(&self, applied: Lsn) -> Option<Queued> {
         let mut waiting = self.lock();
-        let (posted, origin) = waiting.0.pop_front_if(|(posted, _)| posted.after <= applied)?;
-        waiting.1 -= posted.bytes();
+        let (posted, origin) =
+            waiting.messages.pop_front_if(|(posted, _)| posted.after <= applied)?;
+        waiting.bytes -= posted.bytes();
+        debug_assert_eq!(
+            waiting.messages.is_empty(),
+            waiting.bytes == 0,
+            "the byte count matches the queued messages"
+        );
         Some((posted, origin))
     }
 }

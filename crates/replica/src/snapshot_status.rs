@@ -136,8 +136,9 @@ impl SnapshotStatus {
         if state.held {
             return false;
         }
+        assert_eq!(state.begun, state.finished, "one snapshot runs at a time");
         state.wanted = false;
-        state.begun = state.finished + 1;
+        state.begun += 1;
         self.in_progress.store(true, Relaxed);
         self.last_attempt_ms.store(now_ms, Relaxed);
         true
@@ -146,6 +147,7 @@ impl SnapshotStatus {
     /// Records the result. On success, `covered` is the start LSN and the log's byte count then.
     pub fn on_finished(&self, now_ms: u64, covered: Option<(Lsn, u64)>) {
         let mut state = self.lock();
+        assert_eq!(state.begun, state.finished + 1, "only a running snapshot finishes");
         state.finished = state.begun;
         state.last_ok = covered.is_some();
         self.last_failed.store(covered.is_none() && !state.held, Relaxed);

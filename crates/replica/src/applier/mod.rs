@@ -107,7 +107,7 @@ impl Applier {
                 Ok(Slice::Done) => {}
                 Ok(Slice::Blocked) => {
                     if !self.needs_alone {
-                        self.replica.applier.disengage();
+                        self.disengage();
                     }
                     self.idle_wait = IdleWait::Blocked;
                     return Ok(Step::Blocked);
@@ -136,8 +136,17 @@ impl Applier {
             self.pass.begin(&self.replica.exclusive);
             self.replica.wake(self.pass.end(&self.replica.exclusive));
         }
-        self.replica.applier.disengage();
+        self.disengage();
         self.tell(true);
+    }
+
+    /// Lets a pause take effect.
+    fn disengage(&self) {
+        assert!(
+            !self.pass.is_inside() && !self.pass.is_claiming(),
+            "a paused applier neither holds nor claims the gate"
+        );
+        self.replica.applier.disengage();
     }
 
     /// Enters the gate, applies one slice and leaves.
@@ -169,6 +178,11 @@ impl Applier {
             return Ok(Slice::Done);
         };
         let stopped_at = records[progress.done].stamp.lsn;
+        assert_eq!(
+            stopped_at.0,
+            share.applied.0 + progress.done as u64 + 1,
+            "the records of a slice continue the applied ones without a gap"
+        );
         if progress.done > 0 {
             self.note_time(records.get(progress.done - 1));
             cursor = share.gather(progress.done)?.1;

@@ -212,7 +212,7 @@ impl ApplyQueue {
         assert!(state.paused && !state.engaged, "a running applier keeps its data");
         let waiting = std::mem::take(&mut state.waiting);
         let bytes: usize = waiting.iter().map(|one| one.received.bytes.len()).sum();
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.release_bytes(bytes);
         state.commit = applied;
         self.applied.store(applied.0, Ordering::Release);
     }
@@ -227,10 +227,16 @@ impl ApplyQueue {
             if last.cursor.lsn <= last.last {
                 break;
             }
-            self.bytes.fetch_sub(last.received.bytes.len(), Ordering::Relaxed);
+            self.release_bytes(last.received.bytes.len());
             state.waiting.pop_back();
         }
         state.commit = state.commit.min(to);
+    }
+
+    /// Accounts for messages that have left the queue.
+    fn release_bytes(&self, bytes: usize) {
+        let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(bytes <= before, "only queued bytes are released");
     }
 
     /// Blocks until there is work. Returns false if the applier must stop.
@@ -259,6 +265,7 @@ impl ApplyQueue {
         if !state.has_share() {
             return None;
         }
+        assert!(self.applied() <= state.commit, "all applied records are committed");
         state.engaged = true;
         let (next, commit) = (state.waiting.front()?, state.commit);
         Some(ApplyBatch {
@@ -272,10 +279,16 @@ impl ApplyQueue {
     /// Records progress through a batch. Returns whether all committed records are applied.
     pub(super) fn advance(&self, share: &ApplyBatch) -> bool {
         let mut state = self.lock();
+        // `clear` and `cut` cannot run while the applier is engaged, and `applied` changes only
+        // under the lock.
+        assert!(state.engaged, "the applier is engaged while it has a batch");
+        assert!(self.applied() <= share.applied, "records are applied in LSN order");
+        assert!(share.applied <= state.commit, "only committed records are applied");
         if let Some(next) = state.waiting.front_mut() {
+            assert!(Arc::ptr_eq(&next.received, &share.received), "messages are applied in order");
             next.cursor = share.cursor;
             if next.cursor.lsn > next.last {
-                self.bytes.fetch_sub(next.received.bytes.len(), Ordering::Relaxed);
+                self.release_bytes(next.received.bytes.len());
                 state.waiting.pop_front();
             }
         }

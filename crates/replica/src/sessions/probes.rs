@@ -50,6 +50,10 @@ impl Probes {
     #[must_use]
     pub fn state(&self, ticket: ProbeTicket) -> ProbeState {
         let state = self.lock();
+        debug_assert!(
+            state.under_way.iter().is_sorted_by_key(|probe| probe.1),
+            "probes in flight are in the order in which they were sent"
+        );
         match (state.answered, state.under_way.back()) {
             ((number, acknowledged), _) if number >= ticket.0 => ProbeState::Answered(acknowledged),
             (_, Some(&(_, number))) if number >= ticket.0 => ProbeState::UnderWay,
@@ -69,6 +73,7 @@ impl Probes {
         let mut state = self.lock();
         if let Some(at) = state.under_way.iter().position(|probe| probe.0 == id) {
             let (_, number) = state.under_way[at];
+            assert!(number > state.answered.0, "an older answer never replaces a newer one");
             state.under_way.drain(..=at);
             state.answered = (number, acknowledged);
         }

@@ -21,6 +21,7 @@ use super::transition::Transition;
 use super::{Dial, Part, Peers};
 use crate::data_dir::{LeaderAddress, SHARD, SavedRole};
 use crate::outbox::{Kind, Posted};
+use crate::replication::Role;
 use crate::wal::{Received, ReceivedRun};
 
 /// Bounds of the reconnect backoff, in milliseconds. It starts short, because a newly elected
@@ -122,6 +123,7 @@ impl<D: Disk> Peers<D> {
     /// Starts following from the current log and store.
     pub(super) fn begin_following(&mut self, leader: LeaderAddress, adopts: bool) {
         let replica = &self.replica;
+        assert_eq!(replica.replication.role(), Role::Following, "writes stop before following");
         let Identity { node: me, cluster } = replica.replication.identity();
         let epochs = replica.replication.epochs();
         let (end, flushed) = (replica.log.appended(), replica.log.durable());

@@ -104,6 +104,7 @@ impl<D: Disk> Peers<D> {
         committed: Lsn,
         barrier: Option<Lsn>,
     ) {
+        assert!(self.replica.replication.is_leading(), "the leader role is published first");
         let identity = self.replica.replication.identity();
         let options = LeaderOptions {
             client_port: self.options.client_port,

@@ -140,6 +140,11 @@ impl<D: Disk> Peers<D> {
     /// Saves the leader role before it is published, because REPLICAOF NO ONE is answered at that
     /// moment.
     fn on_epoch_logged(&mut self, entry: EpochEntry, next: NextEpoch) -> Result<(), Transition> {
+        // `request_epoch` checked this, and no message has been handled since.
+        assert!(
+            entry.epoch > self.replica.replication.epoch(),
+            "a new leader's epoch exceeds all that it knows"
+        );
         let mut epochs = self.replica.replication.epochs();
         epochs.push(entry);
         self.replica.replication.set_epochs(epochs);

@@ -398,6 +398,8 @@ impl<D: Disk> Peers<D> {
     /// Publishes the new identity, epochs and positions after the data was reloaded.
     fn after_reload(&mut self, report: &Report) -> Installed {
         let replica = &self.replica;
+        assert_eq!(replica.replication.role(), Role::Loading, "nothing is served during a reload");
+        assert!(self.snapshots_held, "no snapshot runs during a reload");
         replica.snapshots.on_start((self.options.wall_ms)(), report.snapshot_lsn);
         let end = replica.log.appended();
         replica.applier.clear(end);

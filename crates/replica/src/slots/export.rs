@@ -193,6 +193,8 @@ impl<D: Disk> Export<D> {
         channel: &mut Channel,
     ) -> Result<State, Halt> {
         let step = ExportStep::ALL[self.entered];
+        let is_copy = matches!(step, ExportStep::Copy);
+        assert!(is_copy || self.is_copied(), "the copy is complete before any later step");
         let end = match step.enters() {
             Some(phase) => self.enter_phase(context, now, phase)?,
             None => context.replica.log.appended(),
@@ -208,7 +210,6 @@ impl<D: Disk> Export<D> {
             ExportStep::Release => State::Release(end),
             ExportStep::Commit => {
                 assert!(self.transfer.batch.is_empty(), "committing with unsent effects");
-                assert!(self.is_copied(), "committing an incomplete copy");
                 self.outcome = Some(Proposal::commit(&self.migration));
                 self.state
             }

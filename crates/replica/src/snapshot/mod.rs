@@ -152,6 +152,8 @@ impl<D: Disk> Snapshot<D> {
         }
         if self.end.is_none() {
             let last = self.replica.keyspace.sequencer().last();
+            // The data is replaced only while no snapshot runs.
+            assert!(self.start_lsn <= last.lsn, "a snapshot does not end before its start");
             let conflicts = self.replica.keyspace.conflicts_to_bytes().unwrap_or_default();
             self.write(PieceHead { table: PROGRESS_TABLE, ..self.head }, 0, &conflicts)?;
             self.end = Some(SnapshotEnd { lsn: last.lsn, hlc: last.hlc });
@@ -257,6 +259,10 @@ impl<D: Disk> Snapshot<D> {
     /// Gives the file its final name, then deletes older snapshots and releases the log before its
     /// start.
     fn finish(&mut self, end: SnapshotEnd) -> io::Result<Finished> {
+        assert!(
+            self.at.is_none() && self.large.is_empty(),
+            "a snapshot is complete before it replaces older ones"
+        );
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();
         let name = file.publish(end)?;

@@ -240,6 +240,11 @@ impl<D: Disk> LogDriver<D> {
         }
         self.tell();
         if self.is_drained() && (!self.tasks.is_empty() || stop.is_some()) {
+            assert_eq!(
+                self.writer.durable(stream()),
+                self.writer.appended(stream()),
+                "all records are durable before a task or a stop"
+            );
             if let Some(done) = self.syncer.as_mut().and_then(Syncer::wait_for_upkeep) {
                 self.finish_upkeep(done)?;
             }
@@ -506,6 +511,7 @@ impl<D: Disk> LogDriver<D> {
 
     /// Resumes after the log was truncated to `to`.
     pub(crate) fn continue_after(&mut self, to: Lsn) {
+        assert!(self.is_drained(), "queued records are written before the log is cut or replaced");
         self.merge = ReorderBuffer::starting_after(to);
         self.noted = None;
         self.segments.ages.on_truncated(to);

@@ -70,6 +70,10 @@ impl ReorderBuffer {
     /// Adds a batch.
     pub(super) fn add(&mut self, batch: LogBatch) {
         let Some((first, last)) = batch.runs.first().zip(batch.runs.last()) else { return };
+        debug_assert!(
+            batch.runs.is_sorted_by(|run, next| run.last_lsn() < next.base.lsn),
+            "the runs of a batch are in LSN order"
+        );
         self.last = self.last.max(last.last_lsn());
         self.waiting.push(Waiting { first: first.base.lsn, at: 0, batch });
     }
@@ -110,6 +114,7 @@ impl ReorderBuffer {
 
     fn advance(&mut self, used: &mut Vec<LogBatch>) {
         let Some(mut head) = self.waiting.peek_mut() else { return };
+        debug_assert_eq!(head.first, self.next, "runs leave in LSN order, without gaps");
         self.next = head.run().0.last_lsn().next();
         head.at += 1;
         match head.batch.runs.get(head.at).map(|run| run.base.lsn) {

@@ -279,6 +279,7 @@ impl LogQueue {
 
     /// Set by the log thread.
     pub fn set_progress(&self, appended: Lsn, durable: Lsn) {
+        assert!(durable <= appended, "a record is written before it is durable");
         self.appended.store(appended.0, Ordering::Release);
         self.durable.store(durable.0, Ordering::Release);
     }
@@ -509,13 +510,24 @@ impl LogQueue {
 
     fn take_batches(&self, state: &mut State) -> Vec<LogBatch> {
         let batches = std::mem::take(&mut state.batches);
+        debug_assert_eq!(
+            state.records,
+            batches.iter().map(LogBatch::records).sum::<usize>(),
+            "the record count matches the queued batches"
+        );
         state.records = 0;
         batches
     }
 
     /// Accounts for written records from the leader. Returns whether that ended backpressure.
     pub fn wrote_received(&self, bytes: usize) -> bool {
+        self.release_bytes(bytes)
+    }
+
+    /// Subtracts written bytes from the backlog. Returns whether that ended backpressure.
+    fn release_bytes(&self, bytes: usize) -> bool {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(bytes <= before, "only queued bytes are counted as written");
         before > BYTES_MAX && before - bytes <= BYTES_MAX
     }
 
@@ -531,8 +543,7 @@ impl LogQueue {
                 state.spares.push(batch);
             }
         }
-        let before = self.bytes.fetch_sub(written, Ordering::Relaxed);
-        before > BYTES_MAX && before - written <= BYTES_MAX
+        self.release_bytes(written)
     }
 }
 

@@ -67,6 +67,7 @@ impl<D: Disk> LogDriver<D> {
             false => held,
         }
         .min(held);
+        assert!(needed_after <= covered, "only log that a snapshot covers is released");
         while needed_after > self.segments.retained_after
             && self.may_start(self.segments.retire_after)
         {
