@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_to_an_older_write_does_not_lower_what_must_show() {
+    fn a_late_reply_to_an_older_write_does_not_lower_the_required_value() {
         let writes = [set("a", "#2", (1_000, 2_000)), set("a", "#1", (500, 3_000))];
         assert!(check(&writes, &[get("a", Some("#2"), (9_000, 9_001))], 1_000).holds());
         assert!(!check(&writes, &[get("a", Some("#1"), (9_000, 9_001))], 1_000).holds());

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn additions_without_an_answer_may_count_or_not() {
+    fn unanswered_increments_may_or_may_not_count() {
         let history = [add((1, 2), 5, 5), unknown(add((3, 4), 2, 0)), unknown(add((5, 6), -1, 0))];
         for found in 4..=7 {
             assert!(holds(&history, found), "{found}");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_that_was_told_twice_is_caught() {
+    fn a_sum_that_was_returned_twice_is_caught() {
         let history = [add((1, 2), 1, 1), add((3, 4), 1, 1)];
         let findings = check_replies(&history);
         assert!(findings.violations[0].text.contains("told to be 1 twice"), "{findings}");

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_nobody_wrote_or_that_was_refused_is_caught() {
+    fn an_unwritten_or_refused_value_is_caught() {
         let refused = Operation { end: End::Refused, ..set("a", "2", (3, 4)) };
         let history = [set("a", "1", (1, 2)), refused];
         assert!(check(&history, &last(Some("1"))).holds());
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_without_an_answer_may_be_there_or_not() {
+    fn unanswered_writes_may_be_present_or_absent() {
         let history = [unknown(set("a", "1", (1, 0))), set("a", "2", (3, 4))];
         assert!(check(&history, &last(Some("1"))).holds());
         assert!(check(&history, &last(Some("2"))).holds());
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_caught_and_a_suffix_is_not() {
+    fn a_gap_is_caught_and_a_lost_suffix_is_not() {
         let (operations, survived) = term(&[true, true, false, false]);
         assert!(check_term(&operations, &survived, None).holds());
         let (operations, survived) = term(&[true, false, true, false]);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_in_the_leader_s_own_order_is_caught_even_without_answers() {
+    fn a_gap_in_the_leaders_order_is_caught_even_without_replies() {
         let operations = [unknown(set("a", "1", (1, 9))), unknown(set("b", "1", (1, 9)))];
         let written = |at: usize, survived| Written {
             operation: &operations[at],
@@ -283,7 +283,7 @@ mod tests {
     proptest! {
         /// Writes take effect one at a time, each between its request and its reply.
         #[test]
-        fn correct_ends_pass(
+        fn correct_final_states_pass(
             gaps in proptest::collection::vec((0_u64..20, 0_u64..30, 0_u64..30), 1..40),
             kept in 0_usize..40,
         ) {

@@ -61,10 +61,10 @@ pub fn check(records: &[Record]) -> Findings {
 fn both(what: &str, first: &Record, second: &Record) -> String {
     let line = |record: &Record| {
         let shown = |text: &Option<String>| text.clone().unwrap_or_else(|| "?".to_owned());
-        let told = if record.acknowledged { ", acknowledged" } else { "" };
+        let reported = if record.acknowledged { ", acknowledged" } else { "" };
         let Record { epoch, lsn, witness, .. } = record;
         let (leader, content) = (shown(&record.leader), shown(&record.content));
-        format!("\n    {witness}: epoch {epoch} of {leader}, LSN {lsn} is {content}{told}")
+        format!("\n    {witness}: epoch {epoch} of {leader}, LSN {lsn} is {content}{reported}")
     };
     format!("{what}:{}{}", line(first), line(second))
 }

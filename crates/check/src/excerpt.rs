@@ -34,7 +34,7 @@ mod tests {
     use crate::history::tests::set;
 
     #[test]
-    fn an_excerpt_is_in_order_says_everything_once_and_is_short() {
+    fn an_excerpt_is_ordered_deduplicated_and_short() {
         let later = set("a", "2", (5, 6));
         let operations = [later.clone(), set("a", "1", (1, 2)), later];
         let text = excerpt(&operations);

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_decided_is_no_pass_and_is_said_loudly() {
+    fn an_undecided_check_does_not_pass_and_is_reported() {
         let mut findings = Findings::default();
         findings.count(3);
         assert!(findings.holds());

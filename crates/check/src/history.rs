@@ -215,7 +215,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_value_s_number_stands_behind_its_last_hash() {
+    fn the_number_of_a_value_follows_its_last_hash_sign() {
         assert_eq!(number_of("s3#17"), Some(17));
         assert_eq!(number_of("17"), Some(17));
         assert_eq!(number_of("s3#"), None);
@@ -224,18 +224,19 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_operation_survives_a_journey_through_json() {
+    fn an_operation_round_trips_through_json() {
         for operation in
             [set("a", "1", (1, 2)), get("a", None, (3, 4)), unknown(set("b", "2", (5, 6)))]
         {
             let text = serde_json::to_string(&operation).expect("plain data");
-            let back: Operation = serde_json::from_str(&text).expect("what we wrote");
+            let back: Operation =
+                serde_json::from_str(&text).expect("a serialized operation parses");
             assert_eq!(back, operation);
         }
     }
 
     #[test]
-    fn an_operation_reads_like_a_line_of_a_log() {
+    fn an_operation_is_displayed_as_a_log_line() {
         let line = set("a", "c1#2", (1_500_000, 1_500_200)).to_string();
         assert_eq!(line, "   1.500000 ..    1.500200  client 1   node 0  SET a c1#2  -> OK");
     }

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_go_back_are_caught() {
+    fn non_monotonic_reads_are_caught() {
         // The session check was dropped after a reconnect to another node.
         let mut second = by(2, get("a", Some("#1"), (7, 8)));
         second.node = 2;
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_without_an_answer_binds_nobody() {
+    fn an_unanswered_write_does_not_constrain_later_reads() {
         let history = [unknown(set("a", "#1", (1, 2))), get("a", None, (3, 4))];
         assert!(check(&history).holds());
     }
@@ -149,14 +149,14 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_what_nobody_wrote_yet_is_caught() {
+    fn a_read_of_a_value_before_its_write_is_caught() {
         let history = [by(2, get("a", Some("#1"), (1, 2))), set("a", "#1", (3, 4))];
         assert!(!check(&history).holds());
         assert!(!check(&[get("a", Some("rubbish"), (1, 2))]).holds());
     }
 
     #[test]
-    fn numbers_that_the_store_gives_count_as_well() {
+    fn numbers_assigned_by_the_store_are_checked_too() {
         let add = |span, sum| answered("n", Action::Add(1), span, Reply::Number(sum));
         let history = [add((1, 2), 1), add((3, 4), 2), get("n", Some("2"), (5, 6))];
         assert!(check(&history).holds());

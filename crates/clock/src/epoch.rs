@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn histories_part_where_their_tables_do() {
+    fn histories_diverge_where_their_epoch_tables_differ() {
         let leader = table(&[(1, 7, 1), (3, 8, 10)]);
         // A lagging follower on the same branch.
         assert_eq!(leader.fork(Lsn(20), &table(&[(1, 7, 1)]), Lsn(5)), Lsn(5));

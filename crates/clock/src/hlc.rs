@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn observed_stamps_are_overtaken() {
+    fn new_stamps_exceed_observed_ones() {
         let mut clock = HlcClock::default();
         clock.observe(Hlc::from_millis(77));
         assert!(clock.tick(3) > Hlc::from_millis(77));

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_record_of_an_origin_stands_for_all_before() {
+    fn the_last_record_of_an_origin_covers_all_earlier_ones() {
         let vector = vector(&[(2, 7), (1, 9), (2, 5)]);
         assert!(vector.covers(dot(2, 7)) && vector.covers(dot(2, 6)) && vector.covers(dot(1, 9)));
         assert!(!vector.covers(dot(2, 8)) && !vector.covers(dot(3, 1)));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_holds_what_either_holds_and_a_meet_what_both_hold() {
+    fn join_is_the_union_and_meet_is_the_intersection() {
         let (a, b) = (vector(&[(1, 9), (2, 3)]), vector(&[(1, 4), (3, 8)]));
         let (mut join, mut meet) = (a.clone(), a.clone());
         join.join(&b);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_do_not_concern_each_other() {
+    fn shards_are_independent() {
         let [one, two] = [1, 2].map(|shard| Origin(9).in_shard(ShardId(shard)));
         let mut vector = VersionVector::default();
         [(Origin(9), 3), (one, 5), (two, 7)].into_iter().for_each(|(origin, stamp)| {

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_with_data_founds_and_a_witness_never_does() {
+    fn the_node_with_data_founds_the_cluster_and_a_witness_never_does() {
         use Rank::{Empty, HasData, Witness};
         let second = [Err(Waiting::Node(id(1))), Ok(())];
         assert_eq!(decisions(&[Empty, HasData], 2), second);

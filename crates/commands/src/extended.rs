@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_those_of_the_x87_unit() {
+    fn sums_match_x87_extended_precision() {
         for (a, b, expected) in [
             ("10.5", "0.1", "10.6"),
             ("5.0e3", "200", "5200"),
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_number_is_refused() {
+    fn non_numeric_text_is_refused() {
         for text in [
             "",
             " 1",

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_do_not_explode() {
+    fn many_stars_do_not_take_exponential_time() {
         let pattern = b"a*".repeat(40);
         let mut text = vec![b'a'; 4_000];
         text.push(b'b');

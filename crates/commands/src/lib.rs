@@ -23,11 +23,11 @@ mod flag_sets;
 mod glob;
 mod help;
 mod hold;
+mod index_range;
 mod numbers;
-mod part;
-mod pick;
 pub mod rdb;
 mod rdb_format;
+mod sampling;
 mod scan;
 mod spec;
 #[cfg(test)]

@@ -129,7 +129,7 @@ mod tests {
     use crate::put;
 
     #[test]
-    fn a_rewrite_keeps_comments_and_order_and_adds_what_changed() {
+    fn a_rewrite_keeps_comments_and_order_and_adds_changed_parameters() {
         let settings = Settings::default();
         let pairs: [(&[u8], &[u8]); 3] =
             [(b"maxmemory", b"1mb"), (b"appendfsync", b"always"), (b"timeout", b"7")];

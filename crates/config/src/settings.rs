@@ -278,7 +278,7 @@ impl Settings {
 
     /// Sets the path once, at startup. Later calls have no effect.
     pub fn set_config_file(&self, path: PathBuf) {
-        let _already_told = self.config_file.set(path);
+        let _already_set = self.config_file.set(path);
     }
 
     /// The acknowledgement policy for writes.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::*;
 
 #[test]
-fn every_default_is_what_new_settings_hold() {
+fn new_settings_have_the_declared_defaults() {
     let settings = Settings::default();
     for parameter in all() {
         let shown = parameter.shape.show(&parameter.default_value());
@@ -16,7 +16,7 @@ fn every_default_is_what_new_settings_hold() {
 }
 
 #[test]
-fn every_value_can_be_given_back_as_it_was_shown() {
+fn every_displayed_value_is_accepted_as_input() {
     let settings = Settings::default();
     for parameter in all() {
         let text = parameter.text(&settings);
@@ -33,7 +33,7 @@ fn no_name_is_declared_twice() {
 }
 
 #[test]
-fn a_change_of_several_parameters_is_made_whole_or_not_at_all() {
+fn a_change_of_several_parameters_is_atomic() {
     let settings = Settings::default();
     let error = put(&settings, &[(b"maxmemory", b"100mb"), (b"hz", b"fast")]);
     assert_eq!(
@@ -48,7 +48,7 @@ fn a_change_of_several_parameters_is_made_whole_or_not_at_all() {
 }
 
 #[test]
-fn refusals_have_the_words_of_redis() {
+fn error_messages_match_redis() {
     let settings = Settings::default();
     let cases: [(&str, &str, &str); 8] = [
         ("maxmemory", "abc", "argument must be a memory value"),

@@ -138,13 +138,13 @@ mod tests {
     use crate::entry::Payload;
 
     #[test]
-    fn a_node_belongs_to_others_as_soon_as_one_is_in_its_log() {
+    fn a_node_belongs_to_a_group_once_its_log_names_another_node() {
         let (founder, newcomer) = (NodeId(1), NodeId(2));
         let founding = Start::founding(founder, Vec::new());
         assert!(
             !founding.belongs_to_others(founder) && !Start::default().belongs_to_others(founder)
         );
-        assert!(founding.belongs_to_others(newcomer), "it was sent no more yet");
+        assert!(founding.belongs_to_others(newcomer), "the newcomer has only the first entries");
         let config = Config::new(BTreeSet::from([founder]), BTreeSet::from([newcomer]));
         let entry = Entry { index: Index(2), term: Term(1), payload: Payload::Config(config) };
         assert!(Start { entries: vec![entry], ..founding }.belongs_to_others(founder));

@@ -206,7 +206,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases * 8))]
 
     #[test]
-    fn nonsense_never_breaks_a_document(updates in prop::collection::vec(nonsense(), 1..30)) {
+    fn invalid_updates_never_break_a_document(updates in prop::collection::vec(nonsense(), 1..30)) {
         let (mut document, mut replayed) = (LiveDocument::new(9), LiveDocument::new(10));
         for update in &updates {
             let applied = document.apply(update, PARTIAL)?;

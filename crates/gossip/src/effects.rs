@@ -89,9 +89,9 @@ impl Effects {
 impl foca::Runtime<Identity> for Effects {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         match notification {
-            Notification::MemberUp(who)
-            | Notification::MemberDown(who)
-            | Notification::Rename(_, who) => self.touched.push(who.id),
+            Notification::MemberUp(member)
+            | Notification::MemberDown(member)
+            | Notification::Rename(_, member) => self.touched.push(member.id),
             Notification::Active => self.link = Some(Link::Up),
             Notification::Idle | Notification::Defunct => self.link = Some(Link::Cut),
             Notification::Rejoin(_) => self.renewed = true,

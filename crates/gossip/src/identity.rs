@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_renewed_identity_wins_over_the_one_before() {
-        let renewed = identity(3, 1).renew().expect("there are more numbers");
+        let renewed = identity(3, 1).renew().expect("generations are not exhausted");
         assert!(renewed.win_addr_conflict(&identity(3, 1)));
         assert_eq!(renewed.addr(), identity(3, 1).addr());
         assert_eq!(identity(u64::MAX, 1).renew(), None);

@@ -313,7 +313,7 @@ impl Gossip {
         if self.sweep_at_ms <= now_ms {
             self.sweep_at_ms = now_ms + SWEEP_INTERVAL_MS;
             if let Some(since_ms) = now_ms.checked_sub(self.options.forget_down_ms) {
-                self.roster.gone_since(since_ms).into_iter().for_each(|who| self.forget(who));
+                self.roster.gone_since(since_ms).into_iter().for_each(|member| self.forget(member));
             }
             self.roster.sweep();
         }

@@ -106,7 +106,8 @@ impl Gossip {
         self.own.record.counter += 1;
         self.own.published_at_ms = now_ms;
         self.own.publish_at_ms = None;
-        let bytes = self.own.record.encode().expect("it was measured with the longest numbers");
+        let bytes =
+            self.own.record.encode().expect("the size was checked with the largest numbers");
         self.foca.add_broadcast(&bytes).expect("a record is a valid broadcast");
     }
 

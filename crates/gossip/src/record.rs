@@ -206,21 +206,21 @@ mod tests {
     }
 
     #[test]
-    fn a_record_survives_its_encoding() {
-        let bytes = record().encode().expect("it is small");
+    fn a_record_round_trips_through_its_encoding() {
+        let bytes = record().encode().expect("the record fits");
         assert_eq!(NodeRecord::decode(&bytes), Some(record()));
         assert_eq!(NodeRecord::decode(&bytes[..bytes.len() - 1]), None);
         assert_eq!(NodeRecord::decode(&[bytes.as_slice(), &[0]].concat()), None);
     }
 
     #[test]
-    fn a_record_has_a_longest_length() {
+    fn the_length_of_a_record_is_limited() {
         let mut record = record();
-        let room = RECORD_BYTES_MAX - record.encode().expect("it is small").len();
+        let room = RECORD_BYTES_MAX - record.encode().expect("the record fits").len();
         // The encoding already includes five letters, and a length of 128 or more takes another
         // byte.
         record.metadata.region = "n".repeat(room + 5 - 1);
-        let longest = record.encode().expect("it just fits");
+        let longest = record.encode().expect("the record fits exactly");
         assert_eq!(longest.len(), RECORD_BYTES_MAX);
         record.metadata.region.push('n');
         assert_eq!(record.encode(), Err(RecordTooBig { bytes: RECORD_BYTES_MAX + 1 }));

@@ -166,7 +166,7 @@ impl Gossip {
                 room = RECORDS_BYTES_MAX;
             }
             room -= bytes.len();
-            batch.last_mut().expect("there is room in one").push(record.clone());
+            batch.last_mut().expect("a batch was started").push(record.clone());
         }
         let last = batch.len();
         for (at, records) in batch.into_iter().enumerate() {

@@ -91,7 +91,7 @@ fn a_node_that_knows_only_an_address_finds_cluster_and_members() {
 }
 
 #[test]
-fn two_nodes_of_no_cluster_find_nothing_in_each_other() {
+fn two_nodes_without_a_cluster_do_not_join_each_other() {
     let (mut one, mut two) =
         (node_with(Options::default(), 1, 1), node_with(Options::default(), 2, 1));
     assert_eq!(join(10, &mut one, &mut two), []);
@@ -161,10 +161,10 @@ fn a_member_that_does_not_answer_is_suspected_and_later_down() {
 }
 
 #[test]
-fn a_suspect_that_hears_of_it_refutes() {
+fn a_suspected_node_refutes_the_suspicion() {
     let (mut one, mut two, now_ms) = up_to_suspicion();
     let mut out = Vec::new();
-    let warned_ms = one.syncing.warning_deadline().expect("it is told again");
+    let warned_ms = one.syncing.warning_deadline().expect("the warning is repeated");
     assert!(warned_ms > now_ms);
     one.on_timeout(warned_ms, &mut out);
     let seen = exchange(warned_ms, &mut [&mut one, &mut two], 0, out);
@@ -266,7 +266,7 @@ fn metadata_spreads_and_the_newest_wins() {
     join(0, &mut two, &mut one);
     let mut out = Vec::new();
     let metadata = Metadata { zone: "a".into(), ..Metadata::default() };
-    two.set_own(300, metadata.clone(), &mut out).expect("it is short");
+    two.set_own(300, metadata.clone(), &mut out).expect("the metadata fits");
     let mut seen = exchange(300, &mut [&mut one, &mut two], 1, out);
     for at_ms in [500, 700, 1_000, 1_200] {
         let mut out = Vec::new();
@@ -274,7 +274,8 @@ fn metadata_spreads_and_the_newest_wins() {
         seen.extend(exchange(at_ms, &mut [&mut one, &mut two], 1, out));
     }
     assert!(seen.contains(&(0, Action::Event(Event::MemberUpdated(identity(2, 1))))));
-    let held = one.member(NodeId(2)).and_then(|row| row.record).expect("it was spread").clone();
+    let held =
+        one.member(NodeId(2)).and_then(|row| row.record).expect("the record has spread").clone();
     assert_eq!(held.metadata, metadata);
     let old = NodeRecord {
         counter: held.counter - 1,
@@ -298,14 +299,14 @@ fn only_fast_changing_values_are_rate_limited() {
         ..Metadata::default()
     };
     let mut out = Vec::new();
-    node.set_own(500, clock(1, 1), &mut out).expect("it is short");
+    node.set_own(500, clock(1, 1), &mut out).expect("the metadata fits");
     assert_eq!(node.own().counter, 2, "a shard is news");
-    node.set_own(600, clock(1, 2), &mut out).expect("it is short");
+    node.set_own(600, clock(1, 2), &mut out).expect("the metadata fits");
     alone_until(&mut node, 1_499);
     assert_eq!((node.own().counter, node.own().metadata.shards[0].lsn), (2, Lsn(1)));
     alone_until(&mut node, 1_500);
     assert_eq!((node.own().counter, node.own().metadata.shards[0].lsn), (3, Lsn(2)));
-    node.set_own(1_600, clock(2, 2), &mut out).expect("it is short");
+    node.set_own(1_600, clock(2, 2), &mut out).expect("the metadata fits");
     alone_until(&mut node, 1_700);
     assert_eq!(node.own().counter, 4, "an epoch is news, 200 ms after the last");
 }
@@ -322,7 +323,7 @@ fn oversized_metadata_is_refused_and_the_old_record_stays() {
 }
 
 #[test]
-fn a_newcomer_learns_all_by_comparison() {
+fn a_new_node_learns_all_records_by_anti_entropy() {
     let (mut seed, mut joiner) = (node(1, 1), node_with(Options::default(), 2, 1));
     let record = |number: u8| {
         let metadata = Metadata { region: "far".repeat(60), ..Metadata::default() };
@@ -386,7 +387,7 @@ fn real_datagrams() -> Vec<Vec<u8>> {
     join(0, &mut two, &mut one);
     let mut out = Vec::new();
     let zone = Metadata { zone: "z".into(), ..Metadata::default() };
-    one.set_own(300, zone, &mut out).expect("it is short");
+    one.set_own(300, zone, &mut out).expect("the metadata fits");
     while let Some(at_ms) = one.deadline().filter(|at_ms| *at_ms < 4_000) {
         one.on_timeout(at_ms, &mut out);
     }

@@ -288,7 +288,8 @@ mod tests {
     #[test]
     fn nesting_is_limited() {
         let nested = |depth| "[".repeat(depth) + r#""[""# + &"]".repeat(depth);
-        let deepest = Text::parse(nested(DEPTH_MAX).as_bytes()).expect("it is within the limit");
+        let deepest =
+            Text::parse(nested(DEPTH_MAX).as_bytes()).expect("the depth is within the limit");
         assert!(deepest.fits_depth(DEPTH_MAX) && !deepest.fits_depth(DEPTH_MAX - 1));
         for depth in [DEPTH_MAX + 1, 1_000_000] {
             assert!(canonical(&nested(depth)).starts_with("recursion limit exceeded"));

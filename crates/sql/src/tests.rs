@@ -165,7 +165,7 @@ fn a_pattern_match_checks_the_deadline() {
     let tokens = lexer::tokenize("SELECT 'a' LIKE 'a'").expect("valid tokens");
     let plan = translate(&tokens, Vec::new()).expect("a valid query");
     let database = engine::open(&plan.sql, &sample(), Instant::now()).expect("a database");
-    let error = database.query_row(&plan.sql, [], |_| Ok(())).expect_err("it is too late");
+    let error = database.query_row(&plan.sql, [], |_| Ok(())).expect_err("the deadline has passed");
     assert_eq!(error.sqlite_error_code(), Some(rusqlite::ErrorCode::OperationInterrupted));
 }
 

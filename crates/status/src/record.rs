@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_protocols_say_the_same() {
+    fn resp2_and_resp3_carry_the_same_fields() {
         let pairs =
             || [(Value::bulk("n"), Value::Integer(7)), (Value::bulk("t"), Value::bulk("x"))];
         let map = Value::Map(pairs().into());

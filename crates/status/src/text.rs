@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_go_there_and_back() {
+    fn addresses_round_trip() {
         for (host, port, text) in [("127.0.0.1", 1, "127.0.0.1:1"), ("::1", 2, "[::1]:2")] {
             assert_eq!(address(host, port), text);
             assert_eq!(split_address(text), Some((host, port)));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_dates() {
+    fn times_are_formatted_as_dates() {
         assert_eq!(utc(0), "1970-01-01 00:00:00 UTC");
         assert_eq!(utc(951_782_399_000), "2000-02-28 23:59:59 UTC");
         assert_eq!(utc(951_782_400_000), "2000-02-29 00:00:00 UTC");

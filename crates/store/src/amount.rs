@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn tenths_add_up() {
+    fn decimal_fractions_add_up_exactly() {
         let tenth = Amount::of_float(0.1).expect("a number");
         assert_eq!(tenth.plus(tenth).plus(tenth).to_float(), 0.3);
         assert!(Amount::of_float(0.010_000_000_000_000_002).is_some());

@@ -269,7 +269,7 @@ impl Entry {
 
     #[inline(always)]
     pub(crate) fn kind(self) -> Kind {
-        Kind::of_number((self.head() >> KIND_SHIFT) as u8).expect("`write` put a kind there")
+        Kind::of_number((self.head() >> KIND_SHIFT) as u8).expect("`write` stored a valid kind")
     }
 
     #[inline(always)]
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_16_and_a_value_of_64_bytes_take_96() {
+    fn a_16_byte_key_with_a_64_byte_value_takes_96_bytes() {
         assert_eq!(size_class(content(&[0; 16], &[0; 64]).size()), 96);
     }
 
@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rewrite_stays_within_its_class() {
+    fn a_rewrite_stays_within_its_size_class() {
         let entry = Entry::new(&content(b"key", &[1; 60]));
         assert!(entry.rewrite(&content(b"key", &[2; 59])));
         assert_eq!(entry.value().bytes(), [2; 59]);

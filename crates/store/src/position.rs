@@ -172,7 +172,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn there_is_always_room(
+        fn a_position_exists_between_any_two_others(
             places in prop::collection::vec((0usize..40, 0u32..1_000, any::<bool>()), 0..300),
         ) {
             build(places.into_iter());

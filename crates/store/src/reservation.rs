@@ -118,7 +118,7 @@ mod tests {
         let term = Dot { stamp: Hlc(7), origin: Origin(2) };
         for (term, bytes) in [(Some(term), &held[..]), (None, &held[..9])] {
             assert_eq!(Reservation { term, written_ms: 9 }.encode(), bytes);
-            let decoded = Reservation::decode(bytes).expect("it is valid");
+            let decoded = Reservation::decode(bytes).expect("the encoding is valid");
             assert_eq!((decoded.term, decoded.written_ms), (term, 9));
         }
     }

@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_are_the_allocators() {
+    fn size_classes_match_the_allocator() {
         for (len, class) in [
             (1, 16),
             (93, 96),

@@ -100,12 +100,12 @@ mod tests {
     }
 
     #[test]
-    fn check_value_of_the_polynomial() {
+    fn crc16_matches_its_standard_check_value() {
         assert_eq!(crc16(b"123456789"), 0x31C3);
     }
 
     #[test]
-    fn known_slots_of_redis_cluster() {
+    fn known_keys_hash_to_the_same_slots_as_in_redis_cluster() {
         assert_eq!(slot_of(b"foo"), 12_182);
         assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"{user1000}.followers"));
         assert_eq!(slot_of(b"foo{}{bar}"), crc16(b"foo{}{bar}") & (SLOTS - 1));
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_bytes_a_step_equal_one_byte_a_step() {
+    fn the_eight_byte_crc_equals_the_bytewise_crc() {
         let bytes: Vec<u8> = (0..100u8).map(|i| i.wrapping_mul(37)).collect();
         for len in 0..bytes.len() {
             let slow = bytes[..len].iter().fold(0u16, |crc, &byte| {

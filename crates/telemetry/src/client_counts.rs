@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(counts.admit(3, |_| false), Some(0));
         assert_eq!(counts.admit(3, |_| false), Some(1));
         assert_eq!(counts.admit(3, |_| false), Some(0));
-        assert_eq!(counts.admit(3, |_| false), None, "there are three");
+        assert_eq!(counts.admit(3, |_| false), None, "the limit of three clients is reached");
         counts.on_close(1);
         assert_eq!(counts.admit(3, |_| false), Some(1));
         assert_eq!((counts.open(), counts.accepted(), counts.refused()), (3, 4, 1));

@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_what_happened_between_the_samples() {
+    fn rates_are_computed_from_the_difference_between_samples() {
         let counters = Counters::new(2, 8);
         counters.sample(1_000, 70);
         counters.calls(0)[3].run.add(100);

@@ -30,7 +30,7 @@ const SUITES: [Suite; 5] = [
             "collection::",
             "hyperloglog::",
             "txn::tests::",
-            "txn::apart::",
+            "txn::detached::",
             "txn::tentative::",
         ],
     },

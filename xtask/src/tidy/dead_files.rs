@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_nobody_declares_is_dead() {
+    fn an_undeclared_file_is_dead() {
         let files = [
             ("crates/wire/src/lib.rs", "mod resp;\n"),
             ("crates/wire/src/resp/mod.rs", "mod parse;\n"),
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn roots_of_targets_are_alive_and_so_is_what_they_declare() {
+    fn target_roots_and_their_modules_are_alive() {
         let files = [
             ("crates/wire/src/main.rs", ""),
             ("crates/wire/src/bin/tool.rs", ""),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 
 use super::Violation;
-use super::arrows::Manifest;
+use super::dependencies::Manifest;
 use crate::workspace;
 
 const HACK: &str = "trefoil-workspace-hack";

@@ -4,8 +4,8 @@
 //! The rules match text instead of syntax trees. That is fast, needs no dependencies, and is
 //! precise enough to catch accidental violations. A violation is printed as `file:line: message`.
 
-mod arrows;
 mod dead_files;
+mod dependencies;
 mod features;
 mod layers;
 mod lengths;
@@ -46,8 +46,8 @@ impl fmt::Display for Violation {
 pub(crate) fn run() -> Result<()> {
     let root = workspace::root();
     let sources = source::load(&root)?;
-    let manifests = arrows::load(&root)?;
-    let mut violations = arrows::check(&manifests);
+    let manifests = dependencies::load(&root)?;
+    let mut violations = dependencies::check(&manifests);
     violations.extend(features::check(&manifests)?);
     violations.extend(profiles::check(&std::fs::read_to_string(root.join("Cargo.toml"))?)?);
     violations.extend(check(&sources));
@@ -72,7 +72,7 @@ fn check(sources: &[Source]) -> Vec<Violation> {
     for source in sources {
         violations.extend(lengths::check(source));
         violations.extend(words::check(source));
-        violations.extend(arrows::check_effects(source));
+        violations.extend(dependencies::check_effects(source));
     }
     violations
 }

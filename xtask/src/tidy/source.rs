@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn module_declarations_are_told_from_other_lines() {
+    fn module_declarations_are_distinguished_from_other_lines() {
         assert_eq!(declared_module("    pub(crate) mod ring;"), Some("ring"));
         assert_eq!(declared_module("#[cfg(test)] mod ring;"), Some("ring"));
         assert_eq!(declared_module("mod ring {"), None);

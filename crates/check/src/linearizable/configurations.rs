@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dominated_is_not_kept() {
+    fn dominated_configurations_are_dropped() {
         let mut set = Configurations::default();
         assert!(set.insert(&configuration("a", &[1], &[5, 7])));
         assert!(!set.insert(&configuration("a", &[1], &[5, 6, 7])));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn subsets_are_told_apart() {
+    fn subsets_are_distinguished() {
         assert!(is_subset(&[], &[1]) && is_subset(&[2, 9], &[1, 2, 9]));
         assert!(!is_subset(&[2, 8], &[1, 2, 9]) && !is_subset(&[1], &[]));
     }

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn actions_answer_as_their_commands_do() {
+    fn actions_return_the_replies_of_their_commands() {
         assert_eq!(step(&None, &Action::Get, Some(&Reply::Value(None))), Some(None));
         assert_eq!(step(&value("a"), &Action::Get, Some(&Reply::Value(None))), None);
         assert_eq!(step(&None, &Action::Delete, Some(&Reply::Number(1))), None);

@@ -37,7 +37,7 @@ fn a_read_of_a_write_that_is_lost_later_is_caught() {
 }
 
 #[test]
-fn a_value_that_nobody_wrote_is_caught() {
+fn a_value_that_was_never_written_is_caught() {
     let text = broken(&[set("a", "1", (1, 2)), get("a", Some("9"), (3, 4))]);
     assert!(text.contains("nobody wrote it"), "{text}");
 }
@@ -138,7 +138,7 @@ fn hundreds_of_writes_without_an_answer_do_not_blow_up_the_search() {
 }
 
 #[test]
-fn a_search_that_gives_up_says_so() {
+fn an_abandoned_search_is_reported() {
     let mut history: Vec<Operation> =
         (0..12).map(|n| set("a", &n.to_string(), (n, 1000 + n))).collect();
     history.push(get("a", Some("x"), (500, 2000)));

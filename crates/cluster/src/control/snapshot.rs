@@ -67,7 +67,7 @@ mod tests {
     use crate::state::{Incarnation, NodeName, Sharding};
 
     #[test]
-    fn a_state_comes_back_and_another_release_is_refused() {
+    fn a_snapshot_round_trips_and_one_of_another_release_is_refused() {
         let state = ControlState {
             incarnation: Incarnation { count: 1, at_ms: 9 },
             sharding: Sharding { version: 4, last_shard: 2, ..Sharding::default() },

@@ -123,7 +123,7 @@ mod tests {
         synced_indexes.on_applied(&earlier, &state);
         assert_eq!(synced_indexes.known(node), Index(7), "its join has not been replayed yet");
         synced_indexes.on_applied(&Command::Leave(node), &state);
-        assert_eq!(synced_indexes.regressed_from(node, Index(0)), None, "it was removed");
+        assert_eq!(synced_indexes.regressed_from(node, Index(0)), None, "the node was removed");
     }
 
     #[test]
@@ -131,8 +131,8 @@ mod tests {
         let (mut synced_indexes, node) = (SyncedIndexes::default(), NodeId(2));
         assert!(!synced_indexes.on_regressed(10, node), "it may have been under way for long");
         synced_indexes.on_current(node);
-        let told =
+        let reported =
             [20, 1_010, 1_020, 5_000].map(|now_ms| synced_indexes.on_regressed(now_ms, node));
-        assert_eq!(told, [false, false, true, false]);
+        assert_eq!(reported, [false, false, true, false]);
     }
 }

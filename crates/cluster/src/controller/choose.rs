@@ -311,9 +311,9 @@ impl Election<'_> {
             return Choice::Nobody(ElectionBlocker::Reports { have: reported, need });
         }
         let end = self.reports[&best].end;
-        let is_vouched_for = self.is_most_advanced_of_all(best)
+        let is_proven = self.is_most_advanced_of_all(best)
             || self.intact_reporters().any(|other| self.reports[&other].end <= end);
-        if end.epoch < self.shard.epoch && !is_vouched_for {
+        if end.epoch < self.shard.epoch && !is_proven {
             let have = self.intact_reporters().count();
             return Choice::Nobody(ElectionBlocker::Doubtful { have, need });
         }

@@ -185,7 +185,7 @@ impl Controller {
             Request::RemoveVoter(node) => self.remove_voter(input, node),
             Request::RemoveMember(node) => self.remove_member(id, input, node, out),
             Request::Electable { epoch, version, electable, acks } => {
-                change_electable(input, id, (epoch, version), electable, acks)
+                change_electable(input, id, epoch, version, electable, acks)
             }
         }
     }
@@ -312,7 +312,8 @@ impl Controller {
 fn change_electable(
     input: &ControllerInput<'_>,
     id: RequestId,
-    (epoch, version): (Epoch, u64),
+    epoch: Epoch,
+    version: u64,
     electable: BTreeSet<NodeId>,
     acks: Acks,
 ) -> Next {

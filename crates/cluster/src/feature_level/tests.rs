@@ -143,8 +143,8 @@ fn no_level_is_in_force_before_every_member_requires_it() {
     for (seed, kind) in (0..60).zip(KINDS.into_iter().cycle()) {
         let mut world = World::new(kind, seed);
         for _ in 0..400 {
-            let (index, dice) = (world.rng.random_range(0..6), world.rng.random_range(0..100));
-            match dice {
+            let (index, roll) = (world.rng.random_range(0..6), world.rng.random_range(0..100));
+            match roll {
                 0 => world.nodes[index].survey = None,
                 1 => world.start(index, OLD),
                 2..8 => world.start(index, NEW),

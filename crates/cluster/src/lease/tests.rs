@@ -26,10 +26,11 @@ fn yes(renew: &Renew) -> Renewed {
 }
 
 #[test]
-fn a_lease_counts_from_the_newest_question_that_a_majority_answered() {
+fn a_lease_counts_from_the_newest_request_that_a_majority_granted() {
     let mut holder = holder();
     holder.lead(1_000, Some(Epoch(4)), &set(&[A, B, C]));
-    let first = holder.due_request(1_000, Position::default()).expect("it is due at once");
+    let first =
+        holder.due_request(1_000, Position::default()).expect("the first request is due at once");
     assert!(holder.due_request(1_049, Position::default()).is_none());
     let second = holder.due_request(1_050, Position::default()).expect("50 ms later");
     holder.on_renewed(1_051, A, &yes(&second));
@@ -44,10 +45,10 @@ fn a_lease_counts_from_the_newest_question_that_a_majority_answered() {
 }
 
 #[test]
-fn answers_of_another_start_epoch_or_time_count_for_nothing() {
+fn responses_for_another_start_epoch_or_time_are_ignored() {
     let mut holder = holder();
     holder.lead(1_000, Some(Epoch(4)), &set(&[A, B, C]));
-    let renew = holder.due_request(1_000, Position::default()).expect("it is due");
+    let renew = holder.due_request(1_000, Position::default()).expect("a renewal is due");
     let right = yes(&renew);
     let wrong = [
         Renewed { generation: 6, ..right },
@@ -70,7 +71,7 @@ fn a_sole_voter_has_an_unlimited_lease_until_voters_are_added() {
     assert_eq!((holder.until_ms(), holder.deadline()), (u64::MAX, None));
     holder.lead(9_000, Some(Epoch(4)), &set(&[A, B]));
     assert_eq!((holder.until_ms(), holder.deadline()), (9_350, Some(9_000)));
-    let renew = holder.due_request(9_000, Position::default()).expect("it is due");
+    let renew = holder.due_request(9_000, Position::default()).expect("a renewal is due");
     holder.on_renewed(9_001, A, &yes(&renew));
     holder.lead(9_002, Some(Epoch(4)), &set(&[A, B, C]));
     holder.on_renewed(9_003, B, &yes(&renew));
@@ -90,12 +91,12 @@ fn a_resigned_lease_is_not_taken_again() {
 }
 
 #[test]
-fn a_voter_with_a_revocation_in_its_log_says_nothing() {
+fn a_voter_with_a_revocation_in_its_log_does_not_respond() {
     let mut holder = holder();
     let voters = set(&[A, B, C]);
     holder.lead(1_000, Some(Epoch(4)), &voters);
     let end = Position { epoch: Epoch(4), lsn: Lsn(9) };
-    let renew = holder.due_request(1_000, end).expect("it is due");
+    let renew = holder.due_request(1_000, end).expect("a renewal is due");
     let knows = VoterView { own: B, voters: &voters, epoch: Epoch(4), revoked: Some(Epoch(3)) };
     let mut voter = Voter::default();
     voter.watch(500, Epoch(4), &voters);
@@ -113,7 +114,7 @@ fn a_voter_with_a_revocation_in_its_log_says_nothing() {
     for view in silent {
         assert_eq!(voter.on_renew(800, &renew, view), None, "{view:?}");
     }
-    assert_eq!(voter.failed_at_ms(0), 700, "only an answer counts as having heard");
+    assert_eq!(voter.failed_at_ms(0), 700, "only a response counts as contact");
     // A voter may lag. An epoch that it does not know yet cannot be revoked in its log.
     let behind = VoterView { epoch: Epoch(3), ..knows };
     assert!(voter.on_renew(900, &renew, behind).is_some());

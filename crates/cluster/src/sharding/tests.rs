@@ -38,7 +38,7 @@ pub(crate) fn cluster(shards: u32) -> ControlState {
     let mut state = ControlState::new(ClusterId(1));
     let (shard, policy) = (FIRST_SHARD, KeyspacePolicy::alone());
     let found = Command::Found { member: member(0), shard, epoch: Epoch(1), policy };
-    state.apply(&found).expect("it is the first command");
+    state.apply(&found).expect("an empty state accepts Found");
     (1..shards).for_each(|_| add_shard(&mut state));
     state
 }
@@ -89,11 +89,13 @@ fn a_freeze_lasts_until_the_outcome_is_applied() {
     let mut state = cluster(2);
     let migration = begin(&mut state);
     let slot = migration.groups.start * 16;
-    let table = SlotTable::new(&state, FIRST_SHARD, None).expect("it is sharded");
+    let table = SlotTable::new(&state, FIRST_SHARD, None).expect("the cluster is sharded");
     assert_eq!(table.access(slot), Access::Serve);
     let frozen = table.enter(migration.id, Phase::Frozen);
     let access = |state: &ControlState| {
-        SlotTable::new(state, FIRST_SHARD, frozen.as_ref()).expect("it is sharded").access(slot)
+        SlotTable::new(state, FIRST_SHARD, frozen.as_ref())
+            .expect("the cluster is sharded")
+            .access(slot)
     };
     change(&mut state, ShardCommand::SetThrottle(1));
     assert_eq!(access(&state), Access::Hold);

@@ -5,6 +5,6 @@ pub(super) fn crc64(bytes: &[u8]) -> u64 {
 }
 
 #[test]
-fn the_checksum_of_the_nine_digits_is_the_known_one() {
+fn crc64_matches_its_standard_check_value() {
     assert_eq!(crc64(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
 }

@@ -115,7 +115,7 @@ fn named(name: &str) -> Value<'static> {
             f64::INFINITY,
         ]),
         ("zset", _) => sorted_set((0..count).map(|at| at as f64 / 2.0)),
-        _ => panic!("nobody knows what {name} is"),
+        _ => panic!("unknown fixture {name}"),
     }
 }
 
@@ -154,7 +154,7 @@ fn bytes_of(digits: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_servers_have_dumped_is_read_in_every_encoding() {
+fn dumps_from_real_servers_are_read_in_every_encoding() {
     for (server, lines) in [(VALKEY_9_1, 49), (REDIS_7_0, 48), (REDIS_6_2, 48)] {
         assert_eq!(server.lines().count(), lines);
         for line in server.lines() {
@@ -213,7 +213,7 @@ fn deadlines_of_fields_are_read_as_redis_7_4_writes_them() {
 }
 
 #[test]
-fn what_is_no_value_is_refused() {
+fn invalid_values_are_refused() {
     let nan = [&b"\x05\x01\x01a"[..], &f64::NAN.to_le_bytes()].concat();
     for (body, why) in [
         (&b""[..], "nothing"),
@@ -243,7 +243,7 @@ fn what_is_no_value_is_refused() {
 }
 
 #[test]
-fn damage_and_versions_of_the_future_are_refused() {
+fn damaged_payloads_and_newer_versions_are_refused() {
     let payload = encode(&Value::String(b"value"[..].into()));
     for at in 0..payload.len() {
         let mut damaged = payload.clone();
@@ -291,7 +291,10 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(form in 0u8..26, mut body in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn decoding_never_panics(
+        form in 0u8..26,
+        mut body in prop::collection::vec(any::<u8>(), 0..60),
+    ) {
         body.insert(0, form);
         let _ = decode(&sealed(&body));
     }
@@ -303,7 +306,7 @@ proptest! {
         byte in any::<u8>(),
     ) {
         let all = [VALKEY_9_1, REDIS_7_0, REDIS_6_2].into_iter().flat_map(str::lines);
-        let digits = all.skip(line).find_map(|line| line.split(' ').nth(2)).expect("so many lines");
+        let digits = all.skip(line).find_map(|line| line.split(' ').nth(2)).expect("a fixture line");
         let mut body = bytes_of(digits);
         body.truncate(body.len() - 10);
         let at = at.index(body.len().min(200));

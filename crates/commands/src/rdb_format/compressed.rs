@@ -43,13 +43,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repetitions_may_reach_into_themselves() {
+    fn back_references_may_overlap_their_output() {
         assert_eq!(unpack(b"\x01ab\x60\x01\x00c", 8).as_deref(), Some(&b"abababac"[..]));
         assert_eq!(unpack(b"\x00a\xe0\x03\x00", 13).as_deref(), Some(&[b'a'; 13][..]));
     }
 
     #[test]
-    fn what_is_cut_or_claims_another_length_is_refused() {
+    fn truncated_input_or_a_wrong_length_is_refused() {
         let packed = b"\x01ab\x60\x01\x00c";
         for (packed, len) in [
             (&packed[..], 7),

@@ -31,7 +31,7 @@ fn text(settings: &Settings, name: &str) -> String {
 }
 
 fn warnings(settings: &Settings) -> &[String] {
-    &settings.process.environment.get().expect("it was read").warnings
+    &settings.process.environment.get().expect("the environment was read").warnings
 }
 
 #[test]

@@ -268,7 +268,7 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn the_policy_is_what_the_parameters_say() {
+    fn the_policy_is_derived_from_the_parameters() {
         let settings = Settings::default();
         assert_eq!(settings.replication.policy().acks, Acks::Async);
         let pairs: [(&[u8], &[u8]); 4] = [
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_of_the_configuration_is_a_host_and_a_port() {
+    fn the_configured_leader_is_a_host_and_a_port() {
         let settings = Settings::default();
         let leader = |value: &[u8]| {
             put(&settings, &[(b"slaveof", value)]).map(|()| settings.replication.replicaof())
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_is_more_than_half_of_however_many_there_are() {
+    fn a_quorum_is_a_majority_for_any_number_of_replicas() {
         let word = |name| QUORUMS.iter().position(|it| *it == name).expect("a word") as u8;
         let of = |name, replicas| quorum(word(name), replicas);
         assert_eq!([1, 2, 3, 4, 5, 9].map(|replicas| of("quorum", replicas)), [1, 2, 2, 3, 3, 5]);

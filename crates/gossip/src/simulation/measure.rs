@@ -59,7 +59,7 @@ fn update(network: &mut Network) -> Option<u64> {
     network.drive(0, |gossip, now_ms, out| {
         let mut metadata = gossip.own().metadata.clone();
         metadata.raft_leader = Some(NodeId(1));
-        gossip.set_own(now_ms, metadata, out).expect("it is short");
+        gossip.set_own(now_ms, metadata, out).expect("the metadata fits");
     });
     version.counter += 1;
     network.run_until(TIMEOUT_MS, |network| network.all_hold(0, version))

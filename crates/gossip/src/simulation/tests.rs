@@ -19,7 +19,7 @@ fn all_see_all(network: &Network, nodes: usize) -> bool {
 }
 
 #[test]
-fn nodes_that_know_one_seed_become_a_cluster_that_knows_itself() {
+fn nodes_that_know_one_seed_discover_all_members() {
     for (seed, loss) in [(1, 0), (2, 50), (3, 200)] {
         let mut network = Network::new(seed, Conditions::losing(loss));
         network.add(ours());
@@ -48,22 +48,22 @@ fn updates_deaths_and_joins_spread_on_a_lossy_network() {
 }
 
 #[test]
-fn without_loss_nobody_is_suspected() {
+fn no_node_is_suspected_without_packet_loss() {
     let mut network = Network::running(20, 11, Conditions::losing(0));
     network.run_for(60_000);
     assert_eq!((network.probes_failed(), network.tally().renewals), (0, 0));
 }
 
 #[test]
-fn with_a_tenth_lost_nobody_is_declared_dead() {
+fn no_node_is_declared_dead_at_ten_percent_packet_loss() {
     let mut network = Network::running(20, 12, Conditions::losing(100));
     network.run_for(60_000);
     assert_eq!((network.tally().downs, network.tally().renewals), (0, 0));
-    assert!(network.probes_failed() > 0, "there was something to refute");
+    assert!(network.probes_failed() > 0, "some probes failed");
 }
 
 #[test]
-fn both_sides_of_a_partition_find_together_again() {
+fn both_sides_of_a_partition_merge_after_it_heals() {
     for seed in [21, 22] {
         let mut network = Network::running(9, seed, Conditions::losing(20));
         (0..3).for_each(|node| network.put_on_side(node, 1));
@@ -84,7 +84,7 @@ fn both_sides_of_a_partition_find_together_again() {
 }
 
 #[test]
-fn a_node_cut_off_alone_comes_back_by_itself() {
+fn an_isolated_node_rejoins_by_itself() {
     for nodes in [2, 3] {
         let mut network = Network::running(nodes, 31, Conditions::losing(20));
         network.put_on_side(0, 1);
@@ -112,25 +112,25 @@ fn all_members_see_a_restart_as_a_new_generation() {
 }
 
 #[test]
-fn the_newest_of_many_changes_is_what_all_hold() {
+fn all_nodes_converge_on_the_newest_of_many_changes() {
     let mut network = Network::running(10, 51, Conditions::losing(100));
     for change in 0..20u32 {
         network.drive(4, |gossip, now_ms, out| {
             let metadata = Metadata { zone: format!("zone {change}"), ..Metadata::default() };
-            gossip.set_own(now_ms, metadata, out).expect("it is short");
+            gossip.set_own(now_ms, metadata, out).expect("the metadata fits");
         });
         network.run_for(70);
     }
     network.run_for(5_000);
     let id = network.identity(4).id;
     for gossip in network.living().filter(|gossip| gossip.own().identity.id != id) {
-        let record = gossip.member(id).and_then(|row| row.record).expect("it was spread");
+        let record = gossip.member(id).and_then(|row| row.record).expect("the record has spread");
         assert_eq!(record.metadata.zone, "zone 19");
     }
 }
 
 #[test]
-fn one_seed_makes_one_run() {
+fn the_same_seed_reproduces_a_run() {
     let run = || {
         let mut network = Network::running(12, 61, Conditions::losing(100));
         network.kill(2);

@@ -210,7 +210,7 @@ mod tests {
         gate.poll(&marks, at(3_100));
         assert_eq!(gate.limit(SHARD), ExpiryLimit { confirmed_ms: 100, cut_off_at: None });
         marks.peers().for_each(|peer| peer.is_up.store(false, Relaxed));
-        assert!(!gate.poll(&marks, at(4_000)), "there is nobody to ask");
+        assert!(!gate.poll(&marks, at(4_000)), "no peer is reachable");
         assert_eq!(gate.limit(SHARD).cut_off_at, Some(Lsn(4_000)));
     }
 

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_misses_what_none_of_its_replicas_hold() {
+    fn a_read_misses_a_write_that_none_of_its_replicas_has() {
         let mut staleness = Staleness::default();
         assert_eq!(staleness.missed(quorums(1, 1), 0), None);
         // One peer has the write after 5 ms, and both after 20 ms.

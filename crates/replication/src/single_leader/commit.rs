@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_sizes_are_these() {
+    fn each_policy_has_the_expected_quorum_sizes() {
         // Columns: policy, members, acknowledgements needed to commit, reports needed to lead.
         let cases = [
             (Acks::Async, 0, Some(0), 0),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn every_set_that_reports_meets_every_set_that_acknowledged() {
+    fn every_election_quorum_intersects_every_write_quorum() {
         for members in 1..=5_usize {
             for k in 1..=members {
                 let acks = Acks::SemiSync(u32::try_from(k).expect("five fits"));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_no_members_is_never_enough() {
+    fn an_empty_member_set_never_forms_a_quorum() {
         assert_eq!(rule(Acks::Sync, AckLevel::Received, 0).commit_reach(acked), Lsn::ZERO);
     }
 

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_must_be_dense_and_of_the_epoch_that_the_table_says() {
+    fn runs_must_be_contiguous_and_match_the_epoch_table() {
         let epochs = table(&[(1, 7, 1), (2, 8, 10)]);
         let last = |prev, runs: &[RunHead]| last_of_runs(Lsn(prev), runs, &epochs);
         assert_eq!(last(5, &[run(1, 6, 4), run(2, 10, 3)]), Some(Lsn(12)));

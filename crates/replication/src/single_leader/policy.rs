@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_is_read_again() {
+    fn a_printed_policy_parses_back() {
         for acks in
             [Acks::Async, Acks::SemiSync(1), Acks::SemiSync(64), Acks::Sync, Acks::CrossZone]
         {
@@ -193,7 +193,7 @@ mod tests {
     fn a_cross_zone_election_may_miss_one_zone_only() {
         assert!(Acks::CrossZone.survives_without(6, &["a", "a", "a"]));
         assert!(!Acks::CrossZone.survives_without(6, &["a", "b"]));
-        assert!(!Acks::CrossZone.survives_without(2, &["a", "a"]), "nobody is left");
+        assert!(!Acks::CrossZone.survives_without(2, &["a", "a"]), "no member is left");
         assert!(!Acks::SemiSync(1).survives_without(6, &["a", "a"]));
     }
 

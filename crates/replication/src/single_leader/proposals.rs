@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_given_up_may_come_until_something_newer_is_agreed_upon() {
+    fn an_abandoned_proposal_may_commit_until_a_newer_one_does() {
         let mut proposals = Proposals::default();
         (1..=3).for_each(|proposal| proposals.add(proposal));
         proposals.on_agreed(&2);

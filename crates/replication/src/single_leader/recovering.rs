@@ -288,9 +288,13 @@ impl Recovering {
 
     /// Panics if an invariant does not hold; for tests and simulations.
     pub fn validate(&self) {
-        assert_eq!(self.epochs.position(self.end.lsn), self.end, "the end is of the history");
+        assert_eq!(
+            self.epochs.position(self.end.lsn),
+            self.end,
+            "the log end must match the epoch table"
+        );
         let pulls_from = self.pulling.map(|link| self.links.get(&link).and_then(|it| it.end));
-        assert!(pulls_from.is_none_or(|end| end.is_some()), "records are pulled from who reported");
+        assert!(pulls_from.is_none_or(|end| end.is_some()), "the recovery source has not reported");
         let own = self.epochs.last().map(|entry| entry.epoch).unwrap_or_default();
         assert!(self.newest >= own, "the newest epoch is at least the own one");
     }

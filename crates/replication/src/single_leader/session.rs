@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_read_waits_for_what_the_session_saw() {
+    fn a_session_read_waits_for_the_sessions_position() {
         let decide = |clock| decide_with(Consistency::Session, clock, |_| {});
         assert_eq!(decide(at(3, 20)), Decision::Serve);
         assert_eq!(decide(at(1, 9)), Decision::Serve);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_of_a_lost_branch_is_told_so() {
+    fn a_session_on_a_lost_branch_is_notified_of_the_loss() {
         let decide = |clock| decide_with(Consistency::Session, clock, |_| {});
         assert_eq!(decide(at(1, 12)), Decision::LostBranch, "epoch 1 ended at 9");
         assert_eq!(decide(at(2, 15)), Decision::LostBranch, "epoch 2 is not part of this");

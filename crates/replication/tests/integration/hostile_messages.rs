@@ -184,7 +184,7 @@ proptest! {
             }
             follower.on_message(0, fence, message, runs, &mut out);
             follower.validate();
-            prop_assert!(follower.safe() >= Lsn(5), "what is safe stays");
+            prop_assert!(follower.safe() >= Lsn(5), "the safe LSN must not decrease");
         }
     }
 

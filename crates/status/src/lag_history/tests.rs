@@ -55,7 +55,7 @@ fn only_the_last_hour_is_kept_and_memory_is_bounded() {
     let crowd = |first| Vec::from_iter((first..first + 300).map(|it| sample(it, Direct, 0, None)));
     history.record(START_MS + 8_000_000, &crowd(1_000));
     assert_eq!(history.series.len(), SERIES_MAX);
-    assert!(history.series.contains_key(&(NodeId(1), Direct)), "it is still being sampled");
+    assert!(history.series.contains_key(&(NodeId(1), Direct)), "an active series is kept");
     history.record(START_MS + 8_020_000, &crowd(2_000));
     assert!(history.series.keys().all(|(node, _)| node.0 >= 2_000));
     history.record(START_MS + 12_000_000, &[]);

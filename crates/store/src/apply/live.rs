@@ -196,13 +196,13 @@ fn apply_detached<'k>(
     &Record { stamp, effects }: &Record<'_>,
     (stripes, keys): (&[StripeId], impl Iterator<Item = (Table, &'k [u8])>),
 ) -> Result<(), DecodeError> {
-    let apart = Txn::replaying_several(keyspace, writer, stamp, stripes).detach_keys(keys);
-    apply(apart.keyspace(), &mut apart.writer(writer), stamp, effects)?;
+    let detached = Txn::replaying_several(keyspace, writer, stamp, stripes).detach_keys(keys);
+    apply(detached.keyspace(), &mut detached.writer(writer), stamp, effects)?;
     writer.now_ms = stamp.hlc.millis();
     let mut txn = Txn::replaying_several(keyspace, writer, stamp, stripes);
     txn.remember(effects)?;
     keyspace.sequencer().resume(stamp.lsn, stamp.hlc);
-    txn.take_over(&apart, stamp);
+    txn.take_over(&detached, stamp);
     Ok(())
 }
 

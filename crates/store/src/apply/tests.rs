@@ -40,7 +40,7 @@ fn names(count: usize) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_damaged_record_stops_there_and_changes_nothing() {
+fn a_damaged_record_stops_the_applier_and_changes_nothing() {
     let (keyspace, mut writer) = (keyspace(), writer());
     let (one, three) = (puts(&names(1), b"1"), puts(&names(3), b"2"));
     for damaged in [&three[..three.len() - 1], &one[..3], &[99, 0], &[9, 16]] {
@@ -136,7 +136,7 @@ fn readers_see_all_of_a_record_or_nothing() {
         replay_live(&keyspace, &mut writer, &made);
         stop.store(true, Relaxed);
         for reader in readers {
-            reader.join().expect("what it saw was right");
+            reader.join().expect("the reader's assertions hold");
         }
     });
 }
@@ -154,7 +154,7 @@ fn follower() -> (Keyspace, Writer) {
 }
 
 #[test]
-fn a_follower_hides_what_has_expired_and_deletes_and_logs_nothing() {
+fn a_follower_hides_expired_keys_without_deleting_or_logging() {
     let (keyspace, mut writer) = follower();
     for (name, there) in [(&b"gone"[..], false), (b"here", true)] {
         let key = keyspace.key(name);
@@ -225,7 +225,7 @@ fn a_mutator_on_a_follower_panics_before_it_changes_anything() {
 }
 
 #[test]
-fn a_leaders_write_over_an_expired_key_logs_its_end_first() {
+fn a_leaders_write_over_an_expired_key_logs_the_expiry_first() {
     let (keyspace, mut writer) = (keyspace(), writer());
     put(&keyspace, &mut writer, b"k", b"old", Deadline::At(1_000_100));
     writer.log.take(LogBatch::default());

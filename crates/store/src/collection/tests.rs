@@ -58,7 +58,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn a_list_is_a_row_of_values(
+    fn a_list_behaves_like_a_sequence_of_values(
         start in prop_oneof![Just(0u32), Just(5_000u32)],
         steps in prop::collection::vec(list_step(), 1..400),
     ) {

@@ -235,13 +235,13 @@ impl Cell {
         own: &VersionVector,
         theirs: &VersionVector,
     ) {
-        let mut told = Cell::of_parts(
+        let mut remote = Cell::of_parts(
             incoming.writes.take().unwrap_or_default(),
             std::mem::take(&mut incoming.sums),
         );
-        self.adopt_stable(&told, theirs);
-        told.adopt_stable(self, own);
-        let Parts { writes, sums } = told.into_parts();
+        self.adopt_stable(&remote, theirs);
+        remote.adopt_stable(self, own);
+        let Parts { writes, sums } = remote.into_parts();
         *incoming = CellDelta { writes: Some(writes), sums };
     }
 

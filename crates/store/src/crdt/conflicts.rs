@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_are_kept_within_the_bound() {
+    fn the_newest_conflicts_are_kept_within_the_size_limit() {
         let mut conflicts = Conflicts::default();
         (0..5).for_each(|byte| conflicts.add(conflict(byte, 4 << 20)));
         assert!(!conflicts.add_new(conflict(4, 4 << 20), 0));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_has_them() {
+    fn conflicts_are_included_in_a_snapshot() {
         let mut conflicts = Conflicts::default();
         (1..4).for_each(|byte| conflicts.add(conflict(byte, byte.into())));
         let mut bytes = Vec::new();
@@ -171,7 +171,7 @@ mod tests {
         let (mut rest, mut read) = (&bytes[..], Vec::new());
         while !rest.is_empty() {
             let Ok(Effect::Note(note)) = Effect::decode(&mut rest) else { panic!("no note") };
-            let conflict = Conflict::decode(&note).expect("it is whole");
+            let conflict = Conflict::decode(&note).expect("the encoding is valid");
             let Note::Conflict { kept, lost, .. } = note else { panic!("no conflict") };
             // Release 0.2.0 reads only the last write of each side.
             let last = [kept, lost].map(|bytes| writes_of_bytes(bytes).expect("writes").pop());

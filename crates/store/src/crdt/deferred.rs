@@ -103,7 +103,7 @@ impl DeferredWrites {
             if key.is_some_and(|key| key != of) {
                 return true;
             }
-            let effect = Effect::decode(&mut effect).expect("it was encoded here");
+            let effect = Effect::decode(&mut effect).expect("this node encoded the bytes");
             visit(of, write.dot, &effect, write.is_narrow);
             false
         });

@@ -112,7 +112,7 @@ impl DotStore {
     pub(crate) fn compact(&mut self, stable: &VersionVector) {
         let mut rest = Vec::new();
         self.packed.retain(|key, packed| {
-            match preview_compaction(packed, stable).expect("it was encoded here") {
+            match preview_compaction(packed, stable).expect("this node encoded the bytes") {
                 Compaction::KeepsAll => return true,
                 Compaction::DropsAll => {}
                 Compaction::Unknown => rest.push((key.to_vec(), packed.to_vec())),
@@ -160,7 +160,7 @@ fn pack(dots: &DotMap) -> Vec<u8> {
 }
 
 fn unpack(packed: &[u8]) -> DotMap {
-    DotMap::of_bytes(packed).expect("it was encoded here")
+    DotMap::of_bytes(packed).expect("this node encoded the bytes")
 }
 
 #[cfg(test)]

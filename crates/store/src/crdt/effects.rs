@@ -238,48 +238,49 @@ impl RecordDelta {
         name: impl Fn(&[u8]) -> Dot,
         mut effects: &[u8],
     ) -> Result<RecordDelta, DecodeError> {
-        let mut told = RecordDelta::default();
+        let mut decoded = RecordDelta::default();
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
             match (effect, effect.key()) {
                 (Effect::Note(Note::Detail { place, scope, sums, .. }), Some((table, key))) => {
                     let detail = (Place::of_bytes(place)?, scope, sums_of_bytes(sums)?);
-                    told.keys.entry((table, key.into())).or_default().details.push(detail);
+                    decoded.keys.entry((table, key.into())).or_default().details.push(detail);
                 }
                 (Effect::Note(Note::Seen { clock, .. }), Some((table, key))) => {
                     let seen = clock_of_bytes(clock)?;
-                    told.keys.entry((table, key.into())).or_default().seen.join(&seen);
+                    decoded.keys.entry((table, key.into())).or_default().seen.join(&seen);
                 }
                 (Effect::Note(Note::Term { term, .. }), Some((table, key))) => {
-                    told.keys.entry((table, key.into())).or_default().term = Some(term);
+                    decoded.keys.entry((table, key.into())).or_default().term = Some(term);
                 }
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
                     // The cells contain the dot, but replay learns of the record through `name`.
                     name(key);
                     let places = DotMap::of_bytes(cells)?.whole(Vec::new()).places;
-                    told.keys.entry((table, key.into())).or_default().delta.places = places;
+                    decoded.keys.entry((table, key.into())).or_default().delta.places = places;
                     // The remaining effects are the result of merging the note at its origin.
                     break;
                 }
                 (_, Some((table, key))) => {
-                    told.keys
+                    decoded
+                        .keys
                         .entry((table, key.into()))
                         .or_default()
                         .add_effect(name(key), &effect);
                 }
                 (Effect::Flush { table }, None) => {
-                    let of_table = told.keys.iter_mut().filter(|((of, _), _)| *of == table);
+                    let of_table = decoded.keys.iter_mut().filter(|((of, _), _)| *of == table);
                     of_table.for_each(|(_, saying)| saying.clear());
-                    told.flushed.push(table);
+                    decoded.flushed.push(table);
                 }
                 (Effect::Note(note @ Note::Handler { .. }), None) => {
-                    note.encode(told.handler.insert(Vec::new()));
+                    note.encode(decoded.handler.insert(Vec::new()));
                 }
                 // The dots already identify the shards, and database numbering is local.
                 (_, None) => {}
             }
         }
-        Ok(told)
+        Ok(decoded)
     }
 }
 

@@ -60,7 +60,7 @@ mod tests {
             let reached =
                 resume_points.reached_by(&clock(END - ago), Shards::ALL).expect("one is known").0;
             let missed = END - ago - reached;
-            assert!(missed <= ago / 5, "{ago} records ago {missed} too many are told");
+            assert!(missed <= ago / 5, "{ago} records back: {missed} are sent needlessly");
         }
         assert_eq!(resume_points.reached_by(&clock(1), Shards::ALL), Some(Lsn(1)));
         assert_eq!(ResumePoints::default().reached_by(&clock(1), Shards::ALL), None);

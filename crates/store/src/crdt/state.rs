@@ -511,7 +511,7 @@ impl CrdtState {
         known.acked.join(acked);
         known.held.join(held);
         known.stable.join(stable);
-        let has_strays = self.is_divided && known.set_ownership(*holdings);
+        let has_unowned = self.is_divided && known.set_ownership(*holdings);
         if let Some(lsn) = lsn {
             // A peer can resume here only if it also has the partially transferred state.
             let mut held = clock.clone();
@@ -523,13 +523,13 @@ impl CrdtState {
         if lsn > Some(recalled.last) {
             *recalled = SnapshotLsns::default();
         }
-        if has_strays {
+        if has_unowned {
             // Metadata is dropped here, not with the keys, so that log replay drops it too.
-            let is_stray = |stripe: &usize| !holdings.merges().has(shard_of_stripe(*stripe));
+            let is_unowned = |stripe: &usize| !holdings.merges().has(shard_of_stripe(*stripe));
             let recalled = &recalled.keys;
             for (table, stripes) in (0..TABLES).zip(&self.tables) {
                 let Some(stripes) = stripes.get() else { continue };
-                for stripe in (0..STRIPES).filter(is_stray) {
+                for stripe in (0..STRIPES).filter(is_unowned) {
                     let mut keys = self.usage.lock(&stripes[stripe]);
                     let mut known = std::mem::take(&mut *keys).known;
                     // The shard may have moved back before the loaded snapshot was taken.

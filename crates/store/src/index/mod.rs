@@ -407,7 +407,7 @@ fn move_all(from: Segment, place_of: &impl Fn(NonNull<u8>) -> u64, to: impl Fn(u
     from.for_each(|tag, entry| {
         let place = place_of(entry);
         let placed = to(place).place(place, tag, entry, u32::MAX);
-        assert!(placed, "a segment is made with room for what moves there");
+        assert!(placed, "a new segment must fit the moved entries");
     });
 }
 

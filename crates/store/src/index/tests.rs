@@ -48,7 +48,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn holds_what_hashbrown_holds(
+    fn the_index_behaves_like_a_hashbrown_table(
         steps in prop::collection::vec((0u64..600, any::<bool>()), 1..3_000),
         shift in prop::sample::select(vec![0u32, 3, 4, 20]),
     ) {
@@ -131,7 +131,7 @@ fn a_million_entries_take_at_most_thirteen_bytes_each() {
 }
 
 #[test]
-fn one_slot_with_all_keys_grows_without_harm() {
+fn the_index_grows_when_all_keys_share_one_slot() {
     let mut index = Index::default();
     for i in 0..100_000u64 {
         let place = (5 << 60) | (spread(i) >> 4);
@@ -151,7 +151,7 @@ fn removing_everything_gives_the_memory_back() {
     }
     let full = index.memory();
     for i in 0..49_990u64 {
-        let found = find(&index, spread(i)).expect("it was inserted");
+        let found = find(&index, spread(i)).expect("the key was inserted");
         index.remove(spread(i), found, place_of);
         unbox(found.entry);
     }

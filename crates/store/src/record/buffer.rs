@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_adopted_from_another_buffer_and_goes_on() {
+    fn a_record_adopted_from_another_buffer_can_be_extended() {
         for length in [3, 20_000] {
             let (mut buffer, mut other) = (LogBuffer::default(), LogBuffer::default());
             record(&mut buffer, stamp(5, 100), 1, b"a");

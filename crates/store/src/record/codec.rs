@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_each_opcode_stay_what_they_are() {
+    fn the_encoding_of_each_opcode_is_pinned() {
         let mut bytes = Vec::new();
         let (key, table) = (&b"k"[..], 1);
         let value = b"v";
@@ -619,7 +619,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut input = &bytes[..];
             while !input.is_empty() && Effect::decode(&mut input).is_ok() {}
         }

@@ -85,7 +85,7 @@ mod tests {
         let mut bytes = Vec::new();
         completion.encode(&mut bytes);
         assert_eq!(bytes, b"\x21\0\x02\x01\0\0\0\0\0\0\xac\x02\x02\x07\xac\x02\x04:7\r\n");
-        let decoded = Effect::decode(&mut &bytes[..]).expect("it is valid");
+        let decoded = Effect::decode(&mut &bytes[..]).expect("the encoding is valid");
         assert_eq!(decoded.completion(), Some(completion));
         assert_eq!(take_reply(&mut &replies[..]), Ok((300, &b":7\r\n"[..])));
         assert!(Completion::is_all_of(&bytes));

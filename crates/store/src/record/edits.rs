@@ -247,7 +247,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_bytes_of_each_edit_stay_what_they_are() {
+    fn the_encoding_of_each_edit_is_pinned() {
         let mut bytes = Vec::new();
         ALL.iter().for_each(|edit| edit.encode(&mut bytes));
         let golden: &[u8] = &[
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_that_does_not_suit_the_kind_is_refused() {
+    fn an_edit_for_the_wrong_type_is_refused() {
         for edit in ALL {
             let mut bytes = Vec::new();
             edit.encode(&mut bytes);

@@ -116,7 +116,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         match (&self.own, self.found.map(|(_, entry)| entry.payload())) {
             (Some(own), _) => own,
             (None, Some(Payload::Large(large))) => large,
-            _ => unreachable!("a value that is not our own lies in its entry"),
+            _ => unreachable!("a value not owned by the editor is in its entry"),
         }
     }
 

@@ -162,7 +162,7 @@ fn drop_older(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally, stamp: St
     });
     for entry in older {
         unlink(held, keyspace, tally, &keyspace.key(entry.key()))
-            .expect("the entry was just met in this index");
+            .expect("the scan found the entry in this index");
         // SAFETY: the entry is in neither index, so this is its last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
     }

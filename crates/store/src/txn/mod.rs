@@ -16,10 +16,10 @@
 //! * Nothing fails after the first mutation.
 //! * A panic inside a mutator aborts the process, because the value and the log may differ by then.
 
-mod apart;
 mod budget;
-mod carry;
 mod collections;
+mod copy_value;
+mod detached;
 mod edit;
 mod editors;
 mod elements;
@@ -55,10 +55,10 @@ use crate::stripe::Held;
 use crate::tally::Tally;
 
 pub use crate::keyspace::release::INDEX_BYTES;
-pub use apart::DetachedKeys;
 pub use budget::{Budget, EXEMPT_BYTES, OverBudget};
-pub use carry::DetachedValue;
 pub use collections::Kept;
+pub use copy_value::DetachedValue;
+pub use detached::DetachedKeys;
 pub(crate) use edit::EXPIRED_PER_STEP;
 pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
 pub use elements::ElementEditor;
@@ -503,7 +503,7 @@ impl<'a> Txn<'a> {
         let table = self.table;
         let is_it = |held: &Held<'a>| held.number == stripe && held.table == table;
         if self.first.as_ref().is_some_and(is_it) {
-            return self.first.as_mut().expect("just seen");
+            return self.first.as_mut().expect("checked above");
         }
         self.held_among_several(stripe)
     }

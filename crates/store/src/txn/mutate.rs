@@ -148,7 +148,7 @@ impl<'a> Txn<'a> {
             if self.is_tentative() {
                 self.on_tentative_effect(effect, reach);
             } else if self.keyspace.crdt().is_some() {
-                self.tell(effect, reach);
+                self.log_crdt_effect(effect, reach);
             } else if let Some(staged) = &mut self.writer.staged {
                 staged.push(effect, reach);
             }

@@ -74,7 +74,7 @@ impl<'a> Txn<'a> {
     /// key already reflects it.
     #[inline]
     pub(crate) fn replay(&mut self, key: &Key<'_>, effect: &Effect<'_>, touch: Touch) -> bool {
-        let stamp = self.stamp.expect("what is replayed has its stamp");
+        let stamp = self.stamp.expect("a replayed record has a stamp");
         let found = self.find(key);
         if touch == Touch::First && found.is_some_and(|(_, entry)| entry.version() >= stamp.lsn.0) {
             return false;
@@ -117,7 +117,7 @@ impl<'a> Txn<'a> {
             (_, None) => {}
             (Effect::Note(_), _) => {}
             (Effect::Flush { .. } | Effect::Swap { .. }, _) => {
-                unreachable!("a key is not what this effect changes")
+                unreachable!("this effect does not apply to a single key")
             }
         });
         true

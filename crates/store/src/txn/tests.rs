@@ -78,11 +78,11 @@ pub(crate) fn contents(keyspace: &Keyspace, db: u8) -> Vec<(Vec<u8>, Vec<u8>, Op
     for bytes in keys {
         let key = keyspace.key(&bytes);
         let mut txn = Txn::single(keyspace, &mut writer, db, &key);
-        let deadline = txn.peek(&key).expect("it was scanned").deadline;
+        let deadline = txn.peek(&key).expect("the scan returned the key").deadline;
         let value = match txn.peek_collection(&key) {
             Some(kept) => elements(&kept),
             None => {
-                let (_, entry) = txn.look_up(&key).expect("it was scanned");
+                let (_, entry) = txn.look_up(&key).expect("the scan returned the key");
                 crate::item::wrap(entry.value().bytes(), entry.item()).into()
             }
         };
@@ -99,7 +99,7 @@ fn has_large_values(keyspace: &Keyspace) -> bool {
         contents(keyspace, db).iter().any(|(name, ..)| {
             let key = keyspace.key(name);
             let mut txn = Txn::single(keyspace, &mut writer, db, &key);
-            let (_, entry) = txn.find_or_hide::<true>(&key).expect("it was scanned");
+            let (_, entry) = txn.find_or_hide::<true>(&key).expect("the scan returned the key");
             !matches!(entry.payload(), Payload::Inline(_))
         })
     })
@@ -136,7 +136,7 @@ fn an_expired_key_is_deleted_by_its_first_reader_and_logged() {
 }
 
 #[test]
-fn a_read_depends_on_what_it_saw() {
+fn a_read_depends_on_the_writes_that_it_observed() {
     let (keyspace, mut writer) = (keyspace(), writer());
     put(&keyspace, &mut writer, b"a", b"1", Deadline::None);
     put(&keyspace, &mut writer, b"b", b"1", Deadline::None);
@@ -177,11 +177,15 @@ fn large_values_are_shared_until_they_change() {
     let key = keyspace.key(b"big");
     let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
     let kept = Arc::clone(
-        txn.string(&key).expect("a string").expect("it is there").shared().expect("it is large"),
+        txn.string(&key)
+            .expect("a string")
+            .expect("the key exists")
+            .shared()
+            .expect("a large value is shared"),
     );
     txn.append(&key, b"!");
     assert_eq!(
-        txn.string(&key).expect("a string").expect("it is there").bytes().len(),
+        txn.string(&key).expect("a string").expect("the key exists").bytes().len(),
         SHARED_LEN_MIN + 1
     );
     txn.commit();
@@ -225,7 +229,7 @@ fn a_hash_whose_fields_expire_counts_as_volatile_only_with_a_deadline_of_its_own
 }
 
 #[test]
-fn fields_that_expire_are_taken_out_and_logged_and_the_key_with_the_last_one() {
+fn expired_fields_are_removed_and_logged_and_the_last_one_deletes_the_key() {
     for fields in [3u64, 20_000] {
         let (keyspace, mut writer) = (keyspace(), writer());
         let key = keyspace.key(b"hash");
@@ -285,7 +289,7 @@ fn keys_of_frozen_stripes_are_neither_expired_nor_evicted() {
 }
 
 #[test]
-fn each_field_expires_at_its_moment_and_followers_count_the_others_at_once() {
+fn each_field_expires_on_time_and_followers_count_the_rest_without_a_scan() {
     let (keyspace, mut writer) = (keyspace(), writer());
     let key = keyspace.key(b"hash");
     let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
@@ -299,7 +303,7 @@ fn each_field_expires_at_its_moment_and_followers_count_the_others_at_once() {
     for (now_ms, left) in [(1_000_100, 19_999), (1_000_110, 19_998)] {
         writer.now_ms = now_ms;
         let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
-        let hash = txn.hash(&key).expect("a hash").expect("it is there");
+        let hash = txn.hash(&key).expect("a hash").expect("the key exists");
         let last = left == 19_999;
         assert_eq!((hash.len(), hash.get(&1u64.to_le_bytes()).is_some()), (left, last));
         txn.commit();
@@ -314,10 +318,10 @@ fn each_field_expires_at_its_moment_and_followers_count_the_others_at_once() {
     following.following_ms = Some(1_000_200);
     follower.take_most_rows();
     let mut txn = Txn::single(&follower, &mut following, 0, &key);
-    let hash = txn.hash(&key).expect("a hash").expect("it is there");
+    let hash = txn.hash(&key).expect("a hash").expect("the key exists");
     assert!(hash.len() == 19_998 && hash.nth(19_997).is_some());
     txn.commit();
-    assert!(follower.take_most_rows() <= 2, "nobody goes through the hash");
+    assert!(follower.take_most_rows() <= 2, "the hash is not scanned");
 }
 
 #[derive(Clone, Debug)]
@@ -494,7 +498,7 @@ pub(crate) fn replay_live(keyspace: &Keyspace, writer: &mut Writer, records: &[(
 }
 
 #[test]
-fn replay_of_a_flush_deletes_what_its_own_record_had_written_before() {
+fn a_replayed_flush_deletes_earlier_writes_of_its_own_record() {
     let (keyspace, mut writer) = (keyspace(), writer());
     let mut txn = Txn::exclusive(&keyspace, &mut writer, 0);
     for name in [&b"before"[..], b"both"] {
@@ -652,8 +656,8 @@ fn a_transaction_may_swap_more_than_once() {
     assert_eq!((original.len(0), original.len(1), original.len(2)), (0, 0, 1));
     let rebuilt = keyspace();
     for (stamp, effects) in records(&writer.log.take(LogBatch::default())) {
-        apply(&rebuilt, &mut writer, stamp, &effects).expect("what was logged");
-        apply(&rebuilt, &mut writer, stamp, &effects).expect("what was applied is skipped");
+        apply(&rebuilt, &mut writer, stamp, &effects).expect("a logged record applies");
+        apply(&rebuilt, &mut writer, stamp, &effects).expect("a duplicate record is skipped");
     }
     assert_eq!(rebuilt.names(), original.names());
     assert_eq!(rebuilt.len(2), 1);

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_and_ids_are_not_used_again() {
+    fn the_oldest_entries_are_dropped_and_ids_are_not_reused() {
         let mut log = CommandLog::default();
         for cost in 10..15 {
             log.push(command(cost), 3);

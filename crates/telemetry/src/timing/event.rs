@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_listed_where_their_numbers_say() {
+    fn events_are_listed_in_the_order_of_their_numbers() {
         for (at, event) in Event::ALL.into_iter().enumerate() {
             assert_eq!(event as usize, at, "{}", event.name());
         }

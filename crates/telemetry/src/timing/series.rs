@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_one_sample_its_worst() {
+    fn each_second_keeps_only_its_worst_sample() {
         let mut series = Series::default();
         for (at_s, millis) in [(10, 5), (10, 9), (10, 7), (12, 3), (11, 4)] {
             series.add(at_s, millis);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn old_samples_go_but_the_worst_is_remembered() {
+    fn old_samples_are_dropped_but_the_maximum_is_kept() {
         let mut series = Series::default();
         series.add(1, 1_000);
         for at_s in 2..500 {

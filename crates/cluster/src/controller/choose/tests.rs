@@ -45,7 +45,7 @@ fn case(acks: Acks) -> Case {
     let found = Command::Found { member: member(A), shard: SHARD, epoch: Epoch(4), policy };
     state.apply(&found).expect("a new cluster can be founded");
     for node in [B, C] {
-        state.apply(&Command::Join(member(node))).expect("there is room");
+        state.apply(&Command::Join(member(node))).expect("the cluster has room for the node");
     }
     let shard = Shard {
         electable: BTreeSet::from([A, B, C]),
@@ -90,7 +90,7 @@ impl Case {
 
     fn place(&mut self, node: NodeId, region: &str, zone: &str) {
         let place = Location { region: region.into(), zone: zone.into() };
-        self.state.members.get_mut(&node).expect("it is a member").location = place;
+        self.state.members.get_mut(&node).expect("the node is a member").location = place;
     }
 
     fn choose(&self) -> Choice {
@@ -99,7 +99,7 @@ impl Case {
 }
 
 #[test]
-fn one_report_is_enough_only_if_everybody_had_to_acknowledge() {
+fn one_report_is_enough_only_if_all_members_had_to_acknowledge() {
     assert_eq!(case(Acks::Sync).received(C, at(4, 90)).choose(), Choice::Elect(C));
     let semi = case(Acks::SemiSync(1)).received(C, at(4, 90));
     assert_eq!(semi.choose(), Choice::Nobody(ElectionBlocker::Reports { have: 1, need: 2 }));
@@ -145,17 +145,21 @@ fn an_unreachable_remote_or_incomplete_node_is_not_elected() {
     far.place(B, "south", "");
     assert_eq!(far.choose(), Choice::Nobody(ElectionBlocker::OtherRegion));
     far.rules.wanted = Wanted::Prefer(B);
-    assert_eq!(far.choose(), Choice::Elect(B), "a person asked for it");
+    assert_eq!(far.choose(), Choice::Elect(B), "an operator requested this node");
     let mut witness = ready();
-    witness.state.members.get_mut(&B).expect("it is a member").kind = MemberKind::Witness;
+    witness.state.members.get_mut(&B).expect("the node is a member").kind = MemberKind::Witness;
     assert_eq!(witness.choose(), Choice::Nobody(ElectionBlocker::NoCandidate));
 }
 
 #[test]
-fn reports_of_nodes_that_are_away_still_count_for_where_the_end_is() {
+fn reports_of_absent_nodes_still_determine_the_end_of_the_log() {
     let mut case = case(Acks::SemiSync(1)).received(B, at(4, 90)).received(C, at(4, 80));
     case.report(B).present = false;
-    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::Behind), "B may hold what C lacks");
+    assert_eq!(
+        case.choose(),
+        Choice::Nobody(ElectionBlocker::Behind),
+        "B may have records that C lacks"
+    );
     let case = case.received(C, at(4, 90));
     assert_eq!(case.choose(), Choice::Elect(C));
 }
@@ -171,7 +175,7 @@ fn a_log_that_reaches_the_resigned_leaders_end_is_complete() {
 }
 
 #[test]
-fn the_one_that_was_asked_for_is_taken_if_it_is_as_good() {
+fn the_requested_node_is_elected_if_it_is_equally_up_to_date() {
     let mut case = case(Acks::SemiSync(1)).received(B, at(4, 90)).received(C, at(4, 90));
     case.rules.wanted = Wanted::Prefer(C);
     assert_eq!(case.choose(), Choice::Elect(C));
@@ -180,11 +184,11 @@ fn the_one_that_was_asked_for_is_taken_if_it_is_as_good() {
     case.rules.wanted = Wanted::Only(C);
     assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::Behind));
     case.rules.forced = true;
-    assert_eq!(case.choose(), Choice::ElectLacking(C), "a person takes the loss");
+    assert_eq!(case.choose(), Choice::ElectLacking(C), "an operator accepts the loss");
 }
 
 #[test]
-fn without_acknowledgements_all_others_or_half_of_them_after_a_while_decide() {
+fn an_async_election_needs_all_other_reports_or_half_after_a_timeout() {
     let one = case(Acks::Async).received(B, at(4, 90));
     assert_eq!(
         one.choose(),
@@ -216,7 +220,7 @@ fn max_loss_needs_all_reports_and_bounds_the_loss() {
 }
 
 #[test]
-fn with_max_loss_only_the_best_is_known_to_lack_no_more() {
+fn with_max_loss_only_the_most_advanced_node_is_known_to_be_within_the_limit() {
     let mut case = case(Acks::Async).received(B, at(4, 95)).received(C, at(4, 99));
     case.rules.max_loss = Some(10);
     assert_eq!(case.choose(), Choice::ElectLacking(C));
@@ -224,7 +228,7 @@ fn with_max_loss_only_the_best_is_known_to_lack_no_more() {
     case.state.members.get_mut(&C).expect("a member").location.region = "far".into();
     assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::MaxLoss { lacks: 14, allowed: 10 }));
     let case = case.received(A, at(4, 100));
-    assert_eq!(case.choose(), Choice::Elect(A), "it is back");
+    assert_eq!(case.choose(), Choice::Elect(A), "the old leader is back");
 }
 
 #[test]
@@ -236,7 +240,7 @@ fn with_max_loss_a_log_that_ended_in_an_older_epoch_may_lack_anything() {
 }
 
 #[test]
-fn with_max_loss_a_leader_that_was_not_followed_may_have_gone_on_from_where_it_began() {
+fn with_max_loss_a_leader_without_followers_may_have_written_past_its_epoch_start() {
     let mut case = case(Acks::Async).received(B, at(3, 98)).received(C, at(3, 98));
     (case.rules.max_loss, case.rules.leader_end) = (Some(10), at(3, 100));
     assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::MaxLoss { lacks: 12, allowed: 10 }));
@@ -255,10 +259,10 @@ fn with_max_loss_a_loss_that_was_already_accepted_does_not_block_the_next_electi
 }
 
 #[test]
-fn with_max_loss_an_old_leader_that_lost_its_power_is_not_believed_about_its_end() {
+fn with_max_loss_the_log_end_of_an_old_leader_is_not_trusted_after_a_power_failure() {
     let mut case =
         case(Acks::Async).received(A, at(4, 80)).received(B, at(4, 99)).received(C, at(4, 95));
-    case.reports.get_mut(&A).expect("it has told").intact = false;
+    case.reports.get_mut(&A).expect("the node has reported").intact = false;
     case.rules.max_loss = Some(10);
     case.rules.leader_end = Position::default();
     case.rules.wanted = Wanted::Only(A);
@@ -312,7 +316,7 @@ fn an_async_election_does_not_choose_a_node_that_emptied_its_log() {
 #[test]
 fn an_old_leader_that_lost_nothing_proves_by_itself_what_was_acknowledged() {
     let back = case(Acks::Async).received(A, at(4, 90));
-    assert_eq!(back.choose(), Choice::Elect(A), "nobody else has to be heard");
+    assert_eq!(back.choose(), Choice::Elect(A), "no other report is needed");
     assert_eq!(back.received(B, at(4, 90)).choose(), Choice::Elect(B), "nor has it to be the one");
     let mut semi = case(Acks::SemiSync(1)).received(A, at(4, 90));
     assert_eq!(semi.choose(), Choice::Elect(A));

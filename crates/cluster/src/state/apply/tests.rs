@@ -36,7 +36,7 @@ fn three() -> ControlState {
     state.apply(&found).expect("a new cluster can be founded");
     assert_eq!(state.apply(&found), Err(Refusal::Founded));
     for node in [2, 3] {
-        state.apply(&Command::Join(member(node))).expect("there is room");
+        state.apply(&Command::Join(member(node))).expect("the cluster has room for the node");
     }
     state.validate();
     state
@@ -69,7 +69,7 @@ fn a_founder_starts_epochs_by_itself_until_a_node_joins() {
     let advance = |epoch| Command::Advance { shard: SHARD, epoch: Epoch(epoch) };
     assert_eq!(state.apply(&advance(3)), Ok(()));
     assert!(state.apply(&advance(2)).is_err());
-    state.apply(&Command::Join(member(2))).expect("there is room");
+    state.apply(&Command::Join(member(2))).expect("the cluster has room for the node");
     assert_eq!(state.apply(&advance(5)), Err(Refusal::Managed));
     assert_eq!(state.shards[&SHARD].epoch, Epoch(3));
 }
@@ -77,7 +77,7 @@ fn a_founder_starts_epochs_by_itself_until_a_node_joins() {
 #[test]
 fn an_epoch_is_granted_only_after_the_one_before_it_was_revoked() {
     let mut state = three();
-    state.apply(&electable(&[1, 2], Acks::SemiSync(1), 4)).expect("the leader may say so");
+    state.apply(&electable(&[1, 2], Acks::SemiSync(1), 4)).expect("the leader may change the set");
     assert_eq!(state.apply(&grant(5, 2)), Err(Refusal::NotRevoked(Epoch(4))));
     assert_eq!(state.apply(&revoke(4)), Ok(()));
     assert_eq!(state.apply(&revoke(4)), Err(Refusal::Revoked(Epoch(4))));
@@ -92,19 +92,19 @@ fn an_epoch_is_granted_only_after_the_one_before_it_was_revoked() {
 }
 
 #[test]
-fn the_electable_set_is_said_by_the_leader_of_the_present_epoch() {
+fn only_the_leader_of_the_current_epoch_sets_the_electable_set() {
     let mut state = three();
     assert!(state.apply(&electable(&[1, 2], Acks::Sync, 3)).is_err());
     let without_leader = electable(&[2, 3], Acks::Sync, 4);
     assert_eq!(state.apply(&without_leader), Err(Refusal::BadElectable(NodeId(1))));
     let stranger = electable(&[1, 7], Acks::Sync, 4);
     assert_eq!(state.apply(&stranger), Err(Refusal::BadElectable(NodeId(7))));
-    state.apply(&revoke(4)).expect("it is granted");
+    state.apply(&revoke(4)).expect("the epoch is granted");
     assert_eq!(state.apply(&electable(&[1, 2], Acks::Sync, 4)), Err(Refusal::Revoked(Epoch(4))));
 }
 
 #[test]
-fn a_change_of_the_electable_set_that_comes_again_undoes_nothing() {
+fn a_duplicate_change_of_the_electable_set_undoes_nothing() {
     let mut state = three();
     let (wide, narrow) = (&[1, 2, 3][..], &[1, 2][..]);
     assert_eq!(state.apply(&change(wide, Acks::Sync, 4, 1)), Ok(()));
@@ -117,7 +117,7 @@ fn a_change_of_the_electable_set_that_comes_again_undoes_nothing() {
 }
 
 #[test]
-fn there_are_odd_numbers_of_voters() {
+fn the_number_of_voters_is_odd() {
     let mut state = three();
     assert_eq!(state.apply(&Command::SetVoters(4)), Err(Refusal::BadVoters(4)));
     assert_eq!(state.apply(&Command::SetVoters(5)), Ok(()));
@@ -141,15 +141,17 @@ fn an_older_start_of_a_node_changes_nothing() {
 }
 
 #[test]
-fn an_epoch_is_of_one_start_of_its_leader() {
+fn an_epoch_belongs_to_one_start_of_its_leader() {
     let mut state = three();
-    state.apply(&electable(&[1, 2, 3], Acks::SemiSync(1), 4)).expect("the leader may say so");
-    state.apply(&revoke(4)).expect("it is granted");
+    state
+        .apply(&electable(&[1, 2, 3], Acks::SemiSync(1), 4))
+        .expect("the leader may change the set");
+    state.apply(&revoke(4)).expect("the epoch is granted");
     state.apply(&Command::Join(Member { generation: 2, ..member(2) })).expect("it started again");
     let (node, given, present) = (NodeId(2), 1, 2);
     let refusal = Refusal::OldGeneration { node, given, present };
     assert_eq!(state.apply(&grant(5, 2)), Err(refusal), "it may have less than it had then");
-    state.apply(&grant(5, 3)).expect("node 3 is as it was");
+    state.apply(&grant(5, 3)).expect("node 3 is unchanged");
     state.apply(&Command::Join(Member { generation: 2, ..member(3) })).expect("it started again");
     assert_eq!(state.directive(SHARD, NodeId(3)), Directive::Decline { epoch: Epoch(5) });
 }
@@ -157,7 +159,7 @@ fn an_epoch_is_of_one_start_of_its_leader() {
 #[test]
 fn a_directive_follows_from_the_state() {
     let mut state = three();
-    state.apply(&electable(&[1, 2], Acks::SemiSync(1), 4)).expect("the leader may say so");
+    state.apply(&electable(&[1, 2], Acks::SemiSync(1), 4)).expect("the leader may change the set");
     let leads = Directive::Lead {
         epoch: Epoch(4),
         members: BTreeSet::from([NodeId(2)]),
@@ -168,14 +170,14 @@ fn a_directive_follows_from_the_state() {
         Directive::Follow { epoch: Epoch(4), leader: NodeId(1), addresses: member(1).addresses };
     assert_eq!(state.directive(SHARD, NodeId(3)), follows);
     assert_eq!(state.directive(SHARD, NodeId(8)), Directive::Nothing);
-    state.apply(&revoke(4)).expect("it is granted");
+    state.apply(&revoke(4)).expect("the epoch is granted");
     for node in 1..=3 {
         assert_eq!(state.directive(SHARD, NodeId(node)), Directive::Fence { epoch: Epoch(4) });
     }
 }
 
 #[test]
-fn a_command_survives_its_encoding() {
+fn a_command_round_trips_through_its_encoding() {
     for command in [electable(&[1, 2], Acks::SemiSync(2), 7), revoke(1), grant(2, 3)] {
         assert_eq!(Command::decode(&command.encode()), Ok(command));
     }
@@ -191,16 +193,16 @@ fn a_third_member_makes_the_default_policy_semi_sync() {
     let found = Command::Found { member: member(1), shard: SHARD, epoch: Epoch(4), policy };
     let witness = Member { kind: MemberKind::Witness, ..member(2) };
     for command in [found, Command::Join(witness), Command::Join(member(3))] {
-        state.apply(&command).expect("there is room");
+        state.apply(&command).expect("the cluster has room for the node");
     }
     assert_eq!(acks(&state), Acks::Async, "a witness holds no data");
-    state.apply(&Command::Join(member(4))).expect("there is room");
-    assert_eq!(acks(&state), Acks::Async, "somebody chose it");
+    state.apply(&Command::Join(member(4))).expect("the cluster has room for the node");
+    assert_eq!(acks(&state), Acks::Async, "an explicit policy is kept");
     let mut state = three();
     let keyspace = DEFAULT_KEYSPACE.to_owned();
     let policy = KeyspacePolicy::alone();
-    state.apply(&Command::SetPolicy { keyspace, policy }).expect("there is such a keyspace");
-    state.apply(&Command::Join(member(4))).expect("there is room");
+    state.apply(&Command::SetPolicy { keyspace, policy }).expect("the keyspace exists");
+    state.apply(&Command::Join(member(4))).expect("the cluster has room for the node");
     assert_eq!(acks(&state), Acks::Async, "set by hand it stays");
 }
 
@@ -217,8 +219,8 @@ fn a_synced_index_is_kept_until_the_member_is_removed() {
     assert_eq!(state.synced.get(&NodeId(3)), Some(&Index(20)), "it had more before");
     let again = Member { generation: 2, ..member(3) };
     state.apply(&Command::Join(again)).expect("it has started again");
-    assert_eq!(state.synced.get(&NodeId(3)), Some(&Index(20)), "a start changes nothing about it");
-    state.apply(&Command::Leave(NodeId(3))).expect("it is not electable");
+    assert_eq!(state.synced.get(&NodeId(3)), Some(&Index(20)), "a restart keeps the index");
+    state.apply(&Command::Leave(NodeId(3))).expect("the node is not electable");
     assert_eq!(state.synced.keys().collect::<Vec<_>>(), [&NodeId(2)], "9 is no member");
     state.validate();
 }

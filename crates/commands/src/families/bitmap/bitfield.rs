@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_found_before_anything_changes() {
+    fn invalid_arguments_are_refused_before_anything_changes() {
         let mut server = Server::new();
         for (operations, error) in [
             ("GET u64 0", BAD_TYPE),

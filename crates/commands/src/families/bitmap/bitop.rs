@@ -155,7 +155,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn strings_are_joined_as_if_padded_with_zeros() {
+    fn strings_are_combined_as_if_padded_with_zeros() {
         let mut server = Server::new();
         server.run_words(&[b"MSET", b"b", b"foobar", b"ff", &[0xff, 0xff], b"e", b""]);
         server.check(&[

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn clear_bits_go_on_behind_the_end_unless_it_was_given() {
+    fn bitpos_finds_clear_bits_past_the_string_unless_an_end_is_given() {
         let mut server = Server::new();
         server.check(&[("SET b foobar", "+OK"), ("SET e \"\"", "+OK")]);
         server.run_words(&[b"SET", b"ff", &[0xff, 0xff]]);

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else_changes() {
+    fn a_written_field_reads_back_and_other_bits_are_unchanged() {
         for signed in [false, true] {
             for width in 1..=if signed { 64 } else { 63 } {
                 for bit in 0..24 {

@@ -90,7 +90,7 @@ mod tests {
     const BAD_BIT: &str = "-ERR bit is not an integer or out of range";
 
     #[test]
-    fn bits_are_set_and_shown() {
+    fn bits_are_set_and_read() {
         let mut server = Server::new();
         server.check(&[
             ("SETBIT k 7 1", ":0"),

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_made_from_payloads_with_a_deadline_if_one_is_given() {
+    fn restore_creates_a_key_with_an_optional_deadline() {
         let (mut server, payload) = server_with_string();
         let mut restore = |words: &[&[u8]], then: &[(&str, &str)]| {
             let reply = server.run_words(&[&[&b"RESTORE"[..]], words].concat());
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn past_use_is_taken_over() {
+    fn restore_sets_the_idle_time_and_frequency() {
         let (mut server, payload) = server_with_string();
         let mut restore = |option: &[u8], value: &[u8]| {
             let words = [&b"RESTORE"[..], b"k", b"0", &payload, b"REPLACE", option, value];
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_restored_changes_nothing() {
+    fn a_failed_restore_changes_nothing() {
         let (mut server, payload) = server_with_string();
         let newer = crate::rdb::tests::sealed(b"\x0f\x00");
         let damaged = &payload[2..];

@@ -106,7 +106,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn deadlines_come_and_go() {
+    fn deadlines_are_set_and_removed() {
         let mut server = Server::new();
         server.check(&[
             ("EXPIRE none 10", ":0"),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_compare_with_the_deadline_that_is() {
+    fn conditions_compare_with_the_current_deadline() {
         let mut server = Server::new();
         server.check(&[
             ("SET k v", "+OK"),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_arguments_are_refused() {
         let mut server = Server::new();
         server.check(&[
             ("SET k v", "+OK"),

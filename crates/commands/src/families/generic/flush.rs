@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_are_exchanged() {
+    fn databases_are_swapped() {
         let mut server = Server::new();
         server.check(&[
             ("SET a v", "+OK"),

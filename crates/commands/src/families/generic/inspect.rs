@@ -84,7 +84,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn keys_are_counted_and_named_by_type() {
+    fn keys_are_counted_and_their_types_reported() {
         let mut server = Server::new();
         server.check(&[
             ("SET k v", "+OK"),

@@ -1,6 +1,5 @@
 //! Commands on keys of any type.
 
-mod carry;
 mod delete;
 mod dump;
 mod expire;
@@ -9,6 +8,7 @@ mod inspect;
 mod memory;
 mod migrate;
 mod object;
+mod rename;
 mod sort;
 mod ttl;
 mod walk;
@@ -40,10 +40,10 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &ttl::PTTL,
     &ttl::EXPIRETIME,
     &ttl::PEXPIRETIME,
-    &carry::RENAME,
-    &carry::RENAMENX,
-    &carry::COPY,
-    &carry::MOVE,
+    &rename::RENAME,
+    &rename::RENAMENX,
+    &rename::COPY,
+    &rename::MOVE,
     &dump::DUMP,
     &migrate::MIGRATE,
     &dump::RESTORE,

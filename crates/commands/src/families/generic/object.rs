@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn use_is_told_in_the_terms_of_the_policy() {
+    fn idle_time_or_frequency_is_reported_depending_on_the_eviction_policy() {
         let mut server = Server::new();
         server.check(&[("SET k v", "+OK")]);
         server.pass_ms(3_000);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_subcommands_are_named() {
+    fn the_error_names_an_unknown_subcommand() {
         let mut server = Server::new();
         server.check(&[
             ("OBJECT foo k", "-ERR unknown subcommand 'foo'. Try OBJECT HELP."),

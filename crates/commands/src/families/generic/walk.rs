@@ -172,7 +172,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn a_whole_scan_meets_every_key() {
+    fn a_full_scan_returns_every_key() {
         let mut server = Server::new();
         let mut expected = BTreeSet::new();
         for i in 0..1000 {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_and_mistakes_of_scan() {
+    fn scan_applies_filters_and_refuses_invalid_arguments() {
         let mut server = Server::new();
         const ALL: &str = "*2 $1 0 *1 $2 k3";
         const NONE: &str = "*2 $1 0 *0";

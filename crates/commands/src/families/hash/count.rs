@@ -80,7 +80,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn fields_count() {
+    fn fields_are_incremented() {
         let mut server = Server::new();
         server.check(&[
             ("HINCRBY h n 5", ":5"),

@@ -260,7 +260,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn deadlines_that_no_record_takes_are_refused_whole() {
+    fn deadlines_that_do_not_fit_in_a_record_are_all_refused() {
         const REFUSED: &str = "-ERR the command's writes exceed the maximum size of a log record";
         let mut server = Server::new();
         server.limit_records(10_000);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_shown_and_set_with_deadlines() {
+    fn fields_are_read_and_set_with_deadlines() {
         let mut server = Server::new();
         server.check(&[
             ("HSET h a 1 c 3", ":2"),

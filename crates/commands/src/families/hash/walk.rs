@@ -8,7 +8,7 @@ use super::{KEY, READ};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS;
-use crate::pick::{SampleSize, Sampler};
+use crate::sampling::{SampleSize, Sampler};
 use crate::scan::{SCAN_ARGS, Step, reply_step};
 use crate::spec::{Arg, ArgKind, Command, Spec};
 
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn any_fields_are_shown() {
+    fn hrandfield_returns_random_fields() {
         let mut server = Server::new();
         server.check(&[
             ("HRANDFIELD none", "$-1"),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_drawn_in_one_walk_where_one_has_expired() {
+    fn fields_are_sampled_in_one_pass_if_one_has_expired() {
         let mut server = Server::new();
         server.write(|txn| {
             let key = txn.key(b"h");

@@ -99,7 +99,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn fields_come_and_go_and_the_key_with_them() {
+    fn the_first_field_creates_the_key_and_removing_the_last_deletes_it() {
         let mut server = Server::new();
         server.check(&[
             ("HSET h a 1 b", "-ERR wrong number of arguments for 'hset' command"),

@@ -2,8 +2,8 @@
 
 use trefoil_store::Kind;
 
-use super::carry::{LMOVE, RPOPLPUSH, carry};
 use super::ends::{LMPOP, MultiPop, pop_one};
+use super::lmove::{LMOVE, RPOPLPUSH, carry};
 use super::{End, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -136,7 +136,7 @@ mod tests {
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
-    fn the_first_list_with_a_value_gives_it() {
+    fn a_blocking_pop_uses_the_first_non_empty_list() {
         Server::new().check(&[
             ("RPUSH l 1 2 3 4 5 6", ":6"),
             ("BLPOP a l 0", "*2 $1 l $1 1"),

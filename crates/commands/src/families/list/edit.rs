@@ -8,7 +8,7 @@ use super::{ELEMENT, INDEX, KEY, UPDATE, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES, WRITES};
-use crate::part::{Part, element};
+use crate::index_range::{Part, element};
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 pub(super) const LSET: Command<DataHandler> = Command::new(

@@ -226,7 +226,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn values_come_and_go_at_both_ends() {
+    fn values_are_pushed_and_popped_at_both_ends() {
         let mut server = Server::new();
         server.check(&[
             ("RPUSHX l a", ":0"),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_list_with_values_gives_them() {
+    fn lmpop_uses_the_first_non_empty_list() {
         let mut server = Server::new();
         server.check(&[
             ("RPUSH b 1 2 3", ":3"),

@@ -1,9 +1,9 @@
 //! List commands.
 
 mod blocking;
-mod carry;
 mod edit;
 mod ends;
+mod lmove;
 mod read;
 mod search;
 
@@ -20,8 +20,8 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &ends::LPOP,
     &ends::RPOP,
     &ends::LMPOP,
-    &carry::LMOVE,
-    &carry::RPOPLPUSH,
+    &lmove::LMOVE,
+    &lmove::RPOPLPUSH,
     &blocking::BLPOP,
     &blocking::BRPOP,
     &blocking::BLMPOP,

@@ -8,7 +8,7 @@ use super::{INDEX, KEY, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, READS_FAST};
-use crate::part::{Part, element};
+use crate::index_range::{Part, element};
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 pub(super) const LLEN: Command<DataHandler> = Command::new(

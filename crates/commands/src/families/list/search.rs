@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_taken_out_from_either_end() {
+    fn values_are_removed_from_either_end() {
         let mut server = Server::new();
         server.check(&[
             ("RPUSH l a b a c a", ":5"),

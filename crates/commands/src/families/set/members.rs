@@ -217,7 +217,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn members_come_go_and_move() {
+    fn members_are_added_removed_and_moved() {
         let mut server = Server::new();
         server.check(&[
             ("SADD s a b a", ":2"),

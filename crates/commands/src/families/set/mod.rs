@@ -1,9 +1,9 @@
 //! Set commands.
 
 mod combine;
-mod draw;
 mod members;
 mod order;
+mod random;
 
 pub(super) use combine::limit;
 pub(super) use order::IntsetOrder;
@@ -21,8 +21,8 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &members::SMISMEMBER,
     &members::SMEMBERS,
     &members::SSCAN,
-    &draw::SPOP,
-    &draw::SRANDMEMBER,
+    &random::SPOP,
+    &random::SRANDMEMBER,
     &combine::SINTER,
     &combine::SUNION,
     &combine::SDIFF,

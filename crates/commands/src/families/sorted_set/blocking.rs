@@ -8,7 +8,7 @@ use super::remove::{MultiPop, ZMPOP, popped, take_out};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::WRITES_FAST;
-use crate::part::Part;
+use crate::index_range::Part;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, arg_after_keys};
 use crate::wait::Wait;
 
@@ -89,7 +89,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn members_are_taken_from_either_end() {
+    fn members_are_popped_from_either_end() {
         let mut server = Server::new();
         server.check(&[
             ("ZADD z 1 a 2 b 3.5 c 4 d 5 e", ":5"),

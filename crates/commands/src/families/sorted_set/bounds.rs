@@ -4,8 +4,8 @@ use trefoil_store::collection::{Direction, Score, SortedView};
 
 use crate::call::Call;
 use crate::error::CommandError;
+use crate::index_range::Part;
 use crate::numbers::parse_f64;
-use crate::part::Part;
 
 /// One bound of a score range.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -10,7 +10,7 @@ use super::{KEY, READ, WITHSCORES, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, STORES};
-use crate::part::Part;
+use crate::index_range::Part;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const LIMIT: Arg = Arg::optional(
@@ -255,7 +255,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn members_are_shown_by_rank_score_and_bytes() {
+    fn ranges_select_members_by_rank_score_and_lexical_order() {
         let mut server = Server::new();
         server.check(&[
             ("ZADD z 1 a 2 b 3 c 3 d", ":4"),

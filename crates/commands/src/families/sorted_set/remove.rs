@@ -12,7 +12,7 @@ use super::{KEY, MEMBERS, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{WRITES, WRITES_FAST};
-use crate::part::Part;
+use crate::index_range::Part;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, KeySpec, Spec, arg_after_keys};
 
 const REMOVES: Spec = about(&[KeySpec::one(1, Access::Remove)]);
@@ -241,7 +241,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn members_are_taken_out() {
+    fn members_are_removed() {
         let mut server = Server::new();
         server.check(&[
             ("ZADD z 1 a 2 b 3 c 4 d 5 e 6 f 7 g", ":7"),

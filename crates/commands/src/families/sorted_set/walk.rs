@@ -7,7 +7,7 @@ use super::{KEY, READ};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS;
-use crate::pick::{SampleSize, Sampler};
+use crate::sampling::{SampleSize, Sampler};
 use crate::scan::{SCAN_ARGS, Step, reply_step};
 use crate::spec::{Arg, ArgKind, Command, Spec};
 
@@ -103,7 +103,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn members_are_scanned_and_drawn() {
+    fn members_are_scanned_and_sampled() {
         let mut server = Server::new();
         server.check(&[
             ("ZADD z 1.5 a", ":1"),

@@ -122,7 +122,7 @@ mod tests {
     const OVERFLOW: &str = "-ERR increment or decrement would overflow";
 
     #[test]
-    fn integers_are_counted_within_64_bits() {
+    fn integers_are_incremented_within_64_bits() {
         let mut server = Server::new();
         server.check(&[
             ("INCR n", ":1"),

@@ -189,7 +189,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn the_longest_common_sequence_is_shown_measured_and_located() {
+    fn lcs_returns_the_subsequence_its_length_and_its_positions() {
         let mut server = Server::new();
         server.check(&[
             ("MSET a ohmytext b mynewtext", "+OK"),

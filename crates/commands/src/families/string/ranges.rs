@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_cut_to_the_string() {
+    fn ranges_are_clamped_to_the_string() {
         let mut server = Server::new();
         server.check(&[("SET k hello", "+OK")]);
         for (range, part) in [

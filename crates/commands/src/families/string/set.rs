@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_do_not_go_together_are_refused() {
+    fn incompatible_options_are_refused() {
         let mut server = Server::new();
         for options in [
             "NX XX",
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_spelled_as_the_protocol_says() {
+    fn null_is_encoded_according_to_the_protocol_version() {
         let mut server = Server::new();
         server.speak_resp3();
         server.check(&[("GET k", "_"), ("SET k v XX", "_"), ("MGET k", "*1 _")]);

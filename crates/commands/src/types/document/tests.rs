@@ -121,7 +121,7 @@ fn compaction_bounds_memory_and_a_current_reader_never_needs_the_base() {
 }
 
 #[test]
-fn a_cursor_tells_that_its_document_was_deleted_or_lost_updates() {
+fn a_cursor_detects_that_its_document_was_deleted_or_lost_updates() {
     let (mut server, mut copy) = (Server::new(), LiveDocument::new(7));
     server.check(&[("DOC.SET d old", "+OK"), ("COPY d earlier", ":1"), ("DOC.APPEND d er", ":5")]);
     let cursor = String::from_utf8(follow(&mut server, b"0", &mut copy).0).expect("text");

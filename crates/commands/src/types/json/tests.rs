@@ -306,7 +306,7 @@ fn resp3_has_native_numbers() {
 }
 
 #[test]
-fn only_expensive_commands_ask_to_run_apart() {
+fn only_expensive_commands_ask_to_run_detached() {
     let members: Vec<_> = (0..40_000).map(|it| format!(r#""m{it}":[{it},"some-text"]"#)).collect();
     let json = format!("{{{}}}", members.join(","));
     let mut server = with(&json);

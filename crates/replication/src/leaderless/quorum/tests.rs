@@ -71,13 +71,13 @@ fn a_write_quorum_counts_current_acknowledgements() {
     );
     let mut releases =
         |peer, holds| quorum.receive(peer, &message(holds, 0), &now(9)) == [ReleaseReplies];
-    assert!(!releases(ONE, at(7)), "nobody waits for one alone");
+    assert!(!releases(ONE, at(7)), "no reply waits for a single replica");
     assert!(releases(TWO, at(5)));
     assert!(!releases(TWO, at(4)), "an old message");
     let other_epoch = Position { epoch: Epoch(2), lsn: Lsn(8) };
     assert!(!releases(TWO, other_epoch));
     let held = [2, 3, 4].map(|replicas| quorum.held(replicas, Shards::COMMON).0);
-    assert_eq!(held, [7, 5, 0], "nobody is the fourth one");
+    assert_eq!(held, [7, 5, 0], "no fourth replica exists");
     quorum.begin_epoch(1);
     assert_eq!(quorum.held(2, Shards::COMMON), Lsn(0));
 }
@@ -193,7 +193,8 @@ fn a_local_quorum_is_more_than_half_of_a_zone() {
     holds(near[1]);
     assert_eq!(held(), [7, 7, 7]);
     far.into_iter().for_each(|peer| quorum.set_up(peer, true));
-    let lack = quorum.unavailable(NEARBY, Shards::COMMON).expect("nobody is near").to_string();
+    let lack =
+        quorum.unavailable(NEARBY, Shards::COMMON).expect("no nearby replica is up").to_string();
     assert_eq!(lack, "2 of 3 replicas in this zone are needed, 1 can be reached");
     quorum.set_up(near[0], true);
     assert_eq!(quorum.unavailable(NEARBY, Shards::COMMON), None);
@@ -318,7 +319,7 @@ fn every_possible_replica_must_grant_a_lease() {
     quorum.on_ownership(three, ShardOwnership::default(), Shards::NONE);
     assert!(is_leased());
     quorum.on_ownership(three, takes, shard);
-    assert!(!is_leased(), "it is about to have it");
+    assert!(!is_leased(), "the peer is acquiring the shard");
     quorum.on_ownership(three, ShardOwnership::default(), Shards::NONE);
     quorum.begin_epoch(1);
     assert!(!is_leased(), "leases end with their epoch");

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_does_not_change_its_epoch_but_with_a_welcome() {
+    fn a_leader_changes_its_epoch_only_with_a_welcome() {
         let trust = Trust { speaks_for: Some((ClusterId(1), Epoch(5))), ..trust() };
         let newer = Fence { epoch: Epoch(6), ..FENCE };
         let refused = Err(Distrust::Drop(FollowerCloseReason::NewerEpoch));

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_answers_earlier_probes_too() {
+    fn a_response_also_covers_earlier_probes() {
         let mut probes = Probes::default();
         let ids = [probes.send(100), probes.send(200), probes.send(300)];
         assert_eq!(probes.on_answer(ids[1], Lsn(5)), ids[..2]);

@@ -36,9 +36,9 @@ impl Follower {
     #[must_use]
     pub fn has_all_committed(&self) -> bool {
         let Some(led) = self.epochs.last() else { return false };
-        let told = self.epochs.position(self.leader_commit);
+        let leader_commit_at = self.epochs.position(self.leader_commit);
         // The very first epoch inherits no records.
-        let is_its_own = told.epoch == led.epoch || led.first_lsn <= Lsn(1);
+        let is_its_own = leader_commit_at.epoch == led.epoch || led.first_lsn <= Lsn(1);
         // A leader that continues its epoch after a restart has forgotten its commit position.
         let first_end = self.link.as_ref().and_then(|link| link.first_end);
         let has_reached = first_end.is_some_and(|end| self.received >= end.max(self.leader_commit));
@@ -97,12 +97,12 @@ impl Follower {
     /// Panics if an invariant does not hold; for tests and simulations.
     pub fn validate(&self) {
         let end = self.end.lsn;
-        assert_eq!(self.epochs.position(end), self.end, "the end is of the history");
-        assert!(self.commit <= end, "only what is in the log is committed");
-        assert!(self.safe <= end, "only what is in the log is safe here");
-        assert!(self.flushed <= self.received, "what is synced was written");
-        assert!(self.received <= end, "what was written was taken in");
-        assert!(!self.ready || self.welcomed, "who never had a leader is not ready");
+        assert_eq!(self.epochs.position(end), self.end, "the log end must match the epoch table");
+        assert!(self.commit <= end, "the commit LSN is past the end of the log");
+        assert!(self.safe <= end, "the safe LSN is past the end of the log");
+        assert!(self.flushed <= self.received, "the flushed LSN is past the received LSN");
+        assert!(self.received <= end, "the received LSN is past the end of the log");
+        assert!(!self.ready || self.welcomed, "the follower is ready without a welcome");
         let busy = !matches!(self.work, Work::None);
         let streams = self.is_streaming();
         assert!(!(busy && streams), "nothing is taken in while log and store are replaced");

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_epoch_deposes_unless_its_bearer_gives_it_up() {
+    fn a_newer_epoch_deposes_the_leader_unless_the_follower_discards_it() {
         let judge = |fence, message| judge(&OWN, NodeId(2), &fence, &message);
         let newer = Fence { epoch: Epoch(6), ..THEIRS };
         assert_eq!(judge(newer, PROBE), Verdict::Deposed(Epoch(6)));
@@ -107,13 +107,13 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_of_an_older_epoch_may_ask() {
+    fn a_follower_of_an_older_epoch_may_ask_to_follow() {
         let older = Fence { epoch: Epoch(3), ..THEIRS };
         assert_eq!(judge(&OWN, NodeId(2), &older, &follow(false, 3)), Verdict::Accept);
     }
 
     #[test]
-    fn another_history_is_not_taken_in_without_a_persons_word() {
+    fn another_history_is_refused_unless_an_operator_allows_it() {
         let judge = |fence, message| judge(&OWN, NodeId(2), &fence, &message);
         let other = Fence { cluster: ClusterId(9), epoch: Epoch(8), ..THEIRS };
         let refused = Verdict::Refuse(RefuseReason::OtherCluster, CloseReason::WrongCluster);

@@ -48,7 +48,7 @@ impl Flow {
     /// Records that the log was sent up to `last`. Returns the commit position sent with it, or
     /// `None` if nothing was sent.
     pub(super) fn on_streamed(&mut self, last: Lsn, bytes: u64) -> Option<Lsn> {
-        let told = self.streaming.take()?;
+        let sent_commit = self.streaming.take()?;
         if last <= self.sent {
             self.dry = true;
             return None;
@@ -56,7 +56,7 @@ impl Flow {
         self.sent = last;
         self.pieces.push_back((last, bytes));
         self.in_flight_bytes += bytes;
-        Some(told)
+        Some(sent_commit)
     }
 
     /// Frees the window up to the acknowledged record.
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_window_is_opened_by_what_is_received() {
+    fn acknowledgements_reopen_a_full_window() {
         let mut flow = Flow::starting_after(Lsn(5));
         assert_eq!(flow.room(Lsn(5), 100), None, "nothing to send");
         assert_eq!(flow.room(Lsn(30), 100), Some(100));

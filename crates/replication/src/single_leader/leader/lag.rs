@@ -164,8 +164,8 @@ mod tests {
         let age =
             |now, answered, applied| beats.age_ms(now, answered, Lsn(applied), Lsn(10), 2_000);
         assert_eq!(age(60_500, 60, 10), Some(0));
-        assert_eq!(age(60_500, 59, 10), Some(0), "one under way is no lag");
-        assert_eq!(age(60_500, 50, 10), Some(10_500), "nothing was heard since");
+        assert_eq!(age(60_500, 59, 10), Some(0), "a heartbeat in flight is not lag");
+        assert_eq!(age(60_500, 50, 10), Some(10_500), "no response has arrived since");
         assert_eq!(age(60_500, 0, 10), None);
     }
 

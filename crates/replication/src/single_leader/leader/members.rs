@@ -236,12 +236,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_counts_only_after_it_is_written_down() {
+    fn a_new_member_counts_only_after_it_is_persisted() {
         let mut rules = rules(Acks::SemiSync(1), &[1]);
         rules.want_member(NodeId(2));
         assert_eq!(rules.step(Lsn(10), acked), Step::Persist(nodes(&[1, 2])));
         assert_eq!(rules.commit_reach(acked), Lsn(10));
-        assert_eq!(rules.on_persisted(&nodes(&[1, 3])), None, "not what was asked for");
+        assert_eq!(rules.on_persisted(&nodes(&[1, 3])), None, "this set was not requested");
         assert!(rules.on_persisted(&nodes(&[1, 2])).is_some());
         assert_eq!(rules.commit_reach(acked), Lsn(20));
     }
@@ -259,11 +259,11 @@ mod tests {
     }
 
     #[test]
-    fn a_candidate_that_can_not_be_written_down_is_not_waited_for() {
+    fn a_candidate_that_cannot_be_persisted_is_not_waited_for() {
         let mut rules = rules(Acks::Sync, &[2]);
         rules.want_member(NodeId(1));
         assert_eq!(rules.step(Lsn(10), acked), Step::Persist(nodes(&[1, 2])));
-        assert!(!rules.refuse_member(NodeId(2)), "it is one");
+        assert!(!rules.refuse_member(NodeId(2)), "the node is already a member");
         assert!(rules.refuse_member(NodeId(1)));
         assert_eq!((rules.commit_reach(acked), rules.is_settled()), (Lsn(20), true));
     }
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wanted_while_members_are_written_down_comes_after_it() {
+    fn a_change_requested_while_members_are_being_persisted_is_applied_afterwards() {
         let mut rules = rules(Acks::SemiSync(1), &[2]);
         rules.want_member(NodeId(3));
         assert_eq!(rules.step(Lsn(20), acked), Step::Persist(nodes(&[2, 3])));

@@ -228,8 +228,8 @@ impl Leader {
         out: &mut Vec<LeaderAction>,
     ) {
         let Some(attached) = self.attached_by(link) else { return };
-        let told = attached.stage.flow_mut().and_then(|flow| flow.on_streamed(last, bytes));
-        attached.sent_commit = attached.sent_commit.max(told.unwrap_or_default());
+        let sent_commit = attached.stage.flow_mut().and_then(|flow| flow.on_streamed(last, bytes));
+        attached.sent_commit = attached.sent_commit.max(sent_commit.unwrap_or_default());
         self.pump(link, out);
     }
 
@@ -395,14 +395,14 @@ impl Leader {
         let (end, commit, window) = (self.log.end, self.marks.commit(), self.options.window_bytes);
         let stream_max = self.options.stream_bytes_max;
         let Some(attached) = self.attached_by(link) else { return };
-        let told = attached.sent_commit;
+        let sent_commit = attached.sent_commit;
         let Some(flow) = attached.stage.flow_mut() else { return };
         if let Some(room) = flow.room(end, window) {
             let (prev, bytes_max) = (flow.sent(), room.min(stream_max));
             flow.begin(commit);
             let prev = self.epochs.position(prev);
             out.push(LeaderAction::Stream { link, prev, up_to: end, bytes_max, commit });
-        } else if flow.is_idle(end) && told < commit {
+        } else if flow.is_idle(end) && sent_commit < commit {
             let id = self.beats.last_id();
             self.send_heartbeat(link, id, out);
         }

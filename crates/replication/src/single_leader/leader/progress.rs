@@ -156,9 +156,12 @@ impl Progress {
     pub(super) fn validate(&self) {
         let Acked { received, flushed, applied } = self.acked;
         assert!(flushed <= received && applied <= received, "nothing is acknowledged unreceived");
-        assert!(self.is_seeding || !self.wants_snapshot, "who wants a snapshot is being seeded");
+        assert!(
+            self.is_seeding || !self.wants_snapshot,
+            "a follower wants a snapshot but is not seeding"
+        );
         if let Some(flow) = self.flow() {
-            assert!(!self.wants_snapshot, "who gets records needs no snapshot");
+            assert!(!self.wants_snapshot, "a streaming follower wants a snapshot");
             assert!(received <= flow.sent(), "nothing is acknowledged that was not sent");
             flow.validate();
         }
@@ -210,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_comes_and_goes_waits_longer_each_time_up_to_a_limit() {
+    fn a_flapping_node_waits_longer_each_time_up_to_a_limit() {
         let mut flaps = Flaps::default();
         for _ in 0..2 {
             flaps.on_link_down(1_000, 10, 1_000, 5_000);

@@ -134,7 +134,7 @@ impl Leader {
             .map(|progress| (progress.node, lost_now(progress)))
             .collect();
         for (node, lost) in changed {
-            let progress = self.followers.get_mut(&node).expect("it was just listed");
+            let progress = self.followers.get_mut(&node).expect("the follower was listed above");
             let was_lost = std::mem::replace(&mut progress.is_lost, lost);
             if lost && !was_lost && progress.has_connected {
                 out.push(LeaderAction::Event(LeaderEvent::Lost { node }));
@@ -146,17 +146,17 @@ impl Leader {
     pub fn validate(&self) {
         self.marks.validate(self.log.end);
         self.rules.validate();
-        assert!(self.log.durable <= self.log.end, "what is synced was appended");
+        assert!(self.log.durable <= self.log.end, "the durable LSN is past the end of the log");
         for (link, node) in &self.links {
             let attached = self.attached(*node).expect("a link is of a follower that is attached");
             assert_eq!(attached.link, *link, "a follower has one link");
         }
         let attached = self.followers.values().filter_map(Progress::attached).count();
-        assert_eq!(attached, self.links.len(), "who is attached has a link");
+        assert_eq!(attached, self.links.len(), "attached followers and links differ in number");
         for progress in self.followers.values() {
             progress.validate();
             let sent = progress.flow().map_or(Lsn::ZERO, |flow| flow.sent());
-            assert!(sent <= self.log.end, "only what is in the log is sent");
+            assert!(sent <= self.log.end, "the sent LSN is past the end of the log");
             if let Some(Attached { stage: Stage::Transfer(transfer), .. }) = progress.attached() {
                 let start = transfer.ready.start.lsn;
                 assert!(self.needed_after() <= start, "the log behind a snapshot is kept");

@@ -92,7 +92,7 @@ impl Leader {
         let due: Vec<NodeId> =
             self.followers.values().filter(due).map(|progress| progress.node).collect();
         for node in due {
-            let progress = self.followers.get_mut(&node).expect("it was just listed");
+            let progress = self.followers.get_mut(&node).expect("the follower was listed above");
             if progress.is_seeding {
                 progress.end_seeding();
             } else {

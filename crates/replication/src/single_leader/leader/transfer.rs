@@ -85,8 +85,8 @@ impl Transfer {
     }
 
     pub(super) fn validate(&self) {
-        assert!(self.fetched <= self.sent, "only what was sent is fetched");
-        assert!(self.sent <= self.ready.bytes, "no more is sent than there is");
+        assert!(self.fetched <= self.sent, "more bytes were fetched than sent");
+        assert!(self.sent <= self.ready.bytes, "more bytes were sent than the snapshot has");
     }
 }
 
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn chunks_go_out_one_at_a_time_within_the_window() {
         let mut transfer = transfer(100);
-        assert_eq!(transfer.next_part(50, 30), None, "nobody asked yet");
+        assert_eq!(transfer.next_part(50, 30), None, "no fetch has arrived yet");
         assert!(transfer.on_fetch(1, 0));
         assert_eq!(transfer.next_part(50, 30), Some(Part { offset: 0, bytes_max: 30 }));
         assert_eq!(transfer.next_part(50, 30), None, "one at a time");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_goes_on_where_it_broke_off() {
+    fn an_interrupted_transfer_resumes_at_its_offset() {
         let mut transfer = transfer(100);
         assert!(transfer.on_fetch(1, 70));
         assert_eq!(transfer.next_part(50, 50), Some(Part { offset: 70, bytes_max: 30 }));
@@ -127,7 +127,7 @@ mod tests {
         assert!(!transfer.is_complete());
         assert!(transfer.on_fetch(2, 100));
         assert!(transfer.is_complete());
-        assert!(!transfer.on_fetch(3, 101), "the file is not so long");
+        assert!(!transfer.on_fetch(3, 101), "the offset is past the end of the file");
     }
 
     #[test]

@@ -42,7 +42,7 @@ enum Waiver {
 
 impl Watermarks {
     pub(super) fn new(committed: Lsn, end: Lsn) -> Watermarks {
-        assert!(committed <= end, "what is committed is in the log");
+        assert!(committed <= end, "the commit LSN is past the end of the log");
         Watermarks {
             commit: committed,
             released: committed,
@@ -81,9 +81,9 @@ impl Watermarks {
     }
 
     pub(super) fn validate(&self, end: Lsn) {
-        assert!(self.released <= self.commit, "only what is committed is released");
-        assert!(self.safe <= self.commit, "only what is committed is safe");
-        assert!(self.commit <= end, "only what is in the log is committed");
+        assert!(self.released <= self.commit, "the released LSN is past the commit LSN");
+        assert!(self.safe <= self.commit, "the safe LSN is past the commit LSN");
+        assert!(self.commit <= end, "the commit LSN is past the end of the log");
         assert!(self.barrier.is_none_or(|barrier| self.commit < barrier), "barriers end");
     }
 }
@@ -96,8 +96,12 @@ impl Leader {
     ///
     /// If the barrier is not in this epoch, or is already committed.
     pub fn begin_epoch(&mut self, barrier: Lsn) {
-        assert_eq!(self.epochs.position(barrier).epoch, self.epoch(), "a barrier is of its epoch");
-        assert!(self.marks.commit < barrier, "a barrier is not committed before it is there");
+        assert_eq!(
+            self.epochs.position(barrier).epoch,
+            self.epoch(),
+            "the barrier must belong to its epoch"
+        );
+        assert!(self.marks.commit < barrier, "the barrier was committed before its append");
         self.marks.barrier = Some(barrier);
         self.marks.unsettled_to = self.marks.unsettled_to.max(barrier);
     }

@@ -63,11 +63,11 @@ impl Recovering {
         else {
             return self.close(now_ms, link, out);
         };
-        let told = follow.newest_epoch(fence);
-        self.newest = self.newest.max(told);
+        let reported = follow.newest_epoch(fence);
+        self.newest = self.newest.max(reported);
         let fork = fork(&self.epochs, self.end.lsn, &theirs, follow.end.lsn);
         let parted = fork.at.lsn < self.end.lsn && fork.at.lsn < follow.end.lsn;
-        if told > self.fence().epoch || fork.two_leaders.is_some() || parted {
+        if reported > self.fence().epoch || fork.two_leaders.is_some() || parted {
             self.stage = Stage::Superseded;
             self.pulling = None;
             out.push(RecoveringAction::StepDown { epoch: self.newest });
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_do_not_follow_the_own_end_are_not_taken() {
+    fn records_that_do_not_continue_the_local_log_are_refused() {
         let mut core = start(Acks::Sync, 2, &mut Vec::new());
         report(&mut core, 2, 18);
         let append =

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_looks_like_this() {
+    fn the_token_format_is_pinned() {
         let text = token(0xabc, 3, 1_234).encode();
         assert_eq!(text, "t1.00000000000000000000000000000abc.3.1234.60a86ae7");
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_are_no_tokens_say_why() {
+    fn invalid_tokens_are_refused_with_a_reason() {
         let good = token(1, 2, 3).encode();
         assert_eq!(Token::decode(b"hello"), Err(TokenError::NotAToken));
         assert_eq!(Token::decode(b"\xff\xfe"), Err(TokenError::NotAToken));
@@ -189,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_decoded(cluster: u128, epoch: u64, lsn: u64) {
+        fn tokens_round_trip(cluster: u128, epoch: u64, lsn: u64) {
             let token = token(cluster, epoch, lsn);
             prop_assert_eq!(Token::decode(token.encode().as_bytes()), Ok(token));
         }
@@ -204,7 +204,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let _ = Token::decode(&bytes);
         }
     }

@@ -83,7 +83,7 @@ fn scripts() -> PathBuf {
 
 fn check(name: &str) {
     let path = scripts().join(format!("{name}.txt"));
-    let script = std::fs::read_to_string(&path).expect("the script is there");
+    let script = std::fs::read_to_string(&path).expect("the script exists");
     let played = play(&script);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, played).expect("the script can be written");
@@ -104,12 +104,12 @@ macro_rules! golden {
 }
 
 golden! {
-    a_commit_needs_k_members_and_tells_idle_followers_at_once
-    a_follower_becomes_a_member_once_that_is_written_down
-    a_follower_that_comes_and_goes_has_to_wait
+    a_commit_needs_k_members_and_is_sent_to_idle_followers_at_once
+    a_follower_becomes_a_member_once_that_is_persisted
+    a_flapping_follower_has_to_wait
     a_forgotten_member_does_not_count
     a_full_window_holds_records_back
-    a_full_window_of_chunks_and_a_broken_transfer_go_on
+    a_transfer_resumes_after_a_full_window_or_a_broken_link
     a_new_epoch_commits_through_its_barrier
     a_silent_link_is_closed
     a_slow_transfer_is_given_up
@@ -117,16 +117,16 @@ golden! {
     a_stricter_policy_applies_besides_the_old_one_at_first
     a_member_that_acknowledges_nothing_is_dropped_and_comes_back
     a_newer_epoch_deposes_the_leader
-    a_new_async_leader_may_lose_what_it_writes_not_what_it_began_with
-    an_async_leader_is_never_further_ahead_than_may_be_lost
+    max_loss_counts_only_the_records_of_a_new_leaders_own_epoch
+    an_async_leader_never_runs_ahead_by_more_than_max_loss
     degraded_commits_are_not_safe_and_end
-    lag_is_honest
+    lag_is_reported_accurately
     level_applied_holds_replies_back_not_commits
     stale_and_impossible_acknowledgements_count_for_nothing
     sync_goes_on_without_a_member_that_is_gone
     sync_without_members_commits_nothing
-    what_a_follower_lost_does_not_count_any_more
-    who_falls_behind_the_kept_log_is_lost_and_seeded
+    records_that_a_follower_lost_no_longer_count
+    a_follower_behind_the_retained_log_is_seeded_again
     a_damaged_log_never_sends_a_follower_back_to_an_older_snapshot
 
     a_diverged_tail_is_archived_and_cut
@@ -134,14 +134,14 @@ golden! {
     a_follower_applies_what_is_committed
     a_follower_is_complete_only_at_the_end_of_a_restarted_leader
     a_follower_is_ready_when_what_it_replayed_is_committed
-    a_person_may_give_up_a_whole_history
+    an_operator_may_discard_a_whole_history
     a_recovering_leader_gets_the_tail
     a_snapshot_is_installed_and_resumed
     a_snapshot_is_served_once_its_end_is_committed
-    probes_tell_how_fresh_reads_are
-    what_a_predecessor_may_have_committed_is_held_by_those_who_stay
-    what_is_safe_is_not_cut
-    who_may_not_lead_is_not_believed
+    probes_measure_the_freshness_of_reads
+    remaining_members_must_hold_records_that_a_predecessor_may_have_committed
+    safe_records_are_never_truncated
+    an_illegitimate_leader_is_rejected
 
     a_read_waits_for_a_barrier_or_uses_a_lease
     a_shard_is_copied_announced_and_caught_up
@@ -151,10 +151,10 @@ golden! {
 
 #[test]
 fn every_script_is_played() {
-    let files = std::fs::read_dir(scripts()).expect("the scripts are there");
+    let files = std::fs::read_dir(scripts()).expect("the script directory exists");
     for file in files {
-        let path = file.expect("it can be listed").path();
-        let name = path.file_stem().expect("it has a name").to_string_lossy().into_owned();
+        let path = file.expect("the directory is readable").path();
+        let name = path.file_stem().expect("the file has a name").to_string_lossy().into_owned();
         assert!(name == "README" || NAMES.contains(&name.as_str()), "{name} is not played");
     }
 }

@@ -20,8 +20,8 @@ proptest! {
         steps in proptest::collection::vec((0..16_u8, 0..3_usize, any::<u8>()), 0..400)
     ) {
         let mut world = World::new();
-        for (kind, who, dice) in steps {
-            world.step(kind, who, dice);
+        for (kind, node_index, roll) in steps {
+            world.step(kind, node_index, roll);
             world.check();
         }
         world.converge();

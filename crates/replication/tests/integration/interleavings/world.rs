@@ -78,25 +78,25 @@ impl World {
         }
     }
 
-    pub(crate) fn step(&mut self, kind: u8, who: usize, dice: u8) {
+    pub(crate) fn step(&mut self, kind: u8, node_index: usize, roll: u8) {
         let now = self.now_ms;
         match kind {
-            0 | 1 => self.grow(usize::from(dice % 8)),
-            2 | 3 => self.nodes[who].receive(now),
-            4 | 5 => self.hear(who),
-            6 => self.nodes[who].write(now),
-            7 => self.nodes[who].sync(now),
-            8 => self.nodes[who].apply(now),
-            9 => self.nodes[who].finish(now, &self.log),
-            10 => self.connect(who),
-            11 if dice < 80 => self.disconnect(who),
-            12 if dice < 80 => {
-                self.disconnect(who);
-                self.nodes[who].crash();
+            0 | 1 => self.grow(usize::from(roll % 8)),
+            2 | 3 => self.nodes[node_index].receive(now),
+            4 | 5 => self.deliver_to_leader(node_index),
+            6 => self.nodes[node_index].write(now),
+            7 => self.nodes[node_index].sync(now),
+            8 => self.nodes[node_index].apply(now),
+            9 => self.nodes[node_index].finish(now, &self.log),
+            10 => self.connect(node_index),
+            11 if roll < 80 => self.disconnect(node_index),
+            12 if roll < 80 => {
+                self.disconnect(node_index);
+                self.nodes[node_index].crash();
             }
-            13 => self.pass_time(u64::from(dice)),
+            13 => self.pass_time(u64::from(roll)),
             14 => self.complete_disk_work(),
-            15 if dice < 60 => self.ask_for(dice),
+            15 if roll < 60 => self.ask_for(roll),
             _ => {}
         }
     }
@@ -143,7 +143,7 @@ impl World {
                 }
             }
             LeaderAction::Waive => self.leader.on_waived(now, more),
-            LeaderAction::StepDown { .. } => panic!("nobody else leads"),
+            LeaderAction::StepDown { .. } => panic!("no other leader exists"),
             LeaderAction::ReleaseSnapshot { .. }
             | LeaderAction::Watermarks { .. }
             | LeaderAction::Event(_) => {}
@@ -176,26 +176,26 @@ impl World {
         self.lead(|leader, now, out| leader.on_log(now, state, out));
     }
 
-    fn hear(&mut self, who: usize) {
-        let node = &mut self.nodes[who];
+    fn deliver_to_leader(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         let Some(link) = node.link else { return };
         let Some((fence, message)) = node.outbox.pop_front() else { return };
         self.lead(|leader, now, out| leader.on_message(now, link, &fence, &message, out));
     }
 
-    fn connect(&mut self, who: usize) {
-        if self.nodes[who].link.is_some() {
+    fn connect(&mut self, node_index: usize) {
+        if self.nodes[node_index].link.is_some() {
             return;
         }
         self.last_link += 1;
-        let (link, id) = (LinkId(self.last_link), self.nodes[who].id);
-        self.nodes[who].connect(self.now_ms, link, LEADER);
+        let (link, id) = (LinkId(self.last_link), self.nodes[node_index].id);
+        self.nodes[node_index].connect(self.now_ms, link, LEADER);
         self.lead(|leader, now, out| leader.on_link(now, link, id, out));
     }
 
-    fn disconnect(&mut self, who: usize) {
-        if let Some(link) = self.nodes[who].link {
-            self.nodes[who].disconnect(self.now_ms);
+    fn disconnect(&mut self, node_index: usize) {
+        if let Some(link) = self.nodes[node_index].link {
+            self.nodes[node_index].disconnect(self.now_ms);
             self.lead(|leader, now, out| leader.on_link_down(now, link, out));
         }
     }
@@ -205,8 +205,8 @@ impl World {
         self.lead(|leader, now, out| leader.on_timeout(now, out));
         let links: Vec<Option<LinkId>> = self.nodes.iter().map(|node| node.link).collect();
         self.nodes.iter_mut().for_each(|node| node.time(self.now_ms));
-        for (who, link) in links.into_iter().enumerate() {
-            if let Some(link) = link.filter(|_| self.nodes[who].link.is_none()) {
+        for (node_index, link) in links.into_iter().enumerate() {
+            if let Some(link) = link.filter(|_| self.nodes[node_index].link.is_none()) {
                 self.lead(|leader, now, out| leader.on_link_down(now, link, out));
             }
         }
@@ -235,8 +235,8 @@ impl World {
         self.lead(|leader, now, out| leader.on_log(now, state, out));
     }
 
-    fn ask_for(&mut self, dice: u8) {
-        let acks = match dice % 4 {
+    fn ask_for(&mut self, roll: u8) {
+        let acks = match roll % 4 {
             0 => Acks::Sync,
             1 => Acks::SemiSync(2),
             2 => Acks::SemiSync(1),
@@ -261,9 +261,16 @@ impl World {
         }
         self.commit = commit;
         for row in self.leader.rows(self.now_ms) {
-            let node = self.nodes.iter().find(|node| node.id == row.node).expect("it is known");
+            let node = self
+                .nodes
+                .iter()
+                .find(|node| node.id == row.node)
+                .expect("the row names a known node");
             let streams = matches!(row.state, RowState::CatchingUp | RowState::Streaming);
-            assert!(!streams || row.flushed <= node.flushed, "only what is synced is said to be");
+            assert!(
+                !streams || row.flushed <= node.flushed,
+                "the leader overstates the flushed LSN"
+            );
         }
     }
 
@@ -283,15 +290,15 @@ impl World {
     pub(crate) fn converge(&mut self) {
         for _ in 0..400 {
             self.pass_time(50);
-            for who in 0..self.nodes.len() {
-                self.connect(who);
+            for node_index in 0..self.nodes.len() {
+                self.connect(node_index);
                 for _ in 0..4 {
-                    self.nodes[who].receive(self.now_ms);
-                    self.nodes[who].sync(self.now_ms);
-                    self.nodes[who].apply(self.now_ms);
-                    self.nodes[who].finish(self.now_ms, &self.log);
-                    self.hear(who);
-                    self.hear(who);
+                    self.nodes[node_index].receive(self.now_ms);
+                    self.nodes[node_index].sync(self.now_ms);
+                    self.nodes[node_index].apply(self.now_ms);
+                    self.nodes[node_index].finish(self.now_ms, &self.log);
+                    self.deliver_to_leader(node_index);
+                    self.deliver_to_leader(node_index);
                 }
                 self.check();
             }
@@ -299,10 +306,10 @@ impl World {
             self.check();
         }
         for row in self.leader.rows(self.now_ms) {
-            assert_eq!(row.state, RowState::Streaming, "everybody follows: {row:?}");
-            assert_eq!(row.applied, self.state.end, "everybody shows everything: {row:?}");
-            assert_eq!(row.lag_ms, Some(0), "nobody lags: {row:?}");
-            assert!(row.member, "everybody is a member");
+            assert_eq!(row.state, RowState::Streaming, "a follower is not streaming: {row:?}");
+            assert_eq!(row.applied, self.state.end, "a follower has unapplied records: {row:?}");
+            assert_eq!(row.lag_ms, Some(0), "a follower lags: {row:?}");
+            assert!(row.member, "a follower is not a member");
         }
         assert_eq!(self.leader.commit(), self.state.end, "everything is committed");
         assert!(self.nodes.iter().all(|node| node.follower.is_ready()), "everybody is ready");

@@ -79,7 +79,7 @@ proptest! {
             }
             prop_assert_eq!(&*store.get(b"key").unwrap_or_default(), &plain);
             prop_assert_eq!(store.memory() == 0, plain.is_empty());
-            let recounted = DotMap::of_bytes(&plain.to_bytes()).expect("it is whole");
+            let recounted = DotMap::of_bytes(&plain.to_bytes()).expect("the encoding is valid");
             prop_assert_eq!(recounted.cells.memory(), plain.cells.memory());
         }
     }

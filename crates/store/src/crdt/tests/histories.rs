@@ -27,9 +27,9 @@ type Disagreement = (&'static str, Vec<Event>);
 
 impl Histories<'_> {
     /// Whether the set is causally closed.
-    fn is_closed(&self, heard: u64) -> bool {
+    fn is_closed(&self, received: u64) -> bool {
         let mut all = self.events.iter().enumerate();
-        all.all(|(at, (_, event))| heard & 1 << at == 0 || event.past & !heard == 0)
+        all.all(|(at, (_, event))| received & 1 << at == 0 || event.past & !received == 0)
     }
 
     /// Checks all histories that extend this one by up to `more` events.
@@ -70,29 +70,29 @@ impl Histories<'_> {
     fn deliver_last(&mut self) -> Result<(), Disagreement> {
         let last = 1 << (self.events.len() - 1);
         let events: Vec<Event> = self.events.iter().map(|(_, event)| event.clone()).collect();
-        for heard in last..last << 1 {
-            if !self.is_closed(heard) {
+        for received in last..last << 1 {
+            if !self.is_closed(received) {
                 continue;
             }
             let mut held: Option<Region> = None;
-            for at in (0..events.len()).filter(|at| heard & 1 << at != 0) {
-                let before = heard & !(1 << at);
+            for at in (0..events.len()).filter(|at| received & 1 << at != 0) {
+                let before = received & !(1 << at);
                 if !self.is_closed(before) {
                     continue;
                 }
                 let mut region = self.held[before as usize].clone();
-                region.hear(&self.events[at].0);
+                region.receive(&self.events[at].0);
                 let first = held.get_or_insert_with(|| region.clone());
                 let has = |it: &Region| (it.clock.clone(), it.value.clone(), it.dots.cells.clone());
                 if has(first) != has(&region) {
                     return Err(("the order of arrival matters", events));
                 }
             }
-            let held = held.expect("something was heard last");
-            if held.value != value(&events, heard) {
+            let held = held.expect("some record was received last");
+            if held.value != value(&events, received) {
                 return Err(("something else is shown than was specified", events));
             }
-            self.held[heard as usize] = held;
+            self.held[received as usize] = held;
         }
         Ok(())
     }
@@ -113,36 +113,36 @@ fn check(commands: &[Command], events: usize, histories: u64) {
 }
 
 #[test]
-fn strings_and_counters_agree() {
+fn strings_and_counters_converge() {
     check(&[Command::Set(5), Command::Add(Kind::String, 0, 1), Command::Delete], 5, 180_351);
 }
 
 #[test]
-fn sets_agree() {
+fn sets_converge() {
     let commands = [Command::Write(Kind::Set, 1, 0), Command::Remove(Kind::Set, 1)];
     check(&[commands[0], commands[1], Command::Write(Kind::Set, 2, 0)], 5, 131_660);
 }
 
 #[test]
-fn fields_and_scores_agree() {
+fn fields_and_scores_converge() {
     let commands = [Command::Write(Kind::Hash, 1, 5), Command::Add(Kind::Hash, 1, 2)];
     check(&[commands[0], commands[1], Command::Remove(Kind::Hash, 1)], 5, 180_351);
 }
 
 #[test]
-fn deadlines_agree() {
+fn deadlines_converge() {
     check(&[Command::Set(5), Command::Expire(9), Command::Expire(0), Command::Delete], 4, 4_142);
 }
 
 #[test]
-fn kinds_that_compete_agree() {
+fn conflicting_types_converge() {
     let (set, hash) = (Command::Write(Kind::Set, 1, 0), Command::Add(Kind::Hash, 1, 2));
     check(&[Command::Set(5), set, Command::Remove(Kind::Set, 1), hash, Command::Delete], 4, 12_910);
 }
 
 /// Planted defects must be detected.
 #[test]
-fn mistakes_are_found() {
+fn injected_defects_are_detected() {
     let commands = [Command::Set(5), Command::Add(Kind::String, 0, 1), Command::Delete];
     let everything = |record: &mut Record| {
         let last = |origin| Dot { stamp: Hlc(99), origin: Origin(origin) };

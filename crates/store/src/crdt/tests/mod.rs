@@ -85,7 +85,7 @@ struct Record {
 }
 
 impl Region {
-    fn hear(&mut self, record: &Record) {
+    fn receive(&mut self, record: &Record) {
         let clocks = Clocks { own: &self.clock, theirs: &record.clock };
         let mut delta = record.delta.clone();
         let changes = match delta.take_places() {
@@ -146,9 +146,12 @@ impl Region {
         clock.advance(dot);
         let event = Event { dot, past: 0, is_whole, place, act };
         let record = Record { dot, clock, delta };
-        let mut hearer = self.clone();
-        hearer.hear(&record);
-        assert_eq!(hearer.dots.cells, dots.cells, "who writes knows what he would hear");
+        let mut receiver = self.clone();
+        receiver.receive(&record);
+        assert_eq!(
+            receiver.dots.cells, dots.cells,
+            "the writer and a receiver have equal metadata"
+        );
         Some((record, event))
     }
 }

@@ -23,7 +23,7 @@ enum Message {
 struct Node {
     region: Region,
     /// The delivered events, as a bit set.
-    heard: u64,
+    received: u64,
     last: u64,
     horizon: MatrixClock,
 }
@@ -61,10 +61,10 @@ impl Network {
         let dot = Dot { stamp: Hlc(wall.max(node.last + 1)), origin: Origin(at as u32) };
         let held = node.horizon.held(&node.region.clock);
         let Some((record, event)) = node.region.command(command, dot, &held) else { return };
-        self.events.push(Event { past: node.heard, ..event });
+        self.events.push(Event { past: node.received, ..event });
         node.last = dot.stamp.0;
-        node.heard |= 1 << self.records.len();
-        node.region.hear(&record);
+        node.received |= 1 << self.records.len();
+        node.region.receive(&record);
         self.send(at, &Message::Record(self.records.len()));
         self.records.push(record);
     }
@@ -77,11 +77,11 @@ impl Network {
         match message {
             Message::Record(at) => {
                 let record = &self.records[*at];
-                if self.events[*at].past & !node.heard != 0 {
+                if self.events[*at].past & !node.received != 0 {
                     return false;
                 }
-                node.region.hear(record);
-                node.heard |= 1 << at;
+                node.region.receive(record);
+                node.received |= 1 << at;
                 node.last = node.last.max(record.dot.stamp.0);
                 node.horizon.on_acked(RegionId(from as u32), &record.clock);
             }
@@ -100,7 +100,7 @@ impl Network {
         {}
     }
 
-    fn tell_clocks(&mut self, at: usize) {
+    fn send_clocks(&mut self, at: usize) {
         let Node { region, horizon, .. } = &self.nodes[at];
         let message = Message::Clocks(region.clock.clone(), horizon.held(&region.clock));
         self.send(at, &message);
@@ -118,7 +118,7 @@ impl Network {
     /// Checks each region's value against the specification.
     fn check(&self) -> Result<(), TestCaseError> {
         for node in &self.nodes {
-            prop_assert_eq!(&node.region.value, &value(&self.events, node.heard));
+            prop_assert_eq!(&node.region.value, &value(&self.events, node.received));
         }
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Network {
 enum Step {
     Command(usize, Command, u64),
     Deliver(usize, usize),
-    TellClocks(usize),
+    SendClocks(usize),
     Settle(usize),
 }
 
@@ -151,7 +151,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => (node(), command(), 0u64..60).prop_map(|(at, does, wall)| Step::Command(at, does, wall)),
         6 => (node(), node()).prop_map(|(from, to)| Step::Deliver(from, to)),
-        2 => node().prop_map(Step::TellClocks),
+        2 => node().prop_map(Step::SendClocks),
         2 => node().prop_map(Step::Settle),
     ]
 }
@@ -165,7 +165,7 @@ fn run(steps: Vec<Step>, mut network: Network) -> Result<(), TestCaseError> {
             }
             Step::Command(..) => {}
             Step::Deliver(from, to) => drop(network.deliver(from, to)),
-            Step::TellClocks(at) => network.tell_clocks(at),
+            Step::SendClocks(at) => network.send_clocks(at),
             Step::Settle(at) => drop(network.compact(at)),
         }
         network.check()?;
@@ -173,7 +173,7 @@ fn run(steps: Vec<Step>, mut network: Network) -> Result<(), TestCaseError> {
     network.deliver_all();
     network.check()?;
     for _ in 0..3 {
-        (0..REGIONS).for_each(|at| network.tell_clocks(at));
+        (0..REGIONS).for_each(|at| network.send_clocks(at));
         network.deliver_all();
     }
     for at in 0..REGIONS {
@@ -218,7 +218,7 @@ fn premature_compaction_is_detected() {
 /// Steps that make all fully replicated records stable.
 fn settle_all() -> impl Iterator<Item = Step> {
     let deliver_all = || (0..60).map(|at| Step::Deliver(at / 3 % 3, at % 3));
-    let rounds = (0..3).flat_map(move |_| (0..REGIONS).map(Step::TellClocks).chain(deliver_all()));
+    let rounds = (0..3).flat_map(move |_| (0..REGIONS).map(Step::SendClocks).chain(deliver_all()));
     deliver_all().chain(rounds).chain((0..REGIONS).map(Step::Settle))
 }
 
@@ -270,12 +270,12 @@ fn a_duplicate_record_changes_nothing() {
     for step in settle_all() {
         match step {
             Step::Deliver(from, to) => drop(network.deliver(from, to)),
-            Step::TellClocks(at) => network.tell_clocks(at),
+            Step::SendClocks(at) => network.send_clocks(at),
             Step::Settle(at) => assert!(network.compact(at)),
-            Step::Command(..) => unreachable!("nobody writes here"),
+            Step::Command(..) => unreachable!("this test has no command steps"),
         }
     }
     let record = network.records[0].clone();
-    network.nodes[1].region.hear(&record);
-    network.check().expect("it is still there");
+    network.nodes[1].region.receive(&record);
+    network.check().expect("the duplicate changed nothing");
 }

@@ -35,16 +35,16 @@ impl Event {
     }
 }
 
-/// The value on a replica that has received exactly the events in `heard`.
-pub(super) fn value(events: &[Event], heard: u64) -> Value {
-    let is_heard = |at: &usize| heard & 1 << at != 0;
+/// The value on a replica that has received exactly the events in `received`.
+pub(super) fn value(events: &[Event], received: u64) -> Value {
+    let is_received = |at: &usize| received & 1 << at != 0;
     let counts = |at: &usize| {
         let saw = |after: &usize| events[*after].past & 1 << at != 0;
-        let mut after = (0..events.len()).filter(is_heard).filter(saw);
+        let mut after = (0..events.len()).filter(is_received).filter(saw);
         !after.any(|after| events[after].overwrites(&events[*at].place))
     };
     let mut counting: Vec<&Event> =
-        (0..events.len()).filter(is_heard).filter(counts).map(|at| &events[at]).collect();
+        (0..events.len()).filter(is_received).filter(counts).map(|at| &events[at]).collect();
     counting.retain(|event| event.act != Act::Remove);
     counting.sort_by_key(|event| event.dot);
     let content = counting.iter().rev().find_map(|event| event.place.kind());

@@ -17,7 +17,7 @@ use crate::txn::edit::Editor;
 use crate::txn::{Mode, Outcome, Txn, Writer};
 
 use super::catch_up;
-use super::show::Stored;
+use super::stored_value::Stored;
 
 impl Keyspace {
     /// Sets the function that compiles conflict handlers.

@@ -63,7 +63,7 @@ impl Digest {
 pub(super) fn number(value: &DetachedValue) -> u64 {
     let mut bytes = Vec::new();
     value.encode(0, b"", &mut bytes);
-    let effect = Effect::decode(&mut &bytes[..]).expect("it was encoded just now");
+    let effect = Effect::decode(&mut &bytes[..]).expect("the effect was encoded above");
     let mut places: Vec<_> = KeyWrite::of(&effect).into_places().collect();
     places.sort();
     bytes.clear();
@@ -155,7 +155,8 @@ pub fn compare(keyspace: &Keyspace, note: &Note<'_>) -> Result<Comparison, Decod
         return Ok(Comparison::TooEarly);
     }
     let mut own = Digest::of(keyspace, table, stripe);
-    let about = keyspace.crdt().expect("it was compared").about(stripe.into());
+    let about =
+        keyspace.crdt().expect("digests are compared only with CRDT state").about(stripe.into());
     if keyspace.reached_by(&clock, about).is_none_or(|reached| own.newest >= reached) {
         return Ok(Comparison::Changed);
     }

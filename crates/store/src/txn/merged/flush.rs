@@ -24,7 +24,8 @@ impl Txn<'_> {
     pub(super) fn join_flush(
         &mut self,
         crdt: &CrdtState,
-        (table, shards): (Table, Shards),
+        table: Table,
+        shards: Shards,
         record: &RecordDelta,
         clocks: Clocks<'_>,
     ) {

@@ -36,7 +36,7 @@ impl Editor<'_, '_> {
         if !self.is_merged() {
             return self.replace(index, value);
         }
-        let position = self.list().position(index).expect("the value is there").to_vec();
+        let position = self.list().position(index).expect("the index is in range").to_vec();
         self.replace(index, &placed(&position, value));
     }
 

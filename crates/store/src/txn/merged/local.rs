@@ -64,7 +64,7 @@ impl Txn<'_> {
 
     /// Records a local write in the CRDT metadata, and logs the extra details that other regions
     /// need to merge it.
-    pub(in crate::txn) fn tell(&mut self, effect: &Effect<'_>, mut reach: Reach<'_>) {
+    pub(in crate::txn) fn log_crdt_effect(&mut self, effect: &Effect<'_>, mut reach: Reach<'_>) {
         let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else { return };
         let stamp = self.stamp.expect("an effect belongs to a record");
         match (effect, effect.key()) {

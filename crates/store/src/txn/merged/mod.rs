@@ -10,7 +10,6 @@
 //! * A key and its CRDT metadata change under the same stripe lock.
 //! * Remote records are merged in causal order, by one thread.
 
-mod ahead;
 pub(super) mod catalog;
 mod conflict;
 mod digest;
@@ -22,15 +21,16 @@ mod memory;
 mod orphans;
 mod pending;
 mod plain;
+mod prefetch;
 mod prepared;
+mod progress;
 mod repair;
 mod replayed;
 mod restore;
-mod show;
 mod sketch;
 mod staged;
-mod standing;
 mod state;
+mod stored_value;
 #[cfg(test)]
 mod tests;
 
@@ -47,7 +47,6 @@ use crate::record::codec::Table;
 use crate::record::{DecodeError, Effect, Note};
 
 use super::{Mode, Outcome, StripeId, Txn, Writer};
-pub use ahead::prefetch_received;
 pub use conflict::set_handler;
 pub use digest::{
     Comparison, KeyDigest, compare, encode_stripe_digest, key_digests, stripe_digest,
@@ -56,14 +55,15 @@ pub use inspect::{InspectedKey, StripeLocked, ValueHash};
 pub(super) use local::{Addition, Reach, Removal};
 use local::{catch_up, note};
 pub(super) use pending::PendingWrite;
+pub use prefetch::prefetch_received;
 pub(super) use prepared::Prepared;
+pub(crate) use progress::keep;
+pub use progress::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
 pub use repair::KeySample;
-use show::Stored;
 pub(super) use staged::Staged;
-pub(crate) use standing::keep;
-pub use standing::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
 use state::State;
 pub use state::{encode_stripe_state, hold, merge_state};
+use stored_value::Stored;
 
 /// A record that is merged this long after it was written shows that the replica is catching up.
 const LATE_MS: u64 = 1_000;
@@ -300,7 +300,7 @@ impl Txn<'_> {
     ) {
         let table = self.table;
         for &table in &record_delta.flushed {
-            self.join_flush(crdt, (table, shards), &record_delta, clocks);
+            self.join_flush(crdt, table, shards, &record_delta, clocks);
         }
         for ((table, key), KeyDelta { delta, seen, .. }) in record_delta.keys {
             self.table = table;

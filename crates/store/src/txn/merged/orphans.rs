@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::Dot;
 
-use super::show::{Stored, folded};
+use super::stored_value::{Stored, folded};
 use crate::crdt::{Changes, Conflict, Conflicts, DotMap, Place, StoredValue, Write};
 use crate::key::Key;
 use crate::kind::Kind;

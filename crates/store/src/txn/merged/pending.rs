@@ -49,10 +49,11 @@ impl Txn<'_> {
         for PendingWrite { offset, is_narrow, added, removal, deadline } in pending {
             self.writer.log.effects().extend_from_slice(&effects[logged..*offset]);
             logged = *offset;
-            let effect = Effect::decode(&mut &effects[logged..]).expect("it was encoded here");
+            let effect =
+                Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
             let reach =
                 Reach { is_narrow: *is_narrow, added, removal: *removal, deadline: Some(deadline) };
-            self.tell(&effect, reach);
+            self.log_crdt_effect(&effect, reach);
         }
         self.writer.log.effects().extend_from_slice(&effects[logged..]);
     }

@@ -13,7 +13,7 @@ use crate::record::{Effect, Note};
 use crate::txn::{DetachedValue, Mode, Txn};
 
 use super::catch_up;
-use super::show::{Stored, folded};
+use super::stored_value::{Stored, folded};
 
 impl Txn<'_> {
     /// Restores and withdraws what is needed before a remote record is merged. `may_withdraw` is
@@ -110,7 +110,7 @@ impl Txn<'_> {
         self.writer.log.effects().extend_from_slice(&notes);
         crdt.known().restored.advance(dot);
 
-        let record = RecordDelta::of(|_| dot, &notes).expect("it was encoded here");
+        let record = RecordDelta::of(|_| dot, &notes).expect("this node encoded the bytes");
         let mut theirs = crdt.clock_within(about);
         ahead.iter().for_each(|ahead| theirs.join(ahead));
         self.mode = Mode::Merging;

@@ -121,7 +121,7 @@ pub fn merge_state(
     if usize::from(state.stripe) >= STRIPES || !state.keys.keys().chain(strings).all(is_here) {
         return Err(DecodeError::NotAValue);
     }
-    state.keys.values().try_for_each(|told| told.delta.check(last))?;
+    state.keys.values().try_for_each(|remote| remote.delta.check(last))?;
     let mut stripes = vec![StripeId::new(state.table, state.stripe)];
     let mut txn = Txn::several(keyspace, writer, 0, &mut stripes);
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
@@ -288,10 +288,10 @@ impl Txn<'_> {
         if is_new && names.is_empty() {
             self.take_strings(state);
         } else {
-            let told = |effect| {
+            let to_remote = |effect| {
                 RecordDelta::new(DotMap::default(), KeyWrite::of(effect).into_places().collect())
             };
-            strings.extend(state.strings.iter().map(|(key, effect)| (*key, told(effect))));
+            strings.extend(state.strings.iter().map(|(key, effect)| (*key, to_remote(effect))));
         }
         names.extend(state.keys.keys().chain(strings.keys()).map(|key| Box::from(*key)));
         names.retain(|name| !state.unchanged.contains(&**name));
@@ -300,17 +300,17 @@ impl Txn<'_> {
             ..RecordDelta::default()
         };
         for name in &names {
-            let told = state.keys.get(&**name).or_else(|| strings.get(&**name)).unwrap_or(&gone);
+            let remote = state.keys.get(&**name).or_else(|| strings.get(&**name)).unwrap_or(&gone);
             let clocks = Clocks { own: &own, theirs: &state.clock };
-            self.join_key(crdt, name, &told.delta, clocks, |dots, clocks, shown| {
+            self.join_key(crdt, name, &remote.delta, clocks, |dots, clocks, shown| {
                 if is_new && dots.is_empty() && (shown.kind().is_none() || is_divided) {
-                    dots.kept_until.clone_from(&told.kept_until);
-                    return dots.begin(&told.delta, clocks.own);
+                    dots.kept_until.clone_from(&remote.kept_until);
+                    return dots.begin(&remote.delta, clocks.own);
                 }
                 if is_new {
-                    dots.renew(&told.delta);
+                    dots.renew(&remote.delta);
                 }
-                told.join_into(dots, (&stable, &state.stable), clocks, shown)
+                remote.join_into(dots, (&stable, &state.stable), clocks, shown)
             });
             // The join made a cell for every element, including those that were stable all along.
             // Drop these now, or a large collection would take many times its size until the

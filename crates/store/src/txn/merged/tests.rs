@@ -81,7 +81,7 @@ struct Region {
     /// Its local records in order, each with its version vector.
     log: Vec<(Dot, VersionVector, Vec<u8>)>,
     /// How many records of each region it has merged.
-    heard: [usize; REGIONS],
+    received: [usize; REGIONS],
     /// All records that the leader has logged.
     records: Vec<(Stamp, Vec<u8>)>,
     saving: Option<Saving>,
@@ -129,7 +129,7 @@ impl Region {
             clock: VersionVector::default(),
             horizon,
             log: Vec::new(),
-            heard: [0; REGIONS],
+            received: [0; REGIONS],
             records: Vec::new(),
             saving: None,
             taking: None,
@@ -212,12 +212,12 @@ impl Region {
         };
         saving.take(&self.keyspace, 1);
         let (loaded, mut writer) = (merging_keyspace(Origin(99)), writer());
-        loaded.restore_standing(&saving.standing).expect("it is whole");
+        loaded.restore_standing(&saving.standing).expect("the encoding is valid");
         for piece in &saving.pieces {
-            load_piece(&loaded, &mut writer, piece).expect("it is whole");
+            load_piece(&loaded, &mut writer, piece).expect("the encoding is valid");
         }
         for (stamp, effects) in self.records.iter().filter(|(at, _)| at.lsn > saving.start.lsn) {
-            apply(&loaded, &mut writer, *stamp, effects).expect("it is whole");
+            apply(&loaded, &mut writer, *stamp, effects).expect("the encoding is valid");
         }
         let last = self.keyspace.sequencer().last();
         loaded.sequencer().resume(last.lsn, last.hlc);
@@ -247,7 +247,7 @@ fn follow(follower: &Keyspace, stamp: Stamp, effects: &[u8]) {
     match apply_live(follower, &mut writer, &[record]).stop {
         None => {}
         Some(Stop::NeedsExclusive) => {
-            apply_exclusive(follower, &mut writer, record).expect("it is whole");
+            apply_exclusive(follower, &mut writer, record).expect("the encoding is valid");
         }
         Some(Stop::Malformed(error)) => panic!("{error}"),
     }
@@ -346,7 +346,7 @@ fn set_sketch(txn: &mut Txn<'_>, key: &Key<'_>, index: u16, encoding: Encoding) 
 /// Delivers one region's next record to another, unless a causal dependency is missing. Returns
 /// whether it was delivered.
 fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
-    let at = regions[to].heard[from];
+    let at = regions[to].received[from];
     let Some((dot, clock, effects)) = regions[from].log.get(at).cloned() else { return false };
     let to = &mut regions[to];
     let is_known = |end: Dot| end == dot || to.clock.covers(end);
@@ -354,8 +354,9 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
         return false;
     }
     let foreign = Foreign { dot, clock: &clock, effects: &effects };
-    let mut try_merge =
-        |is_alone| merge(&to.keyspace, &mut to.writer, &foreign, is_alone).expect("it is whole");
+    let mut try_merge = |is_alone| {
+        merge(&to.keyspace, &mut to.writer, &foreign, is_alone).expect("the encoding is valid")
+    };
     let merged = match try_merge(false) {
         Merged::NeedsExclusive => try_merge(true),
         merged => merged,
@@ -364,7 +365,7 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
         return false;
     }
     to.publish();
-    to.heard[from] += 1;
+    to.received[from] += 1;
     to.horizon.on_acked(RegionId(from as u32), &clock);
     true
 }
@@ -382,13 +383,13 @@ fn transfer(regions: &mut [Region], from: usize, to: usize) {
     };
     for stripe in (half..STRIPES as u16).step_by(2) {
         for table in regions[from].keyspace.tables().collect::<Vec<_>>() {
-            let mut told = Vec::new();
-            encode_stripe_state(&regions[from].keyspace, (table, stripe), false, &mut told);
-            let Ok(Effect::Note(note)) = Effect::decode(&mut &told[..]) else {
+            let mut sent = Vec::new();
+            encode_stripe_state(&regions[from].keyspace, (table, stripe), false, &mut sent);
+            let Ok(Effect::Note(note)) = Effect::decode(&mut &sent[..]) else {
                 panic!("this is no state")
             };
             let to = &mut regions[to];
-            merge_state(&to.keyspace, &mut to.writer, &note).expect("it is whole");
+            merge_state(&to.keyspace, &mut to.writer, &note).expect("the encoding is valid");
         }
     }
     let region = &mut regions[to];
@@ -407,10 +408,10 @@ fn deliver_all(regions: &mut [Region]) {
 
 /// Exchanges progress between all regions, which then drop stable metadata.
 fn compact(regions: &mut [Region]) {
-    let told: Vec<_> =
+    let sent: Vec<_> =
         regions.iter().map(|it| (it.clock.clone(), it.horizon.held(&it.clock))).collect();
     for (to, region) in regions.iter_mut().enumerate() {
-        for (from, (holds, knows)) in told.iter().enumerate().filter(|(from, _)| *from != to) {
+        for (from, (holds, knows)) in sent.iter().enumerate().filter(|(from, _)| *from != to) {
             // A version vector arrives only after the records that it covers.
             if region.clock.includes(holds) {
                 region.horizon.on_acked(RegionId(from as u32), holds);
@@ -528,10 +529,10 @@ fn a_key_that_two_regions_hold_differently_is_found() {
     compact(&mut regions);
     let compared = |regions: &[Region]| {
         let stripe = regions[0].keyspace.key(b"k").stripe() as u16;
-        let mut told = Vec::new();
-        encode_stripe_digest(&regions[0].keyspace, 0, stripe, &mut told);
-        let Ok(Effect::Note(note)) = Effect::decode(&mut &told[..]) else { panic!("no note") };
-        compare(&regions[1].keyspace, &note).expect("it is whole")
+        let mut sent = Vec::new();
+        encode_stripe_digest(&regions[0].keyspace, 0, stripe, &mut sent);
+        let Ok(Effect::Note(note)) = Effect::decode(&mut &sent[..]) else { panic!("no note") };
+        compare(&regions[1].keyspace, &note).expect("the encoding is valid")
     };
     assert_eq!(compared(&regions), Comparison::Same);
     regions[1].run(b"k", &[Command::Push(7)]);
@@ -573,12 +574,12 @@ fn a_lagging_peer_does_not_resurrect_a_deleted_key_on_a_new_region() {
     let mut new = Region::new(2);
     let stripe = new.keyspace.key(b"key").stripe() as u16;
     for region in &regions[..2] {
-        let mut told = Vec::new();
-        encode_stripe_state(&region.keyspace, (0, stripe), true, &mut told);
-        let Ok(Effect::Note(note)) = Effect::decode(&mut &told[..]) else {
+        let mut sent = Vec::new();
+        encode_stripe_state(&region.keyspace, (0, stripe), true, &mut sent);
+        let Ok(Effect::Note(note)) = Effect::decode(&mut &sent[..]) else {
             panic!("this is no state")
         };
-        merge_state(&new.keyspace, &mut new.writer, &note).expect("it is whole");
+        merge_state(&new.keyspace, &mut new.writer, &note).expect("the encoding is valid");
     }
     new.publish();
     assert_eq!(show(&new.contents()), "");

@@ -109,7 +109,7 @@ fn the_saved_copy_of_a_large_collection_is_freed_lazily_only_if_little_of_it_is_
     let (keyspace, mut writer) = (keyspace(), writer());
     let key = keyspace.key(b"list");
     let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
-    let mut list = txn.edit_list(&key).expect("nothing is there");
+    let mut list = txn.edit_list(&key).expect("the key is new");
     (0..10_000).for_each(|_| list.push(&[b'v'; 100]));
     drop(list);
     txn.commit();

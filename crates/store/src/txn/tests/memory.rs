@@ -85,7 +85,7 @@ fn a_flush_frees_nothing_until_later_on_the_leader_and_its_follower() {
 }
 
 #[test]
-fn a_replayed_flush_keeps_what_a_snapshot_has_from_after_it() {
+fn a_replayed_flush_keeps_newer_keys_from_a_snapshot() {
     let [(leader, mut writer), (rebuilt, mut applier)] = [(); 2].map(|()| (keyspace(), writer()));
     run(&leader, &mut writer, &Step::Flush);
     let flush = records(&writer.log.take(LogBatch::default()));

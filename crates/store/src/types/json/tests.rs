@@ -197,7 +197,7 @@ proptest! {
         let first = text(&format!(r#"{{"a":[0,1,2,3,4,5,6,"{}"],"b":{{"c":1}}}}"#, "x".repeat(padding)));
         let mut make = |model: &mut Model, JsonEdit { path, change }: JsonEdit<'_>| {
             model.apply(path, &change);
-            store.edit(path, change).expect("it is within the limits");
+            store.edit(path, change).expect("the edit is within the limits");
             assert_eq!(Model::of(root(&*store.json())), *model);
         };
         make(&mut model, JsonEdit { path: &[], change: Change::Set(&first) });

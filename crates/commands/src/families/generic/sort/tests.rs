@@ -9,32 +9,32 @@ fn server() -> Server {
     let mut server = Server::new();
     server.write(|txn| {
         let key = txn.key(b"list");
-        let mut list = txn.edit_list(&key).expect("it is new");
+        let mut list = txn.edit_list(&key).expect("the key is new");
         [b"3", b"1", b"2"].into_iter().for_each(|value| list.push(value));
         list.push(b"10");
     });
     server.write(|txn| {
         let key = txn.key(b"letters");
-        let mut list = txn.edit_list(&key).expect("it is new");
+        let mut list = txn.edit_list(&key).expect("the key is new");
         [b"a", b"b", b"c"].into_iter().for_each(|value| list.push(value));
     });
     server.write(|txn| {
         let key = txn.key(b"set");
-        let mut set = txn.edit_set(&key).expect("it is new");
+        let mut set = txn.edit_set(&key).expect("the key is new");
         for member in [&b"b"[..], b"a", b"10", b"9"] {
             set.add(member);
         }
     });
     server.write(|txn| {
         let key = txn.key(b"ranks");
-        let mut sorted = txn.edit_sorted_set(&key).expect("it is new");
+        let mut sorted = txn.edit_sorted_set(&key).expect("the key is new");
         for (member, score) in [(b"3", 5.0), (b"1", 6.0), (b"2", 7.0), (b"9", 1.0)] {
             sorted.put(member, Score::new(score).expect("a number"));
         }
     });
     server.write(|txn| {
         let key = txn.key(b"hash:a");
-        let mut hash = txn.edit_hash(&key).expect("it is new");
+        let mut hash = txn.edit_hash(&key).expect("the key is new");
         hash.set(b"f", b"1");
         hash.set(b"f->g", b"2");
         let deadline = Some(START_MS + 5);
@@ -68,7 +68,7 @@ fn elements_are_sorted_as_numbers_or_as_strings() {
 }
 
 #[test]
-fn limits_are_taken_as_they_can_be() {
+fn limits_are_clamped_to_the_available_elements() {
     server().check(&[
         ("SORT list LIMIT 1 2", "*2 $1 2 $1 3"),
         ("SORT list LIMIT -1 2", "*2 $1 1 $1 2"),
@@ -80,7 +80,7 @@ fn limits_are_taken_as_they_can_be() {
 }
 
 #[test]
-fn a_constant_weight_leaves_the_order_that_there_is() {
+fn a_constant_weight_keeps_the_existing_order() {
     server().check(&[
         ("SORT list BY nosort", "*4 $1 3 $1 1 $1 2 $2 10"),
         ("SORT list BY nosort DESC LIMIT 1 2", "*2 $1 2 $1 1"),
@@ -128,7 +128,7 @@ fn a_stored_result_is_a_list_without_a_deadline() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn errors_name_their_cause() {
     const SYNTAX: &str = "-ERR syntax error";
     server().check(&[
         ("SORT list LIMIT 1", SYNTAX),
@@ -142,7 +142,7 @@ fn mistakes_are_named() {
 }
 
 #[test]
-fn numbers_are_what_a_double_can_hold() {
+fn numbers_must_fit_in_a_double() {
     let mut server = Server::new();
     for (weight, is_number) in [
         ("1.5", true),
@@ -160,7 +160,7 @@ fn numbers_are_what_a_double_can_hold() {
         server.write(|txn| {
             let key = txn.key(b"one");
             txn.delete(&key);
-            txn.edit_list(&key).expect("it is new").push(weight.as_bytes());
+            txn.edit_list(&key).expect("the key is new").push(weight.as_bytes());
         });
         assert_eq!(server.run("SORT one") != NO_NUMBER, is_number, "{weight:?}");
     }

@@ -14,25 +14,26 @@ use crate::types::json::Json;
 /// Commands that have run on a detached key.
 pub(super) struct Detached {
     name: Vec<u8>,
-    apart: DetachedKeys,
+    detached: DetachedKeys,
     writer: Writer,
 }
 
 impl Region {
     pub(super) fn detach(&mut self, name: &[u8], commands: &[Command]) -> Detached {
         let key = self.keyspace.key(name);
-        let apart = Txn::single(&self.keyspace, &mut self.writer, 0, &key).detach_keys([(0, name)]);
-        let mut writer = apart.writer(&mut self.writer);
-        let mut txn = apart.txn(&mut writer, 0);
+        let detached =
+            Txn::single(&self.keyspace, &mut self.writer, 0, &key).detach_keys([(0, name)]);
+        let mut writer = detached.writer(&mut self.writer);
+        let mut txn = detached.txn(&mut writer, 0);
         commands.iter().for_each(|&command| _ = carry_out(&mut txn, &key, command));
         txn.commit();
-        Detached { name: name.into(), apart, writer }
+        Detached { name: name.into(), detached, writer }
     }
 
-    pub(super) fn adopt(&mut self, Detached { name, apart, mut writer }: Detached) -> bool {
+    pub(super) fn adopt(&mut self, Detached { name, detached, mut writer }: Detached) -> bool {
         let key = self.keyspace.key(&name);
         let mut txn = Txn::single(&self.keyspace, &mut self.writer, 0, &key);
-        let is_adopted = txn.adopt(&apart, &mut writer);
+        let is_adopted = txn.adopt(&detached, &mut writer);
         assert!(txn.commit().written.is_none() || is_adopted);
         self.publish();
         is_adopted
@@ -105,9 +106,9 @@ fn hidden_edits_are_swept() {
 fn an_expired_key_is_hidden_from_a_read_and_replaced_by_a_write() {
     let mut regions = concurrently(&[Command::Expire(Some(10))], &[], true);
     regions.iter_mut().for_each(|region| region.writer.now_ms += 20);
-    let Detached { apart, mut writer, .. } = regions[0].detach(b"k", &[]);
+    let Detached { detached, mut writer, .. } = regions[0].detach(b"k", &[]);
     let key = regions[0].keyspace.key(b"k");
-    assert!(matches!(apart.txn(&mut writer, 0).elements::<Json>(&key), Ok(None)));
+    assert!(matches!(detached.txn(&mut writer, 0).elements::<Json>(&key), Ok(None)));
     assert!(writer.log.is_empty(), "another region may have renewed it");
     regions[0].run_detached(&[Set("", "[]")]);
     assert_eq!(converged(&mut regions), "[]");

@@ -96,7 +96,7 @@ fn timestamps_that_run_ahead_do_not_make_a_renewal_look_expired() {
 }
 
 #[test]
-fn a_key_that_nobody_renewed_stays_expired() {
+fn a_key_that_was_not_renewed_stays_expired() {
     for by_state in [false, true] {
         let mut regions = holding(&[AddMember(0)], false);
         // The expiry has seen this renewal.

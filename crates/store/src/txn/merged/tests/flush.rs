@@ -99,7 +99,7 @@ fn check_histories(command: impl Strategy<Value = Command> + 'static) {
 }
 
 #[test]
-fn histories_end_alike_in_large_and_small_tables() {
+fn histories_have_the_same_result_in_large_and_small_tables() {
     let raise = (0u16..4, 0u8..6).prop_map(|(index, rank)| Command::Raise(index, rank));
     check_histories(command());
     check_histories(raise);
@@ -154,7 +154,7 @@ fn a_flush_of_one_shard_leaves_the_others() {
     let mut effects = Vec::new();
     Effect::Flush { table: 0 }.encode(&mut effects);
     let flush = Foreign { dot, clock: &clock, effects: &effects };
-    merge(&node, &mut writer, &flush, true).expect("it is whole");
+    merge(&node, &mut writer, &flush, true).expect("the encoding is valid");
     for (stamp, effects) in records(&writer.log.take(LogBatch::default())) {
         follow(&recovered, stamp, &effects);
     }

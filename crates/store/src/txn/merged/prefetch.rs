@@ -9,10 +9,10 @@ use crate::record::{Effect, Note};
 /// Number of records prefetched as one batch.
 const AHEAD: usize = 16;
 
-/// Prefetches the memory that the first notes in `told`, received from another region, will need.
-/// Returns how many bytes of `told` it has covered.
-pub fn prefetch_received(keyspace: &Keyspace, told: &[u8]) -> usize {
-    let (mut rest, mut keys) = (told, [None; AHEAD]);
+/// Prefetches the memory that the first notes in `received`, from another region, will need.
+/// Returns how many bytes of `received` it has covered.
+pub fn prefetch_received(keyspace: &Keyspace, received: &[u8]) -> usize {
+    let (mut rest, mut keys) = (received, [None; AHEAD]);
     for key in &mut keys {
         let Ok(Effect::Note(note)) = Effect::decode(&mut rest) else { break };
         *key = key_of(keyspace, &note);
@@ -24,7 +24,7 @@ pub fn prefetch_received(keyspace: &Keyspace, told: &[u8]) -> usize {
             .flatten()
             .for_each(|(table, hash)| crdt.prefetch_deferred(*table, hash.stripe()));
     }
-    told.len() - rest.len()
+    received.len() - rest.len()
 }
 
 /// The first key that a record touches.

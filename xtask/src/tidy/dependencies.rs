@@ -112,7 +112,7 @@ fn check_manifest(manifest: &Manifest) -> Vec<Violation> {
     let path = format!("{}/Cargo.toml", manifest.folder);
     let row = ALLOWED.iter().find(|(folder, _)| *folder == manifest.folder);
     let Some((folder, allowed)) = row else {
-        let message = "no row for this crate in xtask/src/tidy/arrows.rs: list its dependencies";
+        let message = "no row for this crate in xtask/src/tidy/dependencies.rs: add one";
         return vec![Violation::new(&path, 1, message)];
     };
     let table: toml::Table = match manifest.text.parse() {
@@ -126,7 +126,7 @@ fn check_manifest(manifest: &Manifest) -> Vec<Violation> {
             && ours != "workspace-hack"
             && !allowed.split(' ').any(|name| name == ours || name == "*")
         {
-            let message = format!("{folder} must not depend on {name}: see tidy/arrows.rs");
+            let message = format!("{folder} must not depend on {name}: see tidy/dependencies.rs");
             violations.push(Violation::new(&path, line, message));
         }
         if PURE.contains(folder) && EFFECTS.contains(&name.as_str()) {

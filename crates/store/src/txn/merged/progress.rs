@@ -179,8 +179,8 @@ impl Keyspace {
 }
 
 /// Logs this region's replication progress. Fills in [`RegionProgress::clock`], and adds it to the
-/// acknowledged records if `vouches` is set. Only the thread that merges remote records may call
-/// this. Call [`Keyspace::drop_stable_metadata`] once the log has the record.
+/// acknowledged records if `may_acknowledge` is set. Only the thread that merges remote records
+/// may call this. Call [`Keyspace::drop_stable_metadata`] once the log has the record.
 ///
 /// # Panics
 ///
@@ -189,7 +189,7 @@ pub fn stand(
     keyspace: &Keyspace,
     writer: &mut Writer,
     mut standing: RegionProgress,
-    vouches: bool,
+    may_acknowledge: bool,
 ) -> Outcome {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let now_ms = writer.now_ms;
@@ -199,7 +199,7 @@ pub fn stand(
     if crdt.is_divided() {
         clock = clock.within(standing.holdings.all());
     }
-    if vouches {
+    if may_acknowledge {
         standing.acked.join(&clock);
     }
     standing.clock = clock;
@@ -258,8 +258,8 @@ pub fn delete_unowned_keys(
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let holdings = crdt.holdings()?;
     let mut left = count;
-    let is_stray = |stripe: &u16| !holdings.merges().has(shard_of_stripe((*stripe).into()));
-    for stripe in (from..STRIPES as u16).filter(is_stray) {
+    let is_unowned = |stripe: &u16| !holdings.merges().has(shard_of_stripe((*stripe).into()));
+    for stripe in (from..STRIPES as u16).filter(is_unowned) {
         for table in keyspace.tables() {
             let mut names: Vec<Box<[u8]>> = Vec::new();
             keyspace.hold(table, stripe).state().index.for_each(|pointer| {

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_cut_to_what_is_there() {
+    fn ranges_are_clamped_to_the_length() {
         for (start, stop, part) in [
             (0, -1, (0, 5)),
             (1, 2, (1, 2)),

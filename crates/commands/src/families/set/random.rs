@@ -4,7 +4,7 @@ use super::{IntsetOrder, KEY, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, WRITES_FAST};
-use crate::pick::{SampleSize, Sampler};
+use crate::sampling::{SampleSize, Sampler};
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const COUNT: Arg = Arg::optional("count", "", ArgKind::Integer);
@@ -121,7 +121,7 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
-    fn members_are_drawn() {
+    fn random_members_are_returned_and_popped() {
         let mut server = Server::new();
         server.check(&[
             ("SADD s a", ":1"),

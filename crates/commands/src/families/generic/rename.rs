@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_values_of_their_own() {
+    fn copies_are_independent_of_their_source() {
         let mut server = Server::new();
         server.check(&[
             ("SET a v EX 100", "+OK"),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_record_takes_is_refused_and_nothing_changes() {
+    fn a_value_too_large_for_a_record_is_refused_and_nothing_changes() {
         const REFUSED: &str = "-ERR the command's writes exceed the maximum size of a log record";
         let mut server = Server::new();
         let [a, b, c] = ["a", "b", "c"].map(|letter| letter.repeat(400));

@@ -86,10 +86,10 @@ impl Txn<'_> {
     ) -> DetachedKeys {
         let (names_version, author) = (self.keyspace.names_version(), self.reserve_author());
         let keyspace = self.keyspace.empty_like();
-        let mut apart = DetachedKeys { keyspace, keys: Vec::new(), names_version, author };
+        let mut detached = DetachedKeys { keyspace, keys: Vec::new(), names_version, author };
         let mut writer = Writer::new(0, 1);
         let nothing = Stamp { lsn: Lsn::ZERO, hlc: Hlc(0) };
-        let mut copy = Txn::replaying(&apart.keyspace, &mut writer, nothing);
+        let mut copy = Txn::replaying(&detached.keyspace, &mut writer, nothing);
         for (table, bytes) in keys {
             self.select_table(table);
             copy.select_table(table);
@@ -105,21 +105,21 @@ impl Txn<'_> {
                 copy.add(&key, &entry.content());
             }
             let version = found.map(Entry::version);
-            apart.keys.push(DetachedKey { table, key: bytes.into(), version });
+            detached.keys.push(DetachedKey { table, key: bytes.into(), version });
         }
         drop(copy);
-        apart
+        detached
     }
 
     /// Stores the values of the detached keys, and logs the record in `writer`, which may hold at
     /// most one. Returns false, and changes nothing, if a key has changed since it was detached or
     /// the effects could not be staged.
-    pub fn adopt(&mut self, apart: &DetachedKeys, writer: &mut Writer) -> bool {
+    pub fn adopt(&mut self, detached: &DetachedKeys, writer: &mut Writer) -> bool {
         if writer.log.is_empty() {
             return true;
         }
         self.assert_may_change();
-        if apart.names_version != self.keyspace.names_version() {
+        if detached.names_version != self.keyspace.names_version() {
             // After a SWAPDB, the locked stripes may belong to other tables.
             return false;
         }
@@ -128,19 +128,19 @@ impl Txn<'_> {
             let key = self.key(&known.key);
             self.look_up(&key).map(|(_, entry)| entry.version()) == known.version
         };
-        if !apart.keys.iter().all(is_unchanged) {
+        if !detached.keys.iter().all(is_unchanged) {
             return false;
         }
         let adopted = mutation(|| {
             if self.keyspace.is_merged() {
                 let stamp = self.log_staged(writer.staged.as_ref()?, writer.log.len())?;
                 // The observer has seen the effects.
-                self.install(apart, stamp, |_| {});
+                self.install(detached, stamp, |_| {});
             } else {
                 let stamp = self.log_adopted(writer);
-                self.take_over(apart, stamp);
+                self.take_over(detached, stamp);
             }
-            self.tally.expired.add(apart.keyspace.tally(0).expired.get());
+            self.tally.expired.add(detached.keyspace.tally(0).expired.get());
             Some(())
         });
         adopted.is_some()
@@ -159,14 +159,16 @@ impl Txn<'_> {
     }
 
     /// Stores the value of each detached key that was changed.
-    pub(crate) fn take_over(&mut self, apart: &DetachedKeys, stamp: Stamp) {
+    pub(crate) fn take_over(&mut self, detached: &DetachedKeys, stamp: Stamp) {
         let keyspace = self.keyspace;
-        self.install(apart, stamp, |key| keyspace.observer().on_key_changed(key, Cause::Command));
+        self.install(detached, stamp, |key| {
+            keyspace.observer().on_key_changed(key, Cause::Command);
+        });
     }
 
-    fn install(&mut self, apart: &DetachedKeys, stamp: Stamp, on_changed: impl Fn(&[u8])) {
-        for known in &apart.keys {
-            let new = apart.entry(known);
+    fn install(&mut self, detached: &DetachedKeys, stamp: Stamp, on_changed: impl Fn(&[u8])) {
+        for known in &detached.keys {
+            let new = detached.entry(known);
             if new.map(Entry::version) == known.version {
                 continue;
             }
@@ -204,12 +206,12 @@ mod tests {
     /// Simulates a long command: builds a set, renames one key and deletes another.
     fn work(txn: &mut Txn<'_>) {
         let [new, from, to, gone] = [b"new", b"frm", b"to_", b"gon"].map(|key| txn.key(key));
-        let mut set = txn.edit_set(&new).expect("nothing is there");
+        let mut set = txn.edit_set(&new).expect("the key is new");
         for member in 0..MEMBERS {
             set.add(&member.to_le_bytes());
         }
         drop(set);
-        let carried = txn.pick_up(&from).expect("a record takes it").expect("it is there");
+        let carried = txn.pick_up(&from).expect("a record takes it").expect("the key exists");
         txn.delete(&from);
         txn.put_down(&to, &carried);
         txn.delete(&gone);
@@ -240,21 +242,21 @@ mod tests {
         work(&mut Txn::several(&expected, &mut writer, 0, &mut stripes(&expected)));
 
         let (keyspace, mut writer) = filled();
-        let apart = detach_keys(&keyspace, &mut writer);
-        let mut theirs = apart.writer(&mut writer);
-        let mut txn = apart.txn(&mut theirs, 0);
+        let detached = detach_keys(&keyspace, &mut writer);
+        let mut theirs = detached.writer(&mut writer);
+        let mut txn = detached.txn(&mut theirs, 0);
         work(&mut txn);
         txn.commit();
-        assert_eq!(keyspace.len(0), 3, "nobody has seen anything of it");
+        assert_eq!(keyspace.len(0), 3, "the detached work is not visible");
         let mut txn = Txn::several(&keyspace, &mut writer, 0, &mut stripes(&keyspace));
-        assert!(txn.adopt(&apart, &mut theirs));
+        assert!(txn.adopt(&detached, &mut theirs));
         let after = txn.key(b"new");
         txn.edit_set(&after).expect("a set").add(b"and more");
         txn.commit();
 
         let (follower, mut following) = (crate::txn::tests::keyspace(), self::writer());
         let records = records(&writer.log.take(LogBatch::default()));
-        assert_eq!(records.len(), 4, "what came of it is one record, with what was added");
+        assert_eq!(records.len(), 4, "the detached work and later writes are one record");
         replay_live(&follower, &mut following, &records);
         assert_eq!(contents(&follower, 0), contents(&keyspace, 0));
         assert_eq!(follower.memory(), keyspace.memory());
@@ -273,13 +275,13 @@ mod tests {
         ];
         for change in changes {
             let (keyspace, mut writer) = filled();
-            let apart = detach_keys(&keyspace, &mut writer);
-            let mut theirs = apart.writer(&mut writer);
-            work(&mut apart.txn(&mut theirs, 0));
+            let detached = detach_keys(&keyspace, &mut writer);
+            let mut theirs = detached.writer(&mut writer);
+            work(&mut detached.txn(&mut theirs, 0));
             change(&mut Txn::exclusive(&keyspace, &mut writer, 0));
             let before = contents(&keyspace, 0);
             let mut txn = Txn::several(&keyspace, &mut writer, 0, &mut stripes(&keyspace));
-            assert!(!txn.adopt(&apart, &mut theirs));
+            assert!(!txn.adopt(&detached, &mut theirs));
             assert_eq!(txn.commit().written, None);
             assert_eq!(contents(&keyspace, 0), before);
         }

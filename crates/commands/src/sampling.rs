@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_element_comes_as_often_as_the_others() {
+    fn elements_are_sampled_uniformly() {
         let mut sampler = Sampler(SplitMix64::seed_from_u64(1));
         let mut seen = [0u32; 10];
         for _ in 0..10_000 {
