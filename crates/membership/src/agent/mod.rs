@@ -266,6 +266,8 @@ impl Agent {
 
     /// Returns what the caller has to do.
     pub fn take_output(&mut self) -> Output {
+        // A restart would reject the file of an invalid table.
+        debug_assert!(!self.is_dirty || self.table().is_valid(), "only a valid table is stored");
         let file = std::mem::take(&mut self.is_dirty).then(|| self.stored.encode());
         Output { file, ..std::mem::take(&mut self.output) }
     }

@@ -39,6 +39,9 @@ fn table_in(snapshot: &Snapshot) -> Option<Table> {
 impl Agent {
     /// Abandons the current Raft group for the one that a recovery has started.
     pub(super) fn enter_group(&mut self, stored: Stored) {
+        let (old, new) = (self.table(), &stored.table);
+        assert_eq!(old.cluster, new.cluster, "a node never changes its cluster");
+        assert!(old.version.group < new.version.group, "a node enters only a higher Raft group");
         (self.raft, self.applied) = start_raft(self.now_ms, self.node, self.seed, &stored);
         (self.stored, self.is_dirty, self.done) = (stored, true, None);
     }

@@ -36,8 +36,28 @@ impl Table {
         next.names.retain(|node, _| is_listed(node));
         if next != *self {
             next.version.revision += 1;
+            if cfg!(debug_assertions) && self.is_valid() {
+                next.validate_after(self);
+            }
         }
         Ok(next)
+    }
+
+    /// Asserts what every command preserves, whatever its arguments. `before` must be valid.
+    fn validate_after(&self, before: &Table) {
+        assert!(self.is_valid(), "a command keeps the table valid");
+        assert!(self.members.len() >= before.members.len(), "a replica id is never freed");
+        for (old, new) in before.members.iter().zip(&self.members) {
+            assert_eq!(old.first_node, new.first_node, "a replica id is never reused");
+            assert!(old.state != State::Removed || old == new, "a removed member never changes");
+        }
+        let is_known = |node| self.member_of(node).is_some() || self.removed_nodes.contains(&node);
+        assert!(before.nodes().all(|(node, _)| is_known(node)), "a removal is recorded");
+        assert!(before.removed_nodes.is_subset(&self.removed_nodes), "a removal is permanent");
+        if let (Some(old), Some(new)) = (&before.round, &self.round) {
+            let is_same_phase = old.step == new.step && old.phase == new.phase;
+            assert!(is_same_phase || new.step > old.step, "each phase has a higher step");
+        }
     }
 
     /// Returns the first table of a new Raft group, which `survivor` starts without the `lost`.
@@ -54,6 +74,10 @@ impl Table {
 
     fn member_mut(&mut self, id: ReplicaId) -> Result<&mut Member, Refusal> {
         self.members.get_mut(usize::from(id)).ok_or(Refusal::Unknown)
+    }
+
+    fn has_active_member_besides(&self, id: ReplicaId) -> bool {
+        self.live().any(|(other, member)| other != id && member.state == State::Active)
     }
 
     fn check_idle(&self) -> Result<(), Refusal> {
@@ -98,7 +122,7 @@ impl Table {
             State::Removed | State::Reserved => return self.evict(Target::Member(id)),
             State::Joining | State::Active => self.check_idle()?,
         }
-        if self.live().count() == 1 {
+        if !self.has_active_member_besides(id) {
             return Err(Refusal::Last);
         }
         self.member_mut(id)?.state = State::Leaving;
@@ -114,7 +138,7 @@ impl Table {
         if self.member_mut(id)?.state == State::Removed && self.vacancy != Some(id) {
             return Ok(());
         }
-        if !self.live().any(|(other, member)| other != id && member.state == State::Active) {
+        if !self.has_active_member_besides(id) {
             // Only a leaving member can still have the data, so it has to stay.
             let leaving =
                 self.live().find(|(other, it)| *other != id && it.state == State::Leaving);

@@ -285,12 +285,17 @@ impl Table {
         let nodes: BTreeSet<NodeId> = self.nodes().map(|(node, _)| node).collect();
         let is_placed = |placement: &Placement| {
             let are_live = |homes: &Vec<ReplicaId>| {
-                !homes.is_empty()
-                    && live.iter().filter(|id| homes.contains(id)).count() == homes.len()
+                live.iter().filter(|id| homes.contains(id)).count() == homes.len()
             };
             [placement.n, placement.quorum_n].iter().all(|n| (1..=placement::N_MAX).contains(n))
                 && [placement.homes.len(), placement.previous.len()] == [SHARDS as usize; 2]
-                && placement.homes.iter().all(are_live)
+                && placement.homes.iter().all(|homes| !homes.is_empty() && are_live(homes))
+                && placement.previous.iter().all(are_live)
+        };
+        let can_finish = |round: &Round| {
+            round.step < self.version.revision
+                && !round.waiting.is_empty()
+                && round.waiting.is_subset(&nodes)
         };
         self.members.len() <= IDS_MAX
             && self.members.iter().any(|member| member.state == State::Active)
@@ -304,5 +309,6 @@ impl Table {
                 .all(|(node, it)| nodes.contains(node) && it.text.len() <= NAME_BYTES_MAX)
             && self.vacancy.is_none_or(|id| usize::from(id) < self.members.len())
             && self.placement.as_ref().is_none_or(is_placed)
+            && self.round.as_ref().is_none_or(can_finish)
     }
 }

@@ -24,7 +24,7 @@ pub struct Placement {
     pub quorum_n: u8,
     /// For each shard, the members that should store it; never empty.
     pub homes: Vec<Vec<ReplicaId>>,
-    /// The homes at the end of the last complete round.
+    /// The homes at the end of the last complete round, without the members removed since.
     pub(crate) previous: Vec<Vec<ReplicaId>>,
 }
 
@@ -56,7 +56,17 @@ impl Placement {
             self.homes[shard].retain(|id| *id != from);
             self.homes[shard].insert(0, to);
         }
+        debug_assert!(self.is_one_step_from(&before), "a round moves one replica of a shard");
         *self != before
+    }
+
+    /// Whether each shard has gained at most one replica and lost at most one.
+    fn is_one_step_from(&self, before: &Placement) -> bool {
+        let added = |from: &[ReplicaId], to: &[ReplicaId]| {
+            to.iter().filter(|id| !from.contains(id)).count()
+        };
+        let mut shards = before.homes.iter().zip(&self.homes);
+        shards.all(|(old, new)| added(old, new) <= 1 && added(new, old) <= 1)
     }
 
     /// Brings a shard one replica closer to `wanted` replicas on members that are staying.
@@ -73,6 +83,7 @@ impl Placement {
         if self.homes[shard].len() < wanted {
             self.add_replica(shard, members);
         }
+        assert!(!self.homes[shard].is_empty(), "a shard keeps at least one replica");
     }
 
     fn add_replica(&mut self, shard: usize, members: &[Member]) {

@@ -54,6 +54,7 @@ impl Table {
 
     /// Starts the first round towards a new goal. No round may be in progress.
     pub(super) fn start_change(&mut self) {
+        assert!(self.round.is_none(), "one membership change runs at a time");
         self.vacancy = None;
         self.move_shards();
         self.start_round();
@@ -65,7 +66,8 @@ impl Table {
 
     fn start_phase(&mut self, phase: Phase) {
         let running = self.members.iter().filter(|member| member.state != State::Reserved);
-        let waiting = running.flat_map(|member| member.nodes.keys().copied()).collect();
+        let waiting: BTreeSet<_> = running.flat_map(|it| it.nodes.keys().copied()).collect();
+        assert!(!waiting.is_empty(), "a phase waits for at least one node");
         self.round = Some(Round { phase, step: self.version.revision, waiting });
     }
 

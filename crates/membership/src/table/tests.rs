@@ -5,6 +5,7 @@ mod simulation;
 use std::net::SocketAddr;
 
 use super::*;
+use crate::Message;
 
 pub(crate) fn candidate(number: u16, name: &str) -> Candidate {
     let peer = SocketAddr::from(([127, 0, 0, 1], 1_000 + number)).into();
@@ -87,4 +88,41 @@ fn ids_run_out_after_256_members() {
         complete(&mut table, &Command::Replace(id));
     }
     assert_eq!(table.after(&Command::Join(candidate(999, "eu"))), Err(Refusal::OutOfIds));
+}
+
+#[test]
+fn a_table_whose_previous_placement_names_an_unknown_member_is_rejected() {
+    let mut table = cluster(Mode::Leaderless, Some(2), &["a", "b", "c"]);
+    assert!(table.is_valid());
+    table.placement.as_mut().expect("keys are sharded").previous[0] = vec![200];
+    assert_eq!(Message::decode(&Message::Table(table.into()).encode()), None);
+}
+
+#[test]
+fn a_table_with_an_impossible_round_is_rejected() {
+    let table = cluster(Mode::Leaderless, None, &["a", "b"]);
+    let table = table.after(&Command::Drain(1)).expect("a valid command");
+    let round = table.round.clone().expect("a drain starts a round");
+    assert!(table.is_valid());
+    for round in [
+        Round { waiting: BTreeSet::new(), ..round.clone() },
+        Round { waiting: [NodeId(9)].into(), ..round.clone() },
+        Round { step: table.version.revision, ..round },
+    ] {
+        assert!(!Table { round: Some(round), ..table.clone() }.is_valid());
+    }
+}
+
+#[test]
+fn the_last_active_member_is_not_drained() {
+    let mut table = cluster(Mode::Leaderless, Some(2), &["a", "b"]);
+    table.members[1].state = State::Leaving;
+    assert_eq!(table.after(&Command::Drain(0)), Err(Refusal::Last));
+}
+
+#[test]
+#[should_panic(expected = "one membership change runs at a time")]
+fn a_change_does_not_start_during_a_round() {
+    let table = cluster(Mode::Leaderless, Some(2), &["a", "b"]);
+    table.after(&Command::Drain(1)).expect("a valid command").start_change();
 }
