@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_come_back_and_their_length_is_known() {
+    fn varints_round_trip_with_the_predicted_length() {
         for shift in 0..64 {
             for value in [1u64 << shift, (1 << shift) - 1, u64::MAX >> shift] {
                 let mut bytes = Vec::new();
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_and_overflowing_varints_are_refused() {
+    fn unterminated_and_overflowing_varints_are_rejected() {
         assert_eq!(Cursor::new(&[0x80; 3]).varint(), None);
         assert_eq!(Cursor::new(&[0xff; 20]).varint(), None);
         let mut eleven_bits_too_many = vec![0xff; 9];

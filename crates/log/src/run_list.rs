@@ -105,7 +105,7 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_random_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let mut list = RunList::new(&bytes);
             while list.next().is_some() {}
         }

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marker_comes_back_and_a_damaged_one_does_not() {
+    fn a_marker_round_trips_and_a_damaged_one_is_rejected() {
         let identity = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let seed = Some(("incoming.part".to_owned(), Lsn(9)));
         for (seed, aside) in [(seed, Some(3)), (None, None)] {

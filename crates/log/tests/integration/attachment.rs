@@ -193,7 +193,7 @@ fn damage_anywhere_installs_no_wrong_record() {
 }
 
 #[test]
-fn the_power_may_fail_at_every_step() {
+fn a_reseed_survives_a_power_loss_at_every_step() {
     let sender = Sender::new();
     let bytes = sender.send(0);
     let changes = {

@@ -103,7 +103,7 @@ impl Model {
 
 /// One run of the process: its batches, the injected faults, and how it ends.
 #[derive(Clone, Debug)]
-struct Life {
+struct Uptime {
     batches: Vec<Vec<Step>>,
     power_off_after: u64,
     opening_power_off_after: u64,
@@ -115,13 +115,13 @@ struct Life {
     power_loss: bool,
 }
 
-fn life() -> impl Strategy<Value = Life> {
+fn uptime() -> impl Strategy<Value = Uptime> {
     let batches = prop::collection::vec(prop::collection::vec(step(), 0..5), 1..30);
     let faults = (prop::option::of(0u64..4000), 0u64..100, prop::option::of(2u64..5));
     (batches, 0u64..160, 0u64..16, faults, any::<u64>(), any::<bool>()).prop_map(
         |(batches, power_off_after, opening_power_off_after, faults, crash_seed, power_loss)| {
             let (free_bytes, fail_write, short_write_every) = faults;
-            Life {
+            Uptime {
                 batches,
                 power_off_after,
                 opening_power_off_after,
@@ -150,17 +150,17 @@ impl Expected {
         assert!(self.synced.is(found), "{:?} is not {found:?}", self.synced);
     }
 
-    fn live(&mut self, disk: &FaultDisk, life: &Life) {
+    fn run_until_crash(&mut self, disk: &FaultDisk, uptime: &Uptime) {
         let mut log = open(disk).0;
-        let free_bytes = life.free_bytes.map(|bytes| disk.used_bytes() + bytes);
+        let free_bytes = uptime.free_bytes.map(|bytes| disk.used_bytes() + bytes);
         disk.plan(FaultPlan {
-            power_off_after: Some(disk.changes_done() + life.power_off_after),
-            short_write_every: life.short_write_every,
-            fail_write: Some(disk.writes_done() + life.fail_write),
+            power_off_after: Some(disk.changes_done() + uptime.power_off_after),
+            short_write_every: uptime.short_write_every,
+            fail_write: Some(disk.writes_done() + uptime.fail_write),
             capacity_bytes: free_bytes,
             ..FaultPlan::default()
         });
-        for steps in &life.batches {
+        for steps in &uptime.batches {
             let mut model = self.synced.clone();
             let records: Vec<_> = steps.iter().map(|step| model.run(step)).collect();
             match log.write(&records) {
@@ -174,21 +174,21 @@ impl Expected {
     }
 }
 
-fn live_and_die(disk: &FaultDisk, expected: &mut Expected, life: &Life) {
+fn run_and_crash(disk: &FaultDisk, expected: &mut Expected, uptime: &Uptime) {
     // An interrupted open must not change the outcome of the next one.
-    let power_off_after = Some(disk.changes_done() + life.opening_power_off_after);
+    let power_off_after = Some(disk.changes_done() + uptime.opening_power_off_after);
     disk.plan(FaultPlan { power_off_after, ..FaultPlan::default() });
     let _ = try_open(disk);
-    disk.crash(life.crash_seed ^ 1);
+    disk.crash(uptime.crash_seed ^ 1);
     expected.check(&open(disk).1);
-    expected.live(disk, life);
+    expected.run_until_crash(disk, uptime);
     disk.plan(FaultPlan::default());
-    if life.power_loss {
-        disk.crash(life.crash_seed);
+    if uptime.power_loss {
+        disk.crash(uptime.crash_seed);
     }
     expected.check(&open(disk).1);
     // The state that `open` returned must be durable.
-    disk.crash(life.crash_seed ^ 2);
+    disk.crash(uptime.crash_seed ^ 2);
     let again = open(disk).1;
     assert!(again.torn_bytes <= MARK_BYTES, "only the mark may be torn");
     expected.check(&again);
@@ -198,17 +198,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_synced_is_there_and_nothing_else(lives in prop::collection::vec(life(), 1..5)) {
+    fn exactly_the_synced_batches_are_recovered(uptimes in prop::collection::vec(uptime(), 1..5)) {
         let disk = FaultDisk::new();
         let mut expected = Expected::default();
-        for life in &lives {
-            live_and_die(&disk, &mut expected, life);
+        for uptime in &uptimes {
+            run_and_crash(&disk, &mut expected, uptime);
         }
     }
 }
 
 #[test]
-fn a_power_loss_at_every_single_change_keeps_what_was_synced() {
+fn synced_batches_survive_a_power_loss_at_every_change() {
     let batches: Vec<_> = (0..16)
         .map(|i| match i % 4 {
             0 => vec![Step::Hard(30), Step::Append(200)],
@@ -221,7 +221,7 @@ fn a_power_loss_at_every_single_change_keeps_what_was_synced() {
         for seed in 0..6 {
             let disk = FaultDisk::new();
             let mut expected = Expected::default();
-            let life = Life {
+            let uptime = Uptime {
                 batches: batches.clone(),
                 power_off_after,
                 opening_power_off_after: seed,
@@ -231,9 +231,9 @@ fn a_power_loss_at_every_single_change_keeps_what_was_synced() {
                 crash_seed: seed,
                 power_loss: true,
             };
-            live_and_die(&disk, &mut expected, &life);
-            live_and_die(&disk, &mut expected, &life);
+            run_and_crash(&disk, &mut expected, &uptime);
+            run_and_crash(&disk, &mut expected, &uptime);
         }
     }
-    assert!(options().rewrite_bytes < 4000, "so the lives above rewrite the file");
+    assert!(options().rewrite_bytes < 4000, "the runs above must trigger a rewrite");
 }

@@ -47,14 +47,14 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn records_come_back(records in prop::collection::vec(record(), 0..8)) {
+    fn records_round_trip(records in prop::collection::vec(record(), 0..8)) {
         let mut body = Vec::new();
         encode_records(&records, &mut body);
         prop_assert_eq!(decode_records(&body), Some(records));
     }
 
     #[test]
-    fn what_decodes_encodes_to_the_same_bytes(body in prop::collection::vec(0u8..7, 0..60)) {
+    fn decoded_records_encode_to_the_same_bytes(body in prop::collection::vec(0u8..7, 0..60)) {
         if let Some(records) = decode_records(&body) {
             let mut again = Vec::new();
             encode_records(&records, &mut again);

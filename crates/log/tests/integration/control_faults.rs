@@ -14,7 +14,7 @@ const HEADER_BYTES: u64 = 48;
 const FRAME_BYTES: u64 = 17;
 
 #[test]
-fn what_was_written_is_recovered() {
+fn written_batches_are_recovered() {
     let disk = FaultDisk::new();
     assert!(open(&disk).1.created);
     let mut log = small(&disk);
@@ -34,7 +34,7 @@ fn what_was_written_is_recovered() {
 }
 
 #[test]
-fn records_that_do_not_follow_are_refused_as_a_whole() {
+fn a_batch_with_an_index_gap_is_rejected_as_a_whole() {
     let disk = FaultDisk::new();
     let mut log = small(&disk);
     let before = contents(&disk);
@@ -44,7 +44,7 @@ fn records_that_do_not_follow_are_refused_as_a_whole() {
         other => panic!("{other:?}"),
     }
     assert_eq!(contents(&disk), before);
-    log.write(&[entry(4, 1)]).expect("the store goes on");
+    log.write(&[entry(4, 1)]).expect("the store is still writable");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_flipped_bit_after_the_last_batch_is_harmless() {
 }
 
 #[test]
-fn damage_says_where_it_is_and_what_to_do() {
+fn a_damage_error_has_the_offset_and_advice() {
     let disk = FaultDisk::new();
     drop(small(&disk));
     let second = HEADER_BYTES + FRAME_BYTES;
@@ -164,7 +164,7 @@ fn a_failed_write_changes_nothing_and_can_be_repeated() {
                 Err(ControlLogError::Io { .. }) => {
                     let recovered = open(&disk).1;
                     assert_eq!(indexes(&recovered), [1, 2, 3]);
-                    assert_eq!(recovered.torn_bytes, 0, "the tail was cut at once");
+                    assert_eq!(recovered.torn_bytes, 0, "the tail was truncated immediately");
                     log.write(&[hard(b"term 9"), entry(4, 100)]).expect("repeated");
                 }
                 Err(other) => panic!("{other}"),
@@ -185,7 +185,7 @@ fn on_a_full_disk_a_batch_is_refused_until_there_is_space() {
         assert!(matches!(full, Err(ControlLogError::NoSpace)), "{full:?}");
         assert_eq!(indexes(&open(&disk).1), [1, 2, 3]);
     }
-    log.write(&[hard(b"small")]).expect("what is allocated can be used");
+    log.write(&[hard(b"small")]).expect("allocated space is usable");
     disk.plan(FaultPlan::default());
     log.write(&[entry(4, 1500)]).expect("there is space again");
     let recovered = open(&disk).1;
@@ -207,7 +207,7 @@ fn a_failed_sync_is_final() {
     }
     let recovered = open(&disk).1;
     disk.crash(1);
-    assert_eq!(open(&disk).1.entries, recovered.entries, "what open returns is durable");
+    assert_eq!(open(&disk).1.entries, recovered.entries, "the recovered state is durable");
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn fill_until_rewritten<D: Disk>(log: &mut ControlLog<D>, mut last: u64) -> u64 
 }
 
 #[test]
-fn a_long_file_with_little_in_it_is_rewritten() {
+fn a_large_file_with_little_live_data_is_compacted() {
     let disk = FaultDisk::new();
     let mut log = small(&disk);
     let last = fill_until_rewritten(&mut log, 3);
@@ -248,7 +248,7 @@ fn a_long_file_with_little_in_it_is_rewritten() {
 }
 
 #[test]
-fn a_long_file_with_much_in_it_is_left_alone() {
+fn a_large_file_with_much_live_data_is_not_compacted() {
     let disk = FaultDisk::new();
     let mut log = small(&disk);
     let mut before = 0;
@@ -278,7 +278,7 @@ fn a_rewrite_is_postponed_on_a_full_disk() {
     disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes() + 10), ..FaultPlan::default() });
     log.write(&[hard(b"still")]).expect("the old file has room");
     assert!(log.used_bytes() > before);
-    assert_eq!(disk.list().expect("listed"), [CONTROL_LOG], "no half file stays");
+    assert_eq!(disk.list().expect("listed"), [CONTROL_LOG], "no partial file remains");
     disk.plan(FaultPlan::default());
     fill_until_rewritten(&mut log, last);
     assert_eq!(open(&disk).1.hard.as_deref(), Some(&b"still"[..]));
@@ -316,7 +316,7 @@ fn a_rewrite_that_is_interrupted_at_any_step_keeps_everything() {
             let kept = indexes(&after);
             let whole = kept == [last, last + 1];
             assert!(whole || (kept == [last] && !written), "after {changes} changes: {kept:?}");
-            assert_eq!(disk.list().expect("listed"), [CONTROL_LOG], "no half file stays");
+            assert_eq!(disk.list().expect("listed"), [CONTROL_LOG], "no partial file remains");
             log.write(&[snapshot(last, u64::MAX)]).expect("written");
         }
     }
@@ -377,7 +377,7 @@ fn a_partial_file_of_a_failed_rewrite_is_never_published() {
 }
 
 #[test]
-fn a_real_directory_keeps_a_store() {
+fn a_control_log_on_a_real_directory_is_recovered() {
     let dir = tempfile::tempdir().expect("created");
     let disk = FsDisk::open(dir.path()).expect("opened");
     let (mut log, recovered) = ControlLog::open(&disk, NODE, options()).expect("opened");

@@ -46,7 +46,7 @@ fn a_file_of_version_1_is_read() {
     assert_eq!(recovered.snapshot, Some((4, 4u64.to_le_bytes().to_vec())));
     assert_eq!(indexes(&recovered), [4, 5]);
     assert_eq!((recovered.created, recovered.torn_bytes), (false, 0));
-    log.write(&[ControlRecord::Reset]).expect("writing goes on");
+    log.write(&[ControlRecord::Reset]).expect("the log is still writable");
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub(crate) fn records_of(frame: &Frame<'_>) -> Vec<(Lsn, Vec<u8>)> {
     let FrameBody::Runs(runs) = &frame.body else { return Vec::new() };
     let records = runs.iter().flat_map(|run| run.records());
     records
-        .map(|record| record.expect("the record is whole"))
+        .map(|record| record.expect("the record is well-formed"))
         .map(|r| (r.lsn, r.effects.to_vec()))
         .collect()
 }

@@ -15,7 +15,7 @@ fn a_directory_is_opened_by_one_process_at_a_time() {
     let disk = FsDisk::open(&path).expect("opened");
     let refused = FsDisk::open(&path);
     assert!(matches!(&refused, Err(DirError::InUse { .. })), "{refused:?}");
-    FsDisk::open_unlocked(&path).expect("looking is allowed");
+    FsDisk::open_unlocked(&path).expect("opening without the lock succeeds");
     let clone = disk.clone();
     drop(disk);
     assert!(FsDisk::open(&path).is_err(), "a clone holds the lock");
@@ -24,7 +24,7 @@ fn a_directory_is_opened_by_one_process_at_a_time() {
 }
 
 #[test]
-fn files_do_what_the_log_expects_of_them() {
+fn real_files_meet_the_disk_contract() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = FsDisk::open(dir.path()).expect("opened");
     let file = disk.create("a").expect("created");

@@ -34,7 +34,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// One run of the process: its steps, the time of the power loss, and the crash seed.
 #[derive(Clone, Debug)]
-struct Life {
+struct Uptime {
     steps: Vec<Step>,
     power_off_after: u64,
     recovery_power_off_after: u64,
@@ -44,7 +44,7 @@ struct Life {
     starts_small: bool,
 }
 
-fn life() -> impl Strategy<Value = Life> {
+fn uptime() -> impl Strategy<Value = Uptime> {
     let steps = prop::collection::vec(step(), 1..40);
     let short = prop::option::of(2u64..5);
     (steps, 0u64..80, 0u64..20, short, any::<u64>(), any::<(bool, bool)>()).prop_map(
@@ -55,7 +55,7 @@ fn life() -> impl Strategy<Value = Life> {
             short_write_every,
             crash_seed,
             (zero_fill, starts_small),
-        )| Life {
+        )| Uptime {
             steps,
             power_off_after,
             recovery_power_off_after,
@@ -139,40 +139,42 @@ fn recover_after(disk: &FaultDisk, after: Lsn) -> Result<(Records, Recovered), R
     Ok((records, recovered))
 }
 
-fn live_and_crash(disk: &FaultDisk, model: &mut Model, life: &Life) {
+fn run_and_crash(disk: &FaultDisk, model: &mut Model, uptime: &Uptime) {
     let power_off = |after| {
         let power_off_after = Some(disk.changes_done() + after);
-        let short_write_every = life.short_write_every;
+        let short_write_every = uptime.short_write_every;
         disk.plan(FaultPlan { power_off_after, short_write_every, ..FaultPlan::default() });
     };
     // An interrupted recovery must not change the outcome of the next one.
-    power_off(life.recovery_power_off_after);
+    power_off(uptime.recovery_power_off_after);
     let _ = recover_after(disk, model.retained_after);
-    disk.crash(life.crash_seed ^ 1);
+    disk.crash(uptime.crash_seed ^ 1);
     let (records, recovered) =
         recover_after(disk, model.retained_after).expect("a crash is not damage");
     model.check(&records, &recovered);
-    let allocate = if life.zero_fill { Allocate::ZeroFill } else { Allocate::Fallocate };
-    let first_bytes = if life.starts_small { SEGMENT_BYTES / 16 } else { SEGMENT_BYTES };
+    let allocate = if uptime.zero_fill { Allocate::ZeroFill } else { Allocate::Fallocate };
+    let first_bytes = if uptime.starts_small { SEGMENT_BYTES / 16 } else { SEGMENT_BYTES };
     let options = WriterOptions { allocate, first_bytes, ..options() };
-    power_off(life.power_off_after);
+    power_off(uptime.power_off_after);
     if let Ok(mut writer) = Writer::open(disk.clone(), identity(), recovered.end, options) {
-        for step in &life.steps {
+        for step in &uptime.steps {
             model.run(&mut writer, step);
         }
     }
-    disk.crash(life.crash_seed);
+    disk.crash(uptime.crash_seed);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_synced_survives_and_the_rest_is_a_prefix(lives in prop::collection::vec(life(), 1..6)) {
+    fn recovery_yields_a_prefix_with_all_synced_frames(
+        uptimes in prop::collection::vec(uptime(), 1..6)
+    ) {
         let disk = FaultDisk::new();
         let mut model = Model::default();
-        for life in &lives {
-            live_and_crash(&disk, &mut model, life);
+        for uptime in &uptimes {
+            run_and_crash(&disk, &mut model, uptime);
         }
         let (records, recovered) = recover_after(&disk, model.retained_after).expect("a crash is not damage");
         model.check(&records, &recovered);
@@ -180,7 +182,7 @@ proptest! {
 }
 
 #[test]
-fn a_crash_at_every_single_change_keeps_what_was_synced() {
+fn synced_frames_survive_a_crash_at_every_change() {
     for last_change in 0..120 {
         for seed in 0..8 {
             let disk = FaultDisk::new();
@@ -192,7 +194,7 @@ fn a_crash_at_every_single_change_keeps_what_was_synced() {
                 3 => Step::Retain(4),
                 _ => Step::Prepare,
             });
-            let life = Life {
+            let uptime = Uptime {
                 steps: steps.collect(),
                 power_off_after: last_change,
                 recovery_power_off_after: seed,
@@ -201,8 +203,8 @@ fn a_crash_at_every_single_change_keeps_what_was_synced() {
                 zero_fill: seed % 2 == 0,
                 starts_small: seed >= 4,
             };
-            live_and_crash(&disk, &mut model, &life);
-            live_and_crash(&disk, &mut model, &life);
+            run_and_crash(&disk, &mut model, &uptime);
+            run_and_crash(&disk, &mut model, &uptime);
             let (records, recovered) =
                 recover_after(&disk, model.retained_after).expect("a crash is not damage");
             model.check(&records, &recovered);
@@ -210,8 +212,8 @@ fn a_crash_at_every_single_change_keeps_what_was_synced() {
     }
 }
 
-fn short_life(steps: Vec<Step>, power_off_after: u64, recovery: u64, crash_seed: u64) -> Life {
-    Life {
+fn short_uptime(steps: Vec<Step>, power_off_after: u64, recovery: u64, crash_seed: u64) -> Uptime {
+    Uptime {
         steps,
         power_off_after,
         recovery_power_off_after: recovery,
@@ -222,23 +224,23 @@ fn short_life(steps: Vec<Step>, power_off_after: u64, recovery: u64, crash_seed:
     }
 }
 
-fn check_lives(lives: &[Life]) {
+fn check_uptimes(uptimes: &[Uptime]) {
     let disk = FaultDisk::new();
     let mut model = Model::default();
-    for life in lives {
-        live_and_crash(&disk, &mut model, life);
+    for uptime in uptimes {
+        run_and_crash(&disk, &mut model, uptime);
     }
     let (records, recovered) = recover_after(&disk, Lsn::ZERO).expect("a crash is not damage");
     model.check(&records, &recovered);
 }
 
 #[test]
-fn a_spare_whose_renaming_was_lost_does_not_bring_its_frames_back() {
+fn the_frames_of_a_spare_whose_rename_was_lost_are_never_recovered() {
     let append = |bytes| Step::Append(1, bytes);
-    check_lives(&[
-        short_life(vec![append(0), Step::Prepare], 0, 0, 0),
-        short_life(vec![append(0), Step::Prepare, Step::Write], 7, 0, 14_365_792_316_809_798_898),
-        short_life(vec![append(1), Step::Prepare], 3, 0, 1_607_858_809_943_090_532),
+    check_uptimes(&[
+        short_uptime(vec![append(0), Step::Prepare], 0, 0, 0),
+        short_uptime(vec![append(0), Step::Prepare, Step::Write], 7, 0, 14_365_792_316_809_798_898),
+        short_uptime(vec![append(1), Step::Prepare], 3, 0, 1_607_858_809_943_090_532),
     ]);
 }
 
@@ -246,9 +248,9 @@ fn a_spare_whose_renaming_was_lost_does_not_bring_its_frames_back() {
 fn removing_torn_segments_never_loses_the_first_before_the_last() {
     let append = Step::Append;
     let steps = vec![Step::Prepare, append(3, 122), append(2, 7095), append(1, 0), append(1, 3882)];
-    check_lives(&[
-        short_life(vec![append(1, 0)], 0, 0, 0),
-        short_life(steps, 19, 0, 5_349_020_101_829_771_106),
-        short_life(vec![append(1, 0)], 0, 3, 7_625_017_040_554_524_062),
+    check_uptimes(&[
+        short_uptime(vec![append(1, 0)], 0, 0, 0),
+        short_uptime(steps, 19, 0, 5_349_020_101_829_771_106),
+        short_uptime(vec![append(1, 0)], 0, 3, 7_625_017_040_554_524_062),
     ]);
 }

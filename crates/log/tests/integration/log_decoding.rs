@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn runs_come_back_as_they_were_built(
+    fn runs_round_trip_through_the_builder(
         records in prop::collection::vec((0u64..1 << 40, prop::collection::vec(any::<u8>(), 0..300)), 1..20)
     ) {
         let mut builder = RunBuilder::new(stream(), Epoch(3), Lsn(17), Hlc(5));

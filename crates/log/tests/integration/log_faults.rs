@@ -31,7 +31,7 @@ fn damage_of(disk: &FaultDisk) -> Box<trefoil_log::Damage> {
 }
 
 #[test]
-fn damage_to_synced_frames_is_refused_and_names_what_is_lost() {
+fn damage_to_synced_frames_fails_recovery_and_reports_the_lost_records() {
     let disk = FaultDisk::new();
     drop(three_synced_frames(&disk));
     let name = &segments(&disk)[0];
@@ -75,7 +75,7 @@ fn repair_keeps_the_good_part_and_archives_the_rest() {
     }
     drop(writer);
     let names = segments(&disk);
-    assert!(names.len() > 2, "the damage is to have segments behind it");
+    assert!(names.len() > 2, "segments must follow the damage");
     let second_frame = SEGMENT_HEADER_BYTES as u64
         + verify(&disk, Some(identity())).expect("readable").tally.bytes / 40;
     disk.flip_bit(&names[0], second_frame + 200, 0);
@@ -95,11 +95,11 @@ fn repair_keeps_the_good_part_and_archives_the_rest() {
     assert_eq!(recovered.end.last_seq, damage.last_good);
     assert_eq!(records.len() as u64, recovered.end.positions.get(stream()).0);
     assert_eq!(repair(&disk, Some(identity())).expect("readable").verdict, Verdict::End);
-    append(&mut open(&disk, recovered), 1, 1).expect("writing goes on");
+    append(&mut open(&disk, recovered), 1, 1).expect("the log is still writable");
 }
 
 #[test]
-fn a_repair_remembers_the_epochs_that_it_cuts_off() {
+fn a_repair_records_the_epochs_that_it_truncates() {
     let disk = FaultDisk::new();
     let mut writer = three_synced_frames(&disk);
     let entry = EpochEntry { epoch: Epoch(6), leader: NodeId(1), first_lsn: Lsn(31) };
@@ -114,7 +114,7 @@ fn a_repair_remembers_the_epochs_that_it_cuts_off() {
 }
 
 #[test]
-fn a_repair_that_is_cut_short_loses_nothing() {
+fn an_interrupted_repair_loses_nothing() {
     for changes in 0..12 {
         let disk = FaultDisk::new();
         let mut writer = three_synced_frames(&disk);
@@ -139,7 +139,7 @@ fn a_repair_that_is_cut_short_loses_nothing() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_reported() {
+fn a_torn_tail_is_truncated_and_reported() {
     let disk = FaultDisk::new();
     let mut writer = three_synced_frames(&disk);
     append(&mut writer, 5, 100).expect("appended");
@@ -154,7 +154,7 @@ fn a_torn_tail_is_cut_and_reported() {
     assert_eq!(torn.offset + torn.bytes_cut, end);
     assert!(!recovered.clean_stop);
     assert_eq!(disk.contents(name).expect("there").len() as u64, torn.offset);
-    assert_eq!(recover_all(&disk).1.torn, None, "cut once and for all");
+    assert_eq!(recover_all(&disk).1.torn, None, "the torn tail stays truncated");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_full_disk_refuses_frames_and_takes_them_later() {
     }
     assert!(refused > 80);
     assert!(matches!(writer.prepare(), Err(WriteError::NoSpace { .. })));
-    writer.sync().expect("what was accepted can be synced");
+    writer.sync().expect("accepted frames can be synced");
     let accepted = writer.appended(stream());
     disk.plan(FaultPlan::default());
     while writer.prepare().expect("prepared") == Prepared::More {}
@@ -232,7 +232,7 @@ fn a_failed_sync_is_final() {
 }
 
 #[test]
-fn old_frames_of_recycled_segments_never_come_back() {
+fn stale_frames_of_recycled_segments_are_never_recovered() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     let mut recycled = 0;
@@ -254,7 +254,7 @@ fn old_frames_of_recycled_segments_never_come_back() {
         .expect("one")
         .bytes as usize;
     let bytes = disk.contents(&current).expect("there");
-    assert!(bytes[used..].iter().any(|byte| *byte != 0), "old frames lie behind the end");
+    assert!(bytes[used..].iter().any(|byte| *byte != 0), "stale frames follow the end");
     let from = [(stream(), Lsn(durable.0 - 1))].into_iter().collect();
     let recovered = recover(&disk, identity(), &from, |_| Ok(())).expect("recovered");
     assert_eq!(recovered.end.positions.get(stream()), durable);
@@ -262,7 +262,7 @@ fn old_frames_of_recycled_segments_never_come_back() {
 }
 
 #[test]
-fn segments_go_only_when_no_stream_needs_them() {
+fn segments_are_removed_only_when_no_stream_needs_them() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     let quiet = Stream { shard: ShardId(7), origin: Origin(3) };
@@ -412,7 +412,7 @@ fn a_background_sync_covers_the_frames_written_before_it() {
 }
 
 #[test]
-fn a_segment_whose_renaming_was_interrupted_is_no_segment() {
+fn a_segment_whose_rename_was_interrupted_is_ignored() {
     let disk = FaultDisk::new();
     drop(three_synced_frames(&disk));
     // The file exists, but its header was never written.
@@ -487,8 +487,8 @@ fn a_corrupt_header_is_detected_without_the_node_identity() {
     drop(three_synced_frames(&disk));
     disk.flip_bit(&segments(&disk)[0], 20, 3);
     let Verdict::Damaged(damage) = verify(&disk, None).expect("readable").verdict else {
-        panic!("a good frame stands behind the header");
+        panic!("a valid frame follows the header");
     };
     assert_eq!((damage.fault, damage.frames_after), (Fault::SegmentHeader, 3));
-    assert_eq!(damage_of(&disk).frames_after, 3, "by who knows it as well");
+    assert_eq!(damage_of(&disk).frames_after, 3, "recovery, which knows the identity, agrees");
 }

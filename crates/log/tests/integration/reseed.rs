@@ -146,7 +146,7 @@ fn the_old_data_is_replaced_and_put_aside_or_removed() {
 }
 
 #[test]
-fn the_power_may_fail_at_every_step() {
+fn a_reseed_survives_a_power_loss_at_every_step() {
     let changes = {
         let disk = node();
         let before = disk.changes_done();
@@ -169,7 +169,7 @@ fn the_power_may_fail_at_every_step() {
             off_after(seed * 2);
             let _ = resume(&disk);
             disk.crash(seed + 1);
-            let resumed = resume(&disk).expect("it goes on");
+            let resumed = resume(&disk).expect("the reseed resumes");
             if is_old(&disk) {
                 assert!(!resumed);
                 old_states += 1;
@@ -201,7 +201,7 @@ fn a_node_without_data_adopts_a_history_without_a_snapshot() {
     replace(&disk, &with).expect("replaced");
     assert!(segments(&disk).is_empty() && list_snapshots(&disk).expect("a listing").is_empty());
     assert_eq!(seeded_until(&disk).expect("a listing"), None);
-    replace(&disk, &with).expect("replaced by nothing once more");
+    replace(&disk, &with).expect("a second empty replacement succeeds");
     assert_eq!(list_aside(&disk).expect("a listing").len(), 1);
     remove_aside(&disk, 1).expect("removed");
     assert_eq!(list_aside(&disk).expect("a listing"), []);
@@ -224,7 +224,7 @@ fn the_highest_used_epoch_is_kept() {
 }
 
 #[test]
-fn an_imported_snapshot_is_ours_and_a_seed() {
+fn an_imported_snapshot_gets_the_local_identity_and_a_seed_marker() {
     let disk = node();
     let name = import_snapshot(&disk, PART, adopted()).expect("imported");
     assert_eq!(name.end_lsn, Lsn(1010));

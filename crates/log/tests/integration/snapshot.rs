@@ -74,7 +74,7 @@ fn pieces_are_read_in_any_order_by_several_threads() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_noticed() {
+fn every_flipped_bit_and_every_truncation_is_detected() {
     let disk = FaultDisk::new();
     let name = write(&disk, 10, 3).expect("written");
     let bytes = disk.contents(&name).expect("there");
@@ -122,7 +122,7 @@ fn a_crash_at_every_change_leaves_a_whole_snapshot_or_none() {
                 newest_valid(&disk, identity(), ShardId(0), up_to).expect("listed");
             let found = found.expect("the older one is there");
             found.verify().expect("whole");
-            assert!(rejected.is_empty(), "a name is given only to a whole snapshot");
+            assert!(rejected.is_empty(), "only a complete snapshot is published");
             assert!(!finished || found.footer().end.lsn == Lsn(58));
             remove_unfinished(&disk).expect("removed");
             assert!(disk.list().expect("listed").iter().all(|name| name.ends_with(".trefoil")));

@@ -110,7 +110,7 @@ fn a_bad_sector_fails_a_reader_only_if_it_holds_a_frame() {
 }
 
 #[test]
-fn what_is_not_written_yet_is_not_read_and_comes_later() {
+fn buffered_records_are_delivered_only_once_written() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     let mut reader = reader(&disk);
@@ -126,7 +126,7 @@ fn what_is_not_written_yet_is_not_read_and_comes_later() {
 }
 
 #[test]
-fn a_reader_at_the_end_goes_on_after_a_restart_and_after_all_was_retained() {
+fn a_reader_at_the_end_continues_after_a_restart_and_after_retention() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     append(&mut writer, 5, 10).expect("appended");
@@ -195,7 +195,7 @@ fn corruption_is_distinguished_from_retention() {
 }
 
 #[test]
-fn nothing_before_a_cut_of_history_is_streamed() {
+fn nothing_before_a_truncation_is_streamed() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     append(&mut writer, 10, 20).expect("appended");
@@ -213,7 +213,7 @@ fn nothing_before_a_cut_of_history_is_streamed() {
     }
     assert!(matches!(seek(&mut behind, &writer, 5), Err(TailError::Gone { .. })));
     for after in 6..=11 {
-        seek(&mut at, &writer, after).expect("behind the cut");
+        seek(&mut at, &writer, after).expect("after the truncation");
         let records = read_all(&mut at, &writer).expect("readable");
         assert_eq!(lsns(&records), (after + 1..=11).collect::<Vec<_>>());
         assert!(records.iter().all(|(lsn, bytes)| *bytes == effects(*lsn, 30)), "the new ones");
@@ -228,7 +228,7 @@ fn nothing_before_a_cut_of_history_is_streamed() {
 }
 
 #[test]
-fn the_log_is_measured_by_its_segments() {
+fn the_log_size_is_the_sum_of_its_segments() {
     let disk = FaultDisk::new();
     let mut writer = reopen(&disk);
     for _ in 0..50 {
@@ -275,7 +275,7 @@ fn readers_on_other_threads_keep_up_with_the_writer() {
             append(&mut writer, 5, 40).expect("appended");
             writer.write().expect("written");
             for sender in [&sender, &late_sender] {
-                sender.send(writer.written_end(stream())).expect("the reader lives");
+                sender.send(writer.written_end(stream())).expect("the reader is running");
             }
         }
         drop((sender, late_sender));
@@ -417,7 +417,7 @@ impl Model {
                 let last = at + out.len() as u64;
                 assert_eq!(lsns(&out), (at + 1..=last).collect::<Vec<_>>());
                 assert!(last <= up_to.max(at));
-                assert!(read.more || last == up_to.max(at), "nothing is held back");
+                assert!(read.more || last == up_to.max(at), "all written records are delivered");
                 assert!(!read.more || !out.is_empty(), "it moves on");
                 for (lsn, bytes) in out {
                     assert_eq!(bytes, effects(lsn, self.records[&lsn.0]));

@@ -82,7 +82,11 @@ fn the_tail_is_archived_and_read_back() {
     assert_eq!((archive.epoch, archive.first, archive.last), (Epoch(1), Lsn(51), Lsn(120)));
     assert_eq!(archived(&disk, 0).expect("whole"), expected(51..=120, 100));
     assert_eq!(writer.archive_tail(stream(), Lsn(50)).expect("archived"), Some(archive.clone()));
-    assert_eq!(list_diverged(&disk).expect("a listing"), [archive], "the same archive once");
+    assert_eq!(
+        list_diverged(&disk).expect("a listing"),
+        [archive],
+        "an identical archive is not duplicated"
+    );
     assert_eq!(writer.archive_tail(stream(), Lsn(120)).expect("archived"), None);
     // The new branch is then truncated below the first truncation point.
     writer.truncate_stream(SHARD, Lsn(50)).expect("cut");
@@ -244,12 +248,12 @@ impl Model {
         }
         self.history.truncate(records.len());
         self.durable = records.len();
-        assert!(records == self.expected(), "the records that count are those of the branch");
+        assert!(records == self.expected(), "the valid records match the model");
         recovered
     }
 }
 
-fn live(disk: &FaultDisk, model: &mut Model, steps: &[Step], power: u64, seed: u64) {
+fn run_until_crash(disk: &FaultDisk, model: &mut Model, steps: &[Step], power: u64, seed: u64) {
     let recovered = model.check(disk);
     let power_off_after = Some(disk.changes_done() + power);
     disk.plan(FaultPlan { power_off_after, ..FaultPlan::default() });
@@ -259,7 +263,7 @@ fn live(disk: &FaultDisk, model: &mut Model, steps: &[Step], power: u64, seed: u
     }
     disk.crash(seed);
     for at in 0..list_diverged(disk).expect("a listing").len() {
-        archived(disk, at).expect("an archive that has its name is whole");
+        archived(disk, at).expect("a published archive is complete");
     }
 }
 
@@ -267,28 +271,31 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_cut_happens_wholly_or_not_at_all(
-        lives in prop::collection::vec((prop::collection::vec(step(), 1..30), 0u64..90, any::<u64>()), 1..6),
+    fn a_truncation_is_atomic(
+        uptimes in prop::collection::vec(
+            (prop::collection::vec(step(), 1..30), 0u64..90, any::<u64>()),
+            1..6,
+        ),
     ) {
         let disk = FaultDisk::new();
         let mut model = Model::default();
-        for (steps, power, seed) in &lives {
-            live(&disk, &mut model, steps, *power, *seed);
+        for (steps, power, seed) in &uptimes {
+            run_until_crash(&disk, &mut model, steps, *power, *seed);
         }
         model.check(&disk);
     }
 }
 
 #[test]
-fn the_power_may_fail_at_every_step_of_a_cut() {
+fn a_truncation_survives_a_power_loss_at_every_step() {
     let steps =
         [Step::Append(5), Step::Large, Step::Append(7), Step::Sync, Step::Cut(9), Step::Append(3)];
     for power in 0..60 {
         for seed in 0..8 {
             let disk = FaultDisk::new();
             let mut model = Model::default();
-            live(&disk, &mut model, &steps, power, seed);
-            live(&disk, &mut model, &steps, 90 - power, seed);
+            run_until_crash(&disk, &mut model, &steps, power, seed);
+            run_until_crash(&disk, &mut model, &steps, 90 - power, seed);
             model.check(&disk);
         }
     }
