@@ -217,6 +217,7 @@ impl<D: Disk> ControlLog<D> {
     }
 
     fn append(&mut self, frame: &[u8]) -> Result<(), ControlLogError> {
+        assert!(!self.stopped, "nothing is appended after a failed sync");
         if self.needs_truncate {
             self.truncate_failed_write()?;
         }
@@ -251,6 +252,8 @@ impl<D: Disk> ControlLog<D> {
     /// Writes the sync mark after the last batch. The next batch overwrites the mark, so a failed
     /// or partial write of it is harmless.
     fn mark_synced(&mut self) {
+        assert!(self.file.end <= self.file.allocated, "the batches end within the file");
+        assert!(!self.needs_truncate, "a failed write is truncated before a mark is written");
         let mark = batch::mark(self.file.mix, self.next_seq);
         if write_all_at(&self.file.file, &mark, self.file.end).is_ok() {
             self.file.allocated = self.file.allocated.max(self.file.end + mark.len() as u64);
@@ -280,6 +283,7 @@ impl<D: Disk> ControlLog<D> {
     }
 
     fn rewrite(&mut self) -> Result<(), ControlLogError> {
+        assert!(!self.stopped, "nothing is rewritten after a failed sync");
         remove_part(&self.disk)?;
         let step = self.options.preallocate_bytes;
         let file = write_part(&self.disk, self.node, self.next_seq, &self.contents, step)?;

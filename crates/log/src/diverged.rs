@@ -115,8 +115,17 @@ pub(crate) struct DivergedWriter<'a, D: Disk> {
     buffer: Vec<u8>,
     written_bytes: u64,
     last_seq: FrameSeq,
-    /// The first LSN, the last LSN, and the epoch of the last record.
-    extent: Option<(Lsn, Lsn, Epoch)>,
+    /// `None` until the first run is added.
+    extent: Option<Extent>,
+}
+
+/// The records in an archive.
+#[derive(Clone, Copy)]
+struct Extent {
+    first: Lsn,
+    last: Lsn,
+    /// The epoch of the last record.
+    epoch: Epoch,
 }
 
 impl<'a, D: Disk> DivergedWriter<'a, D> {
@@ -146,11 +155,15 @@ impl<'a, D: Disk> DivergedWriter<'a, D> {
 
     /// Appends a run as one frame.
     pub(crate) fn add(&mut self, run: &Run<'_>) -> io::Result<()> {
+        assert_eq!(run.header.stream(), self.stream, "an archive holds one stream");
+        if let Some(extent) = self.extent {
+            assert_eq!(run.header.base_lsn, extent.last.next(), "archived LSNs are consecutive");
+        }
         let mut head = 1u32.to_le_bytes().to_vec();
         put_run_prefix(run, &mut head);
         self.put_frame(FrameKind::Runs, &[&head, run.payload])?;
-        let first = self.extent.map_or(run.header.base_lsn, |(first, ..)| first);
-        self.extent = Some((first, run.header.last_lsn(), run.header.epoch));
+        let first = self.extent.map_or(run.header.base_lsn, |extent| extent.first);
+        self.extent = Some(Extent { first, last: run.header.last_lsn(), epoch: run.header.epoch });
         Ok(())
     }
 
@@ -176,7 +189,7 @@ impl<'a, D: Disk> DivergedWriter<'a, D> {
 
     /// Syncs the archive and gives it its final name. Returns `None` if it has no records.
     pub(crate) fn finish(mut self) -> io::Result<Option<DivergedName>> {
-        let Some((first, last, epoch)) = self.extent else {
+        let Some(Extent { first, last, epoch }) = self.extent else {
             self.disk.remove(PART)?;
             self.disk.sync_dir()?;
             return Ok(None);

@@ -45,6 +45,9 @@ pub struct FrameHeader {
 impl FrameHeader {
     /// Encodes the header, with a checksum that covers the concatenated parts of `body`.
     pub(crate) fn seal(&self, mix: FrameMix, body: &[&[u8]]) -> [u8; FRAME_HEADER_BYTES] {
+        assert!(self.durable < self.seq, "a frame reports only earlier frames as durable");
+        let body_bytes: usize = body.iter().map(|part| part.len()).sum();
+        assert_eq!(body_bytes, self.len as usize, "a frame's header has the length of its body");
         let mut bytes = [0; FRAME_HEADER_BYTES];
         bytes[4..8].copy_from_slice(&self.len.to_le_bytes());
         bytes[8] = self.kind as u8;

@@ -22,7 +22,7 @@ use crate::position::{FrameSeq, Identity, Positions, SegmentNo, Stream};
 use crate::scan::{LogScan, SegmentFile, Stop, Tally, is_needed, read_header};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentInfo, parse_spare_name};
 use crate::tail_check::{Torn, Verdict, classify_tail};
-use crate::voids::Voids;
+use crate::voids::{Void, Voids};
 
 /// The end of the recovered log, where writing resumes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -40,6 +40,21 @@ pub struct LogEnd {
     pub next_segment: SegmentNo,
     /// The truncations recorded in the log. The records that they void are still in the segments.
     pub voids: Voids,
+}
+
+impl LogEnd {
+    /// Asserts what the scan has established: the segments are consecutive, and end with the last
+    /// frame. It runs once per start, so it is also checked in release builds.
+    pub(crate) fn validate(&self) {
+        for pair in self.segments.windows(2) {
+            assert_eq!(pair[0].last_seq.next(), pair[1].first_seq, "segments are consecutive");
+        }
+        if let Some(last) = self.segments.last() {
+            assert_eq!(last.last_seq, self.last_seq, "the last segment has the last frame");
+        }
+        let is_in_log = |void: &Void| void.seq <= self.last_seq;
+        assert!(self.voids.iter().all(is_in_log), "no Truncate note follows the last frame");
+    }
 }
 
 /// The result of a recovery.
@@ -143,15 +158,17 @@ pub fn recover_up_to<D: Disk>(
     tally.segments.retain(|segment| segment.last_seq >= segment.first_seq);
     let positions = join(&tally.positions, from)?;
     let (last_seq, last_hlc) = (tally.last_seq(), tally.last_hlc);
+    let end = LogEnd {
+        last_seq,
+        positions,
+        last_hlc,
+        segments: tally.segments,
+        next_segment,
+        voids: tally.voids,
+    };
+    end.validate();
     Ok(Recovered {
-        end: LogEnd {
-            last_seq,
-            positions,
-            last_hlc,
-            segments: tally.segments,
-            next_segment,
-            voids: tally.voids,
-        },
+        end,
         frames: tally.frames,
         records: tally.records,
         bytes: tally.bytes,

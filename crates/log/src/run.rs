@@ -229,7 +229,7 @@ impl RunBuilder {
 
     /// Adds the next record and returns its LSN. `hlc` must not be below the previous record's.
     pub fn push(&mut self, hlc: Hlc, effects: &[u8]) -> Lsn {
-        assert!(hlc >= self.last_hlc, "stamps within a run do not decrease");
+        assert!(hlc >= self.last_hlc, "HLCs within a run do not decrease");
         put_record(&mut self.payload, hlc.0 - self.last_hlc.0, effects);
         self.last_hlc = hlc;
         self.header.count += 1;

@@ -204,7 +204,7 @@ impl<D: Disk> LogScan<D> {
     }
 
     pub(crate) fn stopped(&self) -> Stop {
-        self.stop.clone().expect("a scan is asked for its end after it ended")
+        self.stop.clone().expect("the scan has ended")
     }
 
     /// The name of the current segment's file.

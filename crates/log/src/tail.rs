@@ -432,6 +432,8 @@ fn deliver_runs<'a>(
             return Err(Fault::LsnGap { stream, expected: after.next(), found });
         }
         if let Some(part) = run.between(*after, up_to).map_err(|_| Fault::Body)? {
+            assert_eq!(part.header.base_lsn, after.next(), "delivered LSNs are consecutive");
+            assert!(part.header.last_lsn() <= up_to, "no record above the limit is delivered");
             done.runs += 1;
             done.bytes += (RUN_PREFIX_BYTES + part.payload.len()) as u64;
             *after = part.header.last_lsn();

@@ -53,7 +53,8 @@ impl Voids {
     }
 
     pub(crate) fn push(&mut self, void: Void) {
-        debug_assert!(self.list.last().is_none_or(|last| last.seq < void.seq));
+        let is_newest = self.list.last().is_none_or(|last| last.seq < void.seq);
+        assert!(is_newest, "Truncate notes are sorted by frame");
         self.list.push(void);
     }
 
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_void_if_any_later_note_is_about_it() {
+    fn a_record_is_void_if_any_later_note_truncates_it() {
         let (stream, other) = (Stream::leader(ShardId(0)), Stream::leader(ShardId(1)));
         let mut voids = Voids::default();
         for (stream, seq, lsn) in [(stream, 10, 80), (other, 11, 5), (stream, 20, 90)] {

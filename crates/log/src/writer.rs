@@ -12,7 +12,8 @@
 //! * `durable <= written <= appended`, for frames and per stream.
 //! * A failed or short write leaves no gap: the next attempt writes the same bytes at the same
 //!   offset.
-//! * After a failed sync, every call is rejected.
+//! * Each segment starts with the frame after the previous segment's last one.
+//! * After a failed sync, no frame is written and no sync is started.
 
 mod cut;
 mod discard;
@@ -151,12 +152,16 @@ pub struct Writer<D: Disk> {
 
 impl<D: Disk> Writer<D> {
     /// Continues the log where recovery found its end. Creates nothing before the first frame.
+    ///
+    /// # Panics
+    /// If the segments of `end` are not consecutive, or do not end with its last frame.
     pub fn open(
         disk: D,
         identity: Identity,
         end: LogEnd,
         options: WriterOptions,
     ) -> Result<Writer<D>, WriteError> {
+        end.validate();
         let next_segment = end.next_segment.max(SegmentNo(1));
         let spares = SparePool::clear(disk.clone(), next_segment)?;
         Ok(Writer {
@@ -192,7 +197,7 @@ impl<D: Disk> Writer<D> {
     /// If the runs do not continue their streams without a gap.
     pub fn append_runs(&mut self, runs: &[Run<'_>]) -> Result<FrameSeq, WriteError> {
         assert!(!runs.is_empty(), "a frame holds at least one run");
-        self.streams.check_dense(runs);
+        self.streams.assert_consecutive(runs);
         let payload: u64 = runs.iter().map(|run| run.payload.len() as u64).sum();
         let body_bytes = (RUN_COUNT_BYTES + runs.len() * RUN_PREFIX_BYTES) as u64 + payload;
         self.admit(body_bytes)?;
@@ -220,6 +225,7 @@ impl<D: Disk> Writer<D> {
         if header.frame_bytes() >= DIRECT_BYTES {
             self.mark_written();
         }
+        self.validate();
         Ok(header.seq)
     }
 
@@ -244,6 +250,7 @@ impl<D: Disk> Writer<D> {
             self.streams.truncate(stream, *lsn);
             self.voids.push(Void { stream, seq: header.seq, lsn: *lsn });
         }
+        self.validate();
         Ok(header.seq)
     }
 
@@ -264,6 +271,7 @@ impl<D: Disk> Writer<D> {
             self.buffer.shrink_to(self.options.buffer_bytes * 2);
         }
         self.mark_written();
+        self.validate();
         Ok(())
     }
 
@@ -350,6 +358,24 @@ impl<D: Disk> Writer<D> {
         })
     }
 
+    /// Asserts the invariants of the frame counters and segments, in constant time.
+    fn validate(&self) {
+        assert!(self.durable <= self.written, "only written frames are durable");
+        assert!(self.written <= self.appended, "only accepted frames are written");
+        let mut unsealed = self.appended.next();
+        if let Some(Current { info, written_bytes, capacity, .. }) = &self.current {
+            assert_eq!(info.last_seq, self.appended, "the current segment has the last frame");
+            let accepted_bytes = written_bytes + self.buffer.len() as u64;
+            assert_eq!(accepted_bytes, info.bytes, "every accepted byte is written or buffered");
+            assert!(info.bytes <= *capacity, "accepted frames fit in the allocated space");
+            unsealed = info.first_seq;
+        }
+        if let Some(sealed) = self.sealed.back() {
+            assert_eq!(sealed.last_seq.next(), unsealed, "segments are consecutive");
+            assert!(sealed.last_seq <= self.written, "a sealed segment is completely written");
+        }
+    }
+
     fn check_running(&self) -> Result<(), WriteError> {
         if self.stopped { Err(WriteError::Stopped) } else { Ok(()) }
     }
@@ -385,7 +411,6 @@ impl<D: Disk> Writer<D> {
         self.buffer.resize(start + FRAME_HEADER_BYTES, 0);
         put_body(&mut self.buffer);
         let (head, body) = self.buffer[start..].split_at_mut(FRAME_HEADER_BYTES);
-        debug_assert_eq!(body.len(), header.len as usize);
         let mix = FrameMix::new(self.identity, current.info.number);
         head.copy_from_slice(&header.seal(mix, &[body]));
         current.info.bytes += header.frame_bytes();
@@ -393,6 +418,7 @@ impl<D: Disk> Writer<D> {
 
     /// Writes a large frame without copying its payloads. The buffer must be empty.
     fn write_direct(&mut self, header: &FrameHeader, runs: &[Run<'_>]) -> Result<(), WriteError> {
+        assert!(self.buffer.is_empty(), "a large frame does not overtake buffered ones");
         let current = self.current.as_mut().expect("a frame was admitted to a segment");
         let mut prefixes = vec![Vec::new(); runs.len()];
         prefixes[0].extend_from_slice(&(runs.len() as u32).to_le_bytes());
@@ -418,6 +444,7 @@ impl<D: Disk> Writer<D> {
     }
 
     fn mark_written(&mut self) {
+        assert!(self.buffer.is_empty(), "buffered frames do not count as written");
         self.written = self.appended;
         if let Some(current) = &self.current {
             let (segment, bytes) = (current.info.first_seq, current.written_bytes);

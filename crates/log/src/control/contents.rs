@@ -195,12 +195,25 @@ impl Contents {
             self.entries.truncate((after.next - after.first) as usize);
         }
         self.bounds = after;
+        self.validate();
         Ok(())
+    }
+
+    /// Asserts what [`Bounds::after`] has established, and that the payloads match the bounds.
+    fn validate(&self) {
+        let Bounds { snapshot, first, next } = self.bounds;
+        assert_eq!(first + self.entries.len() as u64, next, "every index has one entry");
+        assert_eq!(snapshot.is_some(), self.snapshot.is_some(), "a snapshot has an index");
+        if let Some(index) = snapshot {
+            assert!(first <= index + 1, "no gap follows the snapshot");
+            assert!(next > index, "the entries do not end before the snapshot");
+        }
     }
 
     /// Appends records that rebuild these contents when applied to empty contents that start at
     /// [`Contents::first_index`].
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        self.validate();
         if let Some(hard) = &self.hard {
             put_hard(out, hard);
         }
@@ -255,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_keeps_the_entries_that_it_is_told_to() {
+    fn a_snapshot_keeps_the_entries_from_keep_from() {
         let five: Vec<_> = (1..=5).map(entry).collect();
         let with = |last| [&five[..], &[last]].concat();
         assert_eq!(indexes(&with(snapshot(3, 2))), [2, 3, 4, 5]);
@@ -266,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_cut_below_the_snapshot_go_altogether() {
+    fn truncating_below_the_snapshot_drops_all_entries() {
         let records = [&(1..=5).map(entry).collect::<Vec<_>>()[..], &[snapshot(3, 1)]].concat();
         let cut = |from| indexes(&[&records[..], &[ControlRecord::Truncate { from }]].concat());
         assert_eq!((cut(5), cut(4)), (vec![1, 2, 3, 4], vec![1, 2, 3]));
@@ -292,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoded_contents_make_the_same_contents() {
+    fn the_contents_round_trip() {
         let records = [
             vec![],
             vec![ControlRecord::Hard(b"vote".to_vec()), entry(1)],

@@ -119,21 +119,21 @@ impl Attached {
             read_full_at(file, &mut bytes, size.saturating_sub(count))?;
             Ok(bytes)
         };
-        let Some((segments, voids)) = counts(&read_last(FIXED_BYTES)?) else { return Ok(None) };
-        let trailer_bytes = 8 * segments + 16 * voids + FIXED_BYTES;
+        let Some(counts) = Counts::decode(&read_last(FIXED_BYTES)?) else { return Ok(None) };
+        let trailer_bytes = 8 * counts.segments + 16 * counts.voids + FIXED_BYTES;
         let end = size.checked_sub(trailer_bytes).filter(|_| trailer_bytes <= TRAILER_BYTES_MAX);
         let Some(end) = end else { return Ok(None) };
-        Ok(Attached::decode(&read_last(trailer_bytes)?, (segments, voids), end, stream))
+        Ok(Attached::decode(&read_last(trailer_bytes)?, counts, end, stream))
     }
 
     /// `end` is the trailer's offset in the file.
-    fn decode(trailer: &[u8], counts: (u64, u64), end: u64, stream: Stream) -> Option<Attached> {
+    fn decode(trailer: &[u8], counts: Counts, end: u64, stream: Stream) -> Option<Attached> {
         let (covered, crc) = trailer.strip_suffix(&MAGIC)?.split_last_chunk()?;
         if u32::from_le_bytes(*crc) != crc32c(covered) {
             return None;
         }
         let mut cursor = Cursor::new(covered);
-        let sizes: Vec<u64> = (0..counts.0).map(|_| cursor.u64()).collect::<Option<_>>()?;
+        let sizes: Vec<u64> = (0..counts.segments).map(|_| cursor.u64()).collect::<Option<_>>()?;
         let snapshot_bytes = sizes.iter().try_fold(end, |end, size| end.checked_sub(*size))?;
         let mut at = snapshot_bytes;
         let place = |size: &u64| {
@@ -142,7 +142,7 @@ impl Attached {
         };
         let segments = sizes.iter().map(place).collect();
         let mut voids = Voids::default();
-        for _ in 0..counts.1 {
+        for _ in 0..counts.voids {
             let (seq, lsn) = (FrameSeq(cursor.u64()?), Lsn(cursor.u64()?));
             if voids.newest(stream).is_some_and(|before| before.seq >= seq) {
                 return None;
@@ -153,8 +153,17 @@ impl Attached {
     }
 }
 
-/// The numbers of segments and of truncations, if these are the last bytes of a trailer.
-fn counts(fixed: &[u8]) -> Option<(u64, u64)> {
-    let mut cursor = Cursor::new(fixed.strip_suffix(&MAGIC)?);
-    Some((cursor.u32()?.into(), cursor.u32()?.into()))
+/// The numbers of segments and of truncations in a trailer.
+#[derive(Clone, Copy)]
+struct Counts {
+    segments: u64,
+    voids: u64,
+}
+
+impl Counts {
+    /// Returns `None` unless these are the last bytes of a trailer.
+    fn decode(fixed: &[u8]) -> Option<Counts> {
+        let mut cursor = Cursor::new(fixed.strip_suffix(&MAGIC)?);
+        Some(Counts { segments: cursor.u32()?.into(), voids: cursor.u32()?.into() })
+    }
 }

@@ -79,12 +79,14 @@ impl Tally {
     }
 
     pub(crate) fn enter(&mut self, segment: SegmentInfo) {
+        assert_eq!(segment.last_seq, self.last_seq, "a scan enters only the following segment");
         self.segments.push(segment);
     }
 
     /// Adds a frame to the tally, unless its records are malformed or do not continue their
     /// streams.
     pub(crate) fn count(&mut self, frame: &Frame<'_>) -> Result<Result<(), Fault>, ScanError> {
+        assert_eq!(frame.header.seq, self.last_seq.next(), "a scan yields consecutive frames");
         let counted = match &frame.body {
             FrameBody::Runs(runs) => self.count_runs(runs)?,
             FrameBody::Note(note) => {

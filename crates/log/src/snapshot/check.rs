@@ -65,6 +65,7 @@ impl<F: DiskFile> SnapshotCheck<F> {
             (rest, self.offset) = (&rest[count..], self.offset + count as u64);
         }
         let (footer, is_done) = (self.reader.footer(), self.offset == self.reader.pieces_end);
+        assert!(!is_done || self.piece.is_none(), "the last piece's checksum was verified");
         if is_done && self.counts.is_some_and(|it| it != (footer.pieces, footer.records)) {
             return Err(SnapshotError::Count);
         }

@@ -31,6 +31,8 @@ pub struct SnapshotWriter<D: Disk> {
     pieces: u64,
     records: u64,
     start_lsn: trefoil_clock::Lsn,
+    /// The end in the footer, once the file is complete and synced.
+    sealed: Option<SnapshotEnd>,
 }
 
 impl<D: Disk> SnapshotWriter<D> {
@@ -49,6 +51,7 @@ impl<D: Disk> SnapshotWriter<D> {
             pieces: 0,
             records: 0,
             start_lsn: header.start_lsn,
+            sealed: None,
         })
     }
 
@@ -57,8 +60,10 @@ impl<D: Disk> SnapshotWriter<D> {
     /// # Errors
     /// The caller must abandon the snapshot.
     /// # Panics
-    /// If the piece is older than the snapshot's start, or its payload is 4 GiB or more.
+    /// If the file is sealed, the piece is older than the snapshot's start, or its payload is 4 GiB
+    /// or more.
     pub fn piece(&mut self, head: &PieceHead, payload: &[u8]) -> io::Result<()> {
+        assert!(self.sealed.is_none(), "no piece follows the footer");
         assert!(head.lsn >= self.start_lsn, "no piece is older than its snapshot's start");
         self.buffer.extend_from_slice(&head.seal(payload));
         if payload.len() >= BUFFER_BYTES {
@@ -97,15 +102,21 @@ impl<D: Disk> SnapshotWriter<D> {
 
     /// Writes the footer and syncs the file. Returns its temporary name, for reading it back.
     pub fn seal(&mut self, end: SnapshotEnd) -> io::Result<&str> {
+        assert!(self.sealed.is_none(), "a snapshot has one footer");
         let footer = SnapshotFooter { end, pieces: self.pieces, records: self.records };
         self.buffer.extend_from_slice(&footer.encode());
         self.flush()?;
         self.sync()?;
+        self.sealed = Some(end);
         Ok(&self.part)
     }
 
     /// Durably gives a sealed file its final name, and returns that.
+    ///
+    /// # Panics
+    /// Unless the file was sealed with the same `end`.
     pub fn publish(self, end: SnapshotEnd) -> io::Result<String> {
+        assert_eq!(self.sealed, Some(end), "only a sealed snapshot gets its final name");
         let name = snapshot_name(end.lsn);
         self.disk.rename(&self.part, &name)?;
         self.disk.sync_dir()?;

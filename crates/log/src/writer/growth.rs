@@ -62,6 +62,7 @@ impl<D: Disk> Writer<D> {
             return Err(WriteError::new(&current.info.name(), size - current.capacity, source));
         }
         current.capacity = size;
+        self.validate();
         Ok(())
     }
 }

@@ -26,6 +26,8 @@ pub(super) struct Marker<F> {
 
 impl<F: DiskFile> Marker<F> {
     fn store(&mut self) {
+        let EndMark { written, durable, .. } = self.mark;
+        assert!(durable.frame <= written.frame, "the mark's durable end is within its written end");
         self.mark.encode(&mut self.bytes);
         _ = write_all_at(&self.file, &self.bytes, 0);
     }
@@ -72,6 +74,7 @@ impl<D: Disk> Writer<D> {
     /// Records the end of `stream` in `log.end` from now on, if the options name a boot. `epoch` is
     /// the highest one in the log. Call it before the first append.
     pub fn keep_end_mark(&mut self, stream: Stream, epoch: Epoch) -> Result<(), WriteError> {
+        assert!(self.current.is_none(), "the end mark is opened before the first append");
         let Some(boot) = self.options.boot else { return Ok(()) };
         self.highest_epoch = epoch;
         let end = Reach { frame: self.durable, lsn: self.durable(stream), epoch };

@@ -50,6 +50,9 @@ impl<D: Disk> Writer<D> {
         let spare = self.spares.take(needed, usual)?;
         let first_seq = self.appended.next();
         let number = self.spares.number_for(&spare);
+        if let Some(current) = &self.current {
+            assert!(number > current.info.number, "segment numbers ascend");
+        }
         let info = SegmentInfo::empty(number, first_seq);
         if let Err(source) = self.disk.rename(&spare.name(), &info.name()) {
             if source.kind() != io::ErrorKind::NotFound {
@@ -82,6 +85,7 @@ impl<D: Disk> Writer<D> {
             }
             self.sealed.push_back(old.info);
         }
+        self.validate();
         Ok(())
     }
 

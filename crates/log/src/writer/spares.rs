@@ -43,7 +43,8 @@ impl<F> Spare<F> {
 /// The spares of a log, and the numbers for new ones.
 pub(super) struct SparePool<D: Disk> {
     disk: D,
-    /// Ready to be used, ascending by number, of the regular size unless one was put back.
+    /// Ready to be used, and of the regular size unless one was put back. Their numbers need not
+    /// ascend: see [`SparePool::number_for`].
     ready: VecDeque<Spare<D::File>>,
     /// The spare that is being filled with zeros. Its `size` is the progress so far.
     filling: Option<Spare<D::File>>,
@@ -86,6 +87,7 @@ impl<D: Disk> SparePool<D> {
     /// gap in the numbers.
     pub(super) fn release(&mut self, unused: Option<SegmentNo>) {
         if let Some(number) = unused.filter(|number| number.next() == self.next_number) {
+            assert!(number > self.last_used, "a used segment number is never released");
             self.next_number = number;
         }
     }
@@ -163,9 +165,11 @@ impl<D: Disk> SparePool<D> {
     /// Adds a file that was prepared, perhaps only in part, or a retired one whose new name is
     /// durable.
     pub(super) fn add(&mut self, spare: Spare<D::File>, options: &WriterOptions) {
+        assert!(spare.number < self.next_number, "a spare's number was reserved for it");
         if spare.size == options.segment_bytes {
             self.ready.push_back(spare);
         } else {
+            assert!(self.filling.is_none(), "one spare is filled at a time");
             self.filling = Some(spare);
         }
     }

@@ -6,7 +6,7 @@ use super::waypoint::{Place, Waypoints};
 use crate::position::{Positions, Stream};
 use crate::run::Run;
 
-/// Invariant: `durable <= written <= appended`.
+/// Invariant: `durable <= syncing <= written <= appended`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     pub(super) appended: Lsn,
@@ -15,6 +15,14 @@ pub(super) struct Progress {
     /// The LSN that will be durable if the running sync succeeds.
     syncing: Lsn,
     pub(super) waypoints: Waypoints,
+}
+
+impl Progress {
+    fn validate(&self) {
+        assert!(self.durable <= self.syncing, "a sync never lowers the durable LSN");
+        assert!(self.syncing <= self.written, "a sync covers only written records");
+        assert!(self.written <= self.appended, "only accepted records are written");
+    }
 }
 
 /// Progress per stream, sorted by stream.
@@ -41,14 +49,14 @@ impl StreamTable {
     }
 
     /// Panics if the runs, in this order, leave a gap in a stream.
-    pub(super) fn check_dense(&self, runs: &[Run<'_>]) {
+    pub(super) fn assert_consecutive(&self, runs: &[Run<'_>]) {
         for (at, run) in runs.iter().enumerate() {
             let stream = run.header.stream();
             let earlier = runs[..at].iter().rev().find(|other| other.header.stream() == stream);
             let last =
                 earlier.map_or_else(|| self.get(stream).appended, |other| other.header.last_lsn());
             assert!(run.header.count > 0, "a run holds at least one record");
-            assert_eq!(run.header.base_lsn, last.next(), "records of {stream} are dense");
+            assert_eq!(run.header.base_lsn, last.next(), "LSNs of {stream} are consecutive");
         }
     }
 
@@ -73,12 +81,14 @@ impl StreamTable {
                 *position = lsn.min(*position);
             }
             progress.waypoints = Waypoints::default();
+            progress.validate();
         }
     }
 
     /// Records that all accepted frames are written, and that they end at `end`.
     pub(super) fn mark_written(&mut self, end: Place, spacing_bytes: u64) {
         for (_, progress) in &mut self.rows {
+            progress.validate();
             progress.written = progress.appended;
             progress.waypoints.pass(progress.written, end, spacing_bytes);
         }
@@ -87,11 +97,13 @@ impl StreamTable {
     pub(super) fn mark_syncing(&mut self) {
         for (_, progress) in &mut self.rows {
             progress.syncing = progress.written;
+            progress.validate();
         }
     }
 
     pub(super) fn mark_durable(&mut self) {
         for (_, progress) in &mut self.rows {
+            progress.validate();
             progress.durable = progress.syncing;
         }
     }

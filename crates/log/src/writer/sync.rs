@@ -63,8 +63,13 @@ impl<D: Disk> Writer<D> {
     }
 
     /// Like [`Writer::start_sync`], but only for what is written. It works while writes fail.
+    ///
+    /// # Panics
+    /// If an earlier sync has not been finished, or the writer has stopped.
     pub fn start_sync_written(&mut self) -> SyncTicket<D> {
         assert!(!self.sync_running, "one sync runs at a time");
+        // The kernel may have dropped the dirty pages, so a second sync could falsely succeed.
+        assert!(!self.stopped, "a stopped writer starts no sync");
         let mut files = std::mem::take(&mut self.unsynced);
         if let Some(current) = &self.current
             && self.written > self.durable
@@ -82,13 +87,18 @@ impl<D: Disk> Writer<D> {
     ///
     /// # Errors
     /// [`WriteError::SyncFailed`] is final: the writer rejects all further calls.
+    /// # Panics
+    /// If this writer did not start the sync.
     pub fn finish_sync(&mut self, done: SyncDone) -> Result<(), WriteError> {
+        assert!(self.sync_running, "a sync is finished by the writer that started it");
         self.sync_running = false;
         if let Err(source) = done.result {
             self.stopped = true;
             return Err(WriteError::SyncFailed { source });
         }
-        self.durable = self.durable.max(done.up_to);
+        assert!(done.up_to >= self.durable, "the durable frame never moves back");
+        self.durable = done.up_to;
+        self.validate();
         self.streams.mark_durable();
         self.marker.iter_mut().for_each(Marker::on_synced);
         // If a segment was started during the sync, its name still needs one.

@@ -22,6 +22,8 @@ pub struct Upkeep<D: Disk> {
     step: Step<D::File>,
     /// The first frame of the segment that was current at the start.
     current: Option<FrameSeq>,
+    /// The first frame of the oldest sealed segment at the start.
+    oldest: Option<FrameSeq>,
 }
 
 pub(super) enum Step<F> {
@@ -41,6 +43,7 @@ pub struct UpkeepDone<D: Disk> {
     /// A segment number that was reserved for the step and that no file has.
     unused: Option<SegmentNo>,
     current: Option<FrameSeq>,
+    oldest: Option<FrameSeq>,
 }
 
 enum Outcome<F> {
@@ -55,7 +58,7 @@ enum Outcome<F> {
 impl<D: Disk> Upkeep<D> {
     /// Does the I/O.
     pub fn run(self) -> UpkeepDone<D> {
-        let Upkeep { disk, options, step, current } = self;
+        let Upkeep { disk, options, step, current, oldest } = self;
         let (outcome, unused) = match step {
             Step::Prepare(number, filling) => {
                 match spares::fill(&disk, number, filling, &options) {
@@ -80,14 +83,15 @@ impl<D: Disk> Upkeep<D> {
             },
             Step::SyncNames => (Outcome::NamesSynced(disk.sync_dir()), None),
         };
-        UpkeepDone { outcome, unused, current }
+        UpkeepDone { outcome, unused, current, oldest }
     }
 }
 
 impl<D: Disk> Writer<D> {
     pub(super) fn upkeep(&self, step: Step<D::File>) -> Upkeep<D> {
         let (disk, options) = (self.disk.clone(), self.options.clone());
-        Upkeep { disk, options, step, current: self.current_first() }
+        let oldest = self.sealed.front().map(|segment| segment.first_seq);
+        Upkeep { disk, options, step, current: self.current_first(), oldest }
     }
 
     /// Starts the next step of [`Writer::prepare`], unless a spare is ready or the log is still
@@ -110,16 +114,18 @@ impl<D: Disk> Writer<D> {
     ///
     /// # Errors
     /// The step can be started again, except after [`WriteError::SyncFailed`], which is final.
+    /// # Panics
+    /// If another step has retired a segment since this one started to retire it.
     pub fn finish_upkeep(&mut self, done: UpkeepDone<D>) -> Result<Retained, WriteError> {
-        let UpkeepDone { outcome, unused, current } = done;
+        let UpkeepDone { outcome, unused, current, oldest } = done;
         self.spares.release(unused);
         let mut retained = Retained::default();
         match outcome {
             Outcome::Prepared(spare) => self.spares.add(spare, &self.options),
             Outcome::Retired(spare, synced) => {
-                if let Some(retired) = self.sealed.pop_front() {
-                    self.voids.forget_before(retired.last_seq.next());
-                }
+                let retired = self.sealed.pop_front().filter(|it| Some(it.first_seq) == oldest);
+                let retired = retired.expect("segments are retired one at a time, oldest first");
+                self.voids.forget_before(retired.last_seq.next());
                 self.on_names_synced(synced, current)?;
                 match spare {
                     Some(spare) => {

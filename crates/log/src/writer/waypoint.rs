@@ -40,6 +40,7 @@ impl Waypoints {
             let [_, newest] = *pair;
             let is_near = newest.place.segment == place.segment
                 && place.bytes < newest.place.bytes.saturating_add(spacing_bytes);
+            assert!(lsn >= newest.lsn, "a truncation clears the waypoints above it");
             if !is_near {
                 *pair = [newest, Waypoint { lsn, place }];
             }

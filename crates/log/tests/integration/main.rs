@@ -11,6 +11,7 @@ mod fixture;
 mod fs_disk;
 mod golden;
 mod growth;
+mod invariants;
 mod log_crash;
 mod log_decoding;
 mod log_faults;
