@@ -9,13 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Hlc, Lsn, Position};
 use trefoil_log::{
-    Disk as _, DiskFile as _, SnapshotReader, TailReader, list_snapshots, put_run, read_full_at,
+    Disk as _, DiskFile as _, SnapshotReader, list_snapshots, put_run, read_full_at,
 };
 
 use crate::Replica;
 use crate::backup_state::{Export, ExportFiles};
-use crate::data_dir::stream;
-use crate::replication::Role;
+use crate::committed_log::{self, Reach, Reader};
 use crate::sync::lock;
 
 const PIECE_BYTES: usize = 256 << 10;
@@ -74,29 +73,14 @@ pub fn member_names(replica: &Replica) -> (String, Vec<String>) {
     (map.name(map.own()).into(), names)
 }
 
-/// The last record that is committed and in this node's log. None: the node has no valid data now.
-#[must_use]
-pub fn committed(replica: &Replica) -> Option<Lsn> {
-    let (replication, appended) = (&replica.replication, replica.log.appended());
-    let is_incomplete =
-        replica.regions.as_ref().is_some_and(|it| it.is_joining(replica) || it.has_lost_data());
-    let generation = replication.role_generation();
-    let committed = match replication.role() {
-        _ if is_incomplete || replica.settings.replication.is_witness() => return None,
-        Role::Leading if replica.control_plane.lease.holds() => replica.released(),
-        Role::Following if replication.is_ready() => replication.commit(),
-        _ => return None,
-    };
-    (replication.role_generation() == generation).then_some(committed.min(appended))
-}
-
 /// Starts an export for a client that includes at least the record `at_least`.
 ///
 /// # Errors
 /// The node has no valid data.
 pub fn begin(replica: &Replica, client: u64, at_least: Lsn, now_ms: u64) -> io::Result<()> {
     let role_generation = replica.replication.role_generation();
-    committed(replica).ok_or_else(|| io::Error::other("this node has no committed data now"))?;
+    committed_log::end(replica)
+        .ok_or_else(|| io::Error::other("this node has no committed data now"))?;
     let export = Export {
         disk: crate::diverged::disk(&replica.settings).map_err(io::Error::other)?,
         role_generation,
@@ -163,35 +147,32 @@ impl Export {
             self.await_snapshot(replica)?;
             return Ok(Piece::Wait);
         };
-        let is_committed = committed(replica).is_some_and(|lsn| lsn >= self.end);
-        let written = replica.log.written_end().filter(|_| is_committed || files.log.is_some());
-        let Some(written) = written else {
+        let is_committed = committed_log::end(replica).is_some_and(|lsn| lsn >= self.end);
+        let may_start = is_committed && replica.log.written_end().is_some();
+        if files.log.is_none() && !may_start {
             if self.used_ms < files.opened_ms + COMMIT_TIMEOUT_MS {
                 return Ok(Piece::Wait);
             }
             let text = format!("record {} is not committed; check `trefoil status`", self.end);
             return Err(io::Error::other(text));
-        };
+        }
         let Some(log) = &mut files.log else {
-            let mut log =
-                TailReader::new(self.disk.clone(), replica.replication.identity(), stream());
-            log.seek(&written, self.from)
-                .inspect_err(|it| replica.on_log_error(it))
-                .map_err(io::Error::other)?;
+            let mut log = Reader::new(self.disk.clone(), Reach::SinceTruncation);
+            log.seek(replica, self.from).map_err(io::Error::other)?;
             files.log = Some(log);
             return Ok(Piece::Log(Vec::new()));
         };
-        if files.pending.is_empty() && log.after() < self.end {
+        if files.pending.is_empty() && log.position() < self.end {
             let mut runs = Vec::new();
-            let read = log.read(&written, self.end, PIECE_BYTES as u64, |run| {
+            let read = log.read(replica, self.end, PIECE_BYTES as u64, |run| {
                 files.last_hlc =
                     run.records().flatten().fold(files.last_hlc, |max, it| max.max(it.hlc));
                 put_run(&run, &mut runs);
             });
-            read.inspect_err(|it| replica.on_log_error(it)).map_err(io::Error::other)?;
+            read.map_err(io::Error::other)?;
             files.pending = runs.into();
         }
-        if !files.pending.is_empty() || log.after() < self.end {
+        if !files.pending.is_empty() || log.position() < self.end {
             return Ok(Piece::Log(
                 files.pending.drain(..files.pending.len().min(PIECE_BYTES)).collect(),
             ));

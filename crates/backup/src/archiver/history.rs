@@ -2,7 +2,7 @@
 
 use trefoil_clock::{EpochTable, Hlc, Lsn};
 use trefoil_replica::lost_record::LostRecord;
-use trefoil_replica::{Replica, export, fingerprint};
+use trefoil_replica::{Replica, committed_log, fingerprint};
 
 use crate::branch::{History, LogState};
 use crate::error::Result;
@@ -16,7 +16,7 @@ impl History for LocalHistory<'_> {
             node: replication.identity().node.to_string(),
             epochs: EpochTable::clone(&replication.epochs()),
             end: self.0.log.appended(),
-            is_leader: replication.is_leading() && export::committed(self.0).is_some(),
+            is_leader: replication.is_leading() && committed_log::end(self.0).is_some(),
         })
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use trefoil_replica::export;
+use trefoil_replica::{committed_log, export};
 
 use super::Context;
 use super::base::Schedule;
@@ -77,7 +77,7 @@ impl Leader {
         let placement = branch::place(location, &trunk, current, &mut LocalHistory(replica))?;
         let is_leader =
             placement.log.is_leader && replica.replication.role_generation() == generation;
-        let Some(committed) = export::committed(replica).filter(|_| is_leader) else {
+        let Some(committed) = committed_log::end(replica).filter(|_| is_leader) else {
             self.active = None;
             return Ok(());
         };

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use trefoil_clock::{Lsn, Position};
-use trefoil_log::{FsDisk, TailError, TailReader, put_run};
-use trefoil_replica::data_dir::stream;
-use trefoil_replica::export;
+use trefoil_log::{FsDisk, TailError, put_run};
+use trefoil_replica::committed_log::{self, Reach, ReadError, Reader};
 use trefoil_replica::fingerprint::{self, Fingerprinter};
 
 use super::Context;
@@ -30,7 +29,7 @@ pub(super) struct Shipper {
     previous: Option<Segment>,
     is_head_stale: bool,
     /// Kept between uploads, because seeking can be slow.
-    reader: Option<TailReader<FsDisk>>,
+    reader: Reader<FsDisk>,
 }
 
 /// The result of a round of uploads.
@@ -67,7 +66,7 @@ impl Shipper {
             unbroken_since: committed,
             previous: None,
             is_head_stale: false,
-            reader: None,
+            reader: Reader::new(context.disk.clone(), Reach::SinceTruncation),
         }
     }
 
@@ -118,7 +117,7 @@ impl Shipper {
     }
 
     pub(super) fn is_caught_up(&self) -> bool {
-        export::committed(&self.context.replica).is_none_or(|lsn| lsn <= self.archived)
+        committed_log::end(&self.context.replica).is_none_or(|lsn| lsn <= self.archived)
     }
 
     pub(super) fn unbroken_since(&self) -> Lsn {
@@ -149,14 +148,15 @@ impl Shipper {
     pub(super) fn ship(&mut self) -> Result<Shipped> {
         let context = Arc::clone(&self.context);
         let started_ms = now_ms();
-        let Some(committed) = export::committed(&context.replica) else { return Ok(Shipped::Done) };
+        let Some(committed) = committed_log::end(&context.replica) else {
+            return Ok(Shipped::Done);
+        };
         let is_idle = self.archived >= committed;
         if is_idle && Claim::read(&context.location, &self.stream)?.value != self.claim {
             return Ok(Shipped::Overtaken);
         }
         while self.archived < committed {
-            let read =
-                self.read_segment(committed).inspect_err(|it| context.replica.on_log_error(it));
+            let read = self.read_segment(committed);
             // After a role change, the log may hold other records under the same LSNs.
             if !self.is_current() {
                 return Ok(Shipped::Done);
@@ -164,8 +164,11 @@ impl Shipper {
             match read {
                 Ok(Some(upload)) if !self.upload(&upload)? => return Ok(Shipped::Overtaken),
                 Ok(Some(_)) => {}
-                Ok(None) => return Ok(Shipped::Done),
-                Err(error @ (TailError::Gone { .. } | TailError::Damaged { .. })) => {
+                Ok(None) | Err(ReadError::NotOpen) => return Ok(Shipped::Done),
+                Err(
+                    error @ (ReadError::Log(TailError::Gone { .. } | TailError::Damaged { .. })
+                    | ReadError::Malformed(_)),
+                ) => {
                     self.skip_to(committed, &error.to_string());
                 }
                 Err(error) => return Err(Error::Source(error.to_string())),
@@ -218,18 +221,9 @@ impl Shipper {
     }
 
     /// Reads the next records of one epoch.
-    fn read_segment(&mut self, committed: Lsn) -> std::result::Result<Option<Upload>, TailError> {
-        let Context { replica, disk, .. } = &*self.context;
-        let Some(written) = replica.log.written_end() else { return Ok(None) };
-        let mut reader = match self.reader.take() {
-            Some(reader) if reader.after() == self.archived => reader,
-            _ => {
-                let mut reader =
-                    TailReader::new(disk.clone(), replica.replication.identity(), stream());
-                reader.seek(&written, self.archived)?;
-                reader
-            }
-        };
+    fn read_segment(&mut self, committed: Lsn) -> std::result::Result<Option<Upload>, ReadError> {
+        let (replica, reader) = (&self.context.replica, &mut self.reader);
+        reader.seek(replica, self.archived)?;
         let epochs = replica.replication.epochs();
         let up_to = last_of_epoch(&epochs, self.archived.next(), committed);
         let mut content = self.previous.map(|it| it.file_name()).unwrap_or_default().into_bytes();
@@ -238,7 +232,7 @@ impl Shipper {
             (None, Fingerprinter::default(), true);
         while has_more && content.len() < FILE_BYTES {
             let room = (FILE_BYTES - content.len()) as u64;
-            let read = reader.read(&written, up_to, room, |run| {
+            let read = reader.read(replica, up_to, room, |run| {
                 for record in run.records().flatten() {
                     first_hlc.get_or_insert(record.hlc);
                     fingerprinter.add(&record);
@@ -247,8 +241,8 @@ impl Shipper {
             });
             has_more = read?.more;
         }
-        let (after, position) = (epochs.position(self.archived), epochs.position(reader.after()));
-        self.reader = Some(reader);
+        let (after, position) =
+            (epochs.position(self.archived), epochs.position(reader.position()));
         Ok(first_hlc.zip(fingerprinter.finish()).map(|(first_hlc, fingerprint)| {
             let last = Point { position, hlc: fingerprint.hlc };
             Upload {

@@ -22,7 +22,7 @@ use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_replica::slots::stored_holdings;
-use trefoil_replica::{Replica, export};
+use trefoil_replica::{Replica, committed_log, export};
 
 use crate::branch::Branches;
 use crate::error::{Error, Result};
@@ -223,7 +223,7 @@ impl Worker {
         let interval = Duration::from_millis(replica.settings.backup.log_interval_ms.load(Relaxed));
         let is_due =
             self.last_round.is_none_or(|(at, of)| at.elapsed() >= interval || of != generation);
-        if !(is_due || is_awaited) || export::committed(&replica).is_none() {
+        if !(is_due || is_awaited) || committed_log::end(&replica).is_none() {
             return;
         }
         if self.context.awaits_level()

@@ -28,7 +28,7 @@ use crate::link::Link;
 use feed::Feed;
 use history::{Checkpoint, Histories};
 pub use save::start_saving;
-use tail::{LogView, Reader, Tail};
+use tail::{LogView, Purpose, Tail};
 use translate::{State, Translator};
 
 const REPLICAS_MAX: usize = 16;
@@ -109,7 +109,7 @@ impl Primary {
             return send_functions(context, client);
         }
         let (log, pin) =
-            (LogView::new(context, Reader::Replica), context.replica.log.pin(Lsn::ZERO));
+            (LogView::new(context, Purpose::Replica), context.replica.log.pin(Lsn::ZERO));
         if let Some(SyncRequest::Psync { id, offset: Some(offset) }) =
             client.handshake.request.clone()
             && client.handshake.changes_id

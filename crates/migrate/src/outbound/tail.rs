@@ -1,10 +1,10 @@
-//! Reads committed records back from the write-ahead log.
+//! Reads committed records for a Redis replica or an RDB file, while the node keeps its role.
 
 use std::io;
 
 use trefoil_clock::Lsn;
-use trefoil_log::{FsDisk, TailReader};
-use trefoil_replica::data_dir::stream;
+use trefoil_log::FsDisk;
+use trefoil_replica::committed_log::{self, Reach, Reader};
 use trefoil_replica::replication::Role;
 use trefoil_store::record::{DecodeError, Stamp};
 
@@ -14,7 +14,7 @@ const READ_BYTES: u64 = 256 << 10;
 
 /// The purpose for which the log is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reader {
+pub(super) enum Purpose {
     /// A Redis replica, which only the leader of an unsharded cluster serves.
     Replica,
     /// The RDB file in the data directory, which a follower can write too.
@@ -27,20 +27,20 @@ pub(super) struct LogView<'c> {
     pub(super) context: &'c Context,
     pub(super) role_generation: u64,
     pub(super) is_follower: bool,
-    reader: Reader,
+    purpose: Purpose,
 }
 
 impl<'c> LogView<'c> {
-    pub(super) fn new(context: &'c Context, reader: Reader) -> LogView<'c> {
+    pub(super) fn new(context: &'c Context, purpose: Purpose) -> LogView<'c> {
         let replication = &context.replica.replication;
         let role_generation = replication.role_generation();
-        let is_follower = reader == Reader::Save && replication.role() == Role::Following;
-        LogView { context, role_generation, is_follower, reader }
+        let is_follower = purpose == Purpose::Save && replication.role() == Role::Following;
+        LogView { context, role_generation, is_follower, purpose }
     }
 
     pub(super) fn check_current(self) -> io::Result<()> {
         let replication = &self.context.replica.replication;
-        if self.reader == Reader::Replica {
+        if self.purpose == Purpose::Replica {
             self.context.check_leading(self.role_generation)?;
             return self.context.check_unsharded();
         }
@@ -57,46 +57,32 @@ impl<'c> LogView<'c> {
         Ok(())
     }
 
-    /// The last record that is committed and in the log files.
+    /// The last record that is committed and in the log files. It is zero while a leader waits for
+    /// its lease, so that a Redis replica stays connected meanwhile.
     pub(super) fn end(self) -> io::Result<Lsn> {
-        let replica = &self.context.replica;
-        let committed = match self.is_follower {
-            // If the follower is ready after this, it has applied only committed records.
-            true => Some(replica.keyspace.sequencer().last_lsn()),
-            false => replica.released_in(self.role_generation, None),
-        };
+        let end = committed_log::end(&self.context.replica);
         self.check_current()?;
-        Ok(committed.min(replica.log.written_end().map(|end| end.lsn)).unwrap_or(Lsn::ZERO))
+        Ok(end.unwrap_or(Lsn::ZERO))
     }
 }
 
 pub(super) struct Tail<'c> {
     pub(super) log: LogView<'c>,
-    reader: TailReader<FsDisk>,
+    reader: Reader<FsDisk>,
 }
 
 impl<'c> Tail<'c> {
     /// Fails if the log no longer has the records after `after`.
     pub(super) fn open(log: LogView<'c>, after: Lsn) -> io::Result<Tail<'c>> {
         log.check_current()?;
-        let context = log.context;
-        let written = context
-            .replica
-            .log
-            .written_end()
-            .ok_or_else(|| io::Error::other("the log is not open"))?;
-        let mut reader =
-            TailReader::new(context.disk.clone(), context.replica.replication.identity(), stream());
-        reader
-            .seek(&written, after)
-            .inspect_err(|it| context.replica.on_log_error(it))
-            .map_err(io::Error::other)?;
+        let mut reader = Reader::new(log.context.disk.clone(), Reach::SinceTruncation);
+        reader.seek(&log.context.replica, after).map_err(io::Error::other)?;
         Ok(Tail { log, reader })
     }
 
     /// The last record that was read.
     pub(super) fn position(&self) -> Lsn {
-        self.reader.after()
+        self.reader.position()
     }
 
     /// Visits some of the committed records up to `up_to`. Returns their size in bytes.
@@ -106,19 +92,17 @@ impl<'c> Tail<'c> {
         mut visit: impl FnMut(Stamp, &[u8]) -> Result<(), DecodeError>,
     ) -> io::Result<u64> {
         let up_to = up_to.min(self.log.end()?);
-        let Some(written) = self.log.context.replica.log.written_end() else { return Ok(0) };
         let mut result = Ok(());
-        let read = self.reader.read(&written, up_to, READ_BYTES, |run| {
+        let read = self.reader.read(&self.log.context.replica, up_to, READ_BYTES, |run| {
             if result.is_ok() {
-                result = run.records().try_for_each(|record| {
-                    let record = record.map_err(io::Error::other)?;
+                result = run.records().flatten().try_for_each(|record| {
                     visit(Stamp { lsn: record.lsn, hlc: record.hlc }, record.effects)
-                        .map_err(io::Error::other)
                 });
             }
         });
-        let read = read.inspect_err(|it| self.log.context.replica.on_log_error(it));
-        result?;
+        // After a role change, the log may hold other records under the same LSNs.
+        self.log.check_current()?;
+        result.map_err(io::Error::other)?;
         Ok(read.map_err(io::Error::other)?.bytes)
     }
 }

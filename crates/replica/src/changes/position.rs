@@ -14,13 +14,13 @@ use super::FeedError;
 use super::records::Records;
 use crate::change_slots::{Causal, Part, fold_id};
 use crate::slots::stored_holdings;
-use crate::{Replica, export};
+use crate::{Replica, committed_log};
 
 /// The last record that is committed, in the log's files and applied.
 pub(super) fn committed(replica: &Replica) -> Result<Lsn, FeedError> {
     let text = "this node has no committed data now; check `trefoil status`";
     let committed =
-        export::committed(replica).ok_or_else(|| FeedError::Unavailable(text.into()))?;
+        committed_log::end(replica).ok_or_else(|| FeedError::Unavailable(text.into()))?;
     if is_planted(Defect::FeedReadsUncommitted) {
         return Ok(replica.log.appended());
     }

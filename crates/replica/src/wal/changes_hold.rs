@@ -59,7 +59,7 @@ impl ChangesHold {
     }
 
     /// Set by the log thread before it publishes an extent with other segments or truncations.
-    pub(super) fn set_layout(&self, layout: LogLayout) {
+    pub(crate) fn set_layout(&self, layout: LogLayout) {
         *lock(&self.layout) = Arc::new(layout);
     }
 

@@ -7,6 +7,7 @@ use trefoil_cluster::sharding::Holdings;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
+use trefoil_replica::committed_log;
 use trefoil_replica::export::{self, Piece};
 use trefoil_replica::fingerprint;
 use trefoil_replica::lost_record::LostRecord;
@@ -72,7 +73,7 @@ fn source(replica: &Replica) -> Fields {
     fields.optional("shards", replica.keyspace.holdings().map(|it| it.serves.bits()));
     fields.flag("leader", replica.replication.is_leading());
     fields.flag("ready", trefoil_replica::readiness::readiness(replica).is_ok());
-    fields.optional("committed", export::committed(replica).map(|lsn| lsn.0));
+    fields.optional("committed", committed_log::end(replica).map(|lsn| lsn.0));
     fields.number("last", replica.keyspace.sequencer().last_lsn().0);
     fields.list("others", others.map(|other| format!("{}:{}", other.host, other.port)).collect());
     describe_shard(replica, &mut fields);
@@ -105,7 +106,8 @@ fn history(replica: &Replica) -> Fields {
     fields.text("node", replica.replication.identity().node.to_string());
     fields.maps("epochs", replica.replication.epochs().entries().iter().map(describe).collect());
     fields.number("end", replica.log.appended().0);
-    fields.flag("leader", replica.replication.is_leading() && export::committed(replica).is_some());
+    let has_data = committed_log::end(replica).is_some();
+    fields.flag("leader", replica.replication.is_leading() && has_data);
     fields
 }
 
