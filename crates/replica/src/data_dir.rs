@@ -346,7 +346,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_kept_is_found_again() {
+    fn the_saved_role_and_members_are_loaded_again() {
         let disk = FaultDisk::new();
         assert_eq!(load_role(&disk).expect("readable"), None);
         let address = LeaderAddress { host: "h.example".into(), port: 7, door: PortKind::Clients };
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_found_again() {
+    fn the_saved_policy_is_loaded_again() {
         let disk = FaultDisk::new();
         assert_eq!(load_policy(&disk).expect("readable"), None);
         let (level, on_lost) = (AckLevel::Applied, OnLost::Degrade);
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_no_role() {
+    fn a_damaged_role_file_is_refused() {
         for text in ["", "lead", "follower", "follower h 1 x adopts", "follower h 1 peers"] {
             assert_eq!(parse_role(text), None, "{text}");
         }

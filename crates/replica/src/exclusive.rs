@@ -47,7 +47,7 @@ impl Wake {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Claim {
     /// Access is exclusive.
-    Alone,
+    Exclusive,
     /// The gate is claimed, but other threads are still inside.
     Pending,
     /// Another worker has claimed the gate.
@@ -88,12 +88,12 @@ impl ExclusiveGate {
     /// Runs `work` with shared access in the last slot, which belongs to the snapshot thread.
     /// Returns `None` if the gate is claimed, and the workers to wake.
     pub fn visit<T>(&self, work: impl FnOnce() -> T) -> (Option<T>, Wake) {
-        let seat = self.inside.len() - 1;
-        if let Some(claimant) = self.enter(seat) {
+        let slot = self.inside.len() - 1;
+        if let Some(claimant) = self.enter(slot) {
             return (None, Wake::One(claimant));
         }
         let done = work();
-        (Some(done), self.leave(seat).map_or(Wake::None, Wake::One))
+        (Some(done), self.leave(slot).map_or(Wake::None, Wake::One))
     }
 
     fn claim(&self, worker: usize) -> Claim {
@@ -102,12 +102,16 @@ impl ExclusiveGate {
             Ok(_) | Err(_) if self.inside.iter().any(|inside| inside.load(SeqCst)) => {
                 Claim::Pending
             }
-            Ok(_) | Err(_) => Claim::Alone,
+            Ok(_) | Err(_) => Claim::Exclusive,
         }
     }
 
     fn release(&self, worker: usize) {
-        debug_assert_eq!(self.claimed_by.load(SeqCst), worker, "only a claimant gives up");
+        debug_assert_eq!(
+            self.claimed_by.load(SeqCst),
+            worker,
+            "only the claimant releases the gate"
+        );
         self.claimed_by.store(FREE, SeqCst);
     }
 }
@@ -192,7 +196,7 @@ impl GateHandle {
     pub fn end(&mut self, gate: &ExclusiveGate) -> Wake {
         self.leave(gate);
         if self.claiming && !self.wanted {
-            self.give_up(gate);
+            self.release_claim(gate);
         }
         std::mem::take(&mut self.wake)
     }
@@ -211,14 +215,14 @@ impl GateHandle {
             "a claim lasts until its owner releases it"
         );
         self.claiming = claim != Claim::Refused;
-        self.wanted |= claim != Claim::Alone;
-        claim == Claim::Alone
+        self.wanted |= claim != Claim::Exclusive;
+        claim == Claim::Exclusive
     }
 
     /// After [`GateHandle::try_exclusive`] succeeded: enters, and keeps the claim until the turn
     /// ends.
     pub fn stay_exclusive(&mut self, gate: &ExclusiveGate) {
-        debug_assert!(self.claiming, "only the claimant is alone");
+        debug_assert!(self.claiming, "exclusive access requires the claim");
         gate.inside[self.worker].store(true, SeqCst);
         self.inside = true;
         self.wanted = false;
@@ -226,7 +230,7 @@ impl GateHandle {
 
     /// Downgrades from exclusive to shared access.
     pub fn leave_exclusive(&mut self, gate: &ExclusiveGate) {
-        self.give_up(gate);
+        self.release_claim(gate);
         self.enter(gate);
     }
 
@@ -236,11 +240,11 @@ impl GateHandle {
         if !self.claiming {
             return Wake::None;
         }
-        self.give_up(gate);
+        self.release_claim(gate);
         Wake::All
     }
 
-    fn give_up(&mut self, gate: &ExclusiveGate) {
+    fn release_claim(&mut self, gate: &ExclusiveGate) {
         debug_assert!(self.claiming, "a handle releases only its own claim");
         gate.release(self.worker);
         self.claiming = false;
@@ -276,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_nobody_wants_any_more_is_given_up() {
+    fn an_unneeded_claim_is_released() {
         let gate = ExclusiveGate::new(2);
         let (mut a, mut b) = (GateHandle::new(0), GateHandle::new(1));
         b.begin(&gate);

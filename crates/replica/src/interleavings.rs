@@ -91,9 +91,9 @@ impl Workers {
         match job {
             Job::Together if pass.is_inside() => {
                 self.inside.fetch_add(1, SeqCst);
-                assert_eq!(self.alone.load(SeqCst), 0, "together with one that is alone");
+                assert_eq!(self.alone.load(SeqCst), 0, "shared access overlaps exclusive access");
                 thread::yield_now();
-                assert_eq!(self.alone.load(SeqCst), 0, "together with one that is alone");
+                assert_eq!(self.alone.load(SeqCst), 0, "shared access overlaps exclusive access");
                 self.inside.fetch_sub(1, SeqCst);
                 true
             }
@@ -102,10 +102,10 @@ impl Workers {
                 if !pass.try_exclusive(&self.gate) {
                     return false;
                 }
-                assert_eq!(self.alone.fetch_add(1, SeqCst), 0, "two are alone");
-                assert_eq!(self.inside.load(SeqCst), 0, "alone among others");
+                assert_eq!(self.alone.fetch_add(1, SeqCst), 0, "two threads have exclusive access");
+                assert_eq!(self.inside.load(SeqCst), 0, "exclusive access overlaps shared access");
                 thread::yield_now();
-                assert_eq!(self.inside.load(SeqCst), 0, "alone among others");
+                assert_eq!(self.inside.load(SeqCst), 0, "exclusive access overlaps shared access");
                 self.alone.fetch_sub(1, SeqCst);
                 pass.leave_exclusive(&self.gate);
                 true
@@ -179,7 +179,7 @@ fn shuttle_a_claim_dies_with_its_connection() {
 
 /// Fails if `end` keeps a claim that no command needed during the turn.
 #[test]
-fn shuttle_a_claim_that_nobody_repeats_is_given_up() {
+fn shuttle_a_claim_that_is_not_retried_is_released() {
     claim_and_close(|workers, pass| {
         pass.begin(&workers.gate);
         workers.wake(pass.end(&workers.gate));

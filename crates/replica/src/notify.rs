@@ -158,7 +158,7 @@ pub fn messages(
     call: Events,
     db_of: impl Fn(u8) -> Option<u8>,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut rest, mut told) = (effects, Vec::new());
+    let (mut rest, mut emitted) = (effects, Vec::new());
     // The key just deleted, and the event count before that. If the key is recreated next, it
     // counts as overwritten.
     let mut deleted: Option<((u8, &[u8]), usize)> = None;
@@ -168,23 +168,23 @@ pub fn messages(
         };
         let creates = creates(&effect, call);
         match deleted.take().filter(|(place, _)| creates && *place == (table, key)) {
-            Some((_, before)) => told.truncate(before),
-            None if creates => told.push((table, key, Event::new(NEW, "new"))),
+            Some((_, before)) => emitted.truncate(before),
+            None if creates => emitted.push((table, key, Event::new(NEW, "new"))),
             None => {}
         }
         if matches!(effect, Effect::Delete { cause: Cause::Command, .. }) {
-            deleted = Some(((table, key), told.len()));
+            deleted = Some(((table, key), emitted.len()));
         }
-        told.extend(events(&effect, call).into_iter().map(|event| (table, key, event)));
+        emitted.extend(events(&effect, call).into_iter().map(|event| (table, key, event)));
     }
     if call.change.ends_with('_') {
         // Report the source before the destination, whatever the order of the effects.
-        told.sort_by_key(|(.., event)| {
+        emitted.sort_by_key(|(.., event)| {
             (event.name.ends_with("_to"), event.name.ends_with("_from"))
         });
     }
     let mut messages = Vec::new();
-    for (table, key, event) in told.iter().filter(|(.., event)| classes & event.class != 0) {
+    for (table, key, event) in emitted.iter().filter(|(.., event)| classes & event.class != 0) {
         let Some(db) = db_of(*table) else { continue };
         if classes & BY_KEY != 0 {
             let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
@@ -210,21 +210,21 @@ mod tests {
     use crate::replica::Replica;
 
     #[test]
-    fn a_hash_goes_after_its_last_field_has_expired() {
+    fn a_hash_is_deleted_after_its_last_field_has_expired() {
         let replica = Replica::for_tests(NoHost);
         let (keyspace, mut writer) = (&replica.keyspace, Writer::new(0, 1));
         let key = keyspace.key(b"a");
         let mut txn = Txn::single(keyspace, &mut writer, 0, &key);
         let field = Field { name: b"f", value: b"v", deadline: Some(1_000) };
-        txn.edit_hash(&key).expect("nothing is there").put(field);
+        txn.edit_hash(&key).expect("the key does not exist").put(field);
         txn.commit();
         writer.now_ms = 1_000;
         let (before, mut cursor) = (writer.log.len(), ExpiryCursor::default());
         while !expire_step(keyspace, &mut writer, &mut cursor, 0, 1).wrapped {}
         let effects: Vec<&[u8]> = writer.log.batch().effects_from(before).collect();
-        let told = messages(BY_KEY | ALL, &effects.concat(), Events::default(), Some);
-        let told: Vec<Vec<u8>> = told.into_iter().map(|(_, event)| event).collect();
-        assert_eq!(told, [&b"hexpired"[..], b"del"]);
+        let emitted = messages(BY_KEY | ALL, &effects.concat(), Events::default(), Some);
+        let emitted: Vec<Vec<u8>> = emitted.into_iter().map(|(_, event)| event).collect();
+        assert_eq!(emitted, [&b"hexpired"[..], b"del"]);
     }
 
     #[test]
@@ -233,14 +233,14 @@ mod tests {
         let (keyspace, mut writer) = (&replica.keyspace, Writer::new(0, 1));
         let key = keyspace.key(b"a");
         let mut txn = Txn::single(keyspace, &mut writer, 0, &key);
-        txn.edit_set(&key).expect("nothing is there").add(b"1");
+        txn.edit_set(&key).expect("the key does not exist").add(b"1");
         let before = txn.record_len();
         txn.delete(&key);
-        txn.edit_set(&key).expect("nothing is there").add(b"2");
+        txn.edit_set(&key).expect("the key does not exist").add(b"2");
         let effects = txn.effects_since(before).to_vec();
         txn.commit();
         let call = Events { change: "sunionstore", removal: "" };
-        let told = messages(BY_KEY | ALL | NEW, &effects, call, Some);
-        assert_eq!(told, [(b"__keyspace@0__:a".to_vec(), b"sunionstore".to_vec())]);
+        let emitted = messages(BY_KEY | ALL | NEW, &effects, call, Some);
+        assert_eq!(emitted, [(b"__keyspace@0__:a".to_vec(), b"sunionstore".to_vec())]);
     }
 }

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_dropped_and_counted() {
+    fn messages_that_do_not_fit_are_dropped_and_counted() {
         let outbox = Outbox::default();
         outbox.put(posted(0, BYTES_MAX / 2));
         outbox.put(posted(0, BYTES_MAX / 2));

@@ -67,12 +67,7 @@ impl<D: Disk> LogTasks<D> {
             Turn::Continue if was_crowded => self.replica.host.wake_waiting(),
             Turn::Continue => {}
             Turn::Asked(task, ticket) => {
-                ticket.tell(carry_out(
-                    task,
-                    driver,
-                    (&self.replica, &self.disk),
-                    &mut self.options,
-                )?);
+                ticket.tell(run_task(task, driver, &self.replica, &self.disk, &mut self.options)?);
                 self.replica.host.wake_peers();
             }
             Turn::Stopped => return Ok(false),
@@ -82,32 +77,33 @@ impl<D: Disk> LogTasks<D> {
 }
 
 /// Runs a task that the log driver returned in `Turn::Asked`.
-fn carry_out<D: Disk>(
+fn run_task<D: Disk>(
     task: Task,
     driver: &mut LogDriver<D>,
-    (replica, disk): (&Replica, &D),
+    replica: &Replica,
+    disk: &D,
     options: &mut StartOptions,
 ) -> Result<Outcome, LogFailure> {
     match task {
         Task::BeginEpoch { entry, cause } => driver.begin_epoch(entry, cause),
-        Task::Cut { to, rebuild } => cut(to, rebuild, driver, (replica, disk), options),
+        Task::Cut { to, rebuild } => cut(to, rebuild, driver, replica, disk, options),
         Task::Install { identity, is_foreign, is_repair, fork } => {
             let has_diverged = !is_foreign && fork < replica.log.appended();
             // Diverged records that have left the log remain only in the old snapshot.
             let mut keeps_files = is_foreign || (has_diverged && fork < replica.log.state().floor);
-            if has_diverged && let Err(error) = archive(fork, driver, (replica, disk)) {
+            if has_diverged && let Err(error) = archive(fork, driver, replica, disk) {
                 tracing::warn!("the diverged records are kept only as aside-* files: {error}");
                 keeps_files = true;
             }
             let old = if keeps_files || is_repair { OldData::Aside } else { OldData::Remove };
             let part = Some(INCOMING.to_owned());
             let with = Replacement { part, identity, used_epoch: used_epoch(replica), old };
-            replace(&with, driver, (replica, disk), options)
+            replace(&with, driver, replica, disk, options)
         }
         Task::Adopt { identity } => {
             let old = OldData::Aside;
             let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
-            replace(&with, driver, (replica, disk), options)
+            replace(&with, driver, replica, disk, options)
         }
     }
 }
@@ -116,7 +112,8 @@ pub(crate) fn cut<D: Disk>(
     to: Lsn,
     rebuild: bool,
     driver: &mut LogDriver<D>,
-    (replica, disk): (&Replica, &D),
+    replica: &Replica,
+    disk: &D,
     options: &mut StartOptions,
 ) -> Result<Outcome, LogFailure> {
     let leaves_something = match driver.writer_mut().can_truncate(SHARD, to) {
@@ -128,18 +125,18 @@ pub(crate) fn cut<D: Disk>(
     }
     // The log that came with an abandoned seed has not diverged. If in doubt, archive it too.
     let seed_start = incomplete_seed_start(disk, driver.writer_mut().appended(stream()));
-    match archive(to.max(seed_start.unwrap_or(to)), driver, (replica, disk)) {
+    match archive(to.max(seed_start.unwrap_or(to)), driver, replica, disk) {
         Ok(()) => {}
         Err(error) if !is_damage(&error) => return Ok(Outcome::Failed(error.to_string())),
         Err(_) if !rebuild => return Ok(Outcome::NeedsRebuild),
         Err(error) => {
             on_unusable_files(replica, &error);
-            return start_empty(driver, (replica, disk), options);
+            return start_empty(driver, replica, disk, options);
         }
     }
     if !leaves_something {
         // All snapshots end later, and the log does not reach back to the start.
-        return start_empty(driver, (replica, disk), options);
+        return start_empty(driver, replica, disk, options);
     }
     replica.log.integrity.lock().on_replacing();
     if let Err(error) = driver.writer_mut().truncate_stream(SHARD, to) {
@@ -149,10 +146,10 @@ pub(crate) fn cut<D: Disk>(
         driver.continue_after(to);
         return Ok(Outcome::Done);
     }
-    match reload(driver, (replica, disk), options) {
+    match reload(driver, replica, disk, options) {
         Err(error) if error.is_damage() => {
             on_unusable_files(replica, &error);
-            start_empty(driver, (replica, disk), options)
+            start_empty(driver, replica, disk, options)
         }
         reloaded => Ok(reloaded.unwrap_or_else(|error| reload_failed(&error))),
     }
@@ -162,12 +159,13 @@ pub(crate) fn cut<D: Disk>(
 /// has already recorded that the log is not intact.
 fn start_empty<D: Disk>(
     driver: &mut LogDriver<D>,
-    (replica, disk): (&Replica, &D),
+    replica: &Replica,
+    disk: &D,
     options: &mut StartOptions,
 ) -> Result<Outcome, LogFailure> {
     let (identity, old) = (options.identity, OldData::Aside);
     let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
-    replace(&with, driver, (replica, disk), options)
+    replace(&with, driver, replica, disk, options)
 }
 
 fn is_damage(error: &ArchiveError) -> bool {
@@ -201,7 +199,8 @@ fn incomplete_seed_start<D: Disk>(disk: &D, end: Lsn) -> Option<Lsn> {
 fn archive<D: Disk>(
     to: Lsn,
     driver: &mut LogDriver<D>,
-    (replica, disk): (&Replica, &D),
+    replica: &Replica,
+    disk: &D,
 ) -> Result<(), ArchiveError> {
     if is_planted(Defect::CutWithoutArchive) {
         return Ok(());
@@ -226,12 +225,12 @@ fn archive<D: Disk>(
 
 /// A node that joins a cluster keeps the writes that it took alone as a diverged archive. Its files
 /// are also put aside, so a failure here loses nothing.
-fn archive_own_history<D: Disk>(driver: &mut LogDriver<D>, (replica, disk): (&Replica, &D)) {
+fn archive_own_history<D: Disk>(driver: &mut LogDriver<D>, replica: &Replica, disk: &D) {
     if (0..TABLES).all(|db| replica.keyspace.is_empty(db)) {
         return;
     }
     let archived = match driver.writer_mut().can_truncate(SHARD, Lsn::ZERO) {
-        Ok(true) => archive(Lsn::ZERO, driver, (replica, disk)).map_err(|error| error.to_string()),
+        Ok(true) => archive(Lsn::ZERO, driver, replica, disk).map_err(|error| error.to_string()),
         Ok(false) => Err("the log no longer reaches back to the first write".into()),
         Err(error) => Err(error.to_string()),
     };
@@ -254,11 +253,12 @@ fn used_epoch(replica: &Replica) -> Epoch {
 fn replace<D: Disk>(
     with: &Replacement,
     driver: &mut LogDriver<D>,
-    (replica, disk): (&Replica, &D),
+    replica: &Replica,
+    disk: &D,
     options: &mut StartOptions,
 ) -> Result<Outcome, LogFailure> {
     if with.identity.cluster != options.identity.cluster && replica.control_plane.is_managed() {
-        archive_own_history(driver, (replica, disk));
+        archive_own_history(driver, replica, disk);
     }
     // Without its end mark, an emptied directory would look like one that has lost its files.
     driver.writer_mut().repair_end_mark();
@@ -277,7 +277,7 @@ fn replace<D: Disk>(
         return Err(driver.lost(WriteError::Io { file, source }));
     }
     options.identity = with.identity;
-    Ok(reload(driver, (replica, disk), options).unwrap_or_else(|error| reload_failed(&error)))
+    Ok(reload(driver, replica, disk, options).unwrap_or_else(|error| reload_failed(&error)))
 }
 
 fn log_older_records(older: &OlderRecords) {
@@ -295,7 +295,8 @@ fn log_older_records(older: &OlderRecords) {
 /// Reloads the data from disk and continues with the log found there.
 fn reload<D: Disk>(
     driver: &mut LogDriver<D>,
-    (replica, disk): (&Replica, &D),
+    replica: &Replica,
+    disk: &D,
     options: &StartOptions,
 ) -> Result<Outcome, StartError> {
     let loaded = load_into(&replica.keyspace, disk.clone(), options)?;
@@ -336,8 +337,7 @@ mod tests {
             let fail_sync = Some(disk.syncs_done() + fail);
             disk.plan(FaultPlan { fail_sync, ..FaultPlan::default() });
             let task = Task::Adopt { identity: Identity { cluster: ClusterId(3), ..identity } };
-            let place = (&*replica, &disk);
-            let outcome = carry_out(task, &mut driver, place, &mut options);
+            let outcome = run_task(task, &mut driver, &replica, &disk, &mut options);
             let has_begun = is_reseeding(&disk).expect("a listing");
             assert!(!has_begun || outcome.is_err());
             match outcome {
@@ -347,6 +347,6 @@ mod tests {
                 Err(_) => ended += u32::from(has_begun),
             }
         }
-        assert!(ended > 0, "some syncs come when it has begun");
+        assert!(ended > 0, "some sync fails after the replacement has begun");
     }
 }

@@ -134,7 +134,7 @@ fn shuttle_committed_records_are_applied_and_wake_a_parked_reader() {
 /// Fails if `pause`, `disengage` or `resume` does not notify, if `wait` keeps sleeping with a claim
 /// while paused, or if `end` keeps the claim.
 #[test]
-fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
+fn shuttle_a_paused_applier_releases_the_gate() {
     let check = || {
         let (replica, bell) = replica();
         let applier = start(&replica, &bell);
@@ -156,13 +156,13 @@ fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
 fn reload_data(replica: &Replica) {
     let mut pass = GateHandle::new(1);
     pass.begin(&replica.exclusive);
-    assert!(pass.is_inside(), "nobody has asked to be alone");
+    assert!(pass.is_inside(), "the gate is not claimed");
     replica.applier.set_commit(Lsn(1));
     replica.applier.pause();
-    assert_eq!(replica.applier.applied(), Lsn::ZERO, "it can't be alone");
+    assert_eq!(replica.applier.applied(), Lsn::ZERO, "the applier cannot get exclusive access");
     replica.wake(pass.end(&replica.exclusive));
     pass.begin(&replica.exclusive);
-    assert!(pass.is_inside(), "it does not ask to be alone any more");
+    assert!(pass.is_inside(), "the applier has released its claim");
     replica.wake(pass.end(&replica.exclusive));
     replica.applier.clear(Lsn(1));
     replica.applier.push(put(2));

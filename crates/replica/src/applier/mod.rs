@@ -47,9 +47,9 @@ enum Slice {
 pub struct Applier {
     replica: Arc<Replica>,
     writer: Writer,
-    pass: GateHandle,
+    gate: GateHandle,
     /// The next record needs exclusive access.
-    needs_alone: bool,
+    needs_exclusive: bool,
     /// Called when the applied position advances. Cheap if there are no waiters.
     on_applied: Box<dyn Fn() + Send>,
     slices_unreported: u32,
@@ -60,12 +60,12 @@ impl Applier {
     /// Creates the applier. Its gate slot and counters follow those of the workers.
     #[must_use]
     pub fn new(replica: Arc<Replica>, on_applied: Box<dyn Fn() + Send>) -> Applier {
-        let seat = replica.applier_seat();
+        let slot = replica.applier_seat();
         Applier {
-            writer: Writer::new(seat, 1),
-            pass: GateHandle::new(seat),
+            writer: Writer::new(slot, 1),
+            gate: GateHandle::new(slot),
             replica,
-            needs_alone: false,
+            needs_exclusive: false,
             on_applied,
             slices_unreported: 0,
             idle_wait: IdleWait::Ready,
@@ -99,22 +99,22 @@ impl Applier {
     /// A record can't be applied.
     pub fn step(&mut self) -> Result<Step, ApplyFailure> {
         self.idle_wait = IdleWait::Ready;
-        while let Some(mut share) = self.next_batch() {
-            let slice = self.slice(&mut share);
-            let drained = self.replica.applier.advance(&share);
-            self.tell(drained);
+        while let Some(mut batch) = self.next_batch() {
+            let slice = self.slice(&mut batch);
+            let drained = self.replica.applier.advance(&batch);
+            self.notify_waiters(drained);
             match slice {
                 Ok(Slice::Done) => {}
                 Ok(Slice::Blocked) => {
-                    if !self.needs_alone {
+                    if !self.needs_exclusive {
                         self.disengage();
                     }
                     self.idle_wait = IdleWait::Blocked;
                     return Ok(Step::Blocked);
                 }
-                Err(lost) => {
+                Err(failure) => {
                     self.end();
-                    return Err(lost);
+                    return Err(failure);
                 }
             }
         }
@@ -127,45 +127,45 @@ impl Applier {
         while self.replica.applier.sample_at_stop(&self.replica.keyspace) {
             self.replica.host.wake_peers();
         }
-        self.replica.applier.share()
+        self.replica.applier.next_batch()
     }
 
     /// Releases any claim on the gate, and notifies waiters.
     fn end(&mut self) {
-        if std::mem::take(&mut self.needs_alone) {
-            self.pass.begin(&self.replica.exclusive);
-            self.replica.wake(self.pass.end(&self.replica.exclusive));
+        if std::mem::take(&mut self.needs_exclusive) {
+            self.gate.begin(&self.replica.exclusive);
+            self.replica.wake(self.gate.end(&self.replica.exclusive));
         }
         self.disengage();
-        self.tell(true);
+        self.notify_waiters(true);
     }
 
     /// Lets a pause take effect.
     fn disengage(&self) {
         assert!(
-            !self.pass.is_inside() && !self.pass.is_claiming(),
+            !self.gate.is_inside() && !self.gate.is_claiming(),
             "a paused applier neither holds nor claims the gate"
         );
         self.replica.applier.disengage();
     }
 
     /// Enters the gate, applies one slice and leaves.
-    fn slice(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
+    fn slice(&mut self, batch: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
         let replica = Arc::clone(&self.replica);
-        self.pass.begin(&replica.exclusive);
-        let before = share.applied;
-        let slice = match self.needs_alone {
-            true => self.apply_exclusive(share),
-            false if self.pass.is_inside() => self.apply(share),
+        self.gate.begin(&replica.exclusive);
+        let before = batch.applied;
+        let slice = match self.needs_exclusive {
+            true => self.apply_exclusive(batch),
+            false if self.gate.is_inside() => self.apply(batch),
             false => Ok(Slice::Blocked),
         };
-        replica.wake(self.pass.end(&replica.exclusive));
-        self.slices_unreported += u32::from(share.applied > before);
+        replica.wake(self.gate.end(&replica.exclusive));
+        self.slices_unreported += u32::from(batch.applied > before);
         slice
     }
 
-    fn apply(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
-        let (mut records, mut cursor) = share.gather(usize::MAX)?;
+    fn apply(&mut self, batch: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
+        let (mut records, mut cursor) = batch.gather(usize::MAX)?;
         let spoiled = defect::planted().map(|defect| defects::spoil(defect, &records));
         for (record, effects) in records.iter_mut().zip(spoiled.iter().flatten()) {
             record.effects = effects;
@@ -173,50 +173,50 @@ impl Applier {
         let progress = apply_live(&self.replica.keyspace, &mut self.writer, &records);
         let Some(stop) = progress.stop else {
             self.note_time(records.last());
-            let applied = records.last().map_or(share.applied, |last| last.stamp.lsn);
-            (share.cursor, share.applied) = (cursor, applied);
+            let applied = records.last().map_or(batch.applied, |last| last.stamp.lsn);
+            (batch.cursor, batch.applied) = (cursor, applied);
             return Ok(Slice::Done);
         };
         let stopped_at = records[progress.done].stamp.lsn;
         assert_eq!(
             stopped_at.0,
-            share.applied.0 + progress.done as u64 + 1,
+            batch.applied.0 + progress.done as u64 + 1,
             "the records of a slice continue the applied ones without a gap"
         );
         if progress.done > 0 {
             self.note_time(records.get(progress.done - 1));
-            cursor = share.gather(progress.done)?.1;
+            cursor = batch.gather(progress.done)?.1;
             let applied = Lsn(stopped_at.0 - 1);
-            (share.cursor, share.applied) = (cursor, applied);
+            (batch.cursor, batch.applied) = (cursor, applied);
         }
         match stop {
             Stop::NeedsExclusive => {
-                self.needs_alone = true;
-                self.apply_exclusive(share)
+                self.needs_exclusive = true;
+                self.apply_exclusive(batch)
             }
             Stop::Malformed(error) => Err(ApplyFailure::Malformed { lsn: stopped_at, error }),
         }
     }
 
     /// Applies the next record with exclusive access, if that is available now.
-    fn apply_exclusive(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
+    fn apply_exclusive(&mut self, batch: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
         let replica = Arc::clone(&self.replica);
-        if !self.pass.try_exclusive(&replica.exclusive) {
+        if !self.gate.try_exclusive(&replica.exclusive) {
             return Ok(Slice::Blocked);
         }
-        self.needs_alone = false;
+        self.needs_exclusive = false;
         let begun = Instant::now();
-        let done = share.gather(1).and_then(|(records, cursor)| {
-            let Some(record) = records.first() else { return Ok((cursor, share.applied)) };
+        let done = batch.gather(1).and_then(|(records, cursor)| {
+            let Some(record) = records.first() else { return Ok((cursor, batch.applied)) };
             let lsn = record.stamp.lsn;
             apply_exclusive(&replica.keyspace, &mut self.writer, *record)
                 .map_err(|error| ApplyFailure::Malformed { lsn, error })?;
             self.note_time(Some(record));
             Ok((cursor, lsn))
         });
-        self.pass.leave_exclusive(&replica.exclusive);
+        self.gate.leave_exclusive(&replica.exclusive);
         replica.timing.on_event(Event::Exclusive, begun.elapsed());
-        (share.cursor, share.applied) = done?;
+        (batch.cursor, batch.applied) = done?;
         Ok(Slice::Done)
     }
 
@@ -229,7 +229,7 @@ impl Applier {
     }
 
     /// Notifies waiters of progress once the queue is drained or enough slices have accumulated.
-    fn tell(&mut self, drained: bool) {
+    fn notify_waiters(&mut self, drained: bool) {
         if self.slices_unreported >= SLICES_PER_CALL || (drained && self.slices_unreported > 0) {
             self.slices_unreported = 0;
             (self.on_applied)();

@@ -53,7 +53,7 @@ impl ApplyBatch {
     pub(crate) fn gather(&self, count: usize) -> Result<(Vec<Record<'_>>, Cursor), ApplyFailure> {
         let mut records = Vec::with_capacity(count.min(SLICE_RECORDS));
         let (mut cursor, mut bytes, mut expected) = (self.cursor, 0, self.applied.next());
-        while let Some(run) = self.run_behind(cursor)? {
+        while let Some(run) = self.rest_of_run(cursor)? {
             let mut reader = run.records();
             loop {
                 let enough = records.len() >= count.min(SLICE_RECORDS) || bytes >= SLICE_BYTES;
@@ -83,7 +83,7 @@ impl ApplyBatch {
     }
 
     /// The rest of the cursor's run.
-    fn run_behind(&self, cursor: Cursor) -> Result<Option<Run<'_>>, ApplyFailure> {
+    fn rest_of_run(&self, cursor: Cursor) -> Result<Option<Run<'_>>, ApplyFailure> {
         let Some(run) = self.received.runs.get(cursor.run) else { return Ok(None) };
         let header = RunHeader {
             shard: SHARD,

@@ -27,7 +27,7 @@ const BYTES_MAX_FLOOR: u64 = 4 << 20;
 pub struct ApplyQueue {
     state: Mutex<State>,
     /// Wakes the applier.
-    bell: Condvar,
+    wakeup: Condvar,
     /// Threads that pause the applier wait here.
     idle: Condvar,
     bytes: AtomicUsize,
@@ -41,7 +41,7 @@ struct State {
     /// Records up to this one may be applied.
     commit: Lsn,
     /// A wakeup arrived since the applier last woke.
-    rung: bool,
+    is_woken: bool,
     paused: bool,
     /// The applier has a batch, or claims the gate.
     engaged: bool,
@@ -68,12 +68,12 @@ pub(super) enum IdleWait {
 
 impl State {
     fn has_work(&self, idle_wait: IdleWait) -> bool {
-        let must_release_gate = self.engaged && !self.has_share();
-        must_release_gate || (idle_wait == IdleWait::Ready && self.has_share())
+        let must_release_gate = self.engaged && !self.has_batch();
+        must_release_gate || (idle_wait == IdleWait::Ready && self.has_batch())
     }
 
     /// Whether the applier has work and is not paused.
-    fn has_share(&self) -> bool {
+    fn has_batch(&self) -> bool {
         !self.paused && self.is_committed()
     }
 
@@ -91,13 +91,13 @@ impl ApplyQueue {
             state: Mutex::new(State {
                 waiting: VecDeque::new(),
                 commit: applied,
-                rung: false,
+                is_woken: false,
                 paused: false,
                 engaged: false,
                 stopped: false,
                 sampling: sampling::Sampling::default(),
             }),
-            bell: Condvar::new(),
+            wakeup: Condvar::new(),
             idle: Condvar::new(),
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(BYTES_MAX),
@@ -131,7 +131,7 @@ impl ApplyQueue {
 
     /// Whether committed records wait for the applier.
     pub(crate) fn has_work(&self) -> bool {
-        self.lock().has_share()
+        self.lock().has_batch()
     }
 
     /// Limits the queue to an eighth of `maxmemory`, so that a follower that applies slowly stays
@@ -151,8 +151,8 @@ impl ApplyQueue {
         let mut state = self.lock();
         let last = received.last();
         state.waiting.push_back(Waiting { received, cursor, last });
-        if state.has_share() {
-            self.bell.notify_one();
+        if state.has_batch() {
+            self.wakeup.notify_one();
         }
     }
 
@@ -161,27 +161,27 @@ impl ApplyQueue {
         let mut state = self.lock();
         if commit > state.commit {
             state.commit = commit;
-            if state.has_share() {
-                self.bell.notify_one();
+            if state.has_batch() {
+                self.wakeup.notify_one();
             }
         }
     }
 
     /// Wakes the applier to retry the exclusive gate.
     pub fn wake(&self) {
-        self.lock().rung = true;
-        self.bell.notify_one();
+        self.lock().is_woken = true;
+        self.wakeup.notify_one();
     }
 
     /// Stops the applier's thread without draining the queue.
     pub fn stop(&self) {
         self.lock().stopped = true;
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Pauses the applier, and blocks until it has finished its batch and released the gate.
     pub fn pause(&self) {
-        let mut state = self.call_off();
+        let mut state = self.request_pause();
         while state.engaged {
             state = self.idle.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
@@ -190,26 +190,26 @@ impl ApplyQueue {
     /// Requests a pause without blocking. Returns whether the applier has paused yet.
     #[must_use]
     pub fn try_pause(&self) -> bool {
-        !self.call_off().engaged
+        !self.request_pause().engaged
     }
 
-    fn call_off(&self) -> MutexGuard<'_, State> {
+    fn request_pause(&self) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         state.paused = true;
-        self.bell.notify_one();
+        self.wakeup.notify_one();
         state
     }
 
     /// Ends a pause.
     pub fn resume(&self) {
         self.lock().paused = false;
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Empties the paused queue and resets both positions to `applied`, for a reload of the data.
     pub fn clear(&self, applied: Lsn) {
         let mut state = self.lock();
-        assert!(state.paused && !state.engaged, "a running applier keeps its data");
+        assert!(state.paused && !state.engaged, "the applier is paused before a clear");
         let waiting = std::mem::take(&mut state.waiting);
         let bytes: usize = waiting.iter().map(|one| one.received.bytes.len()).sum();
         self.release_bytes(bytes);
@@ -220,8 +220,8 @@ impl ApplyQueue {
     /// Drops the unapplied records after `to`, following a log truncation. Only while paused.
     pub fn cut(&self, to: Lsn) {
         let mut state = self.lock();
-        assert!(state.paused && !state.engaged, "a running applier keeps its records");
-        assert!(self.applied() <= to, "what is applied is not cut off");
+        assert!(state.paused && !state.engaged, "the applier is paused before a truncation");
+        assert!(self.applied() <= to, "applied records are never truncated");
         while let Some(last) = state.waiting.back_mut() {
             last.last = last.last.min(to);
             if last.cursor.lsn <= last.last {
@@ -246,23 +246,23 @@ impl ApplyQueue {
             if state.stopped {
                 return false;
             }
-            if state.has_work(idle_wait) || std::mem::take(&mut state.rung) {
+            if state.has_work(idle_wait) || std::mem::take(&mut state.is_woken) {
                 return true;
             }
-            state = self.bell.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.wakeup.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
     /// Like [`ApplyQueue::wait`], but returns false instead of blocking.
     pub(super) fn try_wait(&self, idle_wait: IdleWait) -> bool {
         let mut state = self.lock();
-        state.has_work(idle_wait) || std::mem::take(&mut state.rung)
+        state.has_work(idle_wait) || std::mem::take(&mut state.is_woken)
     }
 
     /// The next batch of committed records, if any.
-    pub(super) fn share(&self) -> Option<ApplyBatch> {
+    pub(super) fn next_batch(&self) -> Option<ApplyBatch> {
         let mut state = self.lock();
-        if !state.has_share() {
+        if !state.has_batch() {
             return None;
         }
         assert!(self.applied() <= state.commit, "all applied records are committed");
@@ -277,23 +277,23 @@ impl ApplyQueue {
     }
 
     /// Records progress through a batch. Returns whether all committed records are applied.
-    pub(super) fn advance(&self, share: &ApplyBatch) -> bool {
+    pub(super) fn advance(&self, batch: &ApplyBatch) -> bool {
         let mut state = self.lock();
         // `clear` and `cut` cannot run while the applier is engaged, and `applied` changes only
         // under the lock.
         assert!(state.engaged, "the applier is engaged while it has a batch");
-        assert!(self.applied() <= share.applied, "records are applied in LSN order");
-        assert!(share.applied <= state.commit, "only committed records are applied");
+        assert!(self.applied() <= batch.applied, "records are applied in LSN order");
+        assert!(batch.applied <= state.commit, "only committed records are applied");
         if let Some(next) = state.waiting.front_mut() {
-            assert!(Arc::ptr_eq(&next.received, &share.received), "messages are applied in order");
-            next.cursor = share.cursor;
+            assert!(Arc::ptr_eq(&next.received, &batch.received), "messages are applied in order");
+            next.cursor = batch.cursor;
             if next.cursor.lsn > next.last {
                 self.release_bytes(next.received.bytes.len());
                 state.waiting.pop_front();
             }
         }
-        self.applied.store(share.applied.0, Ordering::Release);
-        !state.has_share()
+        self.applied.store(batch.applied.0, Ordering::Release);
+        !state.has_batch()
     }
 
     /// Records that the applier has no batch and neither holds nor claims the gate.

@@ -35,8 +35,8 @@ impl ApplyQueue {
         let generation = state.sampling.generation + 1;
         state.sampling = Sampling { generation, stops, sample: Sample::default() };
         if state.sampling.limit() <= self.applied() {
-            state.rung = true;
-            self.bell.notify_one();
+            state.is_woken = true;
+            self.wakeup.notify_one();
         }
     }
 

@@ -76,7 +76,7 @@ fn a_position_is_cut_only_by_another_leaders_epoch() {
     assert_eq!(verdict(&[first]), (false, false), "a lagging follower");
     assert_eq!(verdict(&[first, second, entry(3, 7, 16)]), (true, false));
     assert_eq!(verdict(&[first, second, entry(3, 7, 15)]), (false, true));
-    assert_eq!(verdict(&[first, entry(2, 9, 10)]), (false, true), "two promotions by hand");
+    assert_eq!(verdict(&[first, entry(2, 9, 10)]), (false, true), "two manual promotions");
 }
 
 #[test]

@@ -121,10 +121,10 @@ mod tests {
     static NOW: AtomicU64 = AtomicU64::new(1_000);
 
     #[test]
-    fn a_lease_holds_until_its_end_and_lapses_once() {
+    fn a_lease_holds_until_its_end_and_expires_once() {
         let lease = Lease::free();
         assert!(lease.holds() && !lease.is_required());
-        assert!(!lease.renew(5), "nobody needs it");
+        assert!(!lease.renew(5), "no lease is required");
         lease.set_clock(|| NOW.load(Ordering::Relaxed));
         lease.require();
         assert!(!lease.holds());
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(lease.expired_for_ms(), Some(0));
         assert!(lease.renew(1_350));
         assert!(lease.holds() && lease.expired_for_ms().is_none());
-        assert!(!lease.renew(1_200), "it does not go back");
+        assert!(!lease.renew(1_200), "the expiry time never decreases");
         NOW.store(1_349, Ordering::Relaxed);
         assert!(lease.holds());
         NOW.store(1_350, Ordering::Relaxed);

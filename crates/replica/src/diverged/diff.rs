@@ -209,7 +209,7 @@ impl Place<'_> {
 
 impl KeyDiff {
     fn take(&mut self, effect: &Effect<'_>, now_ms: u64) {
-        let verdict = self.judge(effect, now_ms);
+        let verdict = self.classify(effect, now_ms);
         self.verdict = match (self.verdict, verdict) {
             (Verdict::Writes, _) | (_, Verdict::Writes) => Verdict::Writes,
             (Verdict::Changed, _) | (_, Verdict::Changed) => Verdict::Changed,
@@ -237,7 +237,7 @@ impl KeyDiff {
     }
 
     /// Classifies an effect by the rules of [`super::Reapply`].
-    fn judge(&mut self, effect: &Effect<'_>, now_ms: u64) -> Verdict {
+    fn classify(&mut self, effect: &Effect<'_>, now_ms: u64) -> Verdict {
         if self.has_changed {
             return Verdict::Changed;
         }
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_beginning_of_a_value_is_kept_whatever_is_written_to_it() {
+    fn the_prefix_of_a_value_is_kept_across_any_writes() {
         let mut value = ValuePreview::new(b"abc");
         value.put(value.len, b"de");
         value.put(1, b"X");

@@ -139,7 +139,7 @@ impl Target<'_> {
         let mut txn = Txn::several(keyspace, self.writer, 0, &mut stripes);
         let mut written = Vec::new();
         for effect in effects {
-            let fate = apply(&mut txn, effect, (self.fork, may_be_resent), self.own);
+            let fate = apply(&mut txn, effect, self.fork, may_be_resent, self.own);
             match fate {
                 Disposition::Applied => self.report.applied += 1,
                 Disposition::Changed => self.report.changed += 1,
@@ -161,7 +161,8 @@ impl Target<'_> {
 fn apply(
     txn: &mut Txn<'_>,
     effect: &Effect<'_>,
-    (fork, may_be_resent): (Lsn, bool),
+    fork: Lsn,
+    may_be_resent: bool,
     own: &HashMap<(u8, Box<[u8]>), u64>,
 ) -> Disposition {
     let Some((table, bytes)) = effect.key() else { return Disposition::Ignored };

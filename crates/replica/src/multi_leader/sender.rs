@@ -75,7 +75,8 @@ impl<D: Disk> WalSender<D> {
         listen: &Subscribe<'_>,
     ) -> Result<WalSender<D>, Refusal> {
         let theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
-        let regions = replica.regions.as_ref().expect("a node of several regions");
+        let regions =
+            replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
         let (map, peer) = (regions.map(), listen.region);
         regions.merger().orphans.on_subscriber_clock(peer, theirs.clone());
         regions.compare_members(&mut regions.merger(), peer, listen.origin, listen.names.into());
@@ -129,7 +130,8 @@ impl<D: Disk> WalSender<D> {
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
         self.poll_stream(replica, bounds, out)?;
-        let regions = replica.regions.as_ref().expect("a node of several regions");
+        let regions =
+            replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
         while let Some(&(table, stripe)) = self.compared.front() {
             if regions
                 .with_shared_gate(replica, || {
@@ -272,8 +274,13 @@ impl<D: Disk> WalSender<D> {
         if up_to < written.lsn || written.lsn.0 < after.0 + self.skipped_min {
             return Ok(());
         }
-        let remote_run =
-            lock(&replica.regions.as_ref().expect("a node of several regions").remote_run);
+        let remote_run = lock(
+            &replica
+                .regions
+                .as_ref()
+                .expect("only a multi-leader or leaderless node has senders")
+                .remote_run,
+        );
         let skips =
             remote_run.dots(after, written.lsn).is_some_and(|dots| self.filter.skip_remote(dots));
         drop(remote_run);

@@ -83,7 +83,7 @@ impl Region {
             client_port: 9,
             secret: SecretState::Unset,
         };
-        let (mut greeting, mut input) = (Handshaker::accept(hello, None), FrameReader::new());
+        let (mut handshake, mut input) = (Handshaker::accept(hello, None), FrameReader::new());
         let mut is_greeted = false;
         self.receiver.link().on_connected();
         for _ in 0..10 {
@@ -92,7 +92,7 @@ impl Region {
             input.feed(link.unsent());
             link.on_sent(link.unsent().len());
             if !is_greeted {
-                let greeted = greeting.read(input.unread(), &mut reply).expect("a valid hello");
+                let greeted = handshake.read(input.unread(), &mut reply).expect("a valid hello");
                 input.consume(greeted.used);
                 is_greeted = greeted.peer.is_some();
                 link.feed(&reply);

@@ -46,7 +46,7 @@ enum State {
     },
     Dialing,
     Handshake {
-        greeting: Box<Handshaker>,
+        handshake: Box<Handshaker>,
         timeout_at_us: u64,
     },
     Streaming(Box<InboundStream>),
@@ -99,12 +99,12 @@ impl<H: ReceiverHost> WalReceiver<H> {
             State::Dialing if self.receiving.link.is_dialing() => return Ok(now_us + IDLE_TICK_US),
             State::Dialing => {
                 check_open(&self.receiving.link)?;
-                let greeting = Box::new(self.greet());
-                State::Handshake { greeting, timeout_at_us: now_us + HANDSHAKE_TIMEOUT_US }
+                let handshake = Box::new(self.greet());
+                State::Handshake { handshake, timeout_at_us: now_us + HANDSHAKE_TIMEOUT_US }
             }
-            State::Handshake { greeting, timeout_at_us } => {
+            State::Handshake { handshake, timeout_at_us } => {
                 let Link { input, output, .. } = &mut self.receiving.link;
-                let greeted = greeting.read(input.unread(), output).map_err(transport)?;
+                let greeted = handshake.read(input.unread(), output).map_err(transport)?;
                 input.consume(greeted.used);
                 let Some(peer) = greeted.peer else {
                     check_open(&self.receiving.link)?;

@@ -77,7 +77,7 @@ impl Life {
     /// Takes a snapshot and returns its name.
     fn save(&mut self) -> String {
         let begun = Snapshot::begin(&self.replica, self.disk.clone());
-        let mut snapshot = begun.expect("a healthy disk").expect("nobody is alone");
+        let mut snapshot = begun.expect("a healthy disk").expect("the gate is not claimed");
         loop {
             if let Step::Done(finished) = snapshot.step().expect("a healthy disk") {
                 self.turn();
@@ -159,7 +159,7 @@ fn a_snapshot_of_a_lost_branch_is_never_used_again() {
 }
 
 #[test]
-fn entries_of_a_snapshot_are_as_if_used_when_it_ended() {
+fn loaded_entries_take_the_snapshots_end_as_their_access_time() {
     let disk = FaultDisk::new();
     let mut life = Life::begin(&disk).expect("an empty disk");
     life.put(b"k", b"v");

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handler_sees_all_and_says_one() {
+    fn a_handler_gets_all_versions_and_returns_one_value() {
         assert_eq!(decide("return siblings[1].value").as_deref(), Some("7"));
         assert_eq!(
             decide("return siblings[#siblings].region .. siblings[1].region"),
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_between_regions_is_not_there() {
+    fn nondeterministic_functions_are_unavailable() {
         for name in [
             "os",
             "io",

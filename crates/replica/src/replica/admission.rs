@@ -120,14 +120,14 @@ mod tests {
         set(&replica, "acks", "semi-sync:1");
         assert!(!replica.refuses_writes());
         set(&replica, "acks", "semi-sync:2");
-        assert!(replica.refuses_writes(), "who is no member does not count");
+        assert!(replica.refuses_writes(), "a non-member does not count");
         set(&replica, "acks", "sync");
         assert!(replica.refuses_writes());
         replication.set_followers(vec![member(1), member(2)]);
         assert!(!replica.refuses_writes());
         replication.set_members(vec![]);
         replication.set_followers(vec![]);
-        assert!(replica.refuses_writes(), "nobody is never all");
+        assert!(replica.refuses_writes(), "zero followers never satisfy `all`");
         set(&replica, "on-lost-acks", "degrade");
         assert!(!replica.refuses_writes());
     }

@@ -35,10 +35,10 @@ impl Replica {
 
     /// Stops serving if the lease has expired. Returns true the first time that it notices.
     pub fn check_lease_expiry(&self) -> bool {
-        let lapsed = self.control_plane.lease.mark_expired();
-        if lapsed {
+        let is_expired = self.control_plane.lease.mark_expired();
+        if is_expired {
             self.update_write_admission();
         }
-        lapsed
+        is_expired
     }
 }

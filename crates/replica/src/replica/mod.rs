@@ -103,7 +103,7 @@ pub struct Replica {
     /// Pub/sub messages for the followers' clients or, on a follower, for its own.
     pub outbox: Outbox,
     /// Serializes updates of [`Replica::WRITES_RESTRICTED`].
-    restraint: Mutex<()>,
+    admission_lock: Mutex<()>,
     /// The state of multi-leader or leaderless replication. `None` in single-leader mode.
     pub regions: Option<Regions>,
     /// How many workers there are.
@@ -175,7 +175,7 @@ impl Replica {
             timing: Timing::default(),
             special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),
             outbox: Outbox::default(),
-            restraint: Mutex::default(),
+            admission_lock: Mutex::default(),
             regions,
             workers,
             host,
@@ -268,9 +268,9 @@ impl Replica {
     /// Recomputes the `WRITES_RESTRICTED` flag from the role, the lease and write admission.
     pub fn update_write_admission(&self) {
         // Two threads call this, each after its own change. The lock makes the later one see both.
-        let _telling = self.restraint.lock().unwrap_or_else(PoisonError::into_inner);
-        let lapsed = self.control_plane.lease.expired_for_ms().is_some();
-        if lapsed || !self.replication.is_leading() || self.replication.is_blocked() {
+        let _guard = self.admission_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_expired = self.control_plane.lease.expired_for_ms().is_some();
+        if is_expired || !self.replication.is_leading() || self.replication.is_blocked() {
             self.special.fetch_or(Replica::WRITES_RESTRICTED, Ordering::SeqCst);
         } else {
             self.special.fetch_and(!Replica::WRITES_RESTRICTED, Ordering::SeqCst);

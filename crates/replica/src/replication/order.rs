@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_order_takes_the_place_of_an_earlier_one_of_its_kind() {
+    fn a_command_replaces_an_earlier_one_of_its_kind() {
         let orders = PeerCommands::default();
         for port in [1, 2] {
             orders.put(PeerCommand::Follow { host: "h".into(), port });

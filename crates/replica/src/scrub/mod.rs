@@ -90,8 +90,10 @@ impl<D: Disk> Scrubber<D> {
         let repair = self.follow_repair(elapsed_ms, snapshot);
         let mut activity = inspection.max(repair);
         if !self.is_stopping {
-            let (place, is_repairing) = ((&*self.replica, &self.disk), repair != Activity::Idle);
-            activity = activity.max(self.passes.step(place, (now_ms, elapsed_ms), is_repairing));
+            let is_repairing = repair != Activity::Idle;
+            let pass =
+                self.passes.step(&self.replica, &self.disk, now_ms, elapsed_ms, is_repairing);
+            activity = activity.max(pass);
         }
         // After a restart, the damage that this pass has found is no longer known.
         let cursor =

@@ -45,8 +45,10 @@ impl<D: Disk> Passes<D> {
     /// Does one unit of work. A pass does not end while a repair is making progress.
     pub(super) fn step(
         &mut self,
-        (replica, disk): (&Replica, &D),
-        (now_ms, elapsed_ms): (u64, u64),
+        replica: &Replica,
+        disk: &D,
+        now_ms: u64,
+        elapsed_ms: u64,
         is_repairing: bool,
     ) -> Activity {
         self.schedule(replica, now_ms);

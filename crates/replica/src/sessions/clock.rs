@@ -22,7 +22,7 @@ impl Clock {
         lock(&self.observed)
     }
 
-    pub(super) fn touch(&self, question: u64) {
-        self.used.store(question, Relaxed);
+    pub(super) fn touch(&self, lookup: u64) {
+        self.used.store(lookup, Relaxed);
     }
 }

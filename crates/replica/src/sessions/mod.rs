@@ -31,7 +31,7 @@ pub use probes::{ProbeState, ProbeTicket, Probes};
 /// The maximum number of sessions kept, unless more than that have open connections.
 const SESSIONS_MAX: usize = 64 << 10;
 /// The number of sessions evicted at a time.
-const FORGOTTEN: usize = SESSIONS_MAX / 16;
+const EVICTED_AT_ONCE: usize = SESSIONS_MAX / 16;
 
 /// Identifies a session.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -47,7 +47,7 @@ pub enum Key {
 #[derive(Default)]
 pub struct Sessions {
     clocks: Mutex<HashMap<Key, Arc<Clock>>>,
-    questions: AtomicU64,
+    lookups: AtomicU64,
     /// Requests for the leader's position.
     pub probes: Probes,
     reloads: Mutex<Vec<Reload>>,
@@ -68,19 +68,19 @@ impl Sessions {
     /// Returns a session's clock. A clock that the history `epochs` has lost is replaced for new
     /// connections, while existing ones keep reporting the loss.
     pub fn clock(&self, key: Key, epochs: &EpochTable) -> Arc<Clock> {
-        let question = self.questions.fetch_add(1, Ordering::Relaxed);
+        let lookup = self.lookups.fetch_add(1, Ordering::Relaxed);
         let mut clocks = lock(&self.clocks);
         // While connections hold all clocks, most new sessions are spared the search.
-        let is_due = clocks.len() >= SESSIONS_MAX && clocks.len().is_multiple_of(FORGOTTEN);
+        let is_due = clocks.len() >= SESSIONS_MAX && clocks.len().is_multiple_of(EVICTED_AT_ONCE);
         if is_due && !clocks.contains_key(&key) {
-            forget_oldest(&mut clocks);
+            evict_oldest(&mut clocks);
         }
         let clock = clocks.entry(key).or_default();
         let position = clock.observed().check(epochs);
         if is_lost(position, epochs) {
             *clock = Arc::default();
         }
-        clock.touch(question);
+        clock.touch(lookup);
         Arc::clone(clock)
     }
 
@@ -125,13 +125,16 @@ impl Sessions {
 
 /// Evicts only clocks that no connection holds. Otherwise the session's next connection would get a
 /// second clock, and miss the writes of the open ones.
-fn forget_oldest(clocks: &mut HashMap<Key, Arc<Clock>>) {
+fn evict_oldest(clocks: &mut HashMap<Key, Arc<Clock>>) {
     let idle_since = |clock: &Arc<Clock>| {
         (Arc::strong_count(clock) == 1).then(|| clock.used.load(Ordering::Relaxed))
     };
     let mut idle: Vec<u64> = clocks.values().filter_map(idle_since).collect();
-    let limit =
-        if idle.len() > FORGOTTEN { *idle.select_nth_unstable(FORGOTTEN).1 } else { u64::MAX };
+    let limit = if idle.len() > EVICTED_AT_ONCE {
+        *idle.select_nth_unstable(EVICTED_AT_ONCE).1
+    } else {
+        u64::MAX
+    };
     clocks.retain(|_, clock| idle_since(clock).is_none_or(|used| used >= limit));
 }
 
@@ -167,18 +170,18 @@ mod tests {
         assert_eq!(seen(&clock(&sessions, "b".into())), Position::default());
         let mut epochs = EpochTable::default();
         epochs.push(EpochEntry { epoch: Epoch(2), leader: NodeId(1), first_lsn: Lsn(7) });
-        let anew = sessions.clock(named("a".into()), &epochs);
-        assert_eq!((seen(&first), seen(&anew)), (at(1, 7), Position::default()));
+        let replaced = sessions.clock(named("a".into()), &epochs);
+        assert_eq!((seen(&first), seen(&replaced)), (at(1, 7), Position::default()));
     }
 
     #[test]
-    fn the_clocks_asked_for_longest_ago_are_forgotten() {
+    fn the_least_recently_used_clocks_are_evicted() {
         let sessions = Sessions::default();
         for number in 0..SESSIONS_MAX {
             clock(&sessions, number.to_string()).observed().raise(at(1, 1));
         }
         let oldest = clock(&sessions, "0".into());
-        for number in 0..FORGOTTEN {
+        for number in 0..EVICTED_AT_ONCE {
             let _new = clock(&sessions, format!("new-{number}"));
         }
         assert!(sessions.clocks.lock().expect("no panic").len() <= SESSIONS_MAX);

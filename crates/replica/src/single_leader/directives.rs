@@ -318,7 +318,7 @@ impl<D: Disk> Peers<D> {
         }
         let left_ms = handover.until_ms - self.now_ms + PAUSE_MARGIN_MS;
         self.replica.pause(Held::Writes, (self.options.wall_ms)() + left_ms);
-        let quiet = handover.quiet || self.alone(|_| {});
+        let quiet = handover.quiet || self.run_exclusive(|_| {});
         let to = handover.to;
         self.agreed.handover = Some(Handover { quiet, ..handover });
         if !quiet {

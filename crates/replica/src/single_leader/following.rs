@@ -45,7 +45,7 @@ pub(super) struct Following<D: Disk> {
     dial_at_ms: u64,
     /// The next reconnect delay.
     redial_ms: u64,
-    pub(super) trouble: Option<String>,
+    pub(super) last_error: Option<String>,
     pub(super) heard_ms: u64,
     pub(super) leader_node: Option<NodeId>,
     /// The client port that the leader reported.
@@ -58,7 +58,7 @@ pub(super) struct Following<D: Disk> {
     /// The cluster that this node is about to join.
     pub(super) adopting: Option<ClusterId>,
     /// The positions last reported to the core: received, flushed and applied.
-    told: (Lsn, Lsn, Lsn),
+    reported: (Lsn, Lsn, Lsn),
     heads: Vec<RunHead>,
 }
 
@@ -76,7 +76,7 @@ impl<D: Disk> Following<D> {
 
     /// Makes the next link lead to another node. The caller drops the current one.
     pub(super) fn set_source(&mut self, source: Option<Source>) {
-        (self.source, self.trouble) = (source, None);
+        (self.source, self.last_error) = (source, None);
         (self.dialling, self.dial_at_ms, self.redial_ms) = (false, 0, REDIAL_MS_MIN);
     }
 
@@ -93,13 +93,13 @@ impl<D: Disk> Following<D> {
         self.link = Some(link);
     }
 
-    pub(super) fn on_link_error(&mut self, now_ms: u64, trouble: String) {
-        if self.trouble.as_ref() != Some(&trouble) {
+    pub(super) fn on_link_error(&mut self, now_ms: u64, error: String) {
+        if self.last_error.as_ref() != Some(&error) {
             let LeaderAddress { host, port, .. } = self.address();
             let name = if self.source.is_some() { "follower" } else { "leader" };
-            tracing::warn!("replication link to the {name} at {host}:{port} is down: {trouble}");
+            tracing::warn!("replication link to the {name} at {host}:{port} is down: {error}");
         }
-        self.trouble = Some(trouble);
+        self.last_error = Some(error);
         self.hang_up(now_ms);
     }
 
@@ -167,7 +167,7 @@ impl<D: Disk> Peers<D> {
             dialling: false,
             dial_at_ms: self.now_ms,
             redial_ms: REDIAL_MS_MIN,
-            trouble: None,
+            last_error: None,
             heard_ms: 0,
             leader_node: None,
             leader_client_port: None,
@@ -175,7 +175,7 @@ impl<D: Disk> Peers<D> {
             tail: None,
             adopting: None,
             fresh_at: None,
-            told: (end, flushed, applied),
+            reported: (end, flushed, applied),
             heads: Vec::new(),
         }));
         self.sources.check_at_ms = 0;
@@ -185,11 +185,11 @@ impl<D: Disk> Peers<D> {
     pub(super) fn follow(
         &mut self,
         current: Option<&Message<'_>>,
-        tell: impl FnOnce(&mut Follower, u64, &mut Vec<FollowerAction>),
+        event: impl FnOnce(&mut Follower, u64, &mut Vec<FollowerAction>),
     ) {
         let mut actions = Vec::new();
         let Part::Following(following) = &mut self.part else { return };
-        tell(&mut following.core, self.now_ms, &mut actions);
+        event(&mut following.core, self.now_ms, &mut actions);
         let mut at = 0;
         while at < actions.len() {
             let action = actions[at].clone();
@@ -210,7 +210,7 @@ impl<D: Disk> Peers<D> {
             }
             FollowerAction::Append { .. } => {
                 if let Some(Message::Append(append)) = current {
-                    self.take_in(append);
+                    self.accept_records(append);
                 }
             }
             FollowerAction::Epochs(table) => {
@@ -283,7 +283,7 @@ impl<D: Disk> Peers<D> {
         let is_busy = reason == FollowerCloseReason::Refused(RefuseReason::Busy);
         self.leave_leader(match current {
             Some(Message::Refuse(refusal)) if is_busy => {
-                super::report::refused_because(following.trouble.as_deref(), refusal.text)
+                super::report::refused_because(following.last_error.as_deref(), refusal.text)
             }
             _ => super::report::left_because(reason),
         });
@@ -307,7 +307,7 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Hands records to the log and to the applier.
-    fn take_in(&mut self, append: &Append<'_>) {
+    fn accept_records(&mut self, append: &Append<'_>) {
         let received = Arc::new(received(append.runs));
         self.replica.log.push_received(Arc::clone(&received));
         self.replica.applier.push(received);
@@ -423,10 +423,10 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Closes the link and schedules a reconnect.
-    pub(super) fn leave_leader(&mut self, trouble: String) {
+    pub(super) fn leave_leader(&mut self, error: String) {
         let now_ms = self.now_ms;
         let Part::Following(following) = &mut self.part else { return };
-        following.on_link_error(now_ms, trouble);
+        following.on_link_error(now_ms, error);
         if let Some(out) = following.link.and_then(|link| self.outbound.get_mut(&link)) {
             out.close();
         }
@@ -443,11 +443,11 @@ impl<D: Disk> Peers<D> {
             || if is_planted(Defect::AckBeforeFlush) { log.appended() } else { log.durable() };
         let now = (log.appended(), flushed(), self.replica.applier.applied());
         let Part::Following(following) = &mut self.part else { return };
-        let told = std::mem::replace(&mut following.told, now);
-        if (told.0, told.1) != (now.0, now.1) {
+        let reported = std::mem::replace(&mut following.reported, now);
+        if (reported.0, reported.1) != (now.0, now.1) {
             self.follow(None, |core, now_ms, out| core.on_log(now_ms, now.0, now.1, out));
         }
-        if told.2 != now.2 {
+        if reported.2 != now.2 {
             self.follow(None, |core, now_ms, out| core.on_applied(now_ms, now.2, out));
             self.deliver();
             self.publish_freshness();
@@ -527,7 +527,7 @@ impl<D: Disk> Peers<D> {
         if let FollowerEvent::Following { leader, .. } = event {
             let Part::Following(following) = &mut self.part else { return };
             following.leader_node = Some(*leader);
-            following.trouble = None;
+            following.last_error = None;
             following.redial_ms = REDIAL_MS_MIN;
             let role = SavedRole::Follower { leader: following.leader.clone(), adopts: false };
             if self.role != role {

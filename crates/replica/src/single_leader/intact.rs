@@ -189,14 +189,14 @@ mod tests {
     #[test]
     fn a_log_is_intact_in_the_same_boot_or_if_all_of_it_was_synced() {
         assert!(finds(&intact_in(Some("one"), false), Some("one")), "the process was killed");
-        assert!(!finds(&intact_in(Some("one"), false), Some("two")), "the power went");
-        assert!(!finds(&intact_in(Some("one"), false), None), "nobody knows");
-        assert!(!finds(&intact_in(None, false), None), "nobody knows");
+        assert!(!finds(&intact_in(Some("one"), false), Some("two")), "the power failed");
+        assert!(!finds(&intact_in(Some("one"), false), None), "a boot id is unknown");
+        assert!(!finds(&intact_in(None, false), None), "a boot id is unknown");
         assert!(finds(&intact_in(Some("one"), true), Some("two")), "nothing can be missing");
     }
 
     #[test]
-    fn a_log_that_is_in_doubt_stays_so_whatever_starts_and_stops_follow() {
+    fn a_doubtful_log_stays_doubtful_across_restarts() {
         let disk = intact_in(Some("one"), false);
         assert!(!finds(&disk, Some("two")));
         assert!(!finds(&disk, Some("two")), "in the same boot again");

@@ -152,7 +152,7 @@ impl<D: Disk> Peers<D> {
     /// Takes over the links of followers that connected before this node learned that it leads.
     fn meet_followers(&mut self) {
         let greeted = |(&link, inbound): (&LinkId, &Inbound)| {
-            let waits = inbound.greeting.is_none() && !inbound.dialled;
+            let waits = inbound.handshake.is_none() && !inbound.dialled;
             inbound.peer.filter(|_| waits).map(|peer| (link, peer))
         };
         let links: Vec<(LinkId, NodeId)> = self.inbound.iter().filter_map(greeted).collect();
@@ -161,20 +161,20 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    pub(super) fn lead(&mut self, tell: impl FnOnce(&mut Leader, u64, &mut Vec<LeaderAction>)) {
+    pub(super) fn lead(&mut self, event: impl FnOnce(&mut Leader, u64, &mut Vec<LeaderAction>)) {
         if matches!(self.part, Part::Leading(_)) {
-            self.drive_sender(tell);
+            self.drive_sender(event);
         }
     }
 
     /// Like [`Peers::lead`], and also for a follower's relay.
     pub(super) fn drive_sender(
         &mut self,
-        tell: impl FnOnce(&mut Leader, u64, &mut Vec<LeaderAction>),
+        event: impl FnOnce(&mut Leader, u64, &mut Vec<LeaderAction>),
     ) {
         let mut actions = Vec::new();
         let Some(leading) = self.part.sender() else { return };
-        tell(&mut leading.core, self.now_ms, &mut actions);
+        event(&mut leading.core, self.now_ms, &mut actions);
         let mut queue = VecDeque::from(actions);
         while let Some(action) = queue.pop_front() {
             let mut more = Vec::new();
@@ -204,11 +204,11 @@ impl<D: Disk> Peers<D> {
                 self.put_as_leader(link, &Message::Heartbeat(beat));
             }
             LeaderAction::Stream { link, prev, up_to, bytes_max, commit } => {
-                self.stream(link, (prev, up_to), bytes_max, commit, more);
+                self.stream(link, prev, up_to, bytes_max, commit, more);
             }
             LeaderAction::TakeSnapshot { start_min } => self.want_snapshot(start_min, more),
             LeaderAction::SendChunk { link, snapshot, offset, bytes_max } => {
-                self.send_chunk(link, snapshot, (offset, bytes_max), more);
+                self.send_chunk(link, snapshot, offset, bytes_max, more);
             }
             LeaderAction::ReleaseSnapshot { snapshot } => self.release_snapshot(snapshot),
             LeaderAction::Watermarks { .. } => self.publish_watermarks(),
@@ -266,7 +266,8 @@ impl<D: Disk> Peers<D> {
     fn stream(
         &mut self,
         link: LinkId,
-        (prev, up_to): (Position, Lsn),
+        prev: Position,
+        up_to: Lsn,
         bytes_max: u64,
         commit: Lsn,
         more: &mut Vec<LeaderAction>,

@@ -14,7 +14,7 @@ const UNREAD_MAX: usize = 16 << 20;
 pub(super) struct Inbound {
     pub(super) reader: FrameReader,
     /// Present during the handshake.
-    pub(super) greeting: Option<Handshaker>,
+    pub(super) handshake: Option<Handshaker>,
     /// The peer's id, after the handshake.
     pub(super) peer: Option<NodeId>,
     /// The protocol version, if the link must be closed when the feature level rises above it.
@@ -47,14 +47,14 @@ impl Inbound {
         now_ms: u64,
         ip: Option<IpAddr>,
     ) -> Inbound {
-        let greeting = Handshaker::accept(own, credentials);
-        Inbound { ip, ..Inbound::new(greeting, now_ms, false) }
+        let handshake = Handshaker::accept(own, credentials);
+        Inbound { ip, ..Inbound::new(handshake, now_ms, false) }
     }
 
-    fn new(greeting: Handshaker, now_ms: u64, dialled: bool) -> Inbound {
+    fn new(handshake: Handshaker, now_ms: u64, dialled: bool) -> Inbound {
         Inbound {
             reader: FrameReader::new(),
-            greeting: Some(greeting),
+            handshake: Some(handshake),
             peer: None,
             version: None,
             since_ms: now_ms,
@@ -103,7 +103,7 @@ impl Outbound {
     /// # Panics
     /// If fewer are buffered.
     pub fn advance(&mut self, bytes: usize) {
-        assert!(bytes <= self.bytes.len() - self.sent, "no more is sent than there is");
+        assert!(bytes <= self.bytes.len() - self.sent, "only queued bytes are sent");
         self.sent += bytes;
         if self.sent == self.bytes.len() {
             self.sent = 0;
@@ -122,7 +122,7 @@ impl Outbound {
         self.closing = true;
     }
 
-    pub(super) fn greeting(&mut self) -> &mut Vec<u8> {
+    pub(super) fn handshake(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 

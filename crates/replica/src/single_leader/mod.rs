@@ -271,11 +271,11 @@ impl<D: Disk> Peers<D> {
         };
         let change = self.is_handing_over().then_some(self.now_ms + CHANGE_POLL_MS);
         let change = self.lookups.as_ref().map(|_| self.now_ms + 1).or(change);
-        let greetings = self.inbound.values().filter(|link| link.greeting.is_some());
-        let greeting = greetings.map(|link| link.since_ms + HANDSHAKE_TIMEOUT_MS).min();
+        let handshakes = self.inbound.values().filter(|link| link.handshake.is_some());
+        let handshake = handshakes.map(|link| link.since_ms + HANDSHAKE_TIMEOUT_MS).min();
         let paced = self.pacing.deadline(self.now_ms, self.log_ends());
         let paced = paced.filter(|_| !self.inbound.is_empty());
-        [core, change, greeting, paced, self.shipping_deadline(), Some(self.report_at_ms)]
+        [core, change, handshake, paced, self.shipping_deadline(), Some(self.report_at_ms)]
             .into_iter()
             .flatten()
             .chain(self.comparison.due_ms)
@@ -315,9 +315,9 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Reports a failed connection attempt.
-    pub fn on_dial_failed(&mut self, trouble: String) {
+    pub fn on_dial_failed(&mut self, error: String) {
         if let Part::Following(following) = &mut self.part {
-            following.on_link_error(self.now_ms, trouble);
+            following.on_link_error(self.now_ms, error);
             following.source.iter_mut().for_each(|source| source.useful_ms = None);
         }
     }
@@ -325,10 +325,11 @@ impl<D: Disk> Peers<D> {
     /// Registers an accepted connection. Returns `None` if there are too many links. The oldest of
     /// too many handshakes is dropped.
     pub fn on_accepted(&mut self, ip: Option<IpAddr>, keys: Credentials) -> Option<LinkId> {
-        let greetings = self.inbound.iter().filter(|(_, it)| it.greeting.is_some() && !it.dialled);
-        let greetings: Vec<LinkId> = greetings.map(|(link, _)| *link).collect();
-        if self.inbound.len() >= LINKS_MAX || greetings.len() >= HANDSHAKES_MAX {
-            self.drop_link(*greetings.iter().min()?);
+        let handshakes =
+            self.inbound.iter().filter(|(_, it)| it.handshake.is_some() && !it.dialled);
+        let handshakes: Vec<LinkId> = handshakes.map(|(link, _)| *link).collect();
+        if self.inbound.len() >= LINKS_MAX || handshakes.len() >= HANDSHAKES_MAX {
+            self.drop_link(*handshakes.iter().min()?);
         }
         self.last_link += 1;
         let link = LinkId(self.last_link);
@@ -480,7 +481,7 @@ impl<D: Disk> Peers<D> {
     fn read_link(&mut self, link: LinkId) {
         let Some(mut inbound) = self.inbound.remove(&link) else { return };
         let mut alive = self.greet(link, &mut inbound);
-        while alive && inbound.greeting.is_none() && self.change.is_none() {
+        while alive && inbound.handshake.is_none() && self.change.is_none() {
             let next = inbound.reader.next_message();
             inbound.incomplete = matches!(next, Ok(None));
             match next {
@@ -511,14 +512,14 @@ impl<D: Disk> Peers<D> {
 
     /// Advances a link's handshake. Returns false if the link must be dropped.
     fn greet(&mut self, link: LinkId, inbound: &mut Inbound) -> bool {
-        let Some(greeting) = &mut inbound.greeting else { return true };
+        let Some(handshake) = &mut inbound.handshake else { return true };
         let Some(out) = self.outbound.get_mut(&link) else { return false };
-        let read = greeting.read(inbound.reader.unread(), out.greeting());
+        let read = handshake.read(inbound.reader.unread(), out.handshake());
         match read {
             Ok(greeted) => {
                 inbound.reader.consume(greeted.used);
                 if let Some(peer) = greeted.peer {
-                    inbound.greeting = None;
+                    inbound.handshake = None;
                     inbound.peer = Some(peer.node);
                     if let Err(error) = self.check_level(inbound, peer) {
                         self.on_dial_failed(error);
@@ -613,7 +614,7 @@ impl<D: Disk> Peers<D> {
         // Only a leader's state machine times out accepted links, so other roles do it here.
         let leads = matches!(self.part, Part::Leading(_) | Part::Recovering(_));
         let late = |(id, link): &(&LinkId, &Inbound)| {
-            let since_ms = match link.greeting {
+            let since_ms = match link.handshake {
                 Some(_) => link.since_ms,
                 None if self.subscribers.unannounced.contains_key(id) => link.since_ms,
                 None if leads || link.dialled => return false,
@@ -638,16 +639,16 @@ impl<D: Disk> Peers<D> {
 
     /// Runs `act` with exclusive access, while no command runs and no record is applied. Returns
     /// false if it must be retried.
-    fn alone(&mut self, act: impl FnOnce(&Replica)) -> bool {
+    fn run_exclusive(&mut self, act: impl FnOnce(&Replica)) -> bool {
         let gate = &self.replica.exclusive;
-        let alone = self.pass.try_exclusive(gate);
-        if alone {
+        let is_exclusive = self.pass.try_exclusive(gate);
+        if is_exclusive {
             act(&self.replica);
             self.pass.leave_exclusive(gate);
         }
         let wake = self.pass.end(gate);
         self.replica.wake(wake);
-        alone
+        is_exclusive
     }
 
     /// Suspends snapshots. Returns whether none is running any more.

@@ -42,11 +42,7 @@ impl<D: Disk> Peers<D> {
         is_held && self.replica.log.appended() >= self.replica.keyspace.sequencer().last_lsn()
     }
 
-    pub(super) fn go_on_leading(
-        &mut self,
-        next: NextEpoch,
-        stage: Stage,
-    ) -> Result<(), Transition> {
+    pub(super) fn step_lead(&mut self, next: NextEpoch, stage: Stage) -> Result<(), Transition> {
         let again = |stage| Err(Transition::Lead { epoch: next, stage });
         let is_leading = matches!(self.part, Part::Leading(_));
         let is_recovering = matches!(self.part, Part::Recovering(_));
@@ -189,7 +185,7 @@ impl<D: Disk> Peers<D> {
             Part::Leading(leading) => leading.core.released(),
             _ => Lsn::ZERO,
         };
-        let led = self.alone(|replica| {
+        let led = self.run_exclusive(|replica| {
             if replica.replication.is_leading() {
                 // A reply may also be waiting for a quorum of regions that its session chose.
                 let released =

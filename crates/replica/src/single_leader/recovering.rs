@@ -108,11 +108,11 @@ impl<D: Disk> Peers<D> {
     pub(super) fn gather(
         &mut self,
         current: Option<&Message<'_>>,
-        tell: impl FnOnce(&mut Recovering, u64, &mut Vec<RecoveringAction>),
+        event: impl FnOnce(&mut Recovering, u64, &mut Vec<RecoveringAction>),
     ) {
         let mut actions = Vec::new();
         let Part::Recovering(gathering) = &mut self.part else { return };
-        tell(&mut gathering.core, self.now_ms, &mut actions);
+        event(&mut gathering.core, self.now_ms, &mut actions);
         let lossless_from = gathering.lossless_from;
         for action in actions {
             match action {

@@ -143,7 +143,7 @@ impl<D: Disk> Peers<D> {
             self.replica.hide();
         }
         let state = match following.core.state() {
-            CoreState::Detached if following.link().is_none() && following.trouble.is_some() => {
+            CoreState::Detached if following.link().is_none() && following.last_error.is_some() => {
                 LinkState::Down
             }
             CoreState::Detached
@@ -179,7 +179,7 @@ impl<D: Disk> Peers<D> {
                 0 => 0,
                 at_ms => (self.options.wall_ms)().saturating_sub(self.now_ms.saturating_sub(at_ms)),
             },
-            trouble: following.trouble.clone(),
+            trouble: following.last_error.clone(),
         }));
         if is_news {
             // Commands may be waiting for a leader.

@@ -189,7 +189,8 @@ impl<D: Disk> Peers<D> {
         &mut self,
         link: LinkId,
         snapshot: SnapshotId,
-        (offset, bytes_max): (u64, u64),
+        offset: u64,
+        bytes_max: u64,
         more: &mut Vec<LeaderAction>,
     ) {
         let now_ms = self.now_ms;

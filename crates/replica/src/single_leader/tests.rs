@@ -48,20 +48,20 @@ fn seen_before_an_exchange(role: SavedRole, remote: Option<Lsn>) -> Position {
 }
 
 #[test]
-fn of_what_a_restarted_follower_has_not_shown_nothing_was_seen() {
+fn records_that_a_restarted_follower_never_served_count_as_unseen() {
     let leader = LeaderAddress { host: "127.0.0.1".into(), port: 1, door: PortKind::Peers };
     let role = SavedRole::Follower { leader, adopts: false };
     assert_eq!(seen_before_an_exchange(role, None), Position::default());
 }
 
 #[test]
-fn what_was_shown_was_seen() {
+fn served_records_count_as_seen() {
     let seen = seen_before_an_exchange(SavedRole::Leader, None);
     assert_eq!(seen, Position { epoch: Epoch(1), lsn: Lsn(1) });
 }
 
 #[test]
-fn of_replies_that_never_left_nothing_was_seen() {
+fn records_with_unsent_replies_count_as_unseen() {
     let seen = seen_before_an_exchange(SavedRole::Leader, Some(Lsn::ZERO));
     assert_eq!(seen, Position::default());
 }

@@ -97,7 +97,7 @@ impl<D: Disk> Peers<D> {
         // local history.
         if let Part::Following(following) = &self.part
             && following.leader == leader
-            && following.trouble.is_none()
+            && following.last_error.is_none()
         {
             return;
         }
@@ -149,7 +149,7 @@ impl<D: Disk> Peers<D> {
     /// Advances the transition until it has to wait.
     pub(super) fn advance_transition(&mut self) {
         while let Some(change) = self.change.take() {
-            match self.go_on(change) {
+            match self.step_transition(change) {
                 Ok(()) => {}
                 Err(change) => {
                     self.change = Some(change);
@@ -160,14 +160,12 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Runs one step of a transition. Returns the remaining transition as `Err` if it has to wait.
-    fn go_on(&mut self, change: Transition) -> Result<(), Transition> {
+    fn step_transition(&mut self, change: Transition) -> Result<(), Transition> {
         match change {
-            Transition::Follow { leader, adopts, stage } => {
-                self.go_on_following(leader, adopts, stage)
-            }
-            Transition::Lead { epoch, stage } => self.go_on_leading(epoch, stage),
+            Transition::Follow { leader, adopts, stage } => self.step_follow(leader, adopts, stage),
+            Transition::Lead { epoch, stage } => self.step_lead(epoch, stage),
             Transition::Depose => {
-                let quiet = self.alone(|replica| {
+                let quiet = self.run_exclusive(|replica| {
                     replica.hide();
                     Peers::<D>::publish_role(replica, Role::Deposed);
                 });
@@ -178,15 +176,15 @@ impl<D: Disk> Peers<D> {
                 self.part = Part::Idle;
                 Ok(())
             }
-            Transition::Cut { to, rebuild, stage } => self.go_on_cutting(to, rebuild, stage),
+            Transition::Cut { to, rebuild, stage } => self.step_truncation(to, rebuild, stage),
             Transition::Install { adopting, fork, stage } => {
-                self.go_on_installing(adopting, fork, stage)
+                self.step_install(adopting, fork, stage)
             }
-            Transition::Adopt { cluster, stage } => self.go_on_adopting(cluster, stage),
+            Transition::Adopt { cluster, stage } => self.step_adoption(cluster, stage),
         }
     }
 
-    fn go_on_following(
+    fn step_follow(
         &mut self,
         leader: LeaderAddress,
         adopts: bool,
@@ -199,7 +197,7 @@ impl<D: Disk> Peers<D> {
             _ => None,
         };
         if let Stage::Begun = stage {
-            let quiet = self.alone(|replica| {
+            let quiet = self.run_exclusive(|replica| {
                 replica.hide();
                 Peers::<D>::publish_role(replica, Role::Following);
             });
@@ -230,7 +228,7 @@ impl<D: Disk> Peers<D> {
     /// Suspends reads, because records applied from now on may be uncommitted. Returns false if it
     /// must be retried.
     pub(super) fn hide(&mut self) -> bool {
-        !self.replica.replication.is_ready() || self.alone(Replica::hide)
+        !self.replica.replication.is_ready() || self.run_exclusive(Replica::hide)
     }
 
     /// Whether replies may wait for followers, because of the configured rule, a previous rule that
@@ -246,11 +244,11 @@ impl<D: Disk> Peers<D> {
             || self.replica.control_plane.max_loss().is_some()
     }
 
-    fn go_on_cutting(&mut self, to: Lsn, rebuild: bool, stage: Stage) -> Result<(), Transition> {
+    fn step_truncation(&mut self, to: Lsn, rebuild: bool, stage: Stage) -> Result<(), Transition> {
         let again = |stage| Err(Transition::Cut { to, rebuild, stage });
         match stage {
             Stage::Begun | Stage::Quiet => {
-                if !self.replica.applier.try_pause() || (rebuild && !self.stand_still()) {
+                if !self.replica.applier.try_pause() || (rebuild && !self.stop_serving()) {
                     return again(Stage::Begun);
                 }
                 if rebuild {
@@ -290,7 +288,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    fn go_on_installing(
+    fn step_install(
         &mut self,
         adopting: Option<ClusterId>,
         fork: Lsn,
@@ -299,7 +297,7 @@ impl<D: Disk> Peers<D> {
         let again = |stage| Err(Transition::Install { adopting, fork, stage });
         match stage {
             Stage::Begun | Stage::Quiet => {
-                if !self.replica.applier.try_pause() || !self.stand_still() {
+                if !self.replica.applier.try_pause() || !self.stop_serving() {
                     return again(Stage::Begun);
                 }
                 // The apply queue is cleared only once the data is replaced. If the install fails,
@@ -344,11 +342,11 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    fn go_on_adopting(&mut self, cluster: ClusterId, stage: Stage) -> Result<(), Transition> {
+    fn step_adoption(&mut self, cluster: ClusterId, stage: Stage) -> Result<(), Transition> {
         let again = |stage| Err(Transition::Adopt { cluster, stage });
         match stage {
             Stage::Begun | Stage::Quiet => {
-                if !self.replica.applier.try_pause() || !self.stand_still() {
+                if !self.replica.applier.try_pause() || !self.stop_serving() {
                     return again(Stage::Begun);
                 }
                 self.replica.applier.clear(self.replica.applier.applied());
@@ -381,10 +379,10 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Stops serving so that the data can be replaced. Returns false if it must be retried.
-    fn stand_still(&mut self) -> bool {
+    fn stop_serving(&mut self) -> bool {
         // A running snapshot is of data that is about to be discarded.
         self.hold_snapshots()
-            && self.alone(|replica| {
+            && self.run_exclusive(|replica| {
                 replica.hide();
                 let shown = replica.replication.take_shown();
                 if shown > Lsn::ZERO {

@@ -96,13 +96,13 @@ impl<D: Disk> Snapshot<D> {
     /// Starts a snapshot. Returns `None` while the exclusive gate is taken; retry shortly.
     pub fn begin(replica: &Arc<Replica>, disk: D) -> io::Result<Option<Snapshot<D>>> {
         let discard = replica.log.integrity.lock().discard;
-        let sampled = inside_the_gate(replica, || {
+        let sampled = with_shared_gate(replica, || {
             let start = replica.keyspace.sequencer().last();
             (start, replica.keyspace.names(), replica.keyspace.standing_to_bytes())
         });
         // A snapshot can't record which stripes are ahead during a state transfer.
         let sampled = sampled.filter(|_| !replica.keyspace.is_ahead());
-        let Some((start, (names, names_version), standing)) = sampled else { return Ok(None) };
+        let Some((start, (names, names_version), progress)) = sampled else { return Ok(None) };
         let header = SnapshotHeader {
             version: replica.log.format_version(),
             identity: replica.replication.identity(),
@@ -118,9 +118,9 @@ impl<D: Disk> Snapshot<D> {
         let (lsn, table) = (start.lsn, NAMES_TABLE);
         let head = PieceHead { table, lo: 0, hi: 0, lsn, records: 0, raw_len };
         file.piece(&head, &payload)?;
-        if let Some(standing) = standing {
-            let raw_len = standing.len() as u32;
-            file.piece(&PieceHead { table: PROGRESS_TABLE, raw_len, ..head }, &standing)?;
+        if let Some(progress) = progress {
+            let raw_len = progress.len() as u32;
+            file.piece(&PieceHead { table: PROGRESS_TABLE, raw_len, ..head }, &progress)?;
         }
         Ok(Some(Snapshot {
             replica: Arc::clone(replica),
@@ -147,8 +147,8 @@ impl<D: Disk> Snapshot<D> {
         if let Some(large) = self.large.pop() {
             return self.write_large(large);
         }
-        if let Some(at) = self.at {
-            return self.take_piece(at);
+        if let Some((table, stripe, place)) = self.at {
+            return self.take_piece(table, stripe, place);
         }
         if self.end.is_none() {
             let last = self.replica.keyspace.sequencer().last();
@@ -158,7 +158,7 @@ impl<D: Disk> Snapshot<D> {
             self.write(PieceHead { table: PROGRESS_TABLE, ..self.head }, 0, &conflicts)?;
             self.end = Some(SnapshotEnd { lsn: last.lsn, hlc: last.hlc });
         }
-        let (log, end) = (&self.replica.log, self.end.expect("it was just taken"));
+        let (log, end) = (&self.replica.log, self.end.expect("the end was set above"));
         if log.durable() >= end.lsn || is_planted(Defect::SnapshotBeforeFlush) {
             let is_verified = self.read_back(end)?;
             return if is_verified { self.finish(end).map(Step::Done) } else { Ok(Step::Working) };
@@ -178,14 +178,14 @@ impl<D: Disk> Snapshot<D> {
     }
 
     /// Encodes and writes one segment's entries.
-    fn take_piece(&mut self, (table, stripe, place): (u8, u16, u64)) -> io::Result<Step> {
+    fn take_piece(&mut self, table: u8, stripe: u16, place: u64) -> io::Result<Step> {
         if table == TABLES || !self.replica.keyspace.has_table(table) {
             self.at = (table < TABLES).then_some((table + 1, 0, 0));
             return Ok(Step::Working);
         }
         self.payload.clear();
         let (replica, start, payload) = (&self.replica, self.start_lsn, &mut self.payload);
-        let taken = inside_the_gate(replica, || {
+        let taken = with_shared_gate(replica, || {
             walk::piece(&replica.keyspace, table, stripe, place, start, payload)
         });
         let Some(piece) = taken else { return Ok(Step::Blocked) };
@@ -245,7 +245,11 @@ impl<D: Disk> Snapshot<D> {
         let check = match &mut self.check {
             Some(check) => check,
             None => {
-                let name = self.file.as_mut().expect("it is not finished yet").seal(end)?;
+                let name = self
+                    .file
+                    .as_mut()
+                    .expect("the file is sealed before it is published")
+                    .seal(end)?;
                 if is_planted(Defect::SnapshotNotReadBack) {
                     return Ok(true);
                 }
@@ -266,8 +270,8 @@ impl<D: Disk> Snapshot<D> {
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();
         let name = file.publish(end)?;
-        let saved = (name.clone(), self.start_lsn);
-        let damaged = self.replica.log.integrity.lock().on_saved(saved, self.discard);
+        let damaged =
+            self.replica.log.integrity.lock().on_saved(name.clone(), self.start_lsn, self.discard);
         let mut removed = 0;
         for older in list_snapshots(&self.disk)?.into_iter().filter(|other| other.name != name) {
             match damaged.contains(&older.name) {
@@ -283,7 +287,7 @@ impl<D: Disk> Snapshot<D> {
 }
 
 /// Runs `sample` with shared access to the exclusive gate. Returns `None` if the gate is claimed.
-fn inside_the_gate<T>(replica: &Replica, sample: impl FnOnce() -> T) -> Option<T> {
+fn with_shared_gate<T>(replica: &Replica, sample: impl FnOnce() -> T) -> Option<T> {
     let begun = Instant::now();
     let (sampled, wake) = replica.exclusive.visit(sample);
     replica.timing.on_event(Event::SnapshotPiece, begun.elapsed());

@@ -188,7 +188,7 @@ impl<D: Disk> LogDriver<D> {
         let was_dirty = self.is_dirty();
         self.queue.batches().into_iter().for_each(|batch| self.merge.add(batch));
         match self.write(Rotate::Never) {
-            Ok(()) => self.tell(),
+            Ok(()) => self.publish_progress(),
             Err(error) => _ = self.failed(error, false)?,
         }
         self.publish_health();
@@ -221,7 +221,7 @@ impl<D: Disk> LogDriver<D> {
             }
             self.ends_clean = false;
             // Publish before the sync, so that followers can receive the records meanwhile.
-            self.tell();
+            self.publish_progress();
         }
         let due = match self.queue.fsync() {
             Fsync::Always => true,
@@ -238,7 +238,7 @@ impl<D: Disk> LogDriver<D> {
         if let Err(error) = synced {
             return self.failed(error, stop.is_some());
         }
-        self.tell();
+        self.publish_progress();
         if self.is_drained() && (!self.tasks.is_empty() || stop.is_some()) {
             assert_eq!(
                 self.writer.durable(stream()),
@@ -299,15 +299,15 @@ impl<D: Disk> LogDriver<D> {
         if how == Stop::Clean {
             self.writer.clean_stop().map_err(|error| self.lost(error))?;
         }
-        self.tell();
+        self.publish_progress();
         Ok(Turn::Stopped)
     }
 
     /// Syncs the written records: on this thread under `fsync always`, and otherwise in the
     /// background if there is a syncer.
     fn sync(&mut self, records: usize) -> Result<(), WriteError> {
-        let beside = self.queue.fsync() != Fsync::Always;
-        if beside && let Some(syncer) = &mut self.syncer {
+        let in_background = self.queue.fsync() != Fsync::Always;
+        if in_background && let Some(syncer) = &mut self.syncer {
             if !syncer.sync.is_running() {
                 self.last_sync = (self.clock)();
                 syncer.begin_sync(self.writer.start_sync()?);
@@ -501,7 +501,7 @@ impl<D: Disk> LogDriver<D> {
             noted => noted.and_then(|()| self.writer.sync()),
         };
         noted.map_err(|error| self.lost(error))?;
-        self.tell();
+        self.publish_progress();
         Ok(Outcome::Done)
     }
 
@@ -517,7 +517,7 @@ impl<D: Disk> LogDriver<D> {
         self.segments.ages.on_truncated(to);
         self.queue.changes_hold.set_layout(self.writer.layout());
         self.publish_extent();
-        self.tell();
+        self.publish_progress();
         self.queue.integrity.lock().is_replacing = false;
     }
 
@@ -547,7 +547,8 @@ impl<D: Disk> LogDriver<D> {
         self.queue.set_extent(extent);
     }
 
-    fn tell(&mut self) {
+    /// Publishes the written and durable positions, and notifies waiters.
+    fn publish_progress(&mut self) {
         self.publish_unsynced();
         let (appended, durable) = (self.writer.written(stream()), self.writer.durable(stream()));
         let before = (self.queue.appended(), self.queue.durable());
@@ -591,13 +592,13 @@ impl<D: Disk> LogDriver<D> {
     /// Handles a write error. A full or failing disk refuses new writes, keeps the queued records
     /// and retries. A failed sync, or a record too large for any frame, stops the node.
     fn failed(&mut self, error: WriteError, stop: bool) -> Result<Turn, LogFailure> {
-        let hopeless = match error {
+        let is_fatal = match error {
             WriteError::SyncFailed { .. } | WriteError::Stopped | WriteError::TooLarge { .. } => {
                 true
             }
             WriteError::NoSpace { .. } | WriteError::Io { .. } => stop,
         };
-        if hopeless {
+        if is_fatal {
             return Err(self.lost(error));
         }
         if !self.failing {

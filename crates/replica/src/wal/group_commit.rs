@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_and_many_become_equal() {
+    fn the_target_is_the_mean_of_the_last_two_groups() {
         let mut grouping = GroupCommit::default();
         for records in [3, 47] {
             grouping.on_synced(records, Duration::from_micros(400));
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_client_waits_for_nobody() {
+    fn a_single_client_does_not_wait_for_a_group() {
         let mut grouping = GroupCommit::default();
         assert_eq!(grouping.target(), 0);
         for _ in 0..2 {

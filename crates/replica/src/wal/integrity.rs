@@ -84,7 +84,8 @@ impl IntegrityState {
     /// value from before it began.
     pub(crate) fn on_saved(
         &mut self,
-        (name, start): (String, Lsn),
+        name: String,
+        start: Lsn,
         discard: Option<Discard>,
     ) -> Vec<String> {
         self.snapshot = Some((name, start));

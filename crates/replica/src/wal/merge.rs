@@ -100,7 +100,7 @@ impl ReorderBuffer {
     #[must_use]
     pub(super) fn peek(&self) -> Option<(Run, &[u8])> {
         let head = self.waiting.peek();
-        debug_assert!(head.is_none_or(|head| head.first >= self.next), "two records got one LSN");
+        debug_assert!(head.is_none_or(|head| head.first >= self.next), "each LSN is assigned once");
         self.joined.get().or_else(|| head.filter(|head| head.first == self.next).map(Waiting::run))
     }
 
@@ -125,7 +125,7 @@ impl ReorderBuffer {
 
     /// Skips the records up to `last`, which came from the leader.
     pub(super) fn skip_to(&mut self, last: Lsn) {
-        debug_assert!(self.is_empty(), "a node leads or follows");
+        debug_assert!(self.is_empty(), "local and received records never mix");
         (self.next, self.last) = (last.next(), last);
     }
 

@@ -98,7 +98,7 @@ struct State {
     retain_after: Option<Lsn>,
     stop: Option<Stop>,
     /// The log thread was woken for background work.
-    rung: bool,
+    is_woken: bool,
     /// The log thread is waiting and has not been notified yet.
     waits: bool,
 }
@@ -143,7 +143,7 @@ impl State {
         !(self.batches.is_empty() && self.received.is_empty() && self.tasks.is_empty())
             || self.sync_wanted
             || self.stop.is_some()
-            || self.rung
+            || self.is_woken
             || self.retain_after.is_some()
     }
 }
@@ -412,7 +412,7 @@ impl LogQueue {
 
     /// Wakes the log thread when a background operation completes.
     pub fn ring(&self) {
-        self.lock().rung = true;
+        self.lock().is_woken = true;
         self.filled.notify_one();
     }
 
@@ -472,7 +472,7 @@ impl LogQueue {
     /// For the log thread: takes the pending work.
     pub fn take(&self) -> LogWork {
         let mut state = self.lock();
-        state.rung = false;
+        state.is_woken = false;
         let batches = self.take_batches(&mut state);
         let received = std::mem::take(&mut state.received);
         let task = state.tasks.pop_front();
@@ -558,7 +558,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_wait_until_what_was_pushed_is_written() {
+    fn backpressure_lasts_until_queued_batches_are_written() {
         let queue = LogQueue::new(Fsync::No, Lsn::ZERO);
         let push = |bytes| {
             assert!(!queue.is_behind());
@@ -569,7 +569,7 @@ mod tests {
         push(BYTES_MAX + 1);
         push(1);
         let mut batches = queue.take().batches;
-        assert!(queue.is_behind(), "it waits for its turn in the merge");
+        assert!(queue.is_behind(), "taken batches count until they are written");
         assert!(queue.give_back(batches.drain(..1)) && !queue.is_behind());
         assert!(!queue.give_back(batches.drain(..)) && queue.bytes() == 0);
     }

@@ -46,7 +46,7 @@ fn cut(disk: &FaultDisk, to: u64) {
 }
 
 #[test]
-fn what_was_cut_off_is_not_applied_again() {
+fn truncated_records_are_not_replayed() {
     let disk = FaultDisk::new();
     let mut life = Life::begin(&disk).expect("an empty disk");
     for (key, value) in [(b"a", b"1"), (b"b", b"2"), (b"a", b"3"), (b"c", b"4")] {
@@ -68,7 +68,7 @@ fn what_was_cut_off_is_not_applied_again() {
 }
 
 #[test]
-fn a_cut_goes_back_to_an_older_snapshot() {
+fn a_truncation_falls_back_to_an_older_snapshot() {
     let disk = FaultDisk::new();
     let mut life = Life::begin(&disk).expect("an empty disk");
     life.put(b"a", b"1");
@@ -102,13 +102,13 @@ fn an_epoch_recorded_anywhere_on_disk_is_not_reused() {
     assert_eq!((loaded.report.epoch, loaded.report.cause), (Epoch(8), EpochCause::Grant));
     loaded.writer.truncate_stream(SHARD, Lsn(1)).expect("a healthy disk");
     let (_, mut loaded) = load(&disk, &options()).expect("a cut log");
-    assert_eq!(loaded.report.epoch, Epoch(1), "the void epoch is not of this history");
+    assert_eq!(loaded.report.epoch, Epoch(1), "the truncated epoch is not in this history");
     loaded.lead().expect("a healthy disk");
     assert_eq!((loaded.report.epoch, loaded.end()), (Epoch(9), Lsn(1)));
 }
 
 #[test]
-fn a_clean_stop_does_not_count_any_more_once_its_epoch_goes_on() {
+fn a_clean_stop_is_superseded_once_its_epoch_continues() {
     for seed in 0..8 {
         let disk = FaultDisk::new();
         let mut life = Life::begin(&disk).expect("an empty disk");
@@ -119,7 +119,7 @@ fn a_clean_stop_does_not_count_any_more_once_its_epoch_goes_on() {
         disk.crash(seed);
         let (_, mut loaded) = load(&disk, &options()).expect("a dirty stop");
         assert_eq!(loaded.report.cause, EpochCause::DirtyRestart);
-        assert_eq!(loaded.report.epochs.entries().len(), 1, "the epoch went on");
+        assert_eq!(loaded.report.epochs.entries().len(), 1, "the epoch continued");
         loaded.lead().expect("a healthy disk");
         assert_eq!((loaded.report.epoch, loaded.report.epochs.entries().len()), (Epoch(2), 2));
     }
@@ -173,7 +173,7 @@ fn seeded() -> (Life, FaultDisk, StartOptions) {
     life.put(b"a", b"1");
     life.put(b"b", b"2");
     let begun = Snapshot::begin(&life.replica, leader.clone());
-    let mut snapshot = begun.expect("a healthy disk").expect("nobody is alone");
+    let mut snapshot = begun.expect("a healthy disk").expect("the gate is not claimed");
     for value in [b"3", b"4", b"5"] {
         life.put(b"c", value);
     }
@@ -205,13 +205,17 @@ fn seeded() -> (Life, FaultDisk, StartOptions) {
 }
 
 #[test]
-fn a_seed_serves_nothing_and_leads_nowhere_before_its_end_has_come() {
+fn a_seeded_node_neither_serves_nor_leads_until_its_log_reaches_the_seeds_end() {
     let (mut life, disk, options) = seeded();
     assert!(resume_if_interrupted(&disk, |_| Ok(())).expect("readable").is_none());
     for _ in 0..2 {
         let (_, mut loaded) = load(&disk, &options).expect("a seed");
         assert_eq!((loaded.end(), loaded.report.ready_after), (Lsn(2), Lsn(5)));
-        assert_eq!(loaded.report.next_epoch, Epoch(5), "epochs of the data before are remembered");
+        assert_eq!(
+            loaded.report.next_epoch,
+            Epoch(5),
+            "the epochs of the replaced data are remembered"
+        );
         assert!(matches!(loaded.lead(), Err(StartError::Hole(Lsn(3), Lsn(5)))));
         assert_eq!(seeded_until(&disk).expect("a listing"), Some(Lsn(5)));
     }
@@ -311,7 +315,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_start_finds_the_branch_before_a_cut_or_behind_it(branches in prop::collection::vec(branch(), 1..7)) {
+    fn a_restart_finds_the_history_from_before_or_after_a_truncation(
+        branches in prop::collection::vec(branch(), 1..7),
+    ) {
         let disk = FaultDisk::new();
         let mut history = History::new();
         let mut highest = Epoch::default();

@@ -126,7 +126,7 @@ fn a_repair_makes_any_two_damages_loadable() {
 }
 
 #[test]
-fn a_clean_stop_does_not_vouch_for_an_unreadable_later_segment() {
+fn a_clean_stop_does_not_excuse_an_unreadable_later_segment() {
     let (disk, mut life) = new_node();
     put_all(&mut life, 0..2);
     life.stop();

@@ -105,8 +105,8 @@ fn abandoning_an_incomplete_seed_does_not_archive_the_older_records() {
     let loaded = load_into(&replica.keyspace, disk.clone(), &options()).expect("a seed");
     let (queue, epoch) = (Arc::clone(&replica.log), loaded.report.epoch);
     let mut driver = LogDriver::new(queue, loaded.writer, epoch, Box::new(|_| {}));
-    let place = (&*replica, &disk);
-    let outcome = crate::wal_tasks::cut(Lsn::ZERO, true, &mut driver, place, &mut options());
+    let outcome =
+        crate::wal_tasks::cut(Lsn::ZERO, true, &mut driver, &replica, &disk, &mut options());
     assert!(matches!(outcome, Ok(crate::wal::Outcome::Reloaded(_))));
     assert!(list_diverged(&disk).expect("a listing").is_empty());
 }

@@ -154,8 +154,9 @@ fn a_truncation_that_meets_damage_sets_the_files_aside() {
         let mut life = filled();
         let segments = names(&life.disk, "wal-");
         life.disk.flip_bit(&segments[if is_last { segments.len() - 1 } else { 0 }], 200, 0);
-        let (to, place) = (Lsn(u64::from(KEYS) - 1), (&*life.replica, &life.disk));
-        let outcome = crate::wal_tasks::cut(to, true, &mut life.driver, place, &mut options());
+        let (to, replica, disk) = (Lsn(u64::from(KEYS) - 1), &life.replica, &life.disk);
+        let outcome =
+            crate::wal_tasks::cut(to, true, &mut life.driver, replica, disk, &mut options());
         assert!(matches!(outcome, Ok(crate::wal::Outcome::Reloaded(_))), "{outcome:?}");
         assert_eq!(life.replica.log.appended(), Lsn::ZERO);
         assert!(names(&life.disk, "aside-").len() > segments.len());

@@ -80,7 +80,7 @@ impl<D: Disk> LogDriver<D> {
         let new_segment = self.writer.start_segment(&note)?;
         self.sync_here()?;
         self.publish_extent();
-        self.tell();
+        self.publish_progress();
         let prefix = self.writer.segments().take_while(|it| it.first_seq <= damaged);
         let last = prefix.filter_map(|it| Some(it.range(stream())?.last)).max().unwrap_or_default();
         let end = self.writer.appended(stream());

@@ -44,7 +44,7 @@ fn a_sync_is_owed_to_records_that_wait_for_their_predecessors() {
     assert_eq!(queue.durable(), Lsn(2));
     queue.push(batch(3));
     driver.turn().expect("a healthy disk");
-    assert_eq!((queue.appended(), queue.durable()), (Lsn(3), Lsn(2)), "nobody asked");
+    assert_eq!((queue.appended(), queue.durable()), (Lsn(3), Lsn(2)), "no sync was requested");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn an_inline_write_leaves_syncs_and_a_full_disk_to_the_log_thread() {
     assert!(write_as_worker(&mut driver, 1));
     assert_eq!((queue.appended(), queue.durable()), (Lsn(1), Lsn::ZERO));
     driver.turn().expect("a healthy disk");
-    assert_eq!(queue.durable(), Lsn(1), "the request for a sync was left");
+    assert_eq!(queue.durable(), Lsn(1), "the sync request is still pending");
 
     disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
     let refused = write_until(&mut driver, |it| it.queue.health() == LogHealth::Stalled);
@@ -105,7 +105,7 @@ fn a_full_disk_refuses_writes_while_those_under_way_still_fit() {
     let mut driver = driver_on(&disk, &queue)
         .with_clock(Arc::new(move || Duration::from_millis(clock.load(Ordering::Relaxed))));
     disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
-    driver.turn().expect("a full disk ends nothing");
+    driver.turn().expect("a full disk is not fatal");
     assert_eq!(queue.health(), LogHealth::Writing, "the first segment is almost empty");
 
     let last = write_until(&mut driver, |it| it.queue.health() != LogHealth::Writing);
@@ -125,7 +125,7 @@ fn a_full_disk_declines_an_epoch_and_keeps_the_log_running() {
     let mut driver = driver_on(&disk, &queue);
     let mut begin = |epoch| {
         let entry = EpochEntry { epoch: Epoch(epoch), leader: NodeId(1), first_lsn: Lsn(1) };
-        driver.begin_epoch(entry, EpochCause::Grant).expect("a full disk ends nothing")
+        driver.begin_epoch(entry, EpochCause::Grant).expect("a full disk is not fatal")
     };
     disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
     let declined = (2..10_000).find(|epoch| matches!(begin(*epoch), Outcome::Failed(_)));
@@ -134,7 +134,7 @@ fn a_full_disk_declines_an_epoch_and_keeps_the_log_running() {
 }
 
 #[test]
-fn writes_go_on_while_the_sync_thread_is_stuck() {
+fn writes_continue_while_the_sync_thread_is_stuck() {
     let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
     let (syncer, thread) = Syncer::pair(&queue);
     let mut driver = driver_on(&disk, &queue).with_syncer(syncer);
@@ -167,7 +167,7 @@ fn writes_go_on_while_the_sync_thread_is_stuck() {
 }
 
 #[test]
-fn nothing_is_written_in_passing_that_is_synced_in_groups() {
+fn inline_writes_are_off_under_fsync_always() {
     let queue = Arc::new(LogQueue::new(Fsync::Always, Lsn::ZERO));
     let mut driver = driver(&queue);
     assert!(!write_as_worker(&mut driver, 1));
@@ -177,7 +177,7 @@ fn nothing_is_written_in_passing_that_is_synced_in_groups() {
 }
 
 #[test]
-fn a_record_that_no_frame_takes_ends_the_node() {
+fn a_record_too_large_for_any_frame_stops_the_node() {
     let queue = Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO));
     let mut driver = driver(&queue);
     let full = WriteError::NoSpace { file: String::new(), bytes: 1 };
@@ -187,7 +187,7 @@ fn a_record_that_no_frame_takes_ends_the_node() {
 }
 
 #[test]
-fn a_full_disk_is_asked_for_a_spare_ten_times_a_second() {
+fn a_full_disk_retries_segment_allocation_ten_times_a_second() {
     let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
     let now_ms = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now_ms);
@@ -197,7 +197,7 @@ fn a_full_disk_is_asked_for_a_spare_ten_times_a_second() {
     let mut tries = 0;
     for _ in 0..100 {
         let before = disk.changes_done();
-        driver.turn().expect("a full disk ends nothing");
+        driver.turn().expect("a full disk is not fatal");
         tries += u64::from(disk.changes_done() > before);
         now_ms.fetch_add(10, Ordering::Relaxed);
     }
