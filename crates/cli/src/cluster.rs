@@ -6,7 +6,6 @@
 //! running if it is killed. With `--faults` or `--round-trip`, their links to each other pass
 //! through relays in this process, and end with it.
 
-mod ask;
 mod child;
 mod control;
 mod display;
@@ -14,6 +13,7 @@ mod faults;
 mod layout;
 mod members;
 mod network;
+mod query;
 mod readiness;
 mod recover;
 mod relay;

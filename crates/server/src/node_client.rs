@@ -1,7 +1,8 @@
 //! A blocking RESP3 session on another node, for readiness probes and feeds. It has a
 //! forwarding link of its own, with one stream.
 
-use std::io::{self, ErrorKind};
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read, Write};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use trefoil_transport::forward::dial;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::{Connector, write_some};
 use trefoil_wire::mux::{Mux, StreamId};
-use trefoil_wire::resp::client::{Value, decode, encode_command};
+use trefoil_wire::resp::client::{Client, Value};
 
 const READ_BYTES: usize = 64 << 10;
 /// Larger than any batch of invalidations.
@@ -35,19 +36,24 @@ pub(crate) fn can_connect_as(node: &Node, user: &[u8]) -> bool {
 
 /// An open session.
 pub(crate) struct NodeClient {
-    transport: Transport,
-    poll: Poll,
-    timeout: Duration,
+    client: Client<ForwardedStream>,
     /// A longer reply is an error.
     pub(crate) reply_bytes_max: usize,
+}
+
+/// The only stream of a forwarding link, with blocking reads.
+struct ForwardedStream {
+    transport: Transport,
+    poll: Poll,
+    /// The longest wait for bytes from the socket.
+    timeout: Duration,
     mux: Mux,
     stream: StreamId,
     /// Commands for which the stream has no credit yet.
     unsent: Vec<u8>,
     scratch: Vec<u8>,
-    input: Vec<u8>,
-    /// The bytes of `input` that were already decoded.
-    consumed: usize,
+    /// Bytes that were taken from `mux` but not read yet.
+    unread: VecDeque<u8>,
 }
 
 impl NodeClient {
@@ -72,54 +78,65 @@ impl NodeClient {
         let credential = auth::credential(node, login, connector.trust());
         let (purpose, names) = (Purpose::Commands, stream_names(node));
         let header = StreamHeader { purpose, user: login.name().into(), credential, names };
-        let mut client = NodeClient {
+        let stream = ForwardedStream {
             transport,
             poll,
             timeout,
-            reply_bytes_max: REPLY_BYTES_MAX,
             stream: mux.open(&header.encode(), 0),
             mux,
             unsent: Vec::new(),
             scratch: vec![0; READ_BYTES],
-            input: Vec::new(),
-            consumed: 0,
+            unread: VecDeque::new(),
         };
+        let client = Client::new(stream, REPLY_BYTES_MAX);
+        let mut client = NodeClient { client, reply_bytes_max: REPLY_BYTES_MAX };
         client.call(&[b"HELLO", b"3"])?;
         Ok(client)
     }
 
     /// Sends a command and returns the next reply or push.
     pub(crate) fn call(&mut self, words: &[&[u8]]) -> io::Result<Value> {
-        encode_command(&mut self.unsent, words);
-        self.send()?;
+        self.client.send(&[words])?;
         self.receive()
     }
 
     /// Returns the next reply or push. An error reply becomes an error. After
     /// [`ErrorKind::TimedOut`] the connection is still usable.
     pub(crate) fn receive(&mut self) -> io::Result<Value> {
-        loop {
-            let decoded = decode(&self.input[self.consumed..]).map_err(io::Error::other)?;
-            if let Some((value, len)) = decoded {
-                self.consumed += len;
-                return match value {
-                    Value::Error(text) => Err(io::Error::other(text.escape_ascii().to_string())),
-                    value => Ok(value),
-                };
-            }
-            self.input.drain(..std::mem::take(&mut self.consumed));
-            if self.input.len() > self.reply_bytes_max {
-                return Err(io::Error::other("the reply is too long"));
-            }
+        self.client.reply_bytes_max = self.reply_bytes_max;
+        match self.client.receive()? {
+            Value::Error(text) => Err(io::Error::other(text.escape_ascii().to_string())),
+            value => Ok(value),
+        }
+    }
+}
+
+impl Read for ForwardedStream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() {
             match self.mux.take(self.stream) {
-                Ok(bytes) if bytes.is_empty() => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(bytes) => self.input.extend(bytes),
+                Ok(bytes) if bytes.is_empty() => return Ok(0),
+                Ok(bytes) => self.unread = bytes.into(),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.exchange()?,
                 Err(error) => return Err(error),
             }
         }
+        self.unread.read(buffer)
+    }
+}
+
+impl Write for ForwardedStream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.unsent.write(bytes)
     }
 
+    /// Does not block. The next read sends the rest.
+    fn flush(&mut self) -> io::Result<()> {
+        self.send()
+    }
+}
+
+impl ForwardedStream {
     fn send(&mut self) -> io::Result<()> {
         // If the stream is closed, reading it reports the reason.
         let queued = self.mux.write(self.stream, &self.unsent).unwrap_or(0);

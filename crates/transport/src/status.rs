@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use mio::{Events, Interest, Poll, Token};
 use trefoil_cluster::state::PeerAddress;
-use trefoil_wire::resp::client::{Value, decode};
+use trefoil_wire::resp::client::{ReplyDecoder, Value};
 
 use super::{Connector, LinkKind, PeerStream, locate, write_some};
 use crate::socket::Transport;
@@ -51,9 +51,10 @@ pub fn receive_up_to(
     bytes_max: usize,
 ) -> io::Result<Value> {
     let mut buffer = vec![0; 64 << 10];
+    let mut decoder = ReplyDecoder::default();
     retry(transport, Interest::READABLE, READ_TIMEOUT, |transport| {
         loop {
-            if let Some((report, used)) = decode(unread).map_err(io::Error::other)? {
+            if let Some((report, used)) = decoder.decode(unread).map_err(io::Error::other)? {
                 unread.drain(..used);
                 return Ok(report);
             }

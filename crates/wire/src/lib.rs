@@ -2,7 +2,8 @@
 //!
 //! The crate is sans-IO: it reads no socket, clock or configuration. Parsers take a slice and
 //! return how much of it they consumed. Writers append to a buffer that the caller sends. The crate
-//! does not interpret commands.
+//! does not interpret commands. The blocking [`resp::client::Client`] works on a stream that the
+//! caller supplies.
 //!
 //! Invariants:
 //! * No input causes a panic, and a declared length alone never reserves memory for that length.

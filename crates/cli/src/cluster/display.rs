@@ -86,7 +86,7 @@ pub(super) struct Running {
 }
 
 /// The message that lists the running nodes and shows how to connect to them.
-pub(super) fn greeting(layout: &Layout, nodes: &[Running]) -> String {
+pub(super) fn banner(layout: &Layout, nodes: &[Running]) -> String {
     let mut text =
         format!("\nThe cluster is up: {} of {} nodes.\n\n", nodes.len(), layout.members().count());
     for Running { node, pid, shard, state } in nodes {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::ask::Role;
+use super::query::Role;
 
 /// A node's state, as the display shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_and_errors_are_told_apart() {
+    fn timeouts_and_errors_are_distinguished() {
         let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         assert_eq!(Readiness::of(Err(refused.into()), None), Readiness::Started);
         let loading = anyhow::anyhow!("LOADING the data is being read");

@@ -15,11 +15,11 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use signal_hook::iterator::Signals;
 use trefoil_server::terminal::{print_error, print_line};
 
-use super::ask::{self, Role};
 use super::child::{NodeProcess, describe};
-use super::display::{Display, Running, greeting};
+use super::display::{Display, Running, banner};
 use super::layout::Layout;
 use super::network::Network;
+use super::query::{self, Role};
 use super::readiness::Readiness;
 use super::shards::Shards;
 use super::stored;
@@ -153,13 +153,13 @@ impl<'a> Supervisor<'a> {
             return Readiness::Ended(describe(status));
         }
         let port = self.layout.client_port(*number);
-        let mut answer = ask::role(port);
+        let mut answer = query::role(port);
         // A member answers ROLE while it is still joining, or has no quorum.
         if self.layout.region_name(*number).is_some() && matches!(answer, Ok(Role::Leads { .. })) {
-            answer = answer.and_then(|role| ask::read(port).map(|()| role));
+            answer = answer.and_then(|role| query::read(port).map(|()| role));
         }
         if self.layout.is_sharded() && answer.is_ok() {
-            *shard = ask::shard(port).or(*shard);
+            *shard = query::shard(port).or(*shard);
         }
         let group = (self.layout.region(*number), *shard);
         if let Ok(Role::Leads { end }) = &answer {
@@ -167,7 +167,7 @@ impl<'a> Supervisor<'a> {
         }
         let state = Readiness::of(answer, leader_ends.get(&group).copied());
         let is_new = matches!(self.layout.shards, Shards::New { .. });
-        if is_new && state.is_final() && !ask::is_balanced(port) {
+        if is_new && state.is_final() && !query::is_balanced(port) {
             return Readiness::AwaitingSlots;
         }
         state
@@ -177,7 +177,7 @@ impl<'a> Supervisor<'a> {
     /// called after each poll of the nodes.
     pub(super) fn run(mut self, mut serve: impl FnMut(&mut Self)) -> Result<()> {
         if !self.is_stop_asked() {
-            print_line(&self.greeting());
+            print_line(&self.banner());
         }
         while !self.is_stop_asked() {
             self.report_ends();
@@ -233,7 +233,7 @@ impl<'a> Supervisor<'a> {
         self.nodes.iter_mut().filter_map(|node| node.process.ended().map(|_| node.number)).collect()
     }
 
-    fn greeting(&mut self) -> String {
+    fn banner(&mut self) -> String {
         let mut leader_ends = BTreeMap::new();
         let mut running = Vec::new();
         // A shard's leader can come after its followers.
@@ -247,7 +247,7 @@ impl<'a> Supervisor<'a> {
                 running.push(Running { node: *number, pid: process.pid(), shard: *shard, state });
             }
         }
-        greeting(self.layout, &running)
+        banner(self.layout, &running)
     }
 
     /// Reports the nodes that have exited since the last poll.

@@ -1,10 +1,10 @@
 //! Connecting to the source, and the requests that precede its replication stream.
 
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
-use trefoil_wire::resp::client::{Value, decode};
+use trefoil_wire::resp::client::{Client, ClientError, Value};
 
 use super::POLL;
 use crate::context::Context;
@@ -109,18 +109,46 @@ pub(super) fn refusal(command: &str, reply: &[u8]) -> io::Error {
 
 /// Sends a command and returns its whole reply.
 pub(super) fn request(link: &mut Link, words: &[&[u8]]) -> io::Result<Value> {
-    link.send_command(words)?;
-    let sent_at = Instant::now();
-    loop {
-        if let Some((reply, len)) = decode(link.window.unread()).map_err(io::Error::other)? {
-            link.window.consume(len);
-            return Ok(reply);
-        } else if link.window.unread().len() > REPLY_LEN_MAX {
-            return Err(io::Error::other("its reply is too long"));
-        } else if sent_at.elapsed() >= REPLY_TIMEOUT {
-            return Err(io::ErrorKind::TimedOut.into());
+    let stream = RequestStream { link, sent_at: Instant::now() };
+    Client::new(stream, REPLY_LEN_MAX).call(words).map_err(|error| match error {
+        ClientError::TooLong => io::Error::other("its reply is too long"),
+        error => error.into(),
+    })
+}
+
+/// A link during one request. A read stops at the end of a line, as every reply does, so the bytes
+/// after the reply stay in the link's buffer.
+struct RequestStream<'l> {
+    link: &'l mut Link,
+    sent_at: Instant,
+}
+
+impl Read for RequestStream<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.link.window.unread().is_empty() {
+            if self.sent_at.elapsed() >= REPLY_TIMEOUT {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            self.link.receive(POLL, Duration::MAX)?;
         }
-        link.receive(POLL, Duration::MAX)?;
+        let unread = self.link.window.unread();
+        let unread = &unread[..unread.len().min(buffer.len())];
+        let len = memchr::memchr(b'\n', unread).map_or(unread.len(), |end| end + 1);
+        buffer[..len].copy_from_slice(&unread[..len]);
+        self.link.window.consume(len);
+        Ok(len)
+    }
+}
+
+impl Write for RequestStream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.link.send(bytes)?;
+        self.sent_at = Instant::now();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -155,5 +183,23 @@ pub(super) fn line(
             }
             None => check().and_then(|()| link.receive(POLL, timeout))?,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_request_leaves_later_bytes_in_the_link() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut source, _) = listener.accept().unwrap();
+        source.write_all(b"$3\r\na\nb\r\n\n+CONTINUE\r\n").unwrap();
+        let mut link = Link::new(socket.try_clone().unwrap(), Box::new(socket)).unwrap();
+        assert_eq!(request(&mut link, &[b"INFO"]).unwrap(), Value::bulk("a\nb"));
+        assert_eq!(call(&mut link, &[b"PSYNC"]).unwrap(), "+CONTINUE");
     }
 }

@@ -4,6 +4,7 @@ mod fixture;
 mod peer_frame;
 mod peer_handshake;
 mod reply_buf;
+mod resp_blocking;
 mod resp_client;
 mod resp_reply;
 mod resp_request;

@@ -1,7 +1,7 @@
 //! A slot's blocking connection to this node. Its commands are routed and committed like a
 //! client's.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,7 +16,8 @@ use trefoil_replica::changes::FeedError;
 use trefoil_store::internal_keys::checkpoint_key;
 use trefoil_store::stream::StreamId;
 use trefoil_transport::socket::Transport;
-use trefoil_wire::resp::client::{Value, decode, encode_command};
+use trefoil_wire::resp::Limits;
+use trefoil_wire::resp::client::{Client, Value};
 
 use super::owner::uses_quorums;
 use crate::node_client::can_connect_as;
@@ -24,7 +25,8 @@ use crate::node_client::can_connect_as;
 /// A waiting call checks this often whether the node is stopping.
 const POLL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(30);
-const READ_BYTES: usize = 16 << 10;
+/// Far above the longest reply, which is a checkpoint.
+const REPLY_BYTES_MAX: usize = Limits::BULK_LEN_MAX as usize;
 /// No checkpoint has this version, so a write that expects it only reads.
 const NO_VERSION: &[u8] = b"?";
 /// The code of the error for a batch that exceeds the [`RequestLimits`].
@@ -81,7 +83,7 @@ pub(super) struct SlotClient<'c> {
     id: u64,
     target: &'c Target,
     is_stopping: &'c AtomicBool,
-    socket: Option<UnixStream>,
+    socket: Option<Client<SlotSocket<'c>>>,
 }
 
 /// Sets the workers that serve these connections, before the node serves clients.
@@ -174,7 +176,7 @@ impl<'c> SlotClient<'c> {
     pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Value, String> {
         let failed = |error| format!("the slot's connection failed: {error}");
         let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok).map_err(failed)?;
-        let reply = self.exchange(&mut socket, words).map_err(failed)?;
+        let reply = exchange(&mut socket, words).map_err(failed)?;
         self.socket = Some(socket);
         match reply {
             Value::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
@@ -182,44 +184,70 @@ impl<'c> SlotClient<'c> {
         }
     }
 
-    fn connect(&self) -> io::Result<UnixStream> {
+    fn connect(&self) -> io::Result<Client<SlotSocket<'c>>> {
         let mailboxes = MAILBOXES.get().ok_or(ErrorKind::NotConnected)?;
-        let (mut socket, served) = UnixStream::pair()?;
+        let (socket, served) = UnixStream::pair()?;
         socket.set_read_timeout(Some(POLL))?;
         socket.set_write_timeout(Some(POLL))?;
         served.set_nonblocking(true)?;
         let served = Box::new(Transport::Plain(TcpStream::from_std(OwnedFd::from(served).into())));
         let message = Message::SlotConnected(served, self.id, Box::new(self.target.clone()));
         mailboxes.of(self.id as usize % self.node.workers).send(message);
+        let socket = SlotSocket { socket, is_stopping: self.is_stopping, begun: Instant::now() };
+        let mut socket = Client::new(socket, REPLY_BYTES_MAX);
         if uses_quorums(self.node)
-            && let Value::Error(text) = self.exchange(&mut socket, &[b"CONSISTENCY", b"QUORUM"])?
+            && let Value::Error(text) = exchange(&mut socket, &[b"CONSISTENCY", b"QUORUM"])?
         {
             return Err(io::Error::other(text.escape_ascii().to_string()));
         }
         Ok(socket)
     }
+}
 
-    fn exchange(&self, socket: &mut UnixStream, words: &[&[u8]]) -> io::Result<Value> {
-        let (mut request, mut sent, mut input) = (Vec::new(), 0, Vec::new());
-        encode_command(&mut request, words);
-        let (begun, mut scratch) = (Instant::now(), [0; READ_BYTES]);
+/// Sends a command and waits up to [`TIMEOUT`] for its reply.
+fn exchange(client: &mut Client<SlotSocket<'_>>, words: &[&[u8]]) -> io::Result<Value> {
+    client.stream_mut().begun = Instant::now();
+    Ok(client.call(words)?)
+}
+
+/// A socket that stops waiting when the command times out or the node stops.
+struct SlotSocket<'c> {
+    socket: UnixStream,
+    is_stopping: &'c AtomicBool,
+    /// When the current command started.
+    begun: Instant,
+}
+
+impl SlotSocket<'_> {
+    fn retry(
+        &mut self,
+        mut transfer: impl FnMut(&mut UnixStream) -> io::Result<usize>,
+    ) -> io::Result<usize> {
         loop {
-            if let Some((reply, _)) = decode(&input).map_err(io::Error::other)? {
-                return Ok(reply);
+            let result = transfer(&mut self.socket);
+            let kind = result.as_ref().map_err(io::Error::kind);
+            if !matches!(kind, Err(ErrorKind::WouldBlock | ErrorKind::Interrupted)) {
+                return result;
             }
-            let moved = match sent < request.len() {
-                true => socket.write(&request[sent..]).inspect(|len| sent += len),
-                false => socket.read(&mut scratch).inspect(|len| input.extend(&scratch[..*len])),
-            };
-            match moved.as_ref().map_err(io::Error::kind) {
-                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Err(ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
-                    if self.is_stopping.load(Relaxed) || begun.elapsed() >= TIMEOUT {
-                        return Err(ErrorKind::TimedOut.into());
-                    }
-                }
-                _ => _ = moved?,
+            if self.is_stopping.load(Relaxed) || self.begun.elapsed() >= TIMEOUT {
+                return Err(ErrorKind::TimedOut.into());
             }
         }
+    }
+}
+
+impl Read for SlotSocket<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.retry(|socket| socket.read(buffer))
+    }
+}
+
+impl Write for SlotSocket<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.retry(|socket| socket.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -4,11 +4,15 @@
 //! Replies may be RESP2 or RESP3. Streamed types (`$?`) are not supported, because Redis never
 //! sends them.
 
+mod blocking;
+mod decoder;
 mod encode;
 mod head;
 mod skip;
 mod value;
 
+pub use blocking::{Client, ClientError};
+pub use decoder::ReplyDecoder;
 pub use encode::encode_command;
 pub use head::{Head, ReplyError, ReplyKind, read_head};
 pub use skip::reply_len;

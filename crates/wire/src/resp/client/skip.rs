@@ -25,26 +25,54 @@ pub fn reply_len(input: &[u8]) -> Result<Option<(usize, ReplyKind)>, ReplyError>
     }
 }
 
-/// Returns the offset after the `left` replies that start at `at`. Nested elements only add to the
-/// number of remaining replies, so no stack is needed.
-fn skip(input: &[u8], mut at: usize, mut left: u64) -> Result<Option<usize>, ReplyError> {
-    while left > 0 {
-        let Some((head, next)) = read_head(input, at)? else {
-            return Ok(None);
-        };
-        at = next;
-        match head {
-            Head::Line(..) => left -= 1,
-            Head::Text(_, len) => match read_text(input, at, len)? {
-                Some((_, next)) => {
-                    at = next;
-                    left -= 1;
-                }
-                None => return Ok(None),
-            },
-            Head::Aggregate(_, replies) => left = left.saturating_add(replies) - 1,
-            Head::Attribute(replies) => left = left.saturating_add(replies),
+/// Returns the offset after the `left` replies that start at `at`.
+fn skip(input: &[u8], at: usize, left: u64) -> Result<Option<usize>, ReplyError> {
+    let mut cursor = Cursor { at, left };
+    Ok(matches!(cursor.advance(input)?, Progress::Done).then_some(cursor.at))
+}
+
+/// A position in a sequence of replies. Nested elements only add to the number of remaining
+/// replies, so no stack is needed.
+#[derive(Debug)]
+pub(super) struct Cursor {
+    /// The offset of the first element that has not been skipped.
+    pub(super) at: usize,
+    /// The number of elements that remain.
+    pub(super) left: u64,
+}
+
+/// Where a [`Cursor`] stopped.
+pub(super) enum Progress {
+    /// No elements remain.
+    Done,
+    /// The first line of the next element is incomplete.
+    InLine,
+    /// The next element is a string whose contents are incomplete.
+    InText,
+}
+
+impl Cursor {
+    /// Skips the complete elements.
+    #[inline]
+    pub(super) fn advance(&mut self, input: &[u8]) -> Result<Progress, ReplyError> {
+        while self.left > 0 {
+            let Some((head, mut next)) = read_head(input, self.at)? else {
+                return Ok(Progress::InLine);
+            };
+            match head {
+                Head::Line(..) => self.left -= 1,
+                Head::Text(_, len) => match read_text(input, next, len)? {
+                    Some((_, end)) => {
+                        next = end;
+                        self.left -= 1;
+                    }
+                    None => return Ok(Progress::InText),
+                },
+                Head::Aggregate(_, replies) => self.left = self.left.saturating_add(replies) - 1,
+                Head::Attribute(replies) => self.left = self.left.saturating_add(replies),
+            }
+            self.at = next;
         }
+        Ok(Progress::Done)
     }
-    Ok(Some(at))
 }

@@ -2,16 +2,18 @@
 //!
 //! Each query uses a new connection, so a node that hangs or restarts does not affect the next one.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use trefoil_config::settings::PresentationSettings;
-use trefoil_wire::resp::client::{Value, decode, encode_command};
+use trefoil_wire::resp::client::{Client, Value};
 
 /// A local node that has not replied within this time is considered busy.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Far above the replies to ROLE, INFO and CLUSTER REBALANCE STATUS.
+const REPLY_BYTES_MAX: usize = 4 << 20;
 
 /// A node's own view of its role.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -59,32 +61,42 @@ pub(super) fn is_balanced(port: u16) -> bool {
 fn call(port: u16, words: &[&str]) -> Result<Value> {
     let deadline = Instant::now() + REPLY_TIMEOUT;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
-    let mut request = Vec::new();
-    encode_command(&mut request, &PresentationSettings::REVEAL_ROLE.map(str::as_bytes));
+    let socket = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
+    let mut client = Client::new(DeadlineSocket { socket, deadline }, REPLY_BYTES_MAX);
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    encode_command(&mut request, &words);
-    stream.write_all(&request)?;
-    let mut bytes = Vec::new();
-    let mut piece = [0; 4096];
-    loop {
-        if let Some((_, skipped)) = decode(&bytes)?
-            && let Some((value, _)) = decode(&bytes[skipped..])?
-        {
-            if let Value::Error(text) = value {
-                bail!("{}", String::from_utf8_lossy(&text));
-            }
-            return Ok(value);
-        }
-        let left = deadline.saturating_duration_since(Instant::now());
+    client.send(&[&PresentationSettings::REVEAL_ROLE.map(str::as_bytes), &words])?;
+    // Only the second reply matters.
+    client.receive()?;
+    match client.receive()? {
+        Value::Error(text) => bail!("{}", String::from_utf8_lossy(&text)),
+        value => Ok(value),
+    }
+}
+
+/// A socket whose reads share one deadline.
+struct DeadlineSocket {
+    socket: TcpStream,
+    deadline: Instant,
+}
+
+impl Read for DeadlineSocket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
+            return Err(io::ErrorKind::TimedOut.into());
         }
-        stream.set_read_timeout(Some(left))?;
-        match stream.read(&mut piece)? {
-            0 => bail!("the node closed the connection"),
-            count => bytes.extend_from_slice(&piece[..count]),
-        }
+        self.socket.set_read_timeout(Some(left))?;
+        self.socket.read(buffer)
+    }
+}
+
+impl Write for DeadlineSocket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.socket.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.socket.flush()
     }
 }
 
@@ -125,15 +137,15 @@ mod tests {
     }
 
     #[test]
-    fn an_error_reply_and_a_closed_connection_say_so() {
+    fn error_replies_and_closed_connections_are_reported() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         let server = std::thread::spawn(move || {
             for answer in ["+OK\r\n-LOADING the data is being read\r\n", "+OK\r\n*1\r\n"] {
-                let (mut stream, _) = listener.accept().expect("somebody asks");
+                let (mut stream, _) = listener.accept().expect("a client connects");
                 let mut request = [0; 1_024];
-                let _ = stream.read(&mut request).expect("a question");
-                stream.write_all(answer.as_bytes()).expect("an answer");
+                let _ = stream.read(&mut request).expect("a request");
+                stream.write_all(answer.as_bytes()).expect("a reply");
             }
         });
         let error = role(port).expect_err("it is loading").to_string();
