@@ -59,7 +59,7 @@ impl Audience {
         for index in 0..count as usize {
             let mut stream = handshake::open(target)
                 .with_context(|| format!("subscriber {} of {count}", index + 1))?;
-            handshake::ask(&mut stream, &["SUBSCRIBE", CHANNEL])?;
+            handshake::call(&mut stream, &["SUBSCRIBE", CHANNEL])?;
             stream.set_nonblocking(true)?;
             let mut stream = TcpStream::from_std(stream);
             poll.registry().register(&mut stream, Token(index), Interest::READABLE)?;

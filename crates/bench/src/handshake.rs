@@ -26,7 +26,7 @@ pub(crate) fn open(target: &Target) -> anyhow::Result<TcpStream> {
     stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
     for words in handshake_commands(target) {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        ask(&mut stream, &words).with_context(|| {
+        call(&mut stream, &words).with_context(|| {
             format!(
                 "{} did not accept {} (see --user, --password, --db, --resp)",
                 target.address(),
@@ -81,7 +81,7 @@ fn handshake_commands(target: &Target) -> Vec<Vec<String>> {
 }
 
 /// Sends one command and returns its raw reply. Fails if the reply is an error.
-pub(crate) fn ask(stream: &mut TcpStream, words: &[&str]) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn call(stream: &mut TcpStream, words: &[&str]) -> anyhow::Result<Vec<u8>> {
     let mut request = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         request.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());

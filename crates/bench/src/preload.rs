@@ -63,7 +63,7 @@ fn filling(load: &Load) -> Load {
 
 fn key_count(target: &Target) -> anyhow::Result<u64> {
     let mut stream = handshake::open(target)?;
-    let reply = handshake::ask(&mut stream, &["DBSIZE"])
+    let reply = handshake::call(&mut stream, &["DBSIZE"])
         .context("cannot count the keys after --preload")?;
     let text = String::from_utf8_lossy(&reply);
     text.strip_prefix(':')

@@ -292,7 +292,7 @@ fn a_refused_connection_asks_where_the_server_is() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         listener.local_addr().expect("bound").port()
     };
-    let fault = bench(port, "-n 1").expect_err("nobody listens");
+    let fault = bench(port, "-n 1").expect_err("the port is closed");
     assert!(format!("{fault:#}").contains("Is the server running"), "{fault:#}");
 }
 

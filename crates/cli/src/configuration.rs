@@ -217,7 +217,7 @@ mod tests {
         let settings = settings(&options).expect("good");
         assert_eq!(settings.port.load(Relaxed), 2);
         assert_eq!(settings.maxmemory.load(Relaxed), 1 << 20);
-        assert_eq!(*settings.requirepass.read().expect("nobody panicked"), b"a b");
+        assert_eq!(*settings.requirepass.read().expect("the lock is not poisoned"), b"a b");
         fs::write(&file, "port 1\nporridge 2\n").expect("ok");
         let error = super::settings(&options).err().expect("no such parameter");
         assert!(format!("{error:#}").contains("line 2"), "{error:#}");

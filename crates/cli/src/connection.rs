@@ -281,11 +281,11 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().expect("somebody asks");
+            let (mut stream, _) = listener.accept().expect("a client connects");
             for answer in answers {
                 let mut request = [0; 256];
-                let _ = stream.read(&mut request).expect("a question");
-                stream.write_all(answer.as_bytes()).expect("an answer");
+                let _ = stream.read(&mut request).expect("a request");
+                stream.write_all(answer.as_bytes()).expect("a reply");
             }
         });
         port
@@ -294,9 +294,9 @@ mod tests {
     const CONNECTOR: Connector = Connector { login: None, tls: None };
 
     #[test]
-    fn a_question_has_one_answer() {
+    fn a_command_gets_one_reply() {
         let port = node(&["%0\r\n", ">1\r\n+news\r\n:7\r\n", "-ERR no\r\n"]);
-        let mut connection = CONNECTOR.open("127.0.0.1", port).expect("let in");
+        let mut connection = CONNECTOR.open("127.0.0.1", port).expect("accepted");
         assert_eq!(connection.ask(&["A"]), Ok(Value::Integer(7)));
         assert_eq!(connection.ask(&["B"]), Err(AskError::Refused("ERR no".into())));
         let gone = connection.ask(&["C"]).expect_err("it is gone");
@@ -318,7 +318,7 @@ mod tests {
         let refused = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = refused.local_addr().expect("bound").port();
         drop(refused);
-        let error = CONNECTOR.open("127.0.0.1", port).err().expect("nobody there");
+        let error = CONNECTOR.open("127.0.0.1", port).err().expect("the port is closed");
         assert_eq!(error, AskError::Unreachable("connection refused".into()));
     }
 }

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_tells_who_lacks_what_and_why_not() {
+    fn a_plan_shows_the_lag_and_eligibility_of_each_node() {
         let reply = map([
             ("leader", text(&name("a1"))),
             ("epoch", number(4)),

@@ -190,8 +190,8 @@ fn state(member: Record<'_>) -> (Tone, String) {
         "down" | "left" => Tone::Bad,
         _ => Tone::Usual,
     };
-    let heard = member.number("silent-ms").map(|ms| format!(", seen {} ago", span(ms)));
-    (tone, state + &heard.unwrap_or_default())
+    let last_seen = member.number("silent-ms").map(|ms| format!(", seen {} ago", span(ms)));
+    (tone, state + &last_seen.unwrap_or_default())
 }
 
 /// Connects to the target, and returns the connection, its view, and the id of the named node.

@@ -6,12 +6,12 @@
 //! guarantee is violated, the run fails, prints its seed, and keeps the history and the nodes'
 //! directories.
 
-mod agreed;
 mod archive;
+mod auto_failover;
+mod checker;
 mod contents;
 mod failover;
 mod groups;
-mod judge;
 mod nemesis;
 pub(crate) mod nodes;
 mod observer;
@@ -34,8 +34,8 @@ use xtask::terminal::{heading, table, warn};
 use xtask::workspace;
 
 use crate::wait::wait_until;
+use checker::Case;
 pub(crate) use failover::Acks;
-use judge::Case;
 use nemesis::Nemesis;
 use nodes::Nodes;
 use observer::Observer;
@@ -113,7 +113,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let history = dir.with_extension("jsonl");
     let outcome = run_and_check(options, seed, &binary, &dir);
     let outcome = outcome.with_context(|| {
-        format!("the run could not be judged; the nodes' folders are in {}", dir.display())
+        format!("the run could not be checked; the nodes' folders are in {}", dir.display())
     })?;
     report(&outcome.findings);
     let broken = outcome.broken.len()
@@ -168,14 +168,14 @@ fn run_and_check(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Res
         injected.err().map(|error| format!("{error:#}")).into_iter().collect();
     broken.extend(nodes.deaths());
     nodes.clear_links();
-    let (seen, epochs) = observer.end();
-    print_counts(&entries, &nemesis, &run_state, seen);
+    let ((state_count, epoch_count), epochs) = observer.end();
+    print_counts(&entries, &nemesis, &run_state, state_count, epoch_count);
     // Save the history first, because checking it may take minutes.
     record::save(&dir.with_extension("jsonl"), &entries)?;
     let mut findings = vec![("epochs (P9)", epochs)];
     if broken.is_empty() && has_groups {
         match groups::converge(&nodes, &entries) {
-            Ok(last) => findings.extend(groups::judge(options.topology, &entries, &last)),
+            Ok(last) => findings.extend(groups::check_history(options.topology, &entries, &last)),
             Err(error) => broken.push(format!("{error:#}")),
         }
     } else if broken.is_empty() {
@@ -192,7 +192,7 @@ fn run_and_check(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Res
             archived: &archived,
         };
         if broken.is_empty() {
-            findings.extend(judge::judge(&case));
+            findings.extend(checker::check_history(&case));
         }
         let stopped = (0..nodes.count()).map(|node| nodes.stop(node));
         broken.extend(stopped.filter_map(Result::err).map(|error| format!("{error:#}")));
@@ -234,7 +234,7 @@ fn start(nodes: &Nodes) -> Result<()> {
         wait_until("a follower answers", Duration::from_secs(20), answers(node))?;
     }
     contents::converge(nodes)?;
-    if nodes.by_hand() { Ok(()) } else { agreed::wait_for_voters(nodes) }
+    if nodes.by_hand() { Ok(()) } else { auto_failover::wait_for_voters(nodes) }
 }
 
 /// Waits for the followers to catch up, and returns the leader's data. Any difference between the
@@ -280,7 +280,8 @@ fn print_counts(
     entries: &[Entry],
     nemesis: &Nemesis,
     run_state: &RunState,
-    (states, epochs): (usize, usize),
+    states: usize,
+    epochs: usize,
 ) {
     let answered = entries.iter().filter(|entry| entry.operation.reply().is_some()).count();
     let refused = entries.iter().filter(|e| e.operation.end == trefoil_check::End::Refused).count();

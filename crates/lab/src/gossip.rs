@@ -133,7 +133,7 @@ fn measure_all(sizes: &[(usize, u64, u64)], seed: u64) -> Result<Vec<Cell>> {
     let work = || {
         while let Some((cell, (nodes, _, quiet_ms), loss, seed)) = take(&shared) {
             let measured = measure(nodes, loss, seed, quiet_ms);
-            shared.lock().expect("no thread panics with it").1[cell].runs.push(measured);
+            shared.lock().expect("the lock is not poisoned").1[cell].runs.push(measured);
             progress.inc(weight(nodes));
             progress.set_message(format!("{nodes} nodes"));
         }
@@ -141,12 +141,12 @@ fn measure_all(sizes: &[(usize, u64, u64)], seed: u64) -> Result<Vec<Cell>> {
     let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     progress.finish_and_clear();
-    Ok(shared.into_inner().expect("no thread panics with it").1)
+    Ok(shared.into_inner().expect("the lock is not poisoned").1)
 }
 
 /// One simulation: the index of its cell, its entry in `SIZES`, its loss rate and its seed.
 type Job = (usize, (usize, u64, u64), u64, u64);
 
 fn take(shared: &Mutex<(Vec<Job>, Vec<Cell>)>) -> Option<Job> {
-    shared.lock().expect("no thread panics with it").0.pop()
+    shared.lock().expect("the lock is not poisoned").0.pop()
 }

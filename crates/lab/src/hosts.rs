@@ -236,7 +236,7 @@ mod tests {
     fn arrives(from: &UdpSocket, to: &UdpSocket) -> bool {
         to.set_read_timeout(Some(Duration::from_millis(300))).expect("a timeout");
         let address: SocketAddr = to.local_addr().expect("bound");
-        from.send_to(b"x", address).expect("a sender is told nothing of cuts");
+        from.send_to(b"x", address).expect("sending over a cut link succeeds");
         match to.recv_from(&mut [0; 1]) {
             Ok(_) => true,
             Err(error) if error.kind() == ErrorKind::WouldBlock => false,
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     #[ignore = "cargo xtask test runs it in a user namespace"]
-    fn links_are_cut_in_silence_each_way() {
+    fn cut_links_drop_packets_silently_in_each_direction() {
         let mut hosts = Hosts::build(2).expect("namespaces can be created");
         let (zero, one) = (socket(&hosts, 0), socket(&hosts, 1));
         assert!(arrives(&zero, &one) && arrives(&one, &zero));
@@ -254,7 +254,8 @@ mod tests {
         assert!(!arrives(&zero, &one) && arrives(&one, &zero));
         hosts.cut(between(&[0], &[1])).expect("cut");
         assert!(!arrives(&zero, &one) && !arrives(&one, &zero));
-        let client = UdpSocket::bind((ROUTER, 0)).expect("clients stand at the router");
+        let client =
+            UdpSocket::bind((ROUTER, 0)).expect("clients run in the namespace of the router");
         assert!(arrives(&client, &zero) && arrives(&one, &client));
         hosts.heal().expect("healed");
         assert!(arrives(&zero, &one) && arrives(&one, &zero));

@@ -79,8 +79,8 @@ mod tests {
             Ok((looks == 3).then_some(looks))
         });
         assert_eq!(found.ok(), Some(3));
-        let none: Result<()> = wait_until("it", Duration::ZERO, || bail!("nobody answers"));
-        let told = format!("{:#}", none.expect_err("it never is"));
-        assert_eq!(told, "not within 0 s: it: nobody answers");
+        let none: Result<()> = wait_until("it", Duration::ZERO, || bail!("no reply"));
+        let message = format!("{:#}", none.expect_err("the condition never holds"));
+        assert_eq!(message, "not within 0 s: it: no reply");
     }
 }

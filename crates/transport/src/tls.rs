@@ -110,8 +110,8 @@ impl PeerTls {
     ) -> Result<Box<TlsStream>, String> {
         let mut stream = TlsStream::new(self.session(host)?, stream);
         while stream.conn.is_handshaking() {
-            let agreed = stream.conn.complete_io(&mut stream.sock);
-            agreed.map_err(|error| format!("TLS handshake failed: {error}"))?;
+            let handshake = stream.conn.complete_io(&mut stream.sock);
+            handshake.map_err(|error| format!("TLS handshake failed: {error}"))?;
         }
         Ok(Box::new(stream))
     }

@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "index out of bounds")]
-    fn an_argument_that_is_not_there_is_our_bug() {
+    fn an_out_of_range_argument_panics() {
         Args::new(BYTES, &SPANS).get(3);
     }
 }

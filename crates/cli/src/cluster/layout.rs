@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_remembers_its_role_is_not_told_whom_to_join() {
+    fn a_node_with_a_stored_role_gets_no_join_address() {
         let dir = tempfile::tempdir().expect("a folder");
         let layout = layout(2, 7000, dir.path().to_path_buf());
         assert!(words(&layout.command(1)).contains("--join"));

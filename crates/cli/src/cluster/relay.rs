@@ -210,7 +210,7 @@ mod tests {
         there.write_all(b"pong").expect("room");
         here.read_exact(&mut received).expect("the reply");
         assert_eq!(&received, b"pong");
-        assert!(begun.elapsed() >= 2 * distance, "each way takes its time");
+        assert!(begun.elapsed() >= 2 * distance, "the delay applies in both directions");
         drop(here);
         assert_eq!(there.read(&mut received).expect("the end of the stream"), 0);
     }

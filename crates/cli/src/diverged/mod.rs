@@ -95,7 +95,9 @@ pub(crate) fn run(options: &DivergedOptions) -> Result<ExitCode> {
     let look = Look::of_stdout();
     let text = match &options.command {
         DivergedCommand::List(ask) => {
-            told(ask, &["REPLICATION", "DIVERGED", "LIST"], |all| page::archives(all, look))?
+            query_and_format(ask, &["REPLICATION", "DIVERGED", "LIST"], |all| {
+                page::archives(all, look)
+            })?
         }
         DivergedCommand::Show(options) => show(options, look)?,
         DivergedCommand::Apply(options) => apply::apply(options)?,
@@ -108,13 +110,15 @@ pub(crate) fn run(options: &DivergedOptions) -> Result<ExitCode> {
 /// Lists every past truncation of the members' logs.
 pub(crate) fn run_receipts(options: &ReceiptsOptions) -> Result<ExitCode> {
     let look = Look::of_stdout();
-    let text = told(&options.ask, &["REPLICATION", "RECEIPTS"], |all| page::receipts(all, look))?;
+    let text = query_and_format(&options.ask, &["REPLICATION", "RECEIPTS"], |all| {
+        page::receipts(all, look)
+    })?;
     print(&text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// A node that was queried.
-struct Asked {
+struct QueriedNode {
     node: String,
     address: String,
     /// Its name, or its address if it has none.
@@ -122,7 +126,7 @@ struct Asked {
 }
 
 /// Each member's reply or error.
-type Replies = Vec<(Asked, Result<Value, AskError>)>;
+type Replies = Vec<(QueriedNode, Result<Value, AskError>)>;
 
 /// Sends the same command to all members.
 fn ask_members(target: &Target, words: &[&str]) -> Result<(Replies, Names)> {
@@ -132,25 +136,31 @@ fn ask_members(target: &Target, words: &[&str]) -> Result<(Replies, Names)> {
             Some((host, port)) => connector.open(host, port),
             None => Err(AskError::Unreachable("invalid address".into())),
         };
-        let told = opened.and_then(|mut connection| connection.ask(words));
+        let reply = opened.and_then(|mut connection| connection.ask(words));
         let label = names.get(&node).unwrap_or(&address).to_owned();
-        (Asked { node, address, label }, told)
+        (QueriedNode { node, address, label }, reply)
     };
     let all = nodes.into_iter().map(ask).collect();
     Ok((all, names))
 }
 
-fn told(ask: &AskOptions, words: &[&str], page: impl Fn(&Replies) -> String) -> Result<String> {
+fn query_and_format(
+    ask: &AskOptions,
+    words: &[&str],
+    page: impl Fn(&Replies) -> String,
+) -> Result<String> {
     let (all, _) = ask_members(&ask.target, words)?;
     if !ask.json {
         return Ok(page(&all));
     }
-    let of_node = |(Asked { address, .. }, told): &(Asked, Result<Value, AskError>)| match told {
-        Ok(value) => json!({ "address": address, "answer": reply_json::json(value) }),
-        Err(AskError::Unreachable(why) | AskError::Refused(why)) => {
-            json!({ "address": address, "trouble": why })
-        }
-    };
+    let of_node =
+        |(QueriedNode { address, .. }, reply): &(QueriedNode, Result<Value, AskError>)| match reply
+        {
+            Ok(value) => json!({ "address": address, "answer": reply_json::json(value) }),
+            Err(AskError::Unreachable(why) | AskError::Refused(why)) => {
+                json!({ "address": address, "trouble": why })
+            }
+        };
     Ok(lines(&all.iter().map(of_node).collect()))
 }
 
@@ -188,19 +198,19 @@ impl OneOptions {
 /// id, address or label.
 fn holder(all: &Replies, id: &str, on: Option<&str>) -> Result<Holder> {
     let mut found = Vec::new();
-    for (Asked { node, address, label }, told) in all {
-        let Ok(told) = told else { continue };
+    for (QueriedNode { node, address, label }, reply) in all {
+        let Ok(reply) = reply else { continue };
         let wanted = |row: &Record<'_>| {
             row.text("id") == id && on.is_none_or(|on| on == node || on == address || on == label)
         };
-        let files = rows(told).into_iter().filter(wanted).map(|row| row.text("file"));
+        let files = rows(reply).into_iter().filter(wanted).map(|row| row.text("file"));
         found.extend(files.map(|file| Holder {
             address: address.clone(),
             label: label.clone(),
             file,
         }));
     }
-    let silent = all.iter().filter(|(_, told)| told.is_err()).count();
+    let silent = all.iter().filter(|(_, reply)| reply.is_err()).count();
     match (found.pop(), found.last()) {
         (Some(one), None) => Ok(one),
         (Some(one), Some(other)) => bail!(
@@ -244,9 +254,9 @@ mod tests {
     use super::*;
     use crate::testing::{map, text};
 
-    impl Asked {
-        pub(super) fn at(address: &str) -> Asked {
-            Asked { node: String::new(), address: address.into(), label: address.into() }
+    impl QueriedNode {
+        pub(super) fn at(address: &str) -> QueriedNode {
+            QueriedNode { node: String::new(), address: address.into(), label: address.into() }
         }
     }
 
@@ -254,11 +264,11 @@ mod tests {
         let row = |id: &str| map([("id", text(id)), ("file", text(&format!("diverged-{id}.log")))]);
         vec![
             (
-                Asked { label: "a".into(), ..Asked::at("a:1") },
+                QueriedNode { label: "a".into(), ..QueriedNode::at("a:1") },
                 Ok(Value::Array(vec![row("3-5-6"), row("4-1-1")])),
             ),
-            (Asked::at("b:1"), Ok(Value::Array(vec![row("3-5-6")]))),
-            (Asked::at("c:1"), Err(AskError::Unreachable("connection refused".into()))),
+            (QueriedNode::at("b:1"), Ok(Value::Array(vec![row("3-5-6")]))),
+            (QueriedNode::at("c:1"), Err(AskError::Unreachable("connection refused".into()))),
         ]
     }
 
@@ -270,7 +280,8 @@ mod tests {
         assert_eq!(holder(&all(), "3-5-6", Some("a")).expect("that one").address, "a:1");
         let two = holder(&all(), "3-5-6", None).err().expect("two have it").to_string();
         assert!(two.contains("--on"), "{two}");
-        let none = holder(&all(), "9-9-9", None).err().expect("nobody").to_string();
+        let none =
+            holder(&all(), "9-9-9", None).err().expect("no node has the archive").to_string();
         assert!(none.contains("(1 unreachable)"), "{none}");
     }
 }

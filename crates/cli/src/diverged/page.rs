@@ -11,9 +11,9 @@ use super::Replies;
 /// Formats a warning for each node whose query failed.
 fn failures(all: &Replies, look: Look) -> String {
     let mut lines = String::new();
-    for (asked, told) in all {
-        if let Err(AskError::Unreachable(why) | AskError::Refused(why)) = told {
-            let line = format!("{} is unreachable: {why}", asked.label);
+    for (queried, reply) in all {
+        if let Err(AskError::Unreachable(why) | AskError::Refused(why)) = reply {
+            let line = format!("{} is unreachable: {why}", queried.label);
             lines.push_str(&look.paint(Tone::Warning, &line));
             lines.push('\n');
         }
@@ -22,9 +22,9 @@ fn failures(all: &Replies, look: Look) -> String {
 }
 
 fn answered(all: &Replies) -> impl Iterator<Item = (&String, Record<'_>)> {
-    all.iter().flat_map(|(asked, told)| {
-        let rows = told.as_ref().map(rows).unwrap_or_default();
-        rows.into_iter().map(move |row| (&asked.label, row))
+    all.iter().flat_map(|(queried, reply)| {
+        let rows = reply.as_ref().map(rows).unwrap_or_default();
+        rows.into_iter().map(move |row| (&queried.label, row))
     })
 }
 
@@ -196,7 +196,7 @@ fn of_key(row: Record<'_>, look: Look) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Asked;
+    use super::super::QueriedNode;
     use super::*;
     use crate::testing::{map, number, texts};
 
@@ -251,8 +251,8 @@ archive 3-5-7 on h:1: 3 keys; apply would write 1, 1 were changed since, 1 are t
     #[test]
     fn empty_lists_and_unreachable_nodes_are_reported() {
         let all: Replies = vec![
-            (Asked::at("a:1"), Ok(Value::Array(vec![]))),
-            (Asked::at("b:1"), Err(AskError::Unreachable("connection refused".into()))),
+            (QueriedNode::at("a:1"), Ok(Value::Array(vec![]))),
+            (QueriedNode::at("b:1"), Err(AskError::Unreachable("connection refused".into()))),
         ];
         let expected = "no diverged archives\nb:1 is unreachable: connection refused\n";
         assert_eq!(archives(&all, Look::Plain), expected);
@@ -263,7 +263,7 @@ archive 3-5-7 on h:1: 3 keys; apply would write 1, 1 were changed since, 1 are t
     }
 
     #[test]
-    fn a_receipt_tells_what_had_been_promised() {
+    fn a_receipt_shows_the_guarantee_in_effect() {
         let row = map([
             ("id", crate::testing::text("3-5-6")),
             ("cut-at-ms", number(1_000)),
@@ -274,7 +274,8 @@ archive 3-5-7 on h:1: 3 keys; apply would write 1, 1 were changed since, 1 are t
             ("keys", number(4)),
             ("keys-named", texts(["\"a\"", "\"b\"", "\"c\"", "\"d\""])),
         ]);
-        let text = receipts(&vec![(Asked::at("a:1"), Ok(Value::Array(vec![row])))], Look::Plain);
+        let text =
+            receipts(&vec![(QueriedNode::at("a:1"), Ok(Value::Array(vec![row])))], Look::Plain);
         assert!(text.contains("1970-01-01 00:00:01 UTC"), "{text}");
         assert!(
             text.contains("semi-sync:1 flushed") && text.contains("\"a\" \"b\" \"c\" ..."),

@@ -109,14 +109,14 @@ impl Election<'_> {
 
     fn is_up(&self, member: &Member) -> bool {
         // Only the control plane's leader knows when it has last heard from each member.
-        let is_heard = match self.group().control.leader.as_deref() {
+        let is_in_contact = match self.group().control.leader.as_deref() {
             Some(leader) if self.survey.report(leader).is_some() => {
                 member.silent_ms.is_some_and(|ms| ms < SILENT_MS)
             }
             Some(_) => member.gossip.as_deref() == Some("alive"),
             None => false,
         };
-        member.trouble.is_none() || (self.trusts_members && is_heard)
+        member.trouble.is_none() || (self.trusts_members && is_in_contact)
     }
 
     fn working_leader(&self) -> Option<&Member> {

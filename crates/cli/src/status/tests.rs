@@ -174,7 +174,7 @@ fn well() -> Vec<Reply> {
 }
 
 #[test]
-fn a_cluster_that_is_well_fits_on_a_page() {
+fn a_healthy_cluster_fits_on_a_page() {
     let status = self::status(&well(), 0);
     assert_eq!((status.health, status.alerts.len()), (Health::Healthy, 0), "{:?}", status.alerts);
     let expected = "\
@@ -211,7 +211,7 @@ currently at risk from power loss on the leader: 7 records from the last 1.0 s; 
 }
 
 #[test]
-fn programs_get_all_of_it() {
+fn json_output_is_complete() {
     let json = serde_json::to_value(status(&well(), 7)).expect("it is plain data");
     assert_eq!(json["health"], "healthy");
     assert_eq!(json["keyspaces"][0]["electable"][1], name("22"));
@@ -230,7 +230,7 @@ fn check(answers: &[Reply], health: Health, part: &str) {
 }
 
 #[test]
-fn what_is_wrong_is_said_the_worst_first() {
+fn problems_are_listed_by_severity() {
     let mut answers = well();
     answers[1].trouble = Some("connection refused".into());
     check(&answers, Health::Down, "critical  the leader of default, node 11000000, is unreachable");
@@ -300,7 +300,7 @@ fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
 }
 
 #[test]
-fn nodes_that_are_led_by_hand_have_a_page_too() {
+fn a_cluster_with_manual_failover_has_a_status_page() {
     let keyspace = map([
         ("name", text("default")),
         ("acks", text("async")),

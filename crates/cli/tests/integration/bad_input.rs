@@ -27,7 +27,7 @@ fn a_malformed_frame_gets_an_error_and_the_connection_is_closed() {
 }
 
 #[test]
-fn noise_harms_nobody() {
+fn random_input_does_not_affect_other_clients() {
     let node = Node::start(&[]);
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     for round in 0..200 {

@@ -8,11 +8,11 @@ use crate::node::{Node, ask, server};
 
 /// Sends a request on a new connection, and returns the whole response.
 fn get(address: &str, request: &str) -> String {
-    let address = address.strip_prefix("http://").expect("it says what is spoken there");
+    let address = address.strip_prefix("http://").expect("the reply names the protocol");
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream.write_all(request.as_bytes()).expect("it is read");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it is text, and then it is over");
+    stream.read_to_string(&mut answer).expect("the stream is text up to its end");
     answer
 }
 

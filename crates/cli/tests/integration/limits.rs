@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use crate::node::{Node, ask, command, read_to_end};
 
 #[test]
-fn beyond_maxclients_nobody_gets_in_until_somebody_leaves() {
+fn clients_beyond_maxclients_are_rejected_until_one_disconnects() {
     let node = Node::start(&["--maxclients", "2"]);
     let mut first = node.connect();
     let mut second = node.connect();
@@ -25,7 +25,7 @@ fn beyond_maxclients_nobody_gets_in_until_somebody_leaves() {
 }
 
 #[test]
-fn strangers_may_send_little_and_auth_counts_from_the_next_command_on() {
+fn unauthenticated_limits_apply_until_the_command_after_auth() {
     let node = Node::start(&["--requirepass", "secret"]);
     let large = vec![b'x'; 100_000];
     let set = command(&[b"SET", b"key", &large]);

@@ -116,11 +116,11 @@ fn a_cluster_starts_serves_reports_a_death_and_stops() {
     let pid: i32 =
         std::fs::read_to_string(pid_file).expect("a file").trim().parse().expect("a number");
     kill_process(Pid::from_raw(pid).expect("not 0"), Signal::KILL).expect("it runs");
-    let mut told = BufReader::new(cluster.process.stderr.take().expect("it is a pipe"));
+    let mut stderr = BufReader::new(cluster.process.stderr.take().expect("it is a pipe"));
     let mut line = String::new();
-    told.read_line(&mut line).expect("text");
+    stderr.read_line(&mut line).expect("text");
     assert!(line.contains("node 1 was killed (signal 9)"), "{line}");
-    cluster.process.stderr = Some(told.into_inner());
+    cluster.process.stderr = Some(stderr.into_inner());
 
     let (output, errors, content) = cluster.stop();
     assert!(output.contains("node 0 stopped cleanly") && content, "{output}\n{errors}");

@@ -50,7 +50,7 @@ impl Node {
             .expect("the binary runs");
         let mut line = String::new();
         let stdout = child.stdout.take().expect("it is piped");
-        BufReader::new(stdout).read_line(&mut line).expect("it says something");
+        BufReader::new(stdout).read_line(&mut line).expect("the server sends output");
         let ready: Vec<String> = line.split_whitespace().map(str::to_string).collect();
         let stderr = File::open(dir.path().join("stderr")).expect("it was created");
         let node = Node { child, ready, dir, stderr };

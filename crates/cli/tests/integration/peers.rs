@@ -59,7 +59,7 @@ pub(crate) fn assert_follows(follower: &Node, leader: &Node, value: &[u8]) {
 
 /// Connects to the peer port and completes the handshake, so that the node treats further bytes as
 /// peer messages.
-fn greeted(node: &Node) -> TcpStream {
+fn complete_handshake(node: &Node) -> TcpStream {
     let mut stream = connect_as_peer(node);
     let own = Hello {
         versions: PEER_VERSIONS,
@@ -70,15 +70,15 @@ fn greeted(node: &Node) -> TcpStream {
         secret: SecretState::Unset,
     };
     let (mut out, mut unread) = (Vec::new(), Vec::new());
-    let mut greeting = Handshaker::dial(own, None, &mut out);
+    let mut handshaker = Handshaker::dial(own, None, &mut out);
     stream.write_all(&out).expect("it is read");
     loop {
         let mut byte = [0];
-        stream.read_exact(&mut byte).expect("it greets");
+        stream.read_exact(&mut byte).expect("the node sends its handshake");
         unread.extend_from_slice(&byte);
-        let greeted = greeting.read(&unread, &mut out).expect("it is a node");
-        unread.drain(..greeted.used);
-        if greeted.peer.is_some() {
+        let progress = handshaker.read(&unread, &mut out).expect("a valid handshake");
+        unread.drain(..progress.used);
+        if progress.peer.is_some() {
             return stream;
         }
     }
@@ -93,7 +93,7 @@ fn leave_descriptors(node: &Node, count: u64) {
 }
 
 #[test]
-fn a_follower_goes_on_from_its_log_after_a_restart() {
+fn a_follower_resumes_from_its_log_after_a_restart() {
     let leader = leader(&[]);
     let mut second = follower(&leader, &[]);
     assert_follows(&second, &leader, b"before");
@@ -117,7 +117,7 @@ fn nodes_that_know_the_same_secret_follow_each_other() {
 }
 
 #[test]
-fn a_node_with_another_secret_or_none_is_turned_away_and_both_sides_say_so() {
+fn a_wrong_or_missing_secret_is_rejected_and_logged_on_both_sides() {
     let leader = leader(&["--peer-secret", "a word"]);
     for words in [&["--peer-secret", "another"][..], &[]] {
         let stranger = follower(&leader, words);
@@ -131,13 +131,13 @@ fn a_node_with_another_secret_or_none_is_turned_away_and_both_sides_say_so() {
 }
 
 #[test]
-fn garbage_is_turned_away_before_and_after_the_greeting() {
+fn garbage_is_rejected_before_and_after_the_handshake() {
     let leader = leader(&[]);
     let mut stranger = connect_as_peer(&leader);
     stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it is read");
     read_to_end(&mut stranger);
     leader.wait_for("rejected");
-    let mut stranger = greeted(&leader);
+    let mut stranger = complete_handshake(&leader);
     stranger.write_all(&[0xff; 100_000]).expect("it is read");
     read_to_end(&mut stranger);
     leader.wait_for("dropped a peer link");
@@ -146,7 +146,7 @@ fn garbage_is_turned_away_before_and_after_the_greeting() {
 }
 
 #[test]
-fn a_node_that_is_open_to_other_hosts_says_that_they_need_a_proof() {
+fn a_node_open_to_other_hosts_logs_that_peers_must_authenticate() {
     let open = Node::start(&["--peer", "0.0.0.0:0"]);
     assert!(open.log().contains("only nodes on this host may connect as peers"), "{}", open.log());
     let proven = Node::start(&["--peer", "0.0.0.0:0", "--peer-secret", "a word"]);
@@ -171,20 +171,20 @@ fn a_peer_that_does_not_finish_the_handshake_is_disconnected() {
 }
 
 #[test]
-fn a_link_that_says_nothing_to_a_follower_is_let_go() {
+fn a_follower_closes_a_silent_link() {
     let leader = leader(&[]);
     let second = follower(&leader, &[]);
     assert_follows(&second, &leader, b"value");
-    let mut silent = greeted(&second);
+    let mut silent = complete_handshake(&second);
     read_to_end(&mut silent);
     assert_follows(&second, &leader, b"again");
 }
 
 #[test]
-fn a_link_that_ends_in_the_middle_of_a_frame_harms_nobody() {
+fn a_link_closed_in_mid_frame_does_not_affect_the_node() {
     let leader = leader(&[]);
     for count in [1, 10, 30] {
-        let mut stranger = greeted(&leader);
+        let mut stranger = complete_handshake(&leader);
         // Send a partial frame, which ends within the length or within the bytes after it.
         stranger.write_all(&vec![0; count]).expect("it is read");
     }
@@ -193,7 +193,7 @@ fn a_link_that_ends_in_the_middle_of_a_frame_harms_nobody() {
 }
 
 #[test]
-fn there_is_a_limit_of_links_and_room_again_when_they_are_gone() {
+fn peer_links_are_limited_and_closed_links_free_their_slots() {
     let leader = leader(&[]);
     let mut crowd: Vec<TcpStream> = (0..300).map(|_| connect_as_peer(&leader)).collect();
     leader.wait_for(": too many links");
@@ -205,7 +205,7 @@ fn there_is_a_limit_of_links_and_room_again_when_they_are_gone() {
 }
 
 #[test]
-fn without_descriptors_nodes_wait_and_come_in_when_there_are_some() {
+fn peers_are_accepted_once_descriptors_are_available() {
     let leader = leader(&[]);
     let port = peer_port(&leader);
     let mut client = leader.connect();
@@ -233,7 +233,7 @@ fn without_descriptors_nodes_wait_and_come_in_when_there_are_some() {
 }
 
 #[test]
-fn only_the_default_port_for_nodes_gives_way_if_it_is_taken() {
+fn only_the_default_peer_port_may_be_in_use() {
     // If the bind fails, another process has the port, which serves the test equally well.
     let _taken = TcpListener::bind("127.0.0.1:7379");
     let node = Node::start(&[]);
@@ -244,8 +244,8 @@ fn only_the_default_port_for_nodes_gives_way_if_it_is_taken() {
     let data = dir.path().display().to_string();
     let words = ["--port", "0", "--http", "off", "--data-dir", &data, "--peer", &taken];
     let output = server(&words).output().expect("the binary runs");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && told.contains("--peer HOST:PORT"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("--peer HOST:PORT"), "{stderr}");
     let second = follower(&node, &[]);
     second.wait_for("it has no peer port");
 }

@@ -22,7 +22,7 @@ struct Authority {
 
 impl Authority {
     fn new() -> Authority {
-        let mut params = CertificateParams::new(vec![]).expect("no names are no bad names");
+        let mut params = CertificateParams::new(vec![]).expect("an empty list of names is valid");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a key");
         let issuer = CertifiedIssuer::self_signed(params, key).expect("it is made");
@@ -97,7 +97,7 @@ fn a_node_with_tls_does_not_follow_a_plain_one_and_both_say_why() {
 }
 
 #[test]
-fn nodes_of_different_authorities_stay_apart_and_both_say_why() {
+fn nodes_with_different_cas_do_not_connect_and_both_log_why() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let leader = leader(&borrowed(&ours.words("127.0.0.1")));
     let stranger = follower(&leader, &borrowed(&theirs.words("127.0.0.1")));
@@ -108,7 +108,7 @@ fn nodes_of_different_authorities_stay_apart_and_both_say_why() {
 }
 
 #[test]
-fn a_follower_whose_own_certificate_is_of_another_authority_is_told() {
+fn a_follower_with_a_certificate_from_another_ca_logs_the_rejection() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let leader = leader(&borrowed(&ours.words("127.0.0.1")));
     let mut words = theirs.words("127.0.0.1");
@@ -129,7 +129,7 @@ fn a_leader_with_another_name_than_was_dialled_is_not_followed() {
 }
 
 #[test]
-fn the_port_for_nodes_is_not_asked_for_over_tls_and_that_is_said() {
+fn following_a_tls_client_port_asks_for_a_plaintext_port() {
     let (leader, _) = crate::tls::start("no");
     let address = leader.ready[1].strip_prefix("tls://").expect("it is the only one");
     let port = address.rsplit(':').next().expect("an address has a port");
@@ -177,17 +177,17 @@ fn a_node_says_which_of_the_three_files_is_missing_or_unreadable() {
         let name = name.trim_start_matches("--");
         let mut without = words.clone();
         without.drain(2 * at..2 * at + 2);
-        let told = start(&without);
-        assert!(told.contains(&format!("needs {name}")), "{told}");
+        let stderr = start(&without);
+        assert!(stderr.contains(&format!("needs {name}")), "{stderr}");
         let mut wrong = words.clone();
         wrong[2 * at + 1] = "/no/such/file".into();
-        let told = start(&wrong);
-        assert!(told.contains(&format!("{name} /no/such/file: ")), "{told}");
+        let stderr = start(&wrong);
+        assert!(stderr.contains(&format!("{name} /no/such/file: ")), "{stderr}");
     }
     let others = authority.words("127.0.0.1");
     let mixed = [&words[..2], &others[2..]].concat();
-    let told = start(&mixed);
-    assert!(told.contains("does not match"), "{told}");
+    let stderr = start(&mixed);
+    assert!(stderr.contains("does not match"), "{stderr}");
 }
 
 #[test]

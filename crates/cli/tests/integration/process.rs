@@ -32,7 +32,7 @@ fn a_clean_stop_keeps_everything_and_removes_the_process_id() {
 }
 
 #[test]
-fn it_says_what_to_do_when_it_does_not_start() {
+fn startup_errors_name_the_next_step() {
     let node = Node::start(&[]);
     let port = node.address().port().to_string();
     let dir = tempfile::tempdir().expect("a folder");
@@ -48,10 +48,10 @@ fn it_says_what_to_do_when_it_does_not_start() {
     ];
     for (words, expected) in cases {
         let output = server(words).output().expect("the binary runs");
-        let told = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success(), "{words:?}");
-        let last = told.lines().last().unwrap_or_default();
-        assert!(last.starts_with("trefoil: ") && last.contains(expected), "{words:?}: {told}");
+        let last = stderr.lines().last().unwrap_or_default();
+        assert!(last.starts_with("trefoil: ") && last.contains(expected), "{words:?}: {stderr}");
     }
 }
 

@@ -41,11 +41,11 @@ fn a_peer_that_asks_for_a_reply_without_end_is_closed_and_the_others_are_served(
         );
     }
     assert!(node.log().contains("hard limit of client-output-buffer-limit"), "{}", node.log());
-    assert_eq!(ask(&mut client, b"SCARD s\r\n", 4), b":2\r\n", "a transaction is done as a whole");
+    assert_eq!(ask(&mut client, b"SCARD s\r\n", 4), b":2\r\n", "a transaction is atomic");
 }
 
 #[test]
-fn a_stranger_that_reads_nothing_is_closed_soon() {
+fn an_unauthenticated_client_that_reads_nothing_is_closed_early() {
     let node = Node::start(&["--requirepass", "secret"]);
     let mut stranger = node.connect();
     // The error replies are longer than the requests. The kernel's buffers absorb the first ones.
@@ -77,7 +77,9 @@ fn a_client_may_send_a_large_pipeline_before_it_reads_anything() {
     let message = vec![b'x'; 1_000];
     let ping = command(&[b"PING", &message]);
     let reply_len = b"$1000\r\n".len() + message.len() + 2;
-    client.write_all(&ping.repeat(30_000)).expect("it is read, though no reply is");
+    client
+        .write_all(&ping.repeat(30_000))
+        .expect("the server reads requests while replies are unread");
     let replies = ask(&mut client, b"", 30_000 * reply_len);
     assert!(replies.chunks(reply_len).all(|reply| reply.starts_with(b"$1000\r\nxxx")));
     assert_eq!(ask(&mut client, b"PING\r\n", 7), b"+PONG\r\n");

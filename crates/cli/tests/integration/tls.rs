@@ -100,12 +100,12 @@ fn large_values_and_pipelines_pass_through_tls() {
     assert_eq!(replies, b"+PONG\r\n".repeat(10_000));
     client.write_all(b"QUIT\r\n").expect("it is read");
     let mut rest = Vec::new();
-    client.read_to_end(&mut rest).expect("it says goodbye before it closes");
+    client.read_to_end(&mut rest).expect("the server replies before it closes");
     assert_eq!(rest, b"+OK\r\n");
 }
 
 #[test]
-fn clients_without_a_certificate_stay_out_if_one_is_asked_for() {
+fn clients_without_a_required_certificate_are_rejected() {
     let (node, made) = start("yes");
     let mut client = connect(&node, &made, Shows::Certificate);
     client.write_all(b"PING\r\n").expect("it is read");
@@ -118,7 +118,7 @@ fn clients_without_a_certificate_stay_out_if_one_is_asked_for() {
 }
 
 #[test]
-fn plain_text_at_the_tls_port_harms_nobody() {
+fn plaintext_on_the_tls_port_does_not_affect_other_clients() {
     let (node, made) = start("no");
     let address = node.ready[1].strip_prefix("tls://").expect("it is the only one");
     let mut plain = TcpStream::connect(address).expect("it listens");

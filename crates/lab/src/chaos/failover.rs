@@ -92,13 +92,13 @@ impl Plan {
 
 /// Asks the leader, which must still be running, for the followers whose acknowledgements count.
 pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
-    let told = format!("{:?}", nodes.ask(nodes.leader(), &["REPLICATION", "MEMBERS"])?);
+    let listed = format!("{:?}", nodes.ask(nodes.leader(), &["REPLICATION", "MEMBERS"])?);
     let mut members = Vec::new();
     for follower in nodes.followers() {
         let fields = nodes.info(follower)?;
         let id = fields.iter().find(|(name, _)| name == "trefoil_node");
         let (_, id) = id.context("INFO replication has no trefoil_node")?;
-        if told.contains(id.trim()) {
+        if listed.contains(id.trim()) {
             members.push(follower);
         }
     }
@@ -110,12 +110,12 @@ pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
 pub(super) fn promote_best(nodes: &Nodes, candidates: &[usize]) -> Result<usize> {
     let mut best = None;
     for &candidate in candidates {
-        let position = wait_until("a follower tells its position", PROMOTION_TIMEOUT, || {
+        let position = wait_until("a follower reports its position", PROMOTION_TIMEOUT, || {
             position(nodes, candidate).map(Some)
         })?;
         best = best.max(Some((position, candidate)));
     }
-    let (_, new) = best.context("there is nobody to promote")?;
+    let (_, new) = best.context("there is no follower to promote")?;
     nodes.ask(new, &["REPLICAOF", "NO", "ONE"])?;
     nodes.set_leader(new);
     Ok(new)

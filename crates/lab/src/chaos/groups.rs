@@ -90,7 +90,7 @@ fn read(nodes: &Nodes, node: usize, keys: &[&str]) -> Result<Contents> {
 }
 
 /// Checks the history of `workload::anywhere` and the final values.
-pub(super) fn judge(
+pub(super) fn check_history(
     topology: Topology,
     entries: &[Entry],
     last: &Contents,

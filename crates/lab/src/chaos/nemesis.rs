@@ -105,7 +105,7 @@ impl Fault {
             Fault::StallLink => "stalled link",
             Fault::OneWayLink => "link stalled in one direction",
             Fault::SlowLink => "slow link",
-            Fault::Failover => "failover that a person asked for",
+            Fault::Failover => "failover requested by an operator",
             Fault::AlterAcks => "other acks for a while",
             Fault::Kill => "kill -9",
             Fault::Restart => "clean restart",
@@ -134,12 +134,16 @@ impl Nemesis {
     }
 
     /// Injects faults for `duration`. Every fault has been repaired when this returns successfully.
-    pub(super) fn inject_faults(&mut self, duration: Duration, tell: impl Fn(&str)) -> Result<()> {
+    pub(super) fn inject_faults(
+        &mut self,
+        duration: Duration,
+        on_fault: impl Fn(&str),
+    ) -> Result<()> {
         let end = Instant::now() + duration;
         while Instant::now() < end {
             self.wait(100..800);
             let fault = self.draw();
-            tell(fault.name());
+            on_fault(fault.name());
             self.strike(fault).with_context(|| format!("during: {}", fault.name()))?;
             *self.faults.entry(fault).or_default() += 1;
         }
@@ -174,7 +178,7 @@ impl Nemesis {
         }
         let victim = self.rng.random_range(0..self.nodes.count());
         if !self.nodes.by_hand() {
-            return self.strike_agreed(fault, leader, victim);
+            return self.inject_with_auto_failover(fault, leader, victim);
         }
         match fault {
             Fault::KillFollower | Fault::RestartFollower => self.restart_follower(fault),

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_closes_what_is_open_and_refuses_what_comes() {
+    fn a_cut_closes_open_connections_and_refuses_new_ones() {
         let link = echo();
         let stream = connect(&link);
         assert_eq!(ask(&stream, 7).ok(), Some(7));

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_breaks_off_is_an_error_and_no_reply() {
+    fn a_truncated_reply_is_an_error() {
         for broken in ["", "$5\r\nab", "*2\r\n:1\r\n", "?\r\n", "\u{e9}\r\n"] {
             assert!(read(broken).is_err(), "{broken:?}");
         }

@@ -73,7 +73,8 @@ impl RunState {
 
     /// The history's clock: microseconds since the start of the run.
     pub(super) fn now_us(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_micros()).expect("a run is shorter than an age")
+        u64::try_from(self.start.elapsed().as_micros())
+            .expect("the duration of a run fits the integer type")
     }
 
     /// Asks all clients to stop.

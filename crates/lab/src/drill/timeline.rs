@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_told_by_region_and_by_when_they_were_asked_for() {
+    fn writes_are_grouped_by_region_and_request_time() {
         let samples = [
             sample(0, (90, 120), Outcome::Acked),
             sample(0, (110, 115), Outcome::Acked),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use super::archive::{self, Archive};
-use super::ledger::{Outcome, Verdict, Write, judge};
+use super::ledger::{Outcome, Verdict, Write, check_write};
 use crate::chaos::Acks;
 use crate::chaos::resp::{Connection, Reply};
 use crate::wait::rest;
@@ -94,7 +94,7 @@ impl Audit {
     }
 
     fn take_in(&mut self, write: Write, outcome: Outcome, found: Option<&str>) {
-        match judge(write, outcome, found) {
+        match check_write(write, outcome, found) {
             Verdict::Fine => return,
             Verdict::Lost => self.lost.insert(write),
             Verdict::Ghost => self.ghosts.insert(write),
@@ -144,7 +144,7 @@ impl Audit {
         for (what, writes) in [
             ("acknowledged, and neither there nor accounted for", unaccounted),
             ("refused, and there all the same", self.ghosts.iter().collect()),
-            ("with a value that nobody wrote", self.foreign.iter().collect()),
+            ("with a value that no client wrote", self.foreign.iter().collect()),
         ] {
             if !writes.is_empty() {
                 complaints.push(complaint(what, writes.into_iter()));

@@ -115,7 +115,7 @@ pub(crate) fn promote_by_hand(cluster: &Cluster, victim: usize) -> Result<usize>
         let view = views::view(cluster.address(node))?;
         best = best.max(Some((view.epoch, view.end, node)));
     }
-    let Some((.., new)) = best else { bail!("there is nobody to promote") };
+    let Some((.., new)) = best else { bail!("there is no follower to promote") };
     views::ask(cluster.address(new), &["REPLICAOF", "NO", "ONE"])?;
     let address = cluster.address(new);
     let (ip, port) = (address.ip().to_string(), address.port().to_string());

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_asked_for_after_the_strike_and_answered_by_others_count() {
+    fn only_writes_sent_after_the_fault_and_answered_by_other_nodes_count() {
         let strike = Strike { at_us: 95, struck_us: 100, victim: 0 };
         let acked = Outcome::Acked;
         let mut samples = vec![

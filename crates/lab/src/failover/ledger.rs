@@ -75,7 +75,7 @@ pub(crate) enum Verdict {
 }
 
 /// Compares the value `found` in a key with the outcome of its write.
-pub(crate) fn judge(write: Write, outcome: Outcome, found: Option<&str>) -> Verdict {
+pub(crate) fn check_write(write: Write, outcome: Outcome, found: Option<&str>) -> Verdict {
     match (outcome, found) {
         (_, Some(found)) if found != write.value() => Verdict::Foreign,
         (Outcome::Acked, None) => Verdict::Lost,
@@ -120,7 +120,7 @@ mod tests {
     const WRITE: Write = Write { client: 3, number: 14 };
 
     #[test]
-    fn a_key_tells_its_write_and_a_write_its_value() {
+    fn a_key_identifies_its_write_and_value() {
         assert_eq!(Write::of_key(&WRITE.key()), Some(WRITE));
         assert_eq!(WRITE.value(), "3#14");
         assert_eq!(Write::of_key("x:3:14"), None);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_has_to_be_there_and_what_was_refused_must_not() {
+    fn acknowledged_writes_must_exist_and_refused_writes_must_not() {
         let value = WRITE.value();
         let there = Some(value.as_str());
         for (outcome, found, verdict) in [
@@ -140,7 +140,7 @@ mod tests {
             (Outcome::Unknown, None, Verdict::Fine),
             (Outcome::Unknown, Some("3#15"), Verdict::Foreign),
         ] {
-            assert_eq!(judge(WRITE, outcome, found), verdict, "{outcome:?} {found:?}");
+            assert_eq!(check_write(WRITE, outcome, found), verdict, "{outcome:?} {found:?}");
         }
     }
 

@@ -65,7 +65,8 @@ struct Shared {
 
 impl Shared {
     fn now_us(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_micros()).expect("a run is shorter than an age")
+        u64::try_from(self.start.elapsed().as_micros())
+            .expect("the duration of a run fits the integer type")
     }
 
     fn history(&self, client: usize) -> MutexGuard<'_, History> {
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn homes_are_taken_in_turn_and_everybody_reaches_everybody() {
+    fn home_nodes_rotate_and_every_client_reaches_every_node() {
         let reach = LoadConfig::spread(4, 3);
         assert_eq!(reach, [[0, 1, 2], [1, 2, 0], [2, 0, 1], [0, 1, 2]]);
     }

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sick_follower_changes_nothing() {
+    fn a_faulty_follower_changes_nothing() {
         let calm = Round { epoch_before: 3, epoch: 3, ..Round::default() };
         assert!(missed(Fault::PauseFollower, std::slice::from_ref(&calm)).is_empty());
         let noticed = Round { epoch: 4, unknown: 1, ..calm };

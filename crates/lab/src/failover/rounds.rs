@@ -223,7 +223,7 @@ pub(crate) fn check_by_hand(fault: Fault) -> Result<()> {
 }
 
 fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).expect("less than an age")
+    u64::try_from(time.as_millis()).expect("the duration fits the integer type")
 }
 
 pub(crate) fn to_ms(us: u64) -> f64 {

@@ -45,7 +45,7 @@ pub(super) fn row(cell: &Cell) -> [String; 11] {
 fn markdown(rows: impl Iterator<Item = Vec<String>>, columns: &[&str]) -> String {
     let mut text = format!("| {} |\n|{}\n", columns.join(" | "), "--:|".repeat(columns.len()));
     for row in rows {
-        writeln!(text, "| {} |", row.join(" | ")).expect("a string takes all");
+        writeln!(text, "| {} |", row.join(" | ")).expect("writing to a string cannot fail");
     }
     text
 }

@@ -81,7 +81,8 @@ fn panel(text: &mut String, offset: f64, title: &str, lines: &[Line]) {
     let step = if highest > 10.0 { 5.0 } else { 1.0 };
     let top = (highest / step).ceil() * step;
     let y = |rounds: f64| BOTTOM - (BOTTOM - TOP) * rounds / top;
-    let mut add = |piece: String| writeln!(text, "{piece}").expect("a string takes all");
+    let mut add =
+        |piece: String| writeln!(text, "{piece}").expect("writing to a string cannot fail");
     add(format!("<g transform=\"translate({offset} 0)\">"));
     add(format!("<text class=\"title\" x=\"{LEFT}\" y=\"20\">{title}</text>"));
     let mut mark = 0.0;

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_dead_runs_of_ours_made_is_left_behind() {
+    fn only_resources_of_our_dead_runs_count_as_stale() {
         let names = ["trefoil-7-router", "trefoil-7-0", "trefoil-8-0", "other-7-0", "trefoil-x"];
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         assert_eq!(left_behind(&names, |pid| pid == 8), ["trefoil-7-router", "trefoil-7-0"]);

@@ -109,7 +109,7 @@ pub(super) fn start(shape: &Shape, programs: &Programs, folder: &Path) -> Result
     let count = if shape.system == System::Alone { 1 } else { 3 };
     for at in 0..count {
         let dir = folder.join(at.to_string());
-        let words = words(shape, at, (ports, peers), &dir);
+        let words = words(shape, at, ports, peers, &dir);
         let program = match shape.system {
             System::Trefoil | System::Alone => &programs.server,
             System::Etcd => &programs.etcd,
@@ -123,7 +123,7 @@ pub(super) fn start(shape: &Shape, programs: &Programs, folder: &Path) -> Result
     Ok(nodes)
 }
 
-fn words(shape: &Shape, at: usize, (ports, peers): (&[u16], &[u16]), dir: &Path) -> Vec<String> {
+fn words(shape: &Shape, at: usize, ports: &[u16], peers: &[u16], dir: &Path) -> Vec<String> {
     let (port, peer, dir) = (ports[at], peers[at], dir.display());
     let fsync = if shape.fsync == Fsync::Always { "always" } else { "everysec" };
     let all = |scheme: &str| {

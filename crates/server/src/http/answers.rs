@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn only_reading_is_allowed_and_only_what_there_is() {
+    fn only_reads_of_known_paths_are_allowed() {
         let answers = Answers::default();
         assert_eq!(status(&answers, Method::GET, "/"), 200);
         assert_eq!(status(&answers, Method::HEAD, "/metrics"), 200);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_loads_or_stops_lives_and_is_not_healthy() {
+    fn a_loading_or_stopping_node_is_live_but_not_healthy() {
         let answers = Answers::default();
         for stage in [Stage::Loading, Stage::Stopping] {
             answers.set_stage(stage);

@@ -62,7 +62,7 @@ mod tests {
         let first =
             bind_to("127.0.0.1:0", Asked::For).expect("a free port").expect("it is not off");
         let taken = first.local_addr().expect("it is bound").to_string();
-        assert!(bind_to(&taken, Asked::ByDefault).expect("it gives way").is_none());
+        assert!(bind_to(&taken, Asked::ByDefault).expect("a default port may be in use").is_none());
         let error = bind_to(&taken, Asked::For).expect_err("it was asked for");
         assert!(error.to_string().contains("--http"), "{error}");
     }

@@ -194,12 +194,12 @@ fn bytes(of: &RwLock<Vec<u8>>) -> Vec<u8> {
 pub(crate) fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
     let found =
         trefoil_transport::locate(host, port).map_err(|error| format!("{host}: {error}"))?;
-    let mut trouble = format!("{host} does not resolve");
+    let mut last_error = format!("{host} does not resolve");
     for address in found {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(stream) => return Ok(stream),
-            Err(error) => trouble = format!("{address}: {error}"),
+            Err(error) => last_error = format!("{address}: {error}"),
         }
     }
-    Err(trouble)
+    Err(last_error)
 }

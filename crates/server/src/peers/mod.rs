@@ -199,8 +199,8 @@ impl Links {
             let leader = dialled.leader;
             let stream = match dialled.result {
                 Ok(stream) => TcpStream::from_std(stream),
-                Err(trouble) => {
-                    self.peers.on_dial_failed(trouble);
+                Err(reason) => {
+                    self.peers.on_dial_failed(reason);
                     continue;
                 }
             };
@@ -281,11 +281,11 @@ impl Links {
             // If the driver is closing the link itself, it has already reported the reason.
             if self.peers.outbound(link).is_some_and(|out| !out.is_closing()) {
                 match (from, end) {
-                    (None, End::Closed(trouble) | End::TlsFailed(trouble)) => {
-                        self.peers.on_dial_failed(trouble);
+                    (None, End::Closed(reason) | End::TlsFailed(reason)) => {
+                        self.peers.on_dial_failed(reason);
                     }
-                    (Some(from), End::TlsFailed(trouble)) => {
-                        tracing::warn!("peer {from} rejected: {trouble}");
+                    (Some(from), End::TlsFailed(reason)) => {
+                        tracing::warn!("peer {from} rejected: {reason}");
                     }
                     (Some(_), End::Closed(_)) => {}
                 }

@@ -76,7 +76,7 @@ impl Socket {
         let mut total = 0;
         while total < READ_BYTES_MAX {
             let Some(space) = peers.space(link) else { return };
-            let agreed = !self.transport.is_handshaking();
+            let was_established = !self.transport.is_handshaking();
             match self.transport.read(space) {
                 Ok(0) => return self.end = Some(self.closed()),
                 Ok(count) => {
@@ -98,7 +98,7 @@ impl Socket {
                 Err(error) => return self.end = Some(broken(&error)),
             }
             // Output that waited for the TLS handshake can be sent once that has completed.
-            self.writable |= !agreed && !self.transport.is_handshaking();
+            self.writable |= !was_established && !self.transport.is_handshaking();
             if !self.readable {
                 return;
             }

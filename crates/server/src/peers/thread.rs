@@ -66,7 +66,7 @@ impl PeersThread {
             let poll_timeout = links.poll_timeout(now_ms);
             *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, poll_timeout) });
             let polled = self.poll.poll(&mut events, poll_timeout);
-            links = self.shared.lock().take().expect("nobody else takes the links away").links;
+            links = self.shared.lock().take().expect("only this thread takes the links").links;
             match polled {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 other => other?,

@@ -160,7 +160,7 @@ fn invalid_frames_are_rejected() {
 }
 
 #[test]
-fn an_epoch_table_that_is_not_there_takes_no_memory() {
+fn a_missing_epoch_table_allocates_no_memory() {
     let mut follow = frame(&messages()[1]);
     let count = follow.len() - 4;
     follow[count..].copy_from_slice(&u32::MAX.to_le_bytes());

@@ -9,7 +9,7 @@ use trefoil_wire::peer::{
     VersionRange,
 };
 
-const GOLDEN: &str = include_str!("../golden/peer-greeting-v1.txt");
+const GOLDEN: &str = include_str!("../golden/peer-handshake-v1.txt");
 const VERSION_1: VersionRange = VersionRange { min: 1, max: 1 };
 
 fn hello(node: u128) -> Hello {
@@ -92,7 +92,7 @@ impl Exchange {
 
     fn outcomes(self) -> (Outcome, Outcome) {
         let [dialer, listener] = self.outcomes;
-        (dialer.expect("the dialer came to an end"), listener.expect("the listener too"))
+        (dialer.expect("the dialer finished"), listener.expect("the listener finished"))
     }
 }
 
@@ -211,7 +211,7 @@ fn bytes_after_the_handshake_are_not_consumed() {
     let recorded = meet([secret(5), secret(5)]);
     let mut listener = Handshaker::accept(hello(2), secret(5));
     let input = [&recorded.said[0][..], b"frames"].concat();
-    let progress = listener.read(&input, &mut Vec::new()).expect("a greeting");
+    let progress = listener.read(&input, &mut Vec::new()).expect("a valid handshake");
     assert_eq!(progress.peer, Some(peer(1)));
     assert_eq!(&input[progress.used..], b"frames");
 }
@@ -289,7 +289,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_that_were_changed_never_make_a_peer(
+    fn a_corrupted_handshake_never_succeeds(
         at in any::<prop::sample::Index>(),
         bit in 0..8,
         keyed in any::<bool>(),

@@ -40,7 +40,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_is_the_bytes_that_were_appended(steps in vec(step(), 0..60), upto in any::<prop::sample::Index>()) {
+    fn the_buffer_yields_the_appended_bytes(steps in vec(step(), 0..60), upto in any::<prop::sample::Index>()) {
         let mut buf = ReplyBuf::new();
         // All bytes of the stream, and how many of them were sent.
         let (mut stream, mut sent) = (Vec::new(), 0);

@@ -21,7 +21,7 @@ const PERIOD_US: u64 = 1_000_000;
 pub(super) fn run(client: &mut Client, index: u64) {
     let topology = client.run_state.nodes.topology();
     let region = (topology == Topology::MultiLeader).then_some(index as usize % 2);
-    let greeting = if topology == Topology::Leaderless { &[] } else { LINEAR };
+    let handshake = if topology == Topology::Leaderless { &[] } else { LINEAR };
     let go_elsewhere = |client: &mut Client| loop {
         client.go_anywhere();
         if region.is_none_or(|region| region == topology.group_of(client.node)) {
@@ -36,7 +36,7 @@ pub(super) fn run(client: &mut Client, index: u64) {
         if choice < 5 {
             go_elsewhere(client);
         }
-        if !client.is_connected(greeting) {
+        if !client.is_connected(handshake) {
             go_elsewhere(client);
             continue;
         }
@@ -64,6 +64,6 @@ pub(super) fn run(client: &mut Client, index: u64) {
 
 fn lock(client: &mut Client, key: String, owner: String) {
     let words = ["SET", &key.clone(), &owner.clone(), "NX"];
-    let told = |reply: &Reply| Some(HistoryReply::Number(reply.text().is_some().into()));
-    client.request(&words, (key, Action::SetIfAbsent(owner)), told);
+    let convert = |reply: &Reply| Some(HistoryReply::Number(reply.text().is_some().into()));
+    client.request(&words, (key, Action::SetIfAbsent(owner)), convert);
 }

@@ -105,7 +105,7 @@ impl Client {
 
     /// Moves to a random node, and carries the session over with a token. If the client gets no
     /// token, or the new node rejects it, the session's guarantees end and a new session begins.
-    pub(super) fn move_with_token(&mut self, greetings: &[&[&str]]) {
+    pub(super) fn move_with_token(&mut self, handshake: &[&[&str]]) {
         // A token covers the client's earlier connections only after a successful read on this one.
         let has_read = matches!(self.ask(&["EXISTS", "unused"]), Answer::Replied(_));
         let token = match self.ask(&["SESSION", "TOKEN"]) {
@@ -116,7 +116,7 @@ impl Client {
         let resumed = match token {
             Some(token) => {
                 let resume: &[&[&str]] = &[&["SESSION", "RESUME", &token]];
-                self.is_connected(&[greetings, resume].concat())
+                self.is_connected(&[handshake, resume].concat())
             }
             None => false,
         };
@@ -139,16 +139,16 @@ impl Client {
         self.go_to(node);
     }
 
-    /// Connects if necessary, and sends `greetings` first on a new connection. Returns false if
+    /// Connects if necessary, and sends `handshake` first on a new connection. Returns false if
     /// that fails.
-    pub(super) fn is_connected(&mut self, greetings: &[&[&str]]) -> bool {
+    pub(super) fn is_connected(&mut self, handshake: &[&[&str]]) -> bool {
         if self.connection.is_some() {
             return true;
         }
         let port = self.run_state.nodes.client_port(self.node);
         let greet = || {
             let mut connection = Connection::open(port, REPLY_TIMEOUT)?;
-            for words in greetings {
+            for words in handshake {
                 if let Reply::Error(text) = connection.call(words)? {
                     let said = words.join(" ");
                     return Err(std::io::Error::other(format!("{text} (to {said})")));
@@ -212,13 +212,14 @@ impl Client {
         if is_refusal { Answer::Refused } else { Answer::Unknown }
     }
 
-    /// Records an operation in the history. `told` converts the node's reply to the checker's form.
-    pub(super) fn note(
+    /// Records an operation in the history. `convert` maps the reply to the checker's form.
+    pub(super) fn record(
         &mut self,
         view: View,
         (key, action): (String, Action),
         asked: &Asked,
-        (answer, told): (&Answer, impl Fn(&Reply) -> Option<HistoryReply>),
+        answer: &Answer,
+        convert: impl Fn(&Reply) -> Option<HistoryReply>,
     ) {
         let at_leader = [asked.leader, self.run_state.nodes.leader()] == [self.node; 2];
         if view == View::Linear
@@ -233,7 +234,7 @@ impl Client {
         let end = match answer {
             Answer::Refused => End::Refused,
             Answer::Unknown => End::Unknown,
-            Answer::Replied(reply) => match told(reply) {
+            Answer::Replied(reply) => match convert(reply) {
                 Some(reply) => End::Returned { at_us: self.run_state.now_us(), reply },
                 None => End::Unknown,
             },
@@ -266,9 +267,9 @@ impl Client {
         &mut self,
         words: &[&str],
         what: (String, Action),
-        told: impl Fn(&Reply) -> Option<HistoryReply>,
+        convert: impl Fn(&Reply) -> Option<HistoryReply>,
     ) {
-        self.request_as(View::Linear, words, what, told);
+        self.request_as(View::Linear, words, what, convert);
     }
 
     fn request_as(
@@ -276,11 +277,11 @@ impl Client {
         view: View,
         words: &[&str],
         what: (String, Action),
-        told: impl Fn(&Reply) -> Option<HistoryReply>,
+        convert: impl Fn(&Reply) -> Option<HistoryReply>,
     ) {
         let asked = self.begin();
         let answer = self.ask(words);
-        self.note(view, what, &asked, (&answer, told));
+        self.record(view, what, &asked, &answer, convert);
     }
 
     /// Runs and records a SET.

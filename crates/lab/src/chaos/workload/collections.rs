@@ -68,10 +68,10 @@ fn set_for_a_while(client: &mut Client, key: &str, field: &str, new: &str) {
     let asked = client.begin();
     let answer = client.ask(&["HSETEX", key, "PX", &life, "FIELDS", "1", field, new]);
     let set = (name.clone(), Action::Set(new.to_owned()));
-    client.note(View::Linear, set, &asked, (&answer, written));
+    client.record(View::Linear, set, &asked, &answer, written);
     if !matches!(answer, Answer::Refused) {
         let ends = asked.later_by_us((LIFE_MS - EARLY_MS) * 1_000);
-        client.note(View::Linear, (name, Action::Delete), &ends, (&Answer::Unknown, number));
+        client.record(View::Linear, (name, Action::Delete), &ends, &Answer::Unknown, number);
     }
 }
 
@@ -81,10 +81,10 @@ fn use_set(client: &mut Client, key: &str, member: &str) {
         0..3 => client.request(&["SADD", key, member], (name, Action::Insert), number),
         3..5 => client.request(&["SREM", key, member], (name, Action::Delete), number),
         _ => {
-            let told = |reply: &Reply| {
+            let convert = |reply: &Reply| {
                 Some(HistoryReply::Value((reply.number()? == 1).then(|| PRESENT.to_owned())))
             };
-            client.request(&["SISMEMBER", key, member], (name, Action::Get), told);
+            client.request(&["SISMEMBER", key, member], (name, Action::Get), convert);
         }
     }
 }
@@ -96,9 +96,9 @@ fn use_sorted_set(client: &mut Client, key: &str, member: &str, new: &str) {
         0..3 => client.request(&["ZADD", key, new, member], (name, set), written),
         3 => client.request(&["ZREM", key, member], (name, Action::Delete), number),
         4 | 5 => {
-            let told = |reply: &Reply| Some(HistoryReply::Number(reply.text()?.parse().ok()?));
+            let convert = |reply: &Reply| Some(HistoryReply::Number(reply.text()?.parse().ok()?));
             let sum = element(key, "sum");
-            client.request(&["ZINCRBY", key, "2", "sum"], (sum, Action::Add(2)), told);
+            client.request(&["ZINCRBY", key, "2", "sum"], (sum, Action::Add(2)), convert);
         }
         _ => client.request(&["ZSCORE", key, member], (name, Action::Get), value),
     }

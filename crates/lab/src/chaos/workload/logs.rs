@@ -38,10 +38,10 @@ fn set_several(client: &mut Client, id: u64, written: u64) {
     let commands: Vec<[&str; 3]> = keys.iter().map(|key| ["SET", key.as_str(), &value]).collect();
     let commands: Vec<&[&str]> = commands.iter().map(<[&str; 3]>::as_slice).collect();
     let answer: Answer = exec(client, &commands);
-    let told = |reply: &Reply| (reply.elements().len() == 3).then_some(HistoryReply::Done);
+    let convert = |reply: &Reply| (reply.elements().len() == 3).then_some(HistoryReply::Done);
     for key in keys {
         let what = (key, Action::Set(value.clone()));
-        client.note(View::Linear, what, &asked, (&answer, told));
+        client.record(View::Linear, what, &asked, &answer, convert);
     }
     client.join_last(3);
 }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_tells_its_value() {
+    fn a_key_determines_its_value() {
         assert_eq!(once_value("once:1:20").as_deref(), Some("1#20"));
         assert_eq!(once_value("once:1:20:2").as_deref(), Some("1#20"));
         assert_eq!(once_value("reg:1:20"), None);

@@ -48,8 +48,9 @@ pub(super) fn run(client: &mut Client, index: u64) {
                     &["ZADD", &sorted, &new, "m"],
                 ],
             );
-            let told = |reply: &Reply| (reply.elements().len() == 5).then_some(HistoryReply::Done);
-            client.note(view, (name, Action::Set(new)), &asked, (&answer, told));
+            let convert =
+                |reply: &Reply| (reply.elements().len() == 5).then_some(HistoryReply::Done);
+            client.record(view, (name, Action::Set(new)), &asked, &answer, convert);
         } else {
             let answer = exec(
                 client,
@@ -60,12 +61,12 @@ pub(super) fn run(client: &mut Client, index: u64) {
                     &["ZSCORE", &sorted, "m"],
                 ],
             );
-            let told = |reply: &Reply| {
+            let convert = |reply: &Reply| {
                 let parts = reply.elements().iter().map(|part| part.text().map(str::to_owned));
                 let parts: Vec<Option<String>> = parts.collect();
                 (parts.len() == PLACES.len()).then(|| HistoryReply::Value(joined(&parts)))
             };
-            client.note(view, (name, Action::Get), &asked, (&answer, told));
+            client.record(view, (name, Action::Get), &asked, &answer, convert);
         }
     }
 }

@@ -66,11 +66,11 @@ fn wait_for_either(client: &mut Client, queues: [String; 2]) {
             Answer::Refused | Answer::Unknown => None,
         };
         let is_source = source == Some(&queue);
-        let told = |reply: &Reply| {
+        let convert = |reply: &Reply| {
             let taken = reply.elements().get(1).filter(|_| is_source).and_then(Reply::text);
             Some(HistoryReply::Value(taken.map(str::to_owned)))
         };
-        client.note(View::Linear, (queue, Action::Pop), &asked, (&answer, told));
+        client.record(View::Linear, (queue, Action::Pop), &asked, &answer, convert);
         if is_source {
             return;
         }

@@ -79,13 +79,13 @@ fn set_group(client: &mut Client, period: u64, key: u64, value: String) {
         exec(client, &[&["SET", &a, &value], &["SET", &b, &value]])
     };
     let name = format!("group:{period}:{key}");
-    let told = |reply: &Reply| match reply {
+    let convert = |reply: &Reply| match reply {
         Reply::Many(replies) if replies.iter().all(|r| r.text() == Some("OK")) => {
             Some(HistoryReply::Done)
         }
         reply => done(reply),
     };
-    client.note(View::Linear, (name, Action::Set(value)), &asked, (&answer, told));
+    client.record(View::Linear, (name, Action::Set(value)), &asked, &answer, convert);
 }
 
 /// Runs the commands in a transaction, and returns the outcome of EXEC. If MULTI fails, the
@@ -104,12 +104,12 @@ pub(super) fn read_group(client: &mut Client, view: View, period: u64, key: u64)
     let [a, b] = group(period, key);
     let asked = client.begin();
     let answer = client.ask(&["MGET", &a, &b]);
-    let told = |reply: &Reply| {
+    let convert = |reply: &Reply| {
         let part = |reply: &Reply| reply.text().map(str::to_owned);
         let parts: Vec<Option<String>> = reply.elements().iter().map(part).collect();
         (parts.len() == 2).then(|| HistoryReply::Value(joined(&parts)))
     };
-    client.note(view, (format!("group:{period}:{key}"), Action::Get), &asked, (&answer, told));
+    client.record(view, (format!("group:{period}:{key}"), Action::Get), &asked, &answer, convert);
 }
 
 /// Returns the current period and a random key number.

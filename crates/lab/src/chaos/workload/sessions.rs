@@ -22,16 +22,16 @@ pub(super) fn run(client: &mut Client, id: u64) {
     while !client.is_over() {
         client.rest();
         let choice = client.rng.random_range(0..100);
-        let greeting: &[&[&str]] = if has_pool { &[&["CLIENT", "SETNAME", &name]] } else { &[] };
+        let handshake: &[&[&str]] = if has_pool { &[&["CLIENT", "SETNAME", &name]] } else { &[] };
         match choice {
             // A new connection to any node must see at least what the session has seen.
             0..2 => client.go_anywhere(),
-            2..4 => client.move_with_token(greeting),
+            2..4 => client.move_with_token(handshake),
             // Connections with the same client name share a session.
             _ if has_pool && choice % 2 == 0 => client.swap(),
             _ => {}
         }
-        if !client.is_connected(greeting) {
+        if !client.is_connected(handshake) {
             client.go_anywhere();
             continue;
         }

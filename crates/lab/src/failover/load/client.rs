@@ -24,12 +24,12 @@ pub(super) struct Client {
     at: usize,
     connection: Option<Connection>,
     /// The last value that the client saw of the counter that sends clients to their home nodes.
-    heard: u64,
+    calls_seen: u64,
 }
 
 impl Client {
     pub(super) fn new(shared: Arc<Shared>, number: usize) -> Client {
-        Client { shared, number, at: 0, connection: None, heard: 0 }
+        Client { shared, number, at: 0, connection: None, calls_seen: 0 }
     }
 
     /// Writes until the run ends.
@@ -54,7 +54,7 @@ impl Client {
 
     fn hear_calls(&mut self) {
         let calls = self.shared.calls.load(Ordering::SeqCst);
-        if std::mem::replace(&mut self.heard, calls) != calls && self.at != 0 {
+        if std::mem::replace(&mut self.calls_seen, calls) != calls && self.at != 0 {
             self.at = 0;
             self.connection = None;
         }
@@ -86,12 +86,12 @@ impl Client {
         let (mut outcome, mut tries) = (Outcome::Refused, 0);
         let sample = loop {
             let node = self.node();
-            let told = self.try_once(&key, &value);
+            let attempt_outcome = self.try_once(&key, &value);
             tries += 1;
-            outcome = match (outcome, told) {
+            outcome = match (outcome, attempt_outcome) {
                 (_, Outcome::Acked) => Outcome::Acked,
                 // If an earlier attempt may have taken effect, the outcome stays unknown.
-                (Outcome::Refused, told) => told,
+                (Outcome::Refused, attempt_outcome) => attempt_outcome,
                 (earlier, _) => earlier,
             };
             let answered_us = self.shared.now_us();
@@ -115,19 +115,19 @@ impl Client {
                 return Outcome::Refused;
             }
         };
-        let told = match connection.call(&["SET", key, value]) {
+        let attempt_outcome = match connection.call(&["SET", key, value]) {
             Ok(reply) => self.read(&reply),
             Err(error) => {
                 self.shared.count_error(&format!("(connection) {error}"));
                 Outcome::Unknown
             }
         };
-        if told == Outcome::Acked {
+        if attempt_outcome == Outcome::Acked {
             self.connection = Some(connection);
         } else {
             self.move_on();
         }
-        told
+        attempt_outcome
     }
 
     fn connect(&self) -> io::Result<Connection> {

@@ -27,7 +27,7 @@ pub(super) struct Case<'a> {
 }
 
 /// Runs all checkers, and returns the name and findings of each.
-pub(super) fn judge(case: &Case<'_>) -> Vec<(&'static str, Findings)> {
+pub(super) fn check_history(case: &Case<'_>) -> Vec<(&'static str, Findings)> {
     let operations = |wanted: &dyn Fn(&Entry) -> bool| -> Vec<Operation> {
         case.entries.iter().filter(|e| wanted(e)).map(|e| e.operation.clone()).collect()
     };

@@ -18,7 +18,7 @@ fn last(pairs: &[(&str, &str)]) -> Contents {
 fn failed(entries: &[Entry], last: &Contents, terms: &[Term], lossy: bool) -> Vec<&'static str> {
     let archived = BTreeSet::new();
     let case = Case { entries, last, ended_us: 100_000_000, terms, lossy, archived: &archived };
-    judge(&case).into_iter().filter(|(_, f)| !f.holds()).map(|(name, _)| name).collect()
+    check_history(&case).into_iter().filter(|(_, f)| !f.holds()).map(|(name, _)| name).collect()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_suffix_of_a_term_may_be_lost_but_not_without_a_trace_and_not_with_holes() {
         lossy: true,
         archived: &archived,
     };
-    assert!(judge(&case).iter().all(|(_, findings)| findings.holds()));
+    assert!(check_history(&case).iter().all(|(_, findings)| findings.holds()));
     let hole = last(&[("once:0:2", "0#2"), ("once:0:3", "0#3")]);
     assert_eq!(failed(&entries, &hole, &restarted, true).len(), 1);
     let nothing = last(&[("once:0:3", "0#3")]);
@@ -122,7 +122,7 @@ fn a_lost_field_a_lost_member_and_a_value_that_left_a_queue_and_is_there_fail() 
 }
 
 #[test]
-fn a_torn_moment_fails() {
+fn a_torn_snapshot_fails() {
     let mut read = write("group:0:1", "", (1, 2));
     read.view = View::Moment;
     read.operation.action = Action::Get;

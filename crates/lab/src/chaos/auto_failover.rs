@@ -14,7 +14,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Nemesis {
     /// Injects one fault and waits for a leader. `victim` is the target of a partial failure.
-    pub(super) fn strike_agreed(
+    pub(super) fn inject_with_auto_failover(
         &mut self,
         fault: Fault,
         leader: usize,
@@ -26,7 +26,7 @@ impl Nemesis {
                 let follower = self.a_follower();
                 self.pause(follower)?;
             }
-            Fault::AlterAcks => self.alter_agreed()?,
+            Fault::AlterAcks => self.alter_acks_by_consensus()?,
             _ if fault.is_partial() && victim != leader => self.fail_in_part(fault, victim)?,
             _ => return self.take_away(leader, fault),
         }
@@ -62,9 +62,9 @@ impl Nemesis {
     }
 
     /// Changes the acknowledgement policy for a while, like [`Nemesis::alter`].
-    fn alter_agreed(&mut self) -> Result<()> {
+    fn alter_acks_by_consensus(&mut self) -> Result<()> {
         let alter = |nodes: &Nodes, acks: String| {
-            wait_until("another rule is agreed upon", LEADER_TIMEOUT, || {
+            wait_until("the new ack rule is committed", LEADER_TIMEOUT, || {
                 let words = ["KEYSPACE", "ALTER", "default", "acks", &acks];
                 nodes.ask(nodes.leader(), &words).map(Some)
             })
@@ -80,7 +80,9 @@ impl Nemesis {
 fn find_leader(nodes: &Nodes) -> Result<()> {
     wait_until("a leader takes writes", LEADER_TIMEOUT, || {
         let newest = (0..nodes.count()).filter_map(|node| Some((led_epoch(nodes, node)?, node)));
-        let Some((epoch, leader)) = newest.max() else { bail!("nobody says that it leads") };
+        let Some((epoch, leader)) = newest.max() else {
+            bail!("no node reports that it is the leader")
+        };
         nodes.ask(leader, &["SET", "probe", "1"])?;
         // A node that has handed over meanwhile forwards the write to its successor.
         if led_epoch(nodes, leader) != Some(epoch) {
