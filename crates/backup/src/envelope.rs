@@ -38,6 +38,7 @@ pub fn seal(keys: &Keys, name: &str, content: &[u8]) -> Vec<u8> {
         let tag = key.encrypt(&prefix, &associated_data(name, &file), &mut file[start..]);
         file.extend_from_slice(tag.as_ref());
     }
+    assert_eq!(file.len(), HEADER_BYTES + body_bytes, "the header has the size of the body");
     let checksum = checksum(name, &file[12..]);
     file[8..12].copy_from_slice(&checksum);
     file

@@ -186,6 +186,7 @@ impl Inventory {
             self.bases().filter(|base| base.part.source.stream == source.stream).collect();
         bases.sort_by_key(|base| base.end());
         let segments = self.segments.get(&source.stream).map_or(&[][..], Vec::as_slice);
+        debug_assert!(segments.is_sorted_by_key(Segment::end), "segments are ordered by their end");
         let is_shard = |other: &Source| other.sharded && !other.conflicts_with(source);
         let is_sharded = self.bases().any(|base| is_shard(&base.part.source));
         Timeline { source, is_sharded, bases, segments }
@@ -211,11 +212,12 @@ impl Inventory {
     }
 }
 
-/// The ids of all base backups, ordered by the second in which they started.
+/// The distinct ids of all base backups, ordered by the second in which they started.
 pub(crate) fn backup_ids(location: &Location) -> Result<Vec<String>> {
     let mut ids = location.folders(BASES)?;
     ids.retain(|id| layout::is_backup_id(id));
     ids.sort();
+    ids.dedup();
     Ok(ids)
 }
 

@@ -101,6 +101,7 @@ pub(crate) fn is_component(text: &str) -> bool {
 
 /// The last record up to `limit` that has the same epoch as `lsn`.
 pub(crate) fn last_of_epoch(epochs: &EpochTable, lsn: Lsn, limit: Lsn) -> Lsn {
+    assert!(lsn <= limit, "the range has a record");
     let next = epochs.entries().iter().find(|entry| entry.first_lsn > lsn);
     next.map_or(limit, |next| limit.min(Lsn(next.first_lsn.0.saturating_sub(1))))
 }

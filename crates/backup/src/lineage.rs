@@ -82,6 +82,7 @@ impl Lineage {
                 names.retain(|other| *other != name);
                 names.push(name.clone());
             }
+            debug_assert!(lineage.is_valid(), "readers accept the list that is written");
             Ok(Some(lineage))
         })?;
         Ok(name)

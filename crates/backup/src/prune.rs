@@ -70,6 +70,7 @@ impl Pruning {
                 continue;
             }
             let bases = retained_bases(&timeline, cutoff_ms);
+            assert!(!bases.is_empty(), "each stream keeps a base backup");
             retained.extend(bases.iter().map(|base| &base.backup.id));
             if let Some(oldest) = bases.iter().min_by_key(|base| base.end().lsn) {
                 pruning.limits.insert(stream.clone(), oldest.end());
@@ -82,6 +83,10 @@ impl Pruning {
         let expired = inventory.backups.iter().filter(is_expired).map(|backup| &backup.id);
         let abandoned = inventory.incomplete.iter().filter(|(_, at_ms)| **at_ms < abandoned_ms);
         pruning.backups = expired.chain(abandoned.map(|(id, _)| id)).cloned().collect();
+        debug_assert!(
+            retained.iter().all(|id| !pruning.backups.contains(*id)),
+            "no retained backup is deleted"
+        );
         pruning
     }
 
@@ -144,6 +149,7 @@ impl Pruning {
             return Ok(amount);
         }
         for (stream, id) in &self.relied_on {
+            assert!(!self.backups.contains(id), "the backup that replaces older ones stays");
             let backup = read_manifest(location, id)?;
             let parts = backup.parts.iter().filter(|part| part.source.stream == *stream);
             for chunk in parts.flat_map(|part| part.snapshot.iter().chain(&part.log)) {

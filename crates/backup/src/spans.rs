@@ -18,6 +18,7 @@ pub(crate) struct Spans {
 impl Spans {
     /// Adds a segment. The order does not matter.
     pub(crate) fn add(&mut self, mut span: Segment) {
+        assert!(span.after.lsn < span.end().lsn, "a parsed segment has records");
         if span.after.epoch != span.end().epoch {
             return self.epoch_starts.push(span);
         }
@@ -37,6 +38,10 @@ impl Spans {
 
     /// The ranges, ordered by their last record.
     pub(crate) fn into_sorted(self) -> Vec<Segment> {
+        debug_assert!(
+            self.merged.keys().zip(self.merged.values().skip(1)).all(|(end, it)| *end < it.after),
+            "merged spans neither overlap nor touch"
+        );
         let mut spans = self.epoch_starts;
         spans.extend(self.merged.into_values());
         spans.sort_by_key(Segment::end);

@@ -63,6 +63,16 @@ impl Plan<'_> {
         let last = self.steps.last().map_or(self.base.part.end, |(segment, _)| segment.last);
         last.hlc.min(self.until)
     }
+
+    /// Whether each step takes records from its segment, starting right after the base backup or
+    /// the previous step.
+    pub(crate) fn is_continuous(&self) -> bool {
+        let continue_from = |from: Lsn, (segment, up_to): &(Segment, Lsn)| {
+            let has_range = segment.after.lsn <= from && *up_to <= segment.end().lsn;
+            (has_range && from < *up_to).then_some(*up_to)
+        };
+        self.steps.iter().try_fold(self.base.end().lsn, continue_from).is_some()
+    }
 }
 
 pub(crate) const END_OF_TIME: Hlc = Hlc(u64::MAX);
@@ -136,6 +146,7 @@ impl<'i> Timeline<'i> {
                 let missing = || self.gap(&format!("position {}", format_position(at)), at);
                 let segment = *segment.ok_or_else(missing)?;
                 steps.push((segment, at.lsn));
+                assert!(segment.after < at, "the walk moves backwards");
                 at = segment.after;
             }
             let is_reached = |base: &&Base<'i>| {
@@ -143,7 +154,9 @@ impl<'i> Timeline<'i> {
             };
             if let Some(&base) = base.filter(is_reached) {
                 steps.reverse();
-                return Ok(Plan { base, steps, until, ends_at: None });
+                let plan = Plan { base, steps, until, ends_at: None };
+                debug_assert!(plan.is_continuous(), "a plan has no gap");
+                return Ok(plan);
             }
         }
     }

@@ -134,6 +134,7 @@ pub fn expire(replica: &Replica, now_ms: u64) {
 fn with_exports<T>(replica: &Replica, change: impl FnOnce(&mut BTreeMap<u64, Export>) -> T) -> T {
     let mut exports = lock(&replica.backup.exports);
     let result = change(&mut exports);
+    assert!(exports.len() <= EXPORTS_MAX, "the number of exports is bounded");
     let needs_log = |export: &&Export| export.files.as_ref().is_none_or(|files| files.offset == 0);
     let hold = &replica.log.backup_hold;
     hold.set_bytes_max(replica.settings.replication.max_retained_log.load(Relaxed));

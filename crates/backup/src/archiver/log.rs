@@ -78,6 +78,10 @@ impl Shipper {
         // A log that was never archived starts now. A manual backup may be far too old to continue.
         let scheduled_end = base.filter(|it| it.scheduled).map(|it| it.parts[0].end.position.lsn);
         let archived = survey.shared.map(|(lsn, _)| lsn).or(scheduled_end);
+        if let Some((lsn, segment)) = survey.shared {
+            let is_inside = segment.after.lsn < lsn && lsn <= segment.end().lsn;
+            assert!(is_inside, "the last shared record is in its segment");
+        }
         self.claim.clone_from(&survey.claim);
         self.archived = archived.unwrap_or(committed);
         self.previous = survey.shared.map(|(_, segment)| segment);
@@ -121,6 +125,7 @@ impl Shipper {
     }
 
     pub(super) fn unbroken_since(&self) -> Lsn {
+        assert!(self.unbroken_since <= self.archived, "the last gap precedes the archived end");
         self.unbroken_since
     }
 
@@ -191,6 +196,9 @@ impl Shipper {
 
     /// Claims and stores a segment. Returns false if another writer has replaced the claim.
     fn upload(&mut self, Upload { segment, digest, content }: &Upload) -> Result<bool> {
+        assert_eq!(segment.after.lsn, self.archived, "a segment continues the archive");
+        assert!(self.archived < segment.end().lsn, "a segment has records");
+        debug_assert!(segment.decode(&self.stream, content).is_ok(), "a segment matches its name");
         let range = (segment.after.lsn, *digest);
         if !self.announce(segment.end(), Some(segment.last.hlc.0), Some(range))? {
             return Ok(false);
@@ -244,6 +252,8 @@ impl Shipper {
         let (after, position) =
             (epochs.position(self.archived), epochs.position(reader.position()));
         Ok(first_hlc.zip(fingerprinter.finish()).map(|(first_hlc, fingerprint)| {
+            let first = epochs.position(after.lsn.next());
+            assert_eq!(first.epoch, position.epoch, "a segment has records of one epoch");
             let last = Point { position, hlc: fingerprint.hlc };
             Upload {
                 segment: Segment { after, first_hlc, last },
@@ -254,6 +264,7 @@ impl Shipper {
     }
 
     fn skip_to(&mut self, lsn: Lsn, cause: &str) {
+        assert!(self.archived < lsn, "the archived position only advances");
         tracing::error!(
             "the log archive has a gap from record {} to {lsn}: {cause}. A new base backup will close it",
             self.archived.next()

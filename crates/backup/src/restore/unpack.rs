@@ -74,6 +74,7 @@ impl Restore<'_> {
             return Err(Error::Damaged(layout::manifest(&backup.id)));
         }
 
+        debug_assert!(plan.is_continuous(), "a plan has no gap");
         let mut end = part.end;
         download.each(segments, |index, content| {
             let (segment, up_to) = plan.steps[index];
@@ -94,6 +95,7 @@ impl Restore<'_> {
             }
             Ok(())
         })?;
+        assert_eq!(log.last(), end.position.lsn, "the restored log ends at the reported point");
         if !part.source.is_crdt() {
             log.forget_redis_source(end.hlc)?;
         }

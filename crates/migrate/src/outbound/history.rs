@@ -33,11 +33,16 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn extend_to(&self, offset: u64) {
-        lock(&self.sent).1 = offset;
+        let produced = &mut lock(&self.sent).1;
+        assert!(*produced < offset, "the produced stream only grows");
+        *produced = offset;
     }
 
     pub(super) fn add(&self, checkpoint: Checkpoint) {
         let checkpoints = &mut lock(&self.sent).0;
+        let last = checkpoints.back().expect("a history starts with a checkpoint");
+        assert!(last.offset < checkpoint.offset, "checkpoints are in stream order");
+        assert!(last.lsn <= checkpoint.lsn, "checkpoints are in log order");
         if checkpoints.len() == CHECKPOINTS_MAX {
             checkpoints.pop_front();
         }

@@ -56,6 +56,7 @@ impl<D: Disk> Records<D> {
             })?;
         }
         let (stamp, range) = self.unread.pop_front().ok_or_else(unreadable)?;
+        debug_assert_eq!(stamp.lsn, after.next(), "the feed skips no record");
         Ok((stamp, &self.bytes[range]))
     }
 
