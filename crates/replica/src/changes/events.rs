@@ -61,7 +61,7 @@ impl Events {
         cause: &'static str,
         Operation { op, type_name, details }: Operation<'_>,
     ) {
-        self.begin_event((db, key, cause), op, type_name, details.len());
+        self.begin_event(db, key, cause, op, type_name, details.len());
         for (name, detail) in details {
             self.reply().bulk(name.as_bytes());
             match *detail {
@@ -86,7 +86,7 @@ impl Events {
     ) {
         match streamed {
             Streamed::Large(op, kind, details) => {
-                self.begin_event((db, Some(key), cause), op, Some(kind.name()), details.len());
+                self.begin_event(db, Some(key), cause, op, Some(kind.name()), details.len());
                 for (name, detail) in details {
                     self.reply().bulk(name.as_bytes());
                     self.put_large(detail);
@@ -136,7 +136,9 @@ impl Events {
     /// Encodes the fields that precede an operation's own, whose number is `details`.
     fn begin_event(
         &mut self,
-        (db, key, cause): (u8, Option<&[u8]>, &'static str),
+        db: u8,
+        key: Option<&[u8]>,
+        cause: &'static str,
         op: &str,
         type_name: Option<&str>,
         details: usize,

@@ -109,7 +109,7 @@ impl<D: Disk> LogReader<D> {
                 let lsn = locate(replica, &mut self.records, &mut part, reading.wait)?;
                 self.hold(replica, lsn);
                 part.log = replica.log_id();
-                Fetch::new(replica, reading, query, (part, lsn), copied, &self.delivered)
+                Fetch::new(replica, reading, query, part, lsn, copied, &self.delivered)
                     .run(&mut self.records, request.copy_end)?
             }
         };
@@ -138,7 +138,8 @@ impl<'f, 'r> Fetch<'f, 'r> {
         replica: &'f Replica,
         reading: &'f mut Reading<'r>,
         query: &'f Query,
-        (part, lsn): (Part, Lsn),
+        part: Part,
+        lsn: Lsn,
         copied: u16,
         delivered: &'f VersionVector,
     ) -> Fetch<'f, 'r> {
