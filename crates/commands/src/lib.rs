@@ -25,6 +25,7 @@ mod help;
 mod hold;
 mod index_range;
 mod numbers;
+mod properties;
 pub mod rdb;
 mod rdb_format;
 mod sampling;
@@ -43,6 +44,7 @@ pub use fingerprint::Fingerprint;
 pub use glob::glob_match;
 pub use hold::Hold;
 pub use numbers::{parse_f64, parse_i64, parse_u64};
+pub use properties::{AclExemption, Availability, ChannelUse, Conditional, RouteClass, Traits};
 pub use spec::{
     Access, Arg, ArgKind, Command, Events, Flags, Form, Group, KeySpec, LocateKeys, Spec,
 };

@@ -6,6 +6,7 @@ use trefoil_clock::FeatureLevel;
 use trefoil_wire::Args;
 
 use crate::numbers::parse_i64;
+use crate::properties::{AclExemption, Availability, ChannelUse, Conditional, RouteClass, Traits};
 
 /// A command's declaration and handler. `H` is the handler's type.
 pub struct Command<H: 'static> {
@@ -60,6 +61,25 @@ pub struct Spec {
     pub forms: &'static [Form],
     /// Whether the argument at an index is a secret, which SLOWLOG and MONITOR must not show.
     pub is_secret: fn(Args<'_>, usize) -> bool,
+    /// The properties that the node acts on, and that COMMAND INFO does not report.
+    pub traits: Traits,
+    /// The traits that every subcommand of this container has. The container itself does not.
+    pub subcommand_traits: Traits,
+    /// How the command is routed.
+    pub route: RouteClass,
+    /// Which calls test or take a value.
+    pub conditional: Conditional,
+    /// How the command uses channels.
+    pub channels: ChannelUse,
+    /// The connections on which the command needs no ACL rule.
+    pub acl_exemption: AclExemption,
+    /// Whether a proxy runs this local command. By default, it runs those of the connection,
+    /// pub/sub and scripting groups.
+    pub on_proxy: Availability,
+    /// Whether the command exists on the Sentinel port. By default, it does not.
+    pub on_sentinel_port: Availability,
+    /// The options for which the handler may ask for a higher feature level than `level`.
+    pub level_options: &'static [&'static str],
 }
 
 /// The keyspace notification events of a call. An empty name selects the default event for the
@@ -117,6 +137,15 @@ impl Spec {
         unknown_keys: &[],
         forms: &[],
         is_secret: |_, _| false,
+        traits: Traits::NONE,
+        subcommand_traits: Traits::NONE,
+        route: RouteClass::ByFlags,
+        conditional: Conditional::Never,
+        channels: ChannelUse::None,
+        acl_exemption: AclExemption::Never,
+        on_proxy: Availability::Default,
+        on_sentinel_port: Availability::Default,
+        level_options: &[],
     };
 
     /// Whether `len` arguments, including the name, satisfy the arity.
@@ -150,6 +179,29 @@ impl Spec {
     #[must_use]
     pub fn of_form(&self, form: usize) -> Spec {
         Spec { flags: self.forms[form].flags, forms: &[], ..*self }
+    }
+
+    /// Returns a subcommand's declaration with the properties that it inherits from `container`.
+    #[must_use]
+    pub fn inheriting_from(&self, container: &Spec) -> Spec {
+        Spec {
+            traits: self.traits.with(container.subcommand_traits),
+            on_proxy: self.on_proxy.or(container.on_proxy),
+            on_sentinel_port: self.on_sentinel_port.or(container.on_sentinel_port),
+            ..*self
+        }
+    }
+
+    /// Whether a command that concerns only the connection or the node makes sense on a proxy.
+    #[must_use]
+    pub fn is_available_on_proxy(&self) -> bool {
+        match self.on_proxy {
+            Availability::Yes => true,
+            Availability::No => false,
+            Availability::Default => {
+                matches!(self.group, Group::Connection | Group::Pubsub | Group::Scripting)
+            }
+        }
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+};
 use trefoil_config::ConfigError;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -39,6 +41,8 @@ const GET: Command<NodeHandler> = Command::new(
         summary: "Returns parameters whose names match patterns.",
         complexity: "O(N) in the number of patterns",
         args: &[Arg::several("parameter", ArgKind::String)],
+        traits: Traits::PROXY_ASKS_LEADER,
+        on_proxy: Availability::Yes,
         ..ADMIN
     },
     get,
@@ -147,6 +151,7 @@ const RESETSTAT: Command<NodeHandler> = Command::new(
         arity: 2,
         summary: "Sets the counters that INFO shows to zero.",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        on_proxy: Availability::Yes,
         ..ADMIN
     },
     resetstat,

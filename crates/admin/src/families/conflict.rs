@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use trefoil_clock::Dot;
-use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
+use trefoil_commands::{
+    Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, RouteClass, Spec, Traits,
+};
 use trefoil_config::region_map::RegionMap;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -94,6 +96,7 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
         summary: "Returns a key's concurrent values with their regions and timestamps.",
         complexity: "O(N) where N is the number of values",
         args: &[KEY],
+        route: RouteClass::Read,
         ..SUBCOMMAND
     },
     |call| {
@@ -131,6 +134,8 @@ const RESOLVE: Command<NodeHandler> = Command::new(
         summary: "Replaces the siblings of a key or field with one value.",
         complexity: "O(1)",
         args: &[KEY, FIELD, Arg::required("value", ArgKind::String)],
+        traits: Traits::LOGS_REPLY,
+        route: RouteClass::Write,
         ..SUBCOMMAND
     },
     resolve,

@@ -1,6 +1,9 @@
 //! Basic connection commands: PING, ECHO, SELECT, RESET and QUIT.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+    parse_i64,
+};
 use trefoil_node::auth;
 use trefoil_node::clients::Mark;
 use trefoil_node::session::{Restrictions, Session, Silence};
@@ -19,6 +22,9 @@ const PING: Command<NodeHandler> = Command::new(
         summary: "Returns PONG, or the given message.",
         args: &[Arg::optional("message", "", ArgKind::String)],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        traits: Traits::WHILE_SUBSCRIBED.with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::Delegated,
+        on_sentinel_port: Availability::Yes,
         ..Spec::BASE
     },
     ping,
@@ -72,6 +78,8 @@ const SELECT: Command<NodeHandler> = Command::new(
         group: Group::Connection,
         summary: "Changes the selected database.",
         args: &[Arg::required("index", ArgKind::Integer)],
+        traits: Traits::SELECTS_DB.with(Traits::SETS_STREAM_CONTEXT).with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::Delegated,
         ..Spec::BASE
     },
     select,
@@ -109,6 +117,7 @@ const RESET: Command<NodeHandler> = Command::new(
         group: Group::Connection,
         since: "6.2.0",
         summary: "Restores the connection's initial state.",
+        traits: Traits::WHILE_SUBSCRIBED,
         ..Spec::BASE
     },
     reset,
@@ -147,6 +156,8 @@ const QUIT: Command<NodeHandler> = Command::new(
         flags: ALWAYS,
         group: Group::Connection,
         summary: "Closes the connection once the replies are sent.",
+        traits: Traits::WHILE_SUBSCRIBED.with(Traits::GATEWAY_PROTOCOL),
+        on_sentinel_port: Availability::Yes,
         ..Spec::BASE
     },
     quit,

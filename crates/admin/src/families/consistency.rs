@@ -7,7 +7,10 @@ mod reads;
 mod token;
 
 use trefoil_clock::{NodeId, Shards};
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_u64};
+use trefoil_commands::{
+    AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Group, RouteClass,
+    Spec, Traits, parse_u64,
+};
 use trefoil_node::auth;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::replication::FollowerRow;
@@ -27,6 +30,8 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
             arity: -2,
             summary: "Commands that carry session guarantees across nodes.",
             complexity: "Depends on subcommand.",
+            subcommand_traits: Traits::ABOUT_SESSION,
+            on_proxy: Availability::No,
             ..BASE
         },
         run: container,
@@ -108,6 +113,8 @@ const ROUTING: Command<NodeHandler> = Command::new(
             "mode",
             ArgKind::OneOf(&[Arg::word("redirect", "REDIRECT"), Arg::word("forward", "FORWARD")]),
         )],
+        traits: Traits::SETS_STREAM_CONTEXT.with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::PeerOrDelegated,
         ..BASE
     },
     |call| {
@@ -131,6 +138,7 @@ const ROUTE: Command<NodeHandler> = Command::new(
         arity: 3,
         summary: "Returns the nodes that a user should read from, in a stable order of preference.",
         args: &[Arg::required("user", ArgKind::String)],
+        route: RouteClass::FindsReplicas,
         ..BASE
     },
     route,
@@ -177,6 +185,8 @@ const LEADER: Command<NodeHandler> = Command::new(
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
         summary: "Internal: binds a forwarding connection to a specific leader.",
         args: &[Arg::required("node-id", ArgKind::String)],
+        traits: Traits::OPENS_STREAM,
+        acl_exemption: AclExemption::Always,
         ..BASE
     },
     leader,
@@ -193,6 +203,7 @@ const USER: Command<NodeHandler> = Command::new(
             Arg::required("proof", ArgKind::String),
         ],
         is_secret: |_, at| at > 1,
+        traits: Traits::FOLLOWER_HANDSHAKE,
         ..BASE
     },
     |call| {
@@ -208,6 +219,8 @@ const SHARDS: Command<NodeHandler> = Command::new(
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
         summary: "Internal: restricts keyspace scans to the given shards.",
         args: &[Arg::required("bits", ArgKind::Integer)],
+        traits: Traits::SETS_STREAM_CONTEXT.with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::Peer,
         ..BASE
     },
     shards,

@@ -9,7 +9,9 @@ mod plan;
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{ControlView, Force};
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, parse_i64,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::asked;
@@ -48,6 +50,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
                 ]),
             ),
         ],
+        traits: Traits::NEEDS_PERSISTENCE,
         ..Spec::BASE
     },
     failover,

@@ -1,6 +1,8 @@
 //! AUTH and HELLO: authentication and protocol selection.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits, parse_i64,
+};
 use trefoil_config::version;
 use trefoil_node::auth;
 use trefoil_node::clients::DEFAULT_USER;
@@ -34,6 +36,7 @@ const AUTH: Command<NodeHandler> = Command::new(
             Arg::required("password", ArgKind::String),
         ],
         is_secret: |_, at| at > 0,
+        on_sentinel_port: Availability::Yes,
         ..Spec::BASE
     },
     authenticate,
@@ -86,6 +89,8 @@ const HELLO: Command<NodeHandler> = Command::new(
             let is_auth = |at| args.get(at).eq_ignore_ascii_case(b"AUTH");
             at > 2 && (is_auth(at - 1) || is_auth(at - 2))
         },
+        traits: Traits::SETS_STREAM_CONTEXT.with(Traits::STREAM_PROTOCOL),
+        on_sentinel_port: Availability::Yes,
         ..Spec::BASE
     },
     hello,

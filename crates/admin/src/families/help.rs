@@ -1,6 +1,6 @@
 //! Shared handlers for HELP subcommands and container commands.
 
-use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Availability, Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 /// Replies with the help text as an array of simple strings.
@@ -22,6 +22,7 @@ pub(super) const fn help(run: NodeHandler) -> Command<NodeHandler> {
         group: Group::Server,
         since: "5.0.0",
         summary: "Explains the subcommands.",
+        on_proxy: Availability::Yes,
         ..Spec::BASE
     };
     Command::new(spec, run)

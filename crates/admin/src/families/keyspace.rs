@@ -4,7 +4,7 @@ mod cluster_wide;
 mod policy;
 mod replicated;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_config::settings::Quorums;
 use trefoil_config::{ConfigError, Value};
 use trefoil_node::node::Node;
@@ -183,6 +183,8 @@ const ALTER: Command<NodeHandler> = Command::new(
                 )
             },
         ],
+        traits: Traits::NEEDS_PERSISTENCE,
+        level_options: &["failover-timeout", "leader-zones", "cross-zone"],
         ..ABOUT
     },
     alter,

@@ -1,6 +1,8 @@
 //! MC.NOOP and MC.FLUSHAT: the commands of the memcached gateway that touch no key.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, parse_i64,
+};
 use trefoil_memcache::deadline_ms;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -23,6 +25,7 @@ const NOOP: Command<NodeHandler> = Command::new(
             .with(Flags::ALLOW_BUSY),
         group: Group::Connection,
         summary: "Holds the place of a memcached response that needs no data (mn, version).",
+        traits: Traits::MEMCACHED.with(Traits::GATEWAY_PROTOCOL),
         ..Spec::BASE
     },
     |call| {
@@ -38,6 +41,7 @@ const FLUSHAT: Command<NodeHandler> = Command::new(
         flags: STANDALONE.with(Flags::WRITE).with(Flags::CATALOG).with(Flags::DANGEROUS),
         summary: "Makes memcached items that are stored before a time expire by then; 0 cancels.",
         args: &[Arg::required("exptime", ArgKind::Integer)],
+        traits: Traits::MEMCACHED,
         ..Spec::BASE
     },
     flush_at,

@@ -1,7 +1,7 @@
 //! MODULE. No module can be loaded. Clients look for RedisJSON in the list of modules before they
 //! use the JSON commands, so it is listed, as in Redis 8.
 
-use trefoil_commands::{Command, Flags, Group, Spec};
+use trefoil_commands::{Availability, Command, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeHandler};
 use trefoil_wire::resp::Reply;
 
@@ -22,6 +22,7 @@ const MODULE: Command<NodeHandler> = Command {
         since: "4.0.0",
         summary: "Groups the commands about modules.",
         complexity: "Depends on subcommand.",
+        on_proxy: Availability::Yes,
         ..Spec::BASE
     },
     run: container,

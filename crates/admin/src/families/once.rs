@@ -3,7 +3,10 @@
 use std::ops::Range;
 
 use trefoil_clock::FeatureLevel;
-use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
+use trefoil_commands::{
+    Access, Arg, ArgKind, Command, CommandError, Conditional, Flags, Group, KeySpec, RouteClass,
+    Spec, Traits,
+};
 use trefoil_node::table::{Entry, TABLE, WRAPPED_AT};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::Args;
@@ -31,6 +34,9 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
             Arg::several("arg", ArgKind::String),
         ],
         is_secret,
+        traits: Traits::CHECKS_LEVEL,
+        route: RouteClass::Write,
+        conditional: Conditional::Always,
         ..Spec::BASE
     },
     run,

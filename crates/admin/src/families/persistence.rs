@@ -3,7 +3,9 @@
 //! Every kind of save takes a snapshot and then trims the log. SAVE blocks only its own connection.
 //! With `save-rdb`, all but BGREWRITEAOF also write an RDB file.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::snapshot_status::Busy;
 
@@ -24,6 +26,7 @@ const SAVE: Command<NodeHandler> = Command::new(
         flags: SNAPSHOTS.with(Flags::NO_MULTI),
         group: Group::Server,
         summary: "Takes a snapshot and answers when it is durable.",
+        traits: Traits::NEEDS_PERSISTENCE,
         ..Spec::BASE
     },
     save,
@@ -37,6 +40,7 @@ const BGSAVE: Command<NodeHandler> = Command::new(
         group: Group::Server,
         summary: "Begins a snapshot, or schedules one after the one in progress.",
         args: &[Arg::optional("schedule", "SCHEDULE", ArgKind::PureToken)],
+        traits: Traits::NEEDS_PERSISTENCE,
         ..Spec::BASE
     },
     bgsave,
@@ -62,6 +66,7 @@ const BGREWRITEAOF: Command<NodeHandler> = Command::new(
         flags: SNAPSHOTS,
         group: Group::Server,
         summary: "Starts a snapshot, after which older log segments are deleted.",
+        traits: Traits::NEEDS_PERSISTENCE,
         ..Spec::BASE
     },
     bgrewriteaof,
@@ -85,6 +90,7 @@ const SHUTDOWN: Command<NodeHandler> = Command::new(
             Arg::optional("force", "FORCE", ArgKind::PureToken),
             Arg::optional("abort", "ABORT", ArgKind::PureToken),
         ],
+        on_proxy: Availability::Yes,
         ..Spec::BASE
     },
     shutdown,

@@ -1,7 +1,9 @@
 //! REPLCONF, SYNC and PSYNC. They record the request; the `migrate` crate then takes the connection
 //! over.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_u64};
+use trefoil_commands::{
+    Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, parse_u64,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::redis_links::SyncRequest;
 
@@ -18,6 +20,7 @@ const SYNC: Command<NodeHandler> = Command::new(
         since: "1.0.0",
         summary: "Sends a point-in-time RDB, and then all writes as Redis commands.",
         complexity: "O(N) in the size of the data",
+        traits: Traits::NEEDS_PERSISTENCE,
         ..Spec::BASE
     },
     |call| hand_over(call, SyncRequest::Sync),
@@ -33,6 +36,7 @@ const PSYNC: Command<NodeHandler> = Command::new(
             Arg::required("replicationid", ArgKind::String),
             Arg::required("offset", ArgKind::Integer),
         ],
+        traits: Traits::NEEDS_PERSISTENCE,
         ..SYNC.spec
     },
     |call| {

@@ -1,6 +1,9 @@
 //! Pub/sub: the subscribe, unsubscribe and publish commands, and PUBSUB.
 
-use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
+use trefoil_commands::{
+    Access, AclExemption, Arg, ArgKind, Availability, ChannelUse, Command, CommandError, Flags,
+    Group, KeySpec, Spec, Traits,
+};
 use trefoil_node::mail::census::{Query, Tally};
 use trefoil_node::session::subscriptions::Topic;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -40,6 +43,9 @@ const SUBSCRIBE: Command<NodeHandler> = Command::new(
         summary: "Listens for messages to these channels.",
         complexity: "O(N) in the number of channels",
         args: &[Arg::several("channel", ArgKind::String)],
+        traits: Traits::WHILE_SUBSCRIBED,
+        channels: ChannelUse::Subscribes,
+        on_sentinel_port: Availability::Yes,
         ..BASE
     },
     |call| subscribe(call, Topic::Channel, "subscribe"),
@@ -52,6 +58,9 @@ const PSUBSCRIBE: Command<NodeHandler> = Command::new(
         summary: "Listens for messages to channels that match these patterns.",
         complexity: "O(N) in the number of patterns",
         args: &[Arg::several("pattern", ArgKind::Pattern)],
+        traits: Traits::WHILE_SUBSCRIBED,
+        channels: ChannelUse::SubscribesToPatterns,
+        on_sentinel_port: Availability::Yes,
         ..BASE
     },
     |call| subscribe(call, Topic::Pattern, "psubscribe"),
@@ -66,6 +75,8 @@ const SSUBSCRIBE: Command<NodeHandler> = Command::new(
         complexity: "O(N) in the number of shard channels",
         keys: CHANNELS_TO_END,
         args: &[Arg::several("shardchannel", ArgKind::String)],
+        traits: Traits::NEVER_FORWARDED.with(Traits::WHILE_SUBSCRIBED),
+        channels: ChannelUse::Subscribes,
         ..BASE
     },
     ssubscribe,
@@ -96,6 +107,8 @@ const UNSUBSCRIBE: Command<NodeHandler> = Command::new(
         summary: "Unsubscribes from the given channels, or from all.",
         complexity: "O(N) in the number of channels",
         args: &[Arg { optional: true, ..Arg::several("channel", ArgKind::String) }],
+        traits: Traits::WHILE_SUBSCRIBED,
+        on_sentinel_port: Availability::Yes,
         ..BASE
     },
     |call| unsubscribe(call, Topic::Channel, "unsubscribe"),
@@ -107,6 +120,8 @@ const PUNSUBSCRIBE: Command<NodeHandler> = Command::new(
         summary: "Unsubscribes from the given patterns, or from all.",
         complexity: "O(N) in the number of patterns",
         args: &[Arg { optional: true, ..Arg::several("pattern", ArgKind::Pattern) }],
+        traits: Traits::WHILE_SUBSCRIBED,
+        on_sentinel_port: Availability::Yes,
         ..BASE
     },
     |call| unsubscribe(call, Topic::Pattern, "punsubscribe"),
@@ -120,6 +135,7 @@ const SUNSUBSCRIBE: Command<NodeHandler> = Command::new(
         complexity: "O(N) in the number of shard channels",
         keys: CHANNELS_TO_END,
         args: &[Arg { optional: true, ..Arg::several("shardchannel", ArgKind::String) }],
+        traits: Traits::ANY_NODE.with(Traits::WHILE_SUBSCRIBED),
         ..BASE
     },
     |call| unsubscribe(call, Topic::ShardChannel, "sunsubscribe"),
@@ -172,6 +188,8 @@ const PUBLISH: Command<NodeHandler> = Command::new(
             Arg::required("channel", ArgKind::String),
             Arg::required("message", ArgKind::String),
         ],
+        channels: ChannelUse::Publishes,
+        acl_exemption: AclExemption::Relay,
         ..BASE
     },
     |call| publish(call, Kind::Plain),
@@ -188,6 +206,8 @@ const SPUBLISH: Command<NodeHandler> = Command::new(
             Arg::required("shardchannel", ArgKind::String),
             Arg::required("message", ArgKind::String),
         ],
+        channels: ChannelUse::Publishes,
+        acl_exemption: AclExemption::Relay,
         ..PUBLISH.spec
     },
     |call| publish(call, Kind::Shard),
@@ -211,6 +231,7 @@ const PUBSUB: Command<NodeHandler> = Command {
         since: "2.8.0",
         summary: "Commands that inspect subscriptions.",
         complexity: "Depends on subcommand.",
+        subcommand_traits: Traits::CHECKS_LEVEL,
         ..BASE
     },
     run: container,

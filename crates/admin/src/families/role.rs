@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits, parse_i64,
+};
 use trefoil_config::region_map::is_host;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -42,6 +44,7 @@ const FOLLOWS: Spec = Spec {
             ),
         ]),
     )],
+    traits: Traits::NEEDS_PERSISTENCE,
     ..Spec::BASE
 };
 
@@ -134,6 +137,8 @@ const ROLE: Command<NodeHandler> = Command::new(
         group: Group::Server,
         since: "2.8.12",
         summary: "Returns the node's replication role and its leader or followers.",
+        on_proxy: Availability::Yes,
+        on_sentinel_port: Availability::Yes,
         ..Spec::BASE
     },
     role,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Availability, Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 /// The commands that this module adds to the command table.
@@ -17,6 +17,8 @@ const TIME: Command<NodeHandler> = Command::new(
         since: "2.6.0",
         summary: "Returns the server's Unix time in seconds and microseconds.",
         tips: &["nondeterministic_output"],
+        traits: Traits::NO_KEYSPACE,
+        on_proxy: Availability::Yes,
         ..Spec::BASE
     },
     time,

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
+use trefoil_commands::{
+    Access, AclExemption, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, RouteClass,
+    Spec, Traits,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::txn::{StripeId, Txn};
 
@@ -22,6 +25,9 @@ const MULTI: Command<NodeHandler> = Command::new(
         group: Group::Transactions,
         since: "1.2.0",
         summary: "Starts a transaction: commands are queued until EXEC.",
+        traits: Traits::SETS_STREAM_CONTEXT,
+        route: RouteClass::Multi,
+        acl_exemption: AclExemption::Peer,
         ..Spec::BASE
     },
     multi,
@@ -46,6 +52,7 @@ const EXEC: Command<NodeHandler> = Command::new(
         since: "1.2.0",
         summary: "Executes the commands of a transaction.",
         complexity: "Depends on the commands",
+        route: RouteClass::Exec,
         ..Spec::BASE
     },
     exec,
@@ -66,6 +73,7 @@ const DISCARD: Command<NodeHandler> = Command::new(
         since: "2.0.0",
         summary: "Drops the queued commands of a transaction.",
         complexity: "O(N), when N is the number of queued commands",
+        route: RouteClass::Discard,
         ..Spec::BASE
     },
     discard,
@@ -91,6 +99,7 @@ const WATCH: Command<NodeHandler> = Command::new(
         summary: "Makes the next EXEC depend on these keys being unchanged.",
         complexity: "O(1) for every key",
         args: &[Arg::several("key", ArgKind::Key(0))],
+        route: RouteClass::Watch,
         ..Spec::BASE
     },
     watch,
@@ -123,6 +132,7 @@ const UNWATCH: Command<NodeHandler> = Command::new(
         group: Group::Transactions,
         since: "2.2.0",
         summary: "Forgets the watched keys.",
+        route: RouteClass::Unwatch,
         ..Spec::BASE
     },
     unwatch,

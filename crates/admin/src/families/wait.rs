@@ -4,7 +4,9 @@
 //! local disk under any fsync policy. Both cover the earlier writes of all clients.
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    Arg, ArgKind, Command, CommandError, Flags, Group, RouteClass, Spec, Traits, parse_i64,
+};
 use trefoil_node::clients::Wait;
 use trefoil_node::session::Waiting;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler, UNBLOCKED, UNBLOCKED_BY_CLIENT};
@@ -31,6 +33,7 @@ const WAIT: Command<NodeHandler> = Command::new(
             Arg::required("numreplicas", ArgKind::Integer),
             Arg::required("timeout", ArgKind::Integer),
         ],
+        route: RouteClass::CountsReplicas,
         ..WAITS
     },
     wait,
@@ -67,6 +70,8 @@ const WAITAOF: Command<NodeHandler> = Command::new(
             Arg::required("numreplicas", ArgKind::Integer),
             Arg::required("timeout", ArgKind::Integer),
         ],
+        traits: Traits::NEEDS_PERSISTENCE,
+        route: RouteClass::CountsReplicas,
         ..WAITS
     },
     waitaof,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::acl::{Account, NewChannels, User, check_name, file};
 use trefoil_node::clients::{DEFAULT_USER, Mark};
 use trefoil_node::node::Node;
@@ -57,6 +57,7 @@ pub(super) const SETUSER: Command<NodeHandler> = Command::new(
         tips: ALL_NODES,
         args: &[USERNAME, Arg { optional: true, ..Arg::several("rule", ArgKind::String) }],
         is_secret: |_, at| at > 1,
+        traits: Traits::CHECKS_LEVEL,
         ..CHANGES
     },
     set_user,
@@ -106,6 +107,7 @@ pub(super) const LOAD: Command<NodeHandler> = Command::new(
     Spec {
         name: "load",
         summary: "Replaces the users on all nodes with those in the ACL file.",
+        traits: Traits::CHECKS_LEVEL,
         ..CHANGES
     },
     load,
@@ -134,6 +136,7 @@ pub(super) const SAVE: Command<NodeHandler> = Command::new(
         name: "save",
         summary: "Writes all users to this node's ACL file.",
         tips: ALL_NODES,
+        on_proxy: Availability::No,
         ..ADMIN
     },
     save,

@@ -4,7 +4,9 @@ mod change;
 mod inspect;
 mod log;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::help::{container, help, reply_help};
@@ -18,6 +20,9 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         since: "6.0.0",
         summary: "Groups the commands about users.",
         complexity: "Depends on subcommand.",
+        subcommand_traits: Traits::ABOUT_USERS,
+        on_proxy: Availability::Yes,
+        on_sentinel_port: Availability::Yes,
         ..Spec::BASE
     },
     run: container,

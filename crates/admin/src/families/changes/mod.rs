@@ -4,7 +4,7 @@ mod read;
 mod slot;
 
 use trefoil_clock::FeatureLevel;
-use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::node::Node;
 use trefoil_node::worker::NodeHandler;
 use trefoil_replica::change_slots::{Cursor, Slot};
@@ -19,6 +19,8 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         flags: Flags::NONE,
         summary: "Commands that read the feed of committed changes.",
         complexity: "Depends on subcommand.",
+        traits: Traits::NEEDS_PERSISTENCE,
+        subcommand_traits: Traits::NEEDS_PERSISTENCE,
         ..BASE
     },
     run: container,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
+use trefoil_commands::{
+    Arg, ArgKind, Command, CommandError, Flags, RouteClass, Spec, Traits, parse_u64,
+};
 use trefoil_node::session::change_reads::{Done, Work};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::changes::feed::Start;
@@ -31,6 +33,8 @@ pub(super) const READ: Command<NodeHandler> = Command::new(
             Arg::optional("count", "COUNT", ArgKind::Integer),
             Arg::optional("milliseconds", "BLOCK", ArgKind::Integer),
         ],
+        traits: Traits::POLLS,
+        route: RouteClass::Read,
         ..BASE
     },
     read,

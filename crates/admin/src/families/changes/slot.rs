@@ -1,6 +1,6 @@
 //! CHANGES SLOT: creates, moves, drops and lists slots.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
+use trefoil_commands::{AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_node::acl::random_bytes;
 use trefoil_node::node::Node;
 use trefoil_node::session::Restrictions;
@@ -46,6 +46,7 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
                 Arg::word("list", "LIST"),
             ]),
         )],
+        acl_exemption: AclExemption::SlotAppender,
         ..BASE
     },
     |call| match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {

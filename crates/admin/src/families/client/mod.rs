@@ -8,7 +8,7 @@ mod modes;
 mod pause;
 mod tracking;
 
-use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Availability, Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::clients::Mark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -27,6 +27,8 @@ const CLIENT: Command<NodeHandler> = Command {
         since: "2.4.0",
         summary: "Commands that manage client connections.",
         complexity: "Depends on subcommand.",
+        subcommand_traits: Traits::KEEPS_CACHING,
+        on_sentinel_port: Availability::Yes,
         ..Spec::BASE
     },
     run: container,
@@ -114,6 +116,7 @@ const HELP: Command<NodeHandler> = Command::new(
         flags: Flags::LOADING.with(Flags::STALE),
         since: "5.0.0",
         summary: "Explains the subcommands.",
+        on_proxy: Availability::Yes,
         ..SUBCOMMAND
     },
     help,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec};
 use trefoil_node::clients::Mark;
 use trefoil_node::session::{Restrictions, Silence};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -19,6 +19,7 @@ pub(super) const CAPA: Command<NodeHandler> = Command::new(
         since: "8.0.0",
         summary: "Declares the client's capabilities. Unknown ones are ignored.",
         args: &[Arg::several("capability", ArgKind::String)],
+        on_sentinel_port: Availability::No,
         ..AT_ANY_TIME
     },
     |call| {
@@ -96,6 +97,7 @@ pub(super) const NO_TOUCH: Command<NodeHandler> = Command::new(
         since: "7.2.0",
         summary: "Sets whether the connection's reads update LRU and LFU data.",
         args: ON_OR_OFF,
+        on_sentinel_port: Availability::No,
         ..AT_ANY_TIME
     },
     no_touch,

@@ -1,6 +1,6 @@
 //! CLIENT PAUSE, UNPAUSE and UNBLOCK.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits, parse_i64};
 use trefoil_node::clients::Wait;
 use trefoil_node::mail::Mail;
 use trefoil_node::waiters::State;
@@ -26,6 +26,7 @@ pub(super) const PAUSE: Command<NodeHandler> = Command::new(
                 )
             },
         ],
+        traits: Traits::STARTS_PAUSE,
         ..SUBCOMMAND
     },
     pause,

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
+use trefoil_commands::{
+    AclExemption, Arg, ArgKind, Command, CommandError, Spec, Traits, parse_i64,
+};
 use trefoil_node::clients::Mark;
 use trefoil_node::session::tracking::{Mode, Options};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -36,6 +38,8 @@ pub(super) const TRACKING: Command<NodeHandler> = Command::new(
             Arg { optional: true, ..Arg::word("optout", "OPTOUT") },
             Arg { optional: true, ..Arg::word("noloop", "NOLOOP") },
         ],
+        traits: Traits::STREAM_PROTOCOL,
+        acl_exemption: AclExemption::Delegated,
         ..SUBCOMMAND
     },
     tracking,

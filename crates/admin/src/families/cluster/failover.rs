@@ -1,7 +1,7 @@
 //! CLUSTER FAILOVER: promotes the follower that receives it.
 
 use trefoil_cluster::control::Force;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::CHANGES;
@@ -19,6 +19,7 @@ pub(super) const FAILOVER: Command<NodeHandler> = Command::new(
                 ArgKind::OneOf(&[Arg::word("force", "FORCE"), Arg::word("takeover", "TAKEOVER")]),
             )
         }],
+        traits: Traits::NEEDS_PERSISTENCE,
         ..CHANGES
     },
     run,

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
+use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::slot::{SLOTS, slot_of};
 use trefoil_store::walk::visit_slot;
@@ -17,6 +17,7 @@ pub(super) const KEYSLOT: Command<NodeHandler> = Command::new(
         summary: "Returns the slot of a key.",
         complexity: "O(N) in the length of the key",
         args: &[Arg::required("key", ArgKind::String)],
+        on_proxy: Availability::Yes,
         ..LOOKS
     },
     |call| {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::placement::Placement;
@@ -10,7 +10,13 @@ use super::{TELLS, known, topologies};
 use crate::topology::{Instance, Topology, long_id};
 
 pub(super) const NODES: Command<NodeHandler> = Command::new(
-    Spec { name: "nodes", summary: "Describes all nodes, a line for each.", ..TELLS },
+    Spec {
+        name: "nodes",
+        summary: "Describes all nodes, a line for each.",
+        traits: Traits::CLUSTER_EMULATION,
+        on_proxy: Availability::Yes,
+        ..TELLS
+    },
     |call| {
         let (mut text, now_ms) = (String::new(), call.worker.writer.now_ms);
         let placement = Placement::of(call);
@@ -33,12 +39,23 @@ const OF_NODE: Spec = Spec {
 };
 
 pub(super) const REPLICAS: Command<NodeHandler> = Command::new(
-    Spec { name: "replicas", since: "5.0.0", summary: "Lists a leader's followers.", ..OF_NODE },
+    Spec {
+        name: "replicas",
+        since: "5.0.0",
+        summary: "Lists a leader's followers.",
+        traits: Traits::CLUSTER_EMULATION,
+        ..OF_NODE
+    },
     replicas,
 );
 
 pub(super) const SLAVES: Command<NodeHandler> = Command::new(
-    Spec { name: "slaves", summary: "Older name of CLUSTER REPLICAS.", ..OF_NODE },
+    Spec {
+        name: "slaves",
+        summary: "Older name of CLUSTER REPLICAS.",
+        traits: Traits::CLUSTER_EMULATION,
+        ..OF_NODE
+    },
     replicas,
 );
 
@@ -81,6 +98,7 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
         flags: Flags::STALE,
         since: "7.0.0",
         summary: "Returns an empty list: there is no Redis cluster bus.",
+        traits: Traits::CLUSTER_EMULATION,
         ..TELLS
     },
     |call| {

@@ -4,7 +4,7 @@ use trefoil_clock::{FeatureLevel, Lsn, ShardId};
 use trefoil_cluster::control::Request;
 use trefoil_cluster::sharding::{Move, plan, waiting_for};
 use trefoil_cluster::state::{ControlState, SHARD_SIZE, ShardCommand, ShardRefusal, SlotSet};
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits, parse_u64};
 use trefoil_node::session::Asked;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -84,6 +84,7 @@ pub(super) const REBALANCE: Command<NodeHandler> = Command::new(
                 Arg::optional("yes-or-no", "AUTO", ArgKind::String),
             ]),
         )],
+        traits: Traits::CHECKS_LEVEL,
         ..BASE
     },
     rebalance,

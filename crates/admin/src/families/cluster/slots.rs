@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 
 use trefoil_clock::NodeId;
-use trefoil_commands::{Command, CommandError, Spec};
+use trefoil_commands::{Availability, Command, CommandError, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Reply;
 
@@ -13,7 +13,13 @@ use super::{TELLS, topologies};
 use crate::topology::{Instance, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(
-    Spec { name: "slots", summary: "Lists slot ranges and their nodes.", ..TELLS },
+    Spec {
+        name: "slots",
+        summary: "Lists slot ranges and their nodes.",
+        traits: Traits::CLUSTER_EMULATION,
+        on_proxy: Availability::Yes,
+        ..TELLS
+    },
     slots,
 );
 
@@ -63,6 +69,8 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         name: "shards",
         since: "7.0.0",
         summary: "Lists shards with their slots, nodes and health.",
+        traits: Traits::CLUSTER_EMULATION,
+        on_proxy: Availability::Yes,
         ..TELLS
     },
     |call| {

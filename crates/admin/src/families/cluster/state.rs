@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use trefoil_commands::{Command, CommandError, Spec};
+use trefoil_commands::{Availability, Command, CommandError, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::slot::SLOTS;
 
@@ -15,6 +15,8 @@ pub(super) const INFO: Command<NodeHandler> = Command::new(
         name: "info",
         summary: "Summarizes the cluster's state.",
         complexity: "O(N) in the number of nodes",
+        traits: Traits::CLUSTER_EMULATION,
+        on_proxy: Availability::Yes,
         ..TELLS
     },
     info,
@@ -72,6 +74,7 @@ pub(super) const MYID: Command<NodeHandler> = Command::new(
         summary: "Returns this node's ID.",
         complexity: "O(1)",
         tips: &[],
+        traits: Traits::CLUSTER_EMULATION,
         ..TELLS
     },
     |call| {
@@ -87,6 +90,7 @@ pub(super) const MYSHARDID: Command<NodeHandler> = Command::new(
         since: "7.2.0",
         summary: "Returns the ID of this node's shard.",
         complexity: "O(1)",
+        traits: Traits::CLUSTER_EMULATION,
         ..TELLS
     },
     |call| {

@@ -3,7 +3,7 @@
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{ControlView, Request};
 use trefoil_cluster::state::VOTERS_ALLOWED;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, Traits, parse_i64};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -19,13 +19,19 @@ pub(super) const PROMOTE_VOTER: Command<NodeHandler> = Command::new(
         since: "7.2.0",
         summary: "Makes a member a voter.",
         args: NODE,
+        traits: Traits::NEEDS_PERSISTENCE,
         ..CHANGES
     },
     |call| change_member(call, Request::AddVoter, |view, node| !view.state.barred.contains(&node)),
 );
 
 pub(super) const DEMOTE_VOTER: Command<NodeHandler> = Command::new(
-    Spec { name: "demote-voter", summary: "Makes a member a non-voter.", ..PROMOTE_VOTER.spec },
+    Spec {
+        name: "demote-voter",
+        summary: "Makes a member a non-voter.",
+        traits: Traits::NEEDS_PERSISTENCE,
+        ..PROMOTE_VOTER.spec
+    },
     |call| change_member(call, Request::RemoveVoter, |view, node| view.state.is_barred(node)),
 );
 
@@ -34,6 +40,7 @@ pub(super) const FORGET: Command<NodeHandler> = Command::new(
         name: "forget",
         summary: "Permanently removes a node from the cluster.",
         args: NODE,
+        traits: Traits::NEEDS_PERSISTENCE,
         ..CHANGES
     },
     // A node may never receive the entry that removes it.

@@ -5,7 +5,7 @@ mod docs;
 mod keys;
 mod list;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec};
 use trefoil_node::table::{Entry, TABLE};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -20,6 +20,8 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         summary: "Describes all commands.",
         complexity: "O(N) in the number of commands",
         tips: &["nondeterministic_output_order"],
+        on_proxy: Availability::Yes,
+        on_sentinel_port: Availability::Yes,
         ..ABOUT
     },
     run: command,

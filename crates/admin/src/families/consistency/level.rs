@@ -1,6 +1,8 @@
 //! CONSISTENCY: sets a connection's read consistency and quorums.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
+use trefoil_commands::{
+    AclExemption, Arg, ArgKind, Command, CommandError, Spec, Traits, parse_i64,
+};
 use trefoil_config::settings::QUORUMS;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -38,6 +40,10 @@ pub(super) const CONSISTENCY: Command<NodeHandler> = Command::new(
             Arg { optional: true, ..Arg::with_token("reads", "R", QUORUM_OR_COUNT) },
             Arg { optional: true, ..Arg::with_token("writes", "W", QUORUM_OR_COUNT) },
         ],
+        traits: Traits::ABOUT_SESSION
+            .with(Traits::SETS_STREAM_CONTEXT)
+            .with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::Delegated,
         ..BASE
     },
     consistency,

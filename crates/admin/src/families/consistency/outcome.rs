@@ -1,6 +1,8 @@
 //! SESSION OUTCOME: a forwarding node asks which commands of a failed stream have run.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
+use trefoil_commands::{
+    AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, Traits, parse_u64,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replication::single_leader::Token;
 
@@ -18,6 +20,8 @@ pub(super) const OUTCOME: Command<NodeHandler> = Command::new(
             Arg::required("token", ArgKind::String),
             Arg::required("slot-map-version", ArgKind::Integer),
         ],
+        traits: Traits::STREAM_PROTOCOL,
+        acl_exemption: AclExemption::Stream,
         ..BASE
     },
     outcome,

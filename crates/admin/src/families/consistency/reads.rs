@@ -1,6 +1,6 @@
 //! SESSION READS: reports the keys that a forwarded script has read, for client-side caching.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::session::tracking::ReadTracker;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -16,6 +16,8 @@ pub(super) const READS: Command<NodeHandler> = Command::new(
             "action",
             ArgKind::OneOf(&[Arg::word("start", "START"), Arg::word("stop", "STOP")]),
         )],
+        traits: Traits::SETS_STREAM_CONTEXT.with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::Peer,
         ..BASE
     },
     reads,

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Lsn, RegionId, Shards};
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{
+    AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits,
+};
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_node::worker::follower_read::ReadRoute;
@@ -35,6 +37,9 @@ pub(super) const TOKEN: Command<NodeHandler> = Command::new(
         // Followers send it after every forwarded write.
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
         summary: "Returns the session's position as a token for SESSION RESUME.",
+        traits: Traits::PROXY_ASKS_LEADER.with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::Peer,
+        on_proxy: Availability::Yes,
         ..BASE
     },
     token,
@@ -88,6 +93,9 @@ pub(super) const RESUME: Command<NodeHandler> = Command::new(
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
         summary: "Resumes a session from a token.",
         args: &[Arg::required("token", ArgKind::String)],
+        traits: Traits::SETS_STREAM_CONTEXT.with(Traits::STREAM_PROTOCOL),
+        acl_exemption: AclExemption::Peer,
+        on_proxy: Availability::Yes,
         ..BASE
     },
     resume,

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use trefoil_commands::{
-    Arg, ArgKind, Command, CommandError, Flags, Group, Spec, dumped, encoding_of, parse_f64,
+    Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, dumped, encoding_of, parse_f64,
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::txn::{StripeId, Txn};
@@ -29,6 +29,7 @@ const DEBUG: Command<NodeHandler> = Command {
         group: Group::Server,
         summary: "Commands for testing and debugging.",
         complexity: "Depends on subcommand.",
+        subcommand_traits: Traits::DEBUG_ONLY,
         ..Spec::BASE
     },
     run: container,
@@ -241,6 +242,7 @@ const RELOAD: Command<NodeHandler> = Command::new(
         arity: -2,
         flags: TESTS_ONLY.flags.with(Flags::NO_MULTI),
         summary: "Same as SAVE; the data is not reloaded.",
+        traits: Traits::NEEDS_PERSISTENCE,
         ..TESTS_ONLY
     },
     reload,
@@ -254,8 +256,10 @@ fn reload(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
 }
 
-const LOADAOF: Command<NodeHandler> =
-    Command::new(Spec { name: "loadaof", arity: 2, ..RELOAD.spec }, reload);
+const LOADAOF: Command<NodeHandler> = Command::new(
+    Spec { name: "loadaof", arity: 2, traits: Traits::NEEDS_PERSISTENCE, ..RELOAD.spec },
+    reload,
+);
 
 const QUICKLIST_PACKED_THRESHOLD: Command<NodeHandler> = Command::new(
     Spec {

@@ -1,7 +1,7 @@
 //! REPLICATION CLOCK and ACCEPT-CLOCK: inspect and set the cluster's time. See docs/clocks.md.
 
 use trefoil_clock::FeatureLevel;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::clock::{problem, system_us};
@@ -32,6 +32,7 @@ pub(super) const ACCEPT_CLOCK: Command<NodeHandler> = Command::new(
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(ABOUT.flags),
         summary: "Makes this node's system clock the cluster's time, and accepts timestamps in the future.",
         args: &[Arg::required("unix-time-seconds", ArgKind::UnixTime)],
+        traits: Traits::CHECKS_LEVEL,
         ..ABOUT
     },
     accept,

@@ -4,7 +4,7 @@
 
 use trefoil_clock::FeatureLevel;
 use trefoil_cluster::state::Drain;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::clients::Mark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -26,6 +26,7 @@ pub(super) const DRAIN: Command<NodeHandler> = Command::new(
                 Arg::word("clients", "CLIENTS"),
             ]),
         )],
+        traits: Traits::CHECKS_LEVEL,
         ..ABOUT
     },
     drain,

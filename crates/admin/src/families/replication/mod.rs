@@ -19,7 +19,7 @@ pub(crate) mod status;
 mod testing;
 mod verify;
 
-use trefoil_commands::{Command, Flags, Group, Spec};
+use trefoil_commands::{Command, Flags, Group, Spec, Traits};
 use trefoil_node::worker::NodeHandler;
 
 use super::help::{container, help, reply_help};
@@ -33,6 +33,8 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         since: "7.2.0",
         summary: "Replication monitoring and repair commands.",
         complexity: "Depends on subcommand.",
+        traits: Traits::NEEDS_PERSISTENCE,
+        subcommand_traits: Traits::NEEDS_PERSISTENCE,
         ..Spec::BASE
     },
     run: container,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Command, Spec};
+use trefoil_commands::{AclExemption, Command, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeHandler};
 
 use super::ABOUT;
@@ -12,6 +12,8 @@ pub(super) const PEER: Command<NodeHandler> = Command::new(
         name: "peer",
         arity: 2,
         summary: "Returns the peer port, or 0 if it is disabled.",
+        traits: Traits::FOLLOWER_HANDSHAKE,
+        acl_exemption: AclExemption::Delegated,
         ..ABOUT
     },
     |call| {

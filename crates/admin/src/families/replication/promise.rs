@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use trefoil_clock::{FeatureLevel, Lsn};
-use trefoil_commands::{Command, CommandError, Spec};
+use trefoil_commands::{AclExemption, Command, CommandError, Spec, Traits};
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -29,6 +29,8 @@ pub(super) const PROMISE: Command<NodeHandler> = Command::new(
         summary: "Returns the guarantees currently in force and how much data a failure could lose.",
         complexity: "O(N) in the number of followers",
         args: &[keyspace::NAME],
+        traits: Traits::STREAM_PROTOCOL,
+        acl_exemption: AclExemption::Delegated,
         ..ABOUT
     },
     promise,

@@ -1,6 +1,8 @@
 //! FUNCTION and its subcommands that only read.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, glob_match, rdb};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, RouteClass, Spec, glob_match, rdb,
+};
 use trefoil_node::scripting::Flavor;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_script::LibraryFunction;
@@ -65,6 +67,7 @@ const DUMP: Command<NodeHandler> = Command::new(
         arity: 2,
         summary: "Serializes all libraries.",
         complexity: "O(N) where N is the size of all libraries",
+        route: RouteClass::Read,
         ..BASE
     },
     |call| {
@@ -87,6 +90,7 @@ const LIST: Command<NodeHandler> = Command::new(
             Arg::optional("withcode", "WITHCODE", ArgKind::PureToken),
         ],
         tips: &["nondeterministic_output_order"],
+        route: RouteClass::Read,
         ..BASE
     },
     list,
@@ -151,6 +155,7 @@ const STATS: Command<NodeHandler> = Command::new(
         name: "stats",
         summary: "Shows the running function and counts the libraries.",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+        on_proxy: Availability::No,
         ..KILL
     },
     stats,

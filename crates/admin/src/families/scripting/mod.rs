@@ -5,7 +5,8 @@ mod libraries;
 mod script;
 
 use trefoil_commands::{
-    Access, Arg, ArgKind, Command, CommandError, Flags, Form, Group, KeySpec, Spec,
+    Access, Arg, ArgKind, Command, CommandError, Conditional, Flags, Form, Group, KeySpec, Spec,
+    Traits,
 };
 use trefoil_node::scripting::Flavor;
 use trefoil_node::table::TABLE;
@@ -90,6 +91,8 @@ const READ_WRITE: Spec = Spec {
     // Every call is routed and admitted as a write, but COMMAND INFO and ACLs do not list it as
     // one.
     forms: &[Form { without: &[], flags: RUNS.with(Flags::WRITE) }],
+    traits: Traits::CHECKS_LEVEL,
+    conditional: Conditional::Always,
     ..BASE
 };
 
@@ -97,6 +100,7 @@ const READ_ONLY: Spec = Spec {
     flags: RUNS.with(Flags::READONLY),
     keys: &[KeySpec::counted(2, Access::Read)],
     forms: &[],
+    conditional: Conditional::Never,
     ..READ_WRITE
 };
 

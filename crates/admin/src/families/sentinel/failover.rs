@@ -1,7 +1,7 @@
 //! SENTINEL subcommands for quorum checks, leader liveness and failover.
 
 use trefoil_cluster::control::Force;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, Traits, parse_i64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::names::{service, topology};
@@ -39,6 +39,7 @@ pub(super) const FAILOVER: Command<NodeHandler> = Command::new(
         name: "failover",
         arity: -3,
         summary: "Transfers leadership to another node.",
+        traits: Traits::NEEDS_PERSISTENCE,
         ..OF_SERVICE
     },
     |call| {

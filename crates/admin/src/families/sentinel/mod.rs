@@ -7,7 +7,7 @@ mod names;
 mod refused;
 mod rows;
 
-use trefoil_commands::{Arg, ArgKind, Command, Flags, Group, Spec};
+use trefoil_commands::{Arg, ArgKind, Availability, Command, Flags, Group, Spec, Traits};
 use trefoil_node::worker::NodeHandler;
 
 use super::help::{container, help, reply_help};
@@ -21,6 +21,9 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         since: "2.8.4",
         summary: "Commands for Sentinel clients.",
         complexity: "Depends on subcommand.",
+        subcommand_traits: Traits::SENTINEL_EMULATION,
+        on_proxy: Availability::Yes,
+        on_sentinel_port: Availability::Yes,
         ..ABOUT
     },
     run: container,

@@ -5,6 +5,7 @@ use super::KEYS;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{WRITES, WRITES_FAST};
+use crate::properties::Traits;
 use crate::spec::{Access, Command, KeySpec, Spec};
 
 const TIPS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
@@ -35,6 +36,7 @@ pub(super) const UNLINK: Command<DataHandler> = Command::new(
         complexity: "O(N) in the number of keys",
         args: &[KEYS],
         tips: TIPS,
+        traits: Traits::RESTORES_SLOTS,
         ..Spec::BASE
     },
     del,

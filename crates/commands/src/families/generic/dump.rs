@@ -12,6 +12,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, STORES};
 use crate::hold::Hold;
+use crate::properties::Traits;
 use crate::rdb::{self, Fields, Members, Refused, Value};
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
 use crate::types;
@@ -116,6 +117,7 @@ pub(super) const RESTORE: Command<DataHandler> = Command::new(
             Arg::optional("seconds", "IDLETIME", ArgKind::Integer),
             Arg::optional("frequency", "FREQ", ArgKind::Integer),
         ],
+        traits: Traits::RESTORES_SLOTS.with(Traits::CHECKS_LEVEL),
         ..Spec::BASE
     },
     restore,

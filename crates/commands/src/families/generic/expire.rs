@@ -5,6 +5,7 @@ use crate::call::{Call, DataHandler};
 use crate::deadline::{CONDITION, Conditions, Timing, set_deadline_or_expire};
 use crate::error::CommandError;
 use crate::families::WRITES_FAST;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 /// The base declaration of the commands in this file.
@@ -16,6 +17,7 @@ pub(super) const EXPIRE: Command<DataHandler> = Command::new(
         name: "expire",
         summary: "Sets a key's time to live in seconds.",
         args: &[KEY, Arg::required("seconds", ArgKind::Integer), CONDITION],
+        conditional: Conditional::comparing(2),
         ..EXPIRES
     },
     |call| expire(call, Timing::InSeconds, "expire"),
@@ -27,6 +29,7 @@ pub(super) const PEXPIRE: Command<DataHandler> = Command::new(
         since: "2.6.0",
         summary: "Sets a key's time to live in milliseconds.",
         args: &[KEY, Arg::required("milliseconds", ArgKind::Integer), CONDITION],
+        conditional: Conditional::comparing(2),
         ..EXPIRES
     },
     |call| expire(call, Timing::InMillis, "pexpire"),
@@ -38,6 +41,7 @@ pub(super) const EXPIREAT: Command<DataHandler> = Command::new(
         since: "1.2.0",
         summary: "Makes a key expire at a Unix time in seconds.",
         args: &[KEY, Arg::required("unix-time-seconds", ArgKind::UnixTime), CONDITION],
+        conditional: Conditional::comparing(2),
         ..EXPIRES
     },
     |call| expire(call, Timing::AtSeconds, "expireat"),
@@ -49,6 +53,7 @@ pub(super) const PEXPIREAT: Command<DataHandler> = Command::new(
         since: "2.6.0",
         summary: "Makes a key expire at a Unix time in milliseconds.",
         args: &[KEY, Arg::required("unix-time-milliseconds", ArgKind::UnixTime), CONDITION],
+        conditional: Conditional::comparing(2),
         ..EXPIRES
     },
     |call| expire(call, Timing::AtMillis, "pexpireat"),

@@ -4,6 +4,7 @@ use super::{KEY, KEYS};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS_FAST;
+use crate::properties::Traits;
 use crate::spec::{Access, Command, KeySpec, Spec};
 
 const TIPS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
@@ -44,6 +45,7 @@ pub(super) const TOUCH: Command<DataHandler> = Command::new(
         complexity: "O(N) in the number of keys",
         args: &[KEYS],
         tips: TIPS,
+        traits: Traits::ALWAYS_TOUCHES,
         ..Spec::BASE
     },
     touch,

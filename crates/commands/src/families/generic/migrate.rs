@@ -9,6 +9,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::WRITES;
 use crate::numbers::parse_i64;
+use crate::properties::Traits;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
 
 const KEY_AT: usize = 3;
@@ -59,6 +60,7 @@ pub(super) const MIGRATE: Command<DataHandler> = Command::new(
             };
             follows(1, b"AUTH") || follows(1, b"AUTH2") || follows(2, b"AUTH2")
         },
+        traits: Traits::EXTERNAL_EFFECTS,
         ..Spec::BASE
     },
     migrate,

@@ -4,6 +4,7 @@ use super::{KEY, database};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES, WRITES, WRITES_FAST};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, Form, KeySpec, Spec};
 
 const NEW_KEY: Arg = Arg::required("newkey", ArgKind::Key(1));
@@ -45,6 +46,7 @@ pub(super) const RENAMENX: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Insert)],
         summary: "Renames a key unless the new name is in use.",
         args: &[KEY, NEW_KEY],
+        conditional: Conditional::Always,
         ..Spec::BASE
     },
     renamenx,

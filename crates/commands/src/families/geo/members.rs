@@ -11,6 +11,7 @@ use super::{
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::STORES;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 pub(super) const GEOADD: Command<DataHandler> = Command::new(
@@ -31,6 +32,7 @@ pub(super) const GEOADD: Command<DataHandler> = Command::new(
             Arg::optional("change", "CH", ArgKind::PureToken),
             Arg::several("data", ArgKind::Block(&[LONGITUDE, LATITUDE, MEMBER])),
         ],
+        conditional: Conditional::comparing(2),
         ..BASE
     },
     geoadd,

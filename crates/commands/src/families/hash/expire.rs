@@ -9,6 +9,7 @@ use crate::call::{Call, DataHandler};
 use crate::deadline::{CONDITION, Conditions, Timing, seconds};
 use crate::error::CommandError;
 use crate::families::{READS_FAST, WRITES_FAST};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
 /// The reply for a field that does not exist.
@@ -75,6 +76,7 @@ pub(super) const HEXPIRE: Command<DataHandler> = Command::new(
     Spec {
         name: "hexpire",
         summary: "Sets the time to live of hash fields in seconds.",
+        conditional: Conditional::comparing(3),
         ..EXPIRES
     },
     |call| expire(call, Timing::InSeconds, "hexpire"),
@@ -84,6 +86,7 @@ pub(super) const HPEXPIRE: Command<DataHandler> = Command::new(
     Spec {
         name: "hpexpire",
         summary: "Sets the time to live of hash fields in milliseconds.",
+        conditional: Conditional::comparing(3),
         ..EXPIRES
     },
     |call| expire(call, Timing::InMillis, "hpexpire"),
@@ -93,6 +96,7 @@ pub(super) const HEXPIREAT: Command<DataHandler> = Command::new(
     Spec {
         name: "hexpireat",
         summary: "Makes hash fields expire at a Unix time in seconds.",
+        conditional: Conditional::comparing(3),
         ..EXPIRES
     },
     |call| expire(call, Timing::AtSeconds, "hexpireat"),
@@ -102,6 +106,7 @@ pub(super) const HPEXPIREAT: Command<DataHandler> = Command::new(
     Spec {
         name: "hpexpireat",
         summary: "Makes hash fields expire at a Unix time in milliseconds.",
+        conditional: Conditional::comparing(3),
         ..EXPIRES
     },
     |call| expire(call, Timing::AtMillis, "hpexpireat"),

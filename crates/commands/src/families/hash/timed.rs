@@ -11,6 +11,7 @@ use crate::call::{Call, DataHandler};
 use crate::deadline::{EX, EXAT, EXPIRATION, PX, PXAT, Timing};
 use crate::error::CommandError;
 use crate::families::{STORES_FAST, WRITES_FAST};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
 const GETS: Spec = Spec {
@@ -72,6 +73,7 @@ pub(super) const HGETDEL: Command<DataHandler> = Command::new(
         since: "9.1.0",
         summary: "Returns the values of fields and deletes them.",
         args: &[KEY, COUNTED_FIELDS],
+        conditional: Conditional::Always,
         ..GETS
     },
     hgetdel,
@@ -188,6 +190,7 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
             EXPIRATION,
             COUNTED_FIELDS,
         ],
+        conditional: Conditional::WithOptions { first: 2, options: &["fnx", "fxx"] },
         ..about(&[KeySpec::one(1, Access::Extend)])
     },
     hsetex,

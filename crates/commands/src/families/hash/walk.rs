@@ -8,6 +8,7 @@ use super::{KEY, READ};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::READS;
+use crate::properties::Traits;
 use crate::sampling::{SampleSize, Sampler};
 use crate::scan::{SCAN_ARGS, Step, reply_step};
 use crate::spec::{Arg, ArgKind, Command, Spec};
@@ -22,6 +23,7 @@ pub(super) const HSCAN: Command<DataHandler> = Command::new(
         complexity: "O(1) for a step, O(N) for all fields",
         args: SCAN_ARGS,
         tips: &["nondeterministic_output"],
+        traits: Traits::CURSOR,
         ..READ
     },
     hscan,

@@ -4,6 +4,7 @@ use super::{FIELD, FIELDS, KEY, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES_FAST, WRITES_FAST};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const VALUE: Arg = Arg::required("value", ArgKind::String);
@@ -56,6 +57,7 @@ pub(super) const HSETNX: Command<DataHandler> = Command::new(
         flags: STORES_FAST,
         summary: "Sets a hash field unless it exists.",
         args: &[KEY, FIELD, VALUE],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::one(1, Access::Extend)])
     },
     hsetnx,

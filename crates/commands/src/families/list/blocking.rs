@@ -8,6 +8,7 @@ use super::{End, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::WRITES;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, arg_after_keys};
 use crate::wait::Wait;
 
@@ -35,6 +36,7 @@ pub(super) const BLPOP: Command<DataHandler> = Command::new(
         summary: "Pops from the head of the first non-empty list, blocking if all are empty.",
         complexity: "O(N) in the number of keys",
         args: &[Arg::several("key", ArgKind::Key(0)), TIMEOUT],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::up_to(1, 2, Access::ReadDelete)])
     },
     |call| pop(call, End::Left),
@@ -45,6 +47,7 @@ pub(super) const BRPOP: Command<DataHandler> = Command::new(
         name: "brpop",
         event: "rpop",
         summary: "Pops from the tail of the first non-empty list, blocking if all are empty.",
+        conditional: Conditional::Always,
         ..BLPOP.spec
     },
     |call| pop(call, End::Right),
@@ -76,6 +79,7 @@ pub(super) const BLMPOP: Command<DataHandler> = Command::new(
         keys: &[KeySpec::counted(2, Access::ReadDelete)],
         summary: "Blocking form of LMPOP.",
         args: &BLMPOP_ARGS,
+        conditional: Conditional::Always,
         ..LMPOP.spec
     },
     |call| {
@@ -95,6 +99,7 @@ pub(super) const BLMOVE: Command<DataHandler> = Command::new(
         flags: LMOVE.spec.flags.with(Flags::BLOCKING),
         summary: "Blocking form of LMOVE.",
         args: &BLMOVE_ARGS,
+        conditional: Conditional::Always,
         ..LMOVE.spec
     },
     |call| {
@@ -111,6 +116,7 @@ pub(super) const BRPOPLPUSH: Command<DataHandler> = Command::new(
         since: "2.2.0",
         summary: "Same as BLMOVE with RIGHT LEFT.",
         args: &BRPOPLPUSH_ARGS,
+        conditional: Conditional::Always,
         ..RPOPLPUSH.spec
     },
     |call| carry_or_wait(call, End::Right, End::Left, 3),

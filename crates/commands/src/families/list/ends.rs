@@ -11,6 +11,7 @@ use super::{End, KEY, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES_FAST, WRITES, WRITES_FAST};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, arg_after_keys};
 
 pub(super) const LPUSH: Command<DataHandler> = Command::new(
@@ -80,6 +81,7 @@ pub(super) const LPOP: Command<DataHandler> = Command::new(
         summary: "Pops elements from the head of a list.",
         complexity: "O(N) in the number of values returned",
         args: &[KEY, Arg::optional("count", "", ArgKind::Integer)],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::one(1, Access::ReadDelete)])
     },
     |call| pop(call, End::Left, "lpop"),
@@ -90,6 +92,7 @@ pub(super) const RPOP: Command<DataHandler> = Command::new(
         name: "rpop",
         event: "rpop",
         summary: "Pops elements from the tail of a list.",
+        conditional: Conditional::Always,
         ..LPOP.spec
     },
     |call| pop(call, End::Right, "rpop"),
@@ -180,6 +183,7 @@ pub(super) const LMPOP: Command<DataHandler> = Command::new(
             ),
             Arg::optional("count", "COUNT", ArgKind::Integer),
         ],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::counted(1, Access::ReadDelete)])
     },
     |call| {

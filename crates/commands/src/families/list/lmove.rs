@@ -4,6 +4,7 @@ use super::{End, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::STORES;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const SOURCE: Arg = Arg::required("source", ArgKind::Key(0));
@@ -25,6 +26,7 @@ pub(super) const LMOVE: Command<DataHandler> = Command::new(
             Arg::required("wherefrom", SIDE),
             Arg::required("whereto", SIDE),
         ],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::one(1, Access::ReadDelete)])
     },
     |call| {
@@ -42,6 +44,7 @@ pub(super) const RPOPLPUSH: Command<DataHandler> = Command::new(
         since: "1.2.0",
         summary: "Same as LMOVE with RIGHT LEFT.",
         args: &[SOURCE, DESTINATION],
+        conditional: Conditional::Always,
         ..LMOVE.spec
     },
     |call| {

@@ -8,6 +8,7 @@ use super::{Details, Lifetime, UPDATE, finish, options, refuse};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::numbers::parse_i64;
+use crate::properties::{Conditional, Traits};
 use crate::spec::{Command, Spec};
 
 pub(super) const INCR: Command<DataHandler> = Command::new(
@@ -15,6 +16,8 @@ pub(super) const INCR: Command<DataHandler> = Command::new(
         name: "mc.incr",
         summary: "Adds to a memcached counter, wrapping at 64 bits (incr, ma).",
         event: "incrby",
+        traits: Traits::MEMCACHED,
+        conditional: Conditional::Always,
         ..UPDATE
     },
     |call| change(call, u64::wrapping_add),
@@ -25,6 +28,8 @@ pub(super) const DECR: Command<DataHandler> = Command::new(
         name: "mc.decr",
         summary: "Subtracts from a memcached counter, stopping at zero (decr, ma).",
         event: "decrby",
+        traits: Traits::MEMCACHED,
+        conditional: Conditional::Always,
         ..UPDATE
     },
     |call| change(call, u64::saturating_sub),

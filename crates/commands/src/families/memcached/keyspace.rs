@@ -7,6 +7,7 @@ use super::STANDALONE;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, WRITES};
+use crate::properties::Traits;
 use crate::spec::{Arg, ArgKind, Command, Flags, Spec};
 
 const ALL_KEYS: Flags = STANDALONE.with(Flags::EXCLUSIVE).with(Flags::DANGEROUS);
@@ -20,6 +21,7 @@ pub(super) const EXPIREALL: Command<DataHandler> = Command::new(
         complexity: "O(N) in the number of keys of the database",
         args: &[Arg::required("exptime", ArgKind::Integer)],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        traits: Traits::MEMCACHED,
         ..Spec::BASE
     },
     expire_all,
@@ -62,6 +64,7 @@ pub(super) const KEYS: Command<DataHandler> = Command::new(
             ),
             Arg::required("limit", ArgKind::Integer),
         ],
+        traits: Traits::MEMCACHED,
         ..Spec::BASE
     },
     list,

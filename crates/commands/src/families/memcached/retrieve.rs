@@ -11,6 +11,7 @@ use super::{
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS_FAST, STORES_FAST, WRITES_FAST};
+use crate::properties::{Conditional, Traits};
 use crate::spec::{Access, Command, KeySpec, Spec};
 
 pub(super) const GET: Command<DataHandler> = Command::new(
@@ -19,6 +20,7 @@ pub(super) const GET: Command<DataHandler> = Command::new(
         flags: READS_FAST.with(STANDALONE),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Returns a string with its memcached attributes (get, gets, mg, me).",
+        traits: Traits::MEMCACHED.with(Traits::MAY_CLAIM_TOKEN),
         ..UPDATE
     },
     get,
@@ -76,6 +78,8 @@ pub(super) const GAT: Command<DataHandler> = Command::new(
         name: "mc.gat",
         flags: WRITES_FAST.with(CONDITIONAL),
         summary: "Returns a memcached item and changes its expiry (touch, gat, gats, mg).",
+        traits: Traits::MEMCACHED,
+        conditional: Conditional::Always,
         ..UPDATE
     },
     |call| match options(call, 2)?.has(b'N') {
@@ -89,6 +93,8 @@ pub(super) const CLAIM: Command<DataHandler> = Command::new(
         name: "mc.claim",
         flags: STORES_FAST.with(CONDITIONAL),
         summary: "Returns a memcached item, or creates an empty one, with its recache token (mg).",
+        traits: Traits::MEMCACHED,
+        conditional: Conditional::Always,
         ..UPDATE
     },
     update,

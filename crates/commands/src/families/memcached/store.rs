@@ -8,6 +8,7 @@ use super::{CONDITIONAL, KEY, OPTIONS, STANDALONE, UPDATE, deadline, options, re
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES, WRITES};
+use crate::properties::{Conditional, Traits};
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
 const VALUE: Arg = Arg::required("value", ArgKind::String);
@@ -20,6 +21,7 @@ pub(super) const SET: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::Overwrite)],
         summary: "Stores a memcached item (set, ms).",
         args: &[KEY, VALUE, OPTIONS],
+        traits: Traits::MEMCACHED,
         ..UPDATE
     },
     |call| overwrite(call, &options(call, 3)?),
@@ -60,6 +62,8 @@ pub(super) const CAS: Command<DataHandler> = Command::new(
         flags: STORES.with(CONDITIONAL),
         summary: "Stores a memcached item if a condition holds (add, replace, cas, ms).",
         args: &[KEY, VALUE, OPTIONS],
+        traits: Traits::MEMCACHED,
+        conditional: Conditional::Always,
         ..UPDATE
     },
     store_if,
@@ -97,6 +101,8 @@ pub(super) const APPEND: Command<DataHandler> = Command::new(
         complexity: "O(N) in the length of the result",
         args: &[KEY, VALUE, Arg::required("max-length", ArgKind::Integer), OPTIONS],
         event: "append",
+        traits: Traits::MEMCACHED,
+        conditional: Conditional::Always,
         ..UPDATE
     },
     append,
@@ -123,6 +129,8 @@ pub(super) const DEL: Command<DataHandler> = Command::new(
         flags: WRITES.with(CONDITIONAL),
         group: Group::Generic,
         summary: "Deletes a memcached item if its CAS value matches, or marks it stale (md).",
+        traits: Traits::MEMCACHED,
+        conditional: Conditional::Always,
         ..UPDATE
     },
     delete,

@@ -6,6 +6,7 @@ use super::{INSPECT, IntsetOrder, KEY, MEMBER, MEMBERS, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, READS_FAST, STORES_FAST, WRITES_FAST};
+use crate::properties::{Conditional, Traits};
 use crate::scan::{SCAN_ARGS, Step, reply_step};
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
@@ -65,6 +66,7 @@ pub(super) const SMOVE: Command<DataHandler> = Command::new(
             Arg::required("destination", ArgKind::Key(1)),
             MEMBER,
         ],
+        conditional: Conditional::Always,
         ..READ
     },
     smove,
@@ -186,6 +188,7 @@ pub(super) const SSCAN: Command<DataHandler> = Command::new(
         complexity: "O(1) for a step, O(N) for all members",
         args: SCAN_ARGS,
         tips: &["nondeterministic_output"],
+        traits: Traits::CURSOR,
         ..READ
     },
     sscan,

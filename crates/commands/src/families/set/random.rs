@@ -4,6 +4,7 @@ use super::{IntsetOrder, KEY, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, WRITES_FAST};
+use crate::properties::Conditional;
 use crate::sampling::{SampleSize, Sampler};
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
@@ -19,6 +20,7 @@ pub(super) const SPOP: Command<DataHandler> = Command::new(
         complexity: "O(N) in the number of members returned",
         args: &[KEY, COUNT],
         tips: &["nondeterministic_output"],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::one(1, Access::ReadDelete)])
     },
     spop,

@@ -7,6 +7,7 @@ use super::{KEY, MEMBER, about, score};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::STORES_FAST;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
 const SCORE: Arg = Arg::required("score", ArgKind::Double);
@@ -40,6 +41,7 @@ pub(super) const ZADD: Command<DataHandler> = Command::new(
             Arg::optional("increment", "INCR", ArgKind::PureToken),
             Arg::several("data", ArgKind::Block(&[SCORE, MEMBER])),
         ],
+        conditional: Conditional::comparing(2),
         ..about(&[KeySpec::one(1, Access::Update)])
     },
     zadd,

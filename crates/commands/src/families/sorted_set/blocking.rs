@@ -9,6 +9,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::WRITES_FAST;
 use crate::index_range::Part;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec, arg_after_keys};
 use crate::wait::Wait;
 
@@ -28,6 +29,7 @@ pub(super) const BZPOPMIN: Command<DataHandler> = Command::new(
         summary: "Pops the lowest-scored member of the first non-empty sorted set, blocking if needed.",
         complexity: "O(log(N)) for N members",
         args: &[Arg::several("key", ArgKind::Key(0)), TIMEOUT],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::up_to(1, 2, Access::ReadDelete)])
     },
     |call| pop(call, Direction::Forward),
@@ -39,6 +41,7 @@ pub(super) const BZPOPMAX: Command<DataHandler> = Command::new(
         event: "zpopmax",
         summary: "Pops the highest-scored member of the first non-empty sorted set, blocking if \
              needed.",
+        conditional: Conditional::Always,
         ..BZPOPMIN.spec
     },
     |call| pop(call, Direction::Backward),
@@ -72,6 +75,7 @@ pub(super) const BZMPOP: Command<DataHandler> = Command::new(
         keys: &[KeySpec::counted(2, Access::ReadDelete)],
         summary: "Blocking form of ZMPOP.",
         args: &BZMPOP_ARGS,
+        conditional: Conditional::Always,
         ..ZMPOP.spec
     },
     |call| {

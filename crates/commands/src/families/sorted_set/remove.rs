@@ -13,6 +13,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{WRITES, WRITES_FAST};
 use crate::index_range::Part;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, KeySpec, Spec, arg_after_keys};
 
 const REMOVES: Spec = about(&[KeySpec::one(1, Access::Remove)]);
@@ -127,6 +128,7 @@ pub(super) const ZPOPMIN: Command<DataHandler> = Command::new(
         summary: "Pops the members with the lowest scores.",
         complexity: "O(M*log(N)) for M of N members",
         args: &[KEY, Arg::optional("count", "", ArgKind::Integer)],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::one(1, Access::ReadDelete)])
     },
     |call| pop(call, Direction::Forward),
@@ -137,6 +139,7 @@ pub(super) const ZPOPMAX: Command<DataHandler> = Command::new(
         name: "zpopmax",
         event: "zpopmax",
         summary: "Pops the members with the highest scores.",
+        conditional: Conditional::Always,
         ..ZPOPMIN.spec
     },
     |call| pop(call, Direction::Backward),
@@ -181,6 +184,7 @@ pub(super) const ZMPOP: Command<DataHandler> = Command::new(
             ),
             Arg::optional("count", "COUNT", ArgKind::Integer),
         ],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::counted(1, Access::ReadDelete)])
     },
     |call| {

@@ -6,6 +6,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS_FAST, WRITES_FAST};
 use crate::hold::Hold;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
@@ -97,6 +98,10 @@ pub(super) const DELEX: Command<DataHandler> = Command::new(
         summary: "Deletes a key, optionally only if its string or digest passes a comparison.",
         complexity: "O(N) in the length of the string that is compared",
         args: &[KEY, Arg::optional("condition", "", ArgKind::OneOf(&[IFEQ, IFNE, IFDEQ, IFDNE]))],
+        conditional: Conditional::WithOptions {
+            first: 2,
+            options: &["ifeq", "ifne", "ifdeq", "ifdne"],
+        },
         ..Spec::BASE
     },
     delex,

@@ -5,6 +5,7 @@ use crate::call::{Call, DataHandler};
 use crate::deadline::{EX, EXAT, PX, PXAT, Timing, set_deadline_or_expire};
 use crate::error::CommandError;
 use crate::families::{READS_FAST, WRITES_FAST};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
@@ -61,6 +62,7 @@ pub(super) const GETDEL: Command<DataHandler> = Command::new(
         since: "6.2.0",
         summary: "Returns a string and deletes its key.",
         args: &[KEY],
+        conditional: Conditional::Always,
         ..Spec::BASE
     },
     getdel,
@@ -87,6 +89,7 @@ pub(super) const DELIFEQ: Command<DataHandler> = Command::new(
         since: "9.0.0",
         summary: "Deletes a key that holds exactly this string.",
         args: &[KEY, Arg::required("value", ArgKind::String)],
+        conditional: Conditional::Always,
         ..Spec::BASE
     },
     delifeq,

@@ -9,6 +9,7 @@ use crate::deadline::EXPIRATION;
 use crate::error::CommandError;
 use crate::families::{READS_FAST, STORES};
 use crate::numbers::parse_i64;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, Group, KeySpec, Spec};
 
 const DATA: Arg = Arg::several(
@@ -84,6 +85,7 @@ pub(super) const MSETNX: Command<DataHandler> = Command::new(
         summary: "Sets several strings atomically unless any of the keys exists.",
         complexity: "O(N) in the number of keys",
         args: &[DATA],
+        conditional: Conditional::Always,
         ..Spec::BASE
     },
     msetnx,
@@ -133,6 +135,10 @@ pub(super) const MSETEX: Command<DataHandler> = Command::new(
             EXPIRATION,
         ],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        conditional: Conditional::WithOptions {
+            first: 3,
+            options: &["nx", "xx", "get", "ifeq", "ifne", "ifdeq", "ifdne"],
+        },
         ..Spec::BASE
     },
     msetex,

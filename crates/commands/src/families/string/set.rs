@@ -8,6 +8,7 @@ use crate::call::{Call, DataHandler};
 use crate::deadline::{EXPIRATION, Timing};
 use crate::error::CommandError;
 use crate::families::{STORES, STORES_FAST};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
@@ -39,6 +40,10 @@ pub(super) const SET: Command<DataHandler> = Command::new(
             Arg::optional("get", "GET", ArgKind::PureToken),
             EXPIRATION,
         ],
+        conditional: Conditional::WithOptions {
+            first: 3,
+            options: &["nx", "xx", "get", "ifeq", "ifne", "ifdeq", "ifdne"],
+        },
         ..Spec::BASE
     },
     set,
@@ -190,6 +195,7 @@ pub(super) const SETNX: Command<DataHandler> = Command::new(
         group: Group::String,
         summary: "Stores a string unless the key exists.",
         args: &[KEY, VALUE],
+        conditional: Conditional::Always,
         ..Spec::BASE
     },
     setnx,
@@ -256,6 +262,7 @@ pub(super) const GETSET: Command<DataHandler> = Command::new(
         group: Group::String,
         summary: "Stores a string and returns the previous one.",
         args: &[KEY, VALUE],
+        conditional: Conditional::Always,
         ..Spec::BASE
     },
     getset,

@@ -13,6 +13,7 @@ use super::{KEY, PATH, VALUE, writing};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::WRITES;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const VALUES: Arg = Arg { multiple: true, ..VALUE };
@@ -73,6 +74,7 @@ pub(super) const ARRPOP: Command<DataHandler> = Command::new(
             KEY,
             Arg::optional("item", "", ArgKind::Block(&[PATH, Arg { optional: true, ..INDEX }])),
         ],
+        conditional: Conditional::Always,
         ..writing("json.arrpop")
     },
     |call| metered(call, pop),

@@ -12,6 +12,7 @@ use super::work::{Outcome, PARSED_PER_UNIT, Work, metered};
 use super::{KEY, OPTIONAL_PATH, PATH, READING};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
+use crate::properties::Traits;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 pub(super) const GET: Command<DataHandler> = Command::new(
@@ -200,6 +201,7 @@ pub(super) const MGET: Command<DataHandler> = Command::new(
         keys: &[KeySpec::up_to(1, 2, Access::Read)],
         summary: "Returns the values at one path in several keys.",
         args: &[Arg::several("key", ArgKind::Key(0)), PATH],
+        traits: Traits::SPLITS_BY_SHARD,
         ..READING
     },
     |call| metered(call, mget),

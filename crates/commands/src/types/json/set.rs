@@ -13,6 +13,7 @@ use super::work::{Outcome, PARSED_PER_UNIT, Work, metered};
 use super::{KEY, PATH, VALUE, writing};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 pub(super) const SET: Command<DataHandler> = Command::new(
@@ -29,6 +30,7 @@ pub(super) const SET: Command<DataHandler> = Command::new(
                 ArgKind::OneOf(&[Arg::word("nx", "NX"), Arg::word("xx", "XX")]),
             ),
         ],
+        conditional: Conditional::WithOptions { first: 4, options: &["nx", "xx"] },
         ..writing("json.set")
     },
     |call| metered(call, set),

@@ -11,6 +11,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::STORES_FAST;
 use crate::numbers::parse_u64;
+use crate::properties::{Conditional, Traits};
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
 pub(super) const EXHAUSTED: CommandError = CommandError::Other(
@@ -51,6 +52,9 @@ pub(super) const XADD: Command<DataHandler> = Command::new(
             ),
         ],
         tips: NONDETERMINISTIC,
+        traits: Traits::IDEMPOTENCE_KEY,
+        conditional: Conditional::WithOptions { first: 2, options: &["idmp", "idmpauto"] },
+        level_options: &["idmp", "idmpauto"],
         ..about(&[KeySpec::one(1, Access::Update)])
     },
     xadd,

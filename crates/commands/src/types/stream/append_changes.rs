@@ -13,6 +13,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::STORES;
 use crate::numbers::parse_u64;
+use crate::properties::{AclExemption, Conditional, Traits};
 use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, KeySpec, Spec};
 
 /// A checkpoint begins with a version of this many bytes.
@@ -37,6 +38,9 @@ pub(super) const APPEND: Command<DataHandler> = Command::new(
             Arg::required("maxlen", ArgKind::Integer),
             Arg { optional: true, ..Arg::several("entry", ArgKind::String) },
         ],
+        traits: Traits::APPENDS_CHANGES,
+        conditional: Conditional::Always,
+        acl_exemption: AclExemption::Delegated,
         ..about(&[KeySpec::one(1, Access::Update), KeySpec::one(2, Access::ReadUpdate)])
     },
     append,

@@ -11,6 +11,7 @@ use super::{
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::WRITES_FAST;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 const MIN_IDLE: Arg = Arg::required("min-idle-time", ArgKind::String);
@@ -149,6 +150,7 @@ pub(super) const XCLAIM: Command<DataHandler> = Command::new(
             Arg::optional("lastid", "LASTID", ArgKind::String),
         ],
         tips: NONDETERMINISTIC,
+        conditional: Conditional::Always,
         ..about(&[KeySpec::one(1, Access::Update)])
     },
     xclaim,
@@ -180,6 +182,7 @@ pub(super) const XAUTOCLAIM: Command<DataHandler> = Command::new(
         summary: "Scans for idle pending entries and transfers them to a consumer.",
         complexity: "O(log(N)) for each entry scanned, at most 10 times COUNT",
         args: &[KEY, GROUP, CONSUMER, MIN_IDLE, START, COUNT, JUSTID],
+        conditional: Conditional::Always,
         ..XCLAIM.spec
     },
     xautoclaim,

@@ -12,6 +12,7 @@ use super::{CONSUMER, COUNT, GROUP, IDS, about, clamped, ids, no_key_or_group, r
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::{READS, WRITES};
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
 use crate::wait::Wait;
 use crate::words::Words;
@@ -54,6 +55,7 @@ pub(super) const XREADGROUP: Command<DataHandler> = Command::new(
             Arg::optional("noack", "NOACK", ArgKind::PureToken),
             STREAMS,
         ],
+        conditional: Conditional::Always,
         ..XREAD.spec
     },
     |call| read(call, Reader::Group),

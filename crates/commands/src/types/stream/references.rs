@@ -8,6 +8,7 @@ use super::{GROUP, KEY, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::WRITES_FAST;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 pub(super) const OPTION: Arg = Arg::optional(
@@ -75,6 +76,8 @@ pub(super) const XACKDEL: Command<DataHandler> = Command::new(
         summary: "Acknowledges pending entries of a consumer group and deletes them.",
         complexity: "O(log(N)) for each id, and with DELREF or ACKED for each group",
         args: &[KEY, GROUP, OPTION, COUNTED_IDS],
+        // Of two groups that acknowledge an entry at once, one has to see that it is the last.
+        conditional: Conditional::WithOptions { first: 3, options: &["acked"] },
         ..about(&[KeySpec::one(1, Access::UpdateRemove)])
     },
     |call| delete(call, Some(call.arg(2))),

@@ -20,6 +20,7 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::set::IntsetOrder;
 use crate::families::{READS, STORES};
+use crate::properties::Traits;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, Form, KeySpec, Spec};
 use crate::words::Words;
 
@@ -75,6 +76,7 @@ pub(super) const SORT: Command<DataHandler> = Command::new(
             ALPHA,
             Arg::optional("destination", "STORE", ArgKind::Key(2)),
         ],
+        traits: Traits::KEY_PATTERNS,
         ..BASE
     },
     |call| sort(call, Storing::Allowed),
@@ -89,6 +91,7 @@ pub(super) const SORT_RO: Command<DataHandler> = Command::new(
         since: "7.0.0",
         summary: "Read-only form of SORT.",
         args: &[KEY, BY, LIMIT, GET, ORDER, ALPHA],
+        traits: Traits::KEY_PATTERNS,
         ..BASE
     },
     |call| sort(call, Storing::Refused),

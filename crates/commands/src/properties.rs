@@ -1,0 +1,224 @@
+//! The properties by which a node routes, admits and authorizes a command.
+//!
+//! Unlike `Flags`, none of them appears in COMMAND INFO. Each is named for its reason, so
+//! that a new command with the same reason needs no change in the node.
+
+use trefoil_wire::Args;
+
+/// A set of independent properties of a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Traits(u64);
+
+impl Traits {
+    /// The empty set.
+    pub const NONE: Traits = Traits(0);
+
+    // Execution.
+
+    /// It changes another server, so no log record covers all of its effects.
+    pub const EXTERNAL_EFFECTS: Traits = Traits(1);
+    /// Its IDMP options use a key that the call does not name to recognize a repetition.
+    pub const IDEMPOTENCE_KEY: Traits = Traits(1 << 1);
+    /// It appends changes to a slot's stream, so an eviction for it would cause further calls.
+    pub const APPENDS_CHANGES: Traits = Traits(1 << 2);
+    /// It updates access times even under CLIENT NO-TOUCH.
+    pub const ALWAYS_TOUCHES: Traits = Traits(1 << 3);
+    /// Its first argument selects the database for the commands after it.
+    pub const SELECTS_DB: Traits = Traits(1 << 4);
+    /// It is a server command that touches no key, so a script needs no lock for it.
+    pub const NO_KEYSPACE: Traits = Traits(1 << 5);
+    /// It serves the memcached gateway, so ONCE cannot wrap it.
+    pub const MEMCACHED: Traits = Traits(1 << 6);
+    /// It does not use up a preceding CLIENT CACHING.
+    pub const KEEPS_CACHING: Traits = Traits(1 << 7);
+    /// It concerns the users, which are the only part of the catalog that a proxy has.
+    pub const ABOUT_USERS: Traits = Traits(1 << 8);
+
+    // Routing.
+
+    /// It returns a cursor, which is valid only on the node that issued it.
+    pub const CURSOR: Traits = Traits(1 << 9);
+    /// It is a read that becomes a write if it ends in `W` and wins memcached's recache token.
+    pub const MAY_CLAIM_TOKEN: Traits = Traits(1 << 10);
+    /// Its BY and GET patterns can name keys of other slots.
+    pub const KEY_PATTERNS: Traits = Traits(1 << 11);
+    /// It is split by shard, although it does not advertise `request_policy:multi_shard`.
+    pub const SPLITS_BY_SHARD: Traits = Traits(1 << 12);
+    /// A restore from a backup sends it, so it runs on slots that are closed to other commands.
+    pub const RESTORES_SLOTS: Traits = Traits(1 << 13);
+    /// It works on any node, whichever slots its arguments map to.
+    pub const ANY_NODE: Traits = Traits(1 << 14);
+    /// It cannot be forwarded to another shard, so the client is redirected.
+    pub const NEVER_FORWARDED: Traits = Traits(1 << 15);
+    /// It blocks by polling, so a follower can serve it although only the leader wakes clients.
+    pub const POLLS: Traits = Traits(1 << 16);
+    /// A node answers it by itself, but a proxy asks the leader.
+    pub const PROXY_ASKS_LEADER: Traits = Traits(1 << 17);
+    /// The leader logs its reply as for a catalog change, so a follower can repeat it safely.
+    pub const LOGS_REPLY: Traits = Traits(1 << 18);
+    /// It acts on the session, so it cannot be part of a forwarded transaction.
+    pub const ABOUT_SESSION: Traits = Traits(1 << 19);
+
+    // Admission.
+
+    /// A subscribed RESP2 client may run it.
+    pub const WHILE_SUBSCRIBED: Traits = Traits(1 << 20);
+    /// It starts a pause, so unlike other connection commands it waits for the current one.
+    pub const STARTS_PAUSE: Traits = Traits(1 << 21);
+    /// It is refused unless `enable-debug-command` allows it.
+    pub const DEBUG_ONLY: Traits = Traits(1 << 22);
+    /// It is refused unless the client sees an emulated Redis Cluster.
+    pub const CLUSTER_EMULATION: Traits = Traits(1 << 23);
+    /// It is refused unless the client sees an emulated Sentinel.
+    pub const SENTINEL_EMULATION: Traits = Traits(1 << 24);
+    /// It waits for a thread that does not run with `persistence no`, and is refused there.
+    pub const NEEDS_PERSISTENCE: Traits = Traits(1 << 25);
+    /// Its handler may ask for a higher feature level than `Spec::level`.
+    pub const CHECKS_LEVEL: Traits = Traits(1 << 26);
+
+    // Commands that Trefoil itself sends.
+
+    /// It turns a connection into a forwarding stream, even while a script runs for too long.
+    pub const OPENS_STREAM: Traits = Traits(1 << 27);
+    /// A forwarding node sends it to set up the stream for the commands after it.
+    pub const SETS_STREAM_CONTEXT: Traits = Traits(1 << 28);
+    /// On a stream and outside a transaction it is the node's own, so it cannot be disabled there.
+    pub const STREAM_PROTOCOL: Traits = Traits(1 << 29);
+    /// A follower sends it under its original name to find its leader's peer port.
+    pub const FOLLOWER_HANDSHAKE: Traits = Traits(1 << 30);
+    /// A gateway needs it for its own protocol, so it cannot be disabled there.
+    pub const GATEWAY_PROTOCOL: Traits = Traits(1 << 31);
+
+    /// Whether all of `other` are set.
+    #[inline]
+    #[must_use]
+    pub const fn has(self, other: Traits) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// Returns the union of two sets.
+    #[must_use]
+    pub const fn with(self, other: Traits) -> Traits {
+        Traits(self.0 | other.0)
+    }
+}
+
+/// How a command is routed, where its handler and flags do not determine that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RouteClass {
+    /// Data commands, scripts and catalog changes are reads or writes. All others are local.
+    ByFlags,
+    /// A server command that reads replicated data.
+    Read,
+    /// A server command that writes replicated data.
+    Write,
+    /// It iterates over the keyspace with a cursor.
+    Scan,
+    /// It watches keys for the next transaction.
+    Watch,
+    /// It forgets the watched keys.
+    Unwatch,
+    /// It starts a transaction.
+    Multi,
+    /// It ends a transaction by running it.
+    Exec,
+    /// It ends a transaction without running it.
+    Discard,
+    /// The leader answers how many replicas have the session's writes.
+    CountsReplicas,
+    /// The leader answers which nodes a client should read from.
+    FindsReplicas,
+}
+
+/// Whether a write tests or takes a value, so that racing clients expect one winner. Counters and
+/// other writes that merge without loss are not conditional.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Conditional {
+    /// No call is conditional.
+    Never,
+    /// Every call is conditional.
+    Always,
+    /// A call with one of these options is. A value that looks like an option only costs a hop.
+    WithOptions {
+        /// The index of the first argument that can be an option.
+        first: u8,
+        /// The options, in lower case.
+        options: &'static [&'static str],
+    },
+}
+
+impl Conditional {
+    /// Conditional with an option that tests or compares the current value, from index `first` on.
+    pub(crate) const fn comparing(first: u8) -> Conditional {
+        Conditional::WithOptions { first, options: &["nx", "xx", "gt", "lt"] }
+    }
+
+    /// Whether a call is conditional.
+    #[inline]
+    #[must_use]
+    pub fn applies_to(self, args: Args<'_>) -> bool {
+        match self {
+            Conditional::Never => false,
+            Conditional::Always => true,
+            Conditional::WithOptions { first, options } => {
+                let is_option = |arg: &[u8]| {
+                    options.iter().any(|option| arg.eq_ignore_ascii_case(option.as_bytes()))
+                };
+                (usize::from(first)..args.len()).any(|at| is_option(args.get(at)))
+            }
+        }
+    }
+}
+
+/// How a command uses channels, which determines the ACL permissions that it needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChannelUse {
+    /// It needs no permission for a channel.
+    None,
+    /// It publishes to the channel in its first argument.
+    Publishes,
+    /// It subscribes to the channel in each argument.
+    Subscribes,
+    /// It subscribes to the pattern in each argument.
+    SubscribesToPatterns,
+}
+
+/// The connections on which a node sends a command by itself, so that users need no ACL rule for
+/// it. Any client can claim to be a peer, so that alone must not give access to other data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AclExemption {
+    /// No connection.
+    Never,
+    /// Every connection.
+    Always,
+    /// A connection that claims to come from a peer.
+    Peer,
+    /// A stream from another node.
+    Stream,
+    /// A connection whose login another node has delegated.
+    Delegated,
+    /// A connection that is either [`AclExemption::Peer`] or [`AclExemption::Delegated`].
+    PeerOrDelegated,
+    /// A delegated connection that relays messages.
+    Relay,
+    /// A connection that appends a slot's changes to a stream.
+    SlotAppender,
+}
+
+/// Whether a command is available on a proxy or on the Sentinel port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Availability {
+    /// A subcommand follows its container. Otherwise the default of the field in `Spec` applies.
+    Default,
+    /// It is available.
+    Yes,
+    /// It is refused.
+    No,
+}
+
+impl Availability {
+    /// Resolves a subcommand's availability against that of its container.
+    pub(crate) fn or(self, container: Availability) -> Availability {
+        if self == Availability::Default { container } else { self }
+    }
+}
