@@ -5,8 +5,9 @@
 //! command runs in its own turn.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use crate::mail::transfer::Transfer;
 use crate::mail::{Mail, Post};
 use crate::node::Node;
 use crate::session::Session;
@@ -14,6 +15,7 @@ use crate::worker::{Flow, Worker};
 use trefoil_clock::{ClusterId, EpochTable, Hlc, Identity, Lsn, NodeId};
 use trefoil_config::settings::{Fsync, Settings};
 use trefoil_replica::replication::Role;
+use trefoil_replica::sync::lock;
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use trefoil_wire::resp::ReplyBuf;
@@ -40,16 +42,25 @@ pub struct TestClient {
     pub session: Session,
     /// The outcome of the last command.
     pub flow: Flow,
+    /// The record that the last reply depends on.
+    pub depends_on: Lsn,
     out: ReplyBuf,
 }
 
-/// Posted mail that the test has not taken.
+/// Posted mail and started transfers that the test has not taken.
 #[derive(Default)]
-struct Outbox(Mutex<Vec<(u32, Mail)>>);
+struct Outbox {
+    mail: Mutex<Vec<(u32, Mail)>>,
+    transfers: Mutex<Vec<Transfer>>,
+}
 
 impl Post for Outbox {
     fn post(&self, worker: u32, mail: Mail) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((worker, mail));
+        lock(&self.mail).push((worker, mail));
+    }
+
+    fn start_transfer(&self, transfer: Box<Transfer>) {
+        lock(&self.transfers).push(*transfer);
     }
 }
 
@@ -84,7 +95,7 @@ impl TestNode {
         let local = SocketAddr::from(([127, 0, 0, 1], 6_379));
         let record = clients.register((worker, slot), peer, local, self.now_ms);
         let session = Session::new(record, self.node.first_restrictions());
-        TestClient { session, flow: Flow::Continue, out: ReplyBuf::new() }
+        TestClient { session, flow: Flow::Continue, depends_on: Lsn::ZERO, out: ReplyBuf::new() }
     }
 
     /// Changes the role as if that happened just after each of the client's commands was admitted.
@@ -100,7 +111,12 @@ impl TestNode {
 
     /// Takes the mail that was posted since the last call.
     pub fn mail(&self) -> Vec<(u32, Mail)> {
-        std::mem::take(&mut *self.outbox.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.outbox.mail))
+    }
+
+    /// Takes the transfers that MIGRATE has started since the last call.
+    pub fn transfers(&self) -> Vec<Transfer> {
+        std::mem::take(&mut *lock(&self.outbox.transfers))
     }
 
     /// Runs the lines in order and checks each reply; see [`TestNode::run`].
@@ -148,7 +164,8 @@ impl TestClient {
         let args = Args::new(&bytes, &spans);
         let prepared = worker.prepare(&self.session, args);
         worker.begin_commands();
-        self.flow = worker.run(&mut self.session, args, &prepared, &mut self.out).flow;
+        let ran = worker.run(&mut self.session, args, &prepared, &mut self.out);
+        (self.flow, self.depends_on) = (ran.flow, ran.depends_on);
     }
 
     /// Takes the output written since the last call.

@@ -10,6 +10,7 @@ mod expiry;
 mod feature_level;
 mod long_calls;
 mod output_limits;
+mod paths;
 mod pubsub;
 mod roles;
 mod scripts;
