@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::CommandError;
+use trefoil_commands::{CommandError, Traits};
 use trefoil_config::settings::Settings;
 use trefoil_wire::Args;
 
@@ -24,29 +24,6 @@ const PARAMETERS: &[&str] = &[
     "regions",
     "member-kind",
     "backup-to",
-];
-
-/// Commands that wait for a thread that does not run. A container stands for all its subcommands.
-const COMMANDS: &[&str] = &[
-    "save",
-    "bgsave",
-    "changes",
-    "bgrewriteaof",
-    "waitaof",
-    "debug|reload",
-    "debug|loadaof",
-    "replicaof",
-    "slaveof",
-    "sync",
-    "psync",
-    "failover",
-    "replication",
-    "keyspace|alter",
-    "cluster|failover",
-    "cluster|forget",
-    "cluster|promote-voter",
-    "cluster|demote-voter",
-    "sentinel|failover",
 ];
 
 const REFUSAL: &str =
@@ -80,6 +57,5 @@ fn refuses(entry: &Entry, args: Args<'_>) -> bool {
     if name == "shutdown" {
         return args.iter().any(|word| word.eq_ignore_ascii_case(b"save"));
     }
-    let container = name.split_once('|').map_or(name, |(container, _)| container);
-    COMMANDS.contains(&name) || COMMANDS.contains(&container)
+    entry.has(Traits::NEEDS_PERSISTENCE)
 }

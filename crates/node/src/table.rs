@@ -9,7 +9,7 @@ mod rename;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 
-use trefoil_commands::{Access, Command, DataHandler, Flags, KeySpec, Spec};
+use trefoil_commands::{Access, Command, DataHandler, Flags, KeySpec, RouteClass, Spec, Traits};
 use trefoil_wire::{Args, Span};
 
 pub use rename::Names;
@@ -43,7 +43,7 @@ pub enum Locking {
 pub struct Entry {
     /// Its index in the table and in the counters.
     pub id: u16,
-    /// Its declaration.
+    /// Its declaration, including what a subcommand inherits from its container.
     pub spec: Spec,
     /// Its handler.
     pub run: Run,
@@ -56,6 +56,30 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Whether the command has all of these traits.
+    #[inline]
+    #[must_use]
+    pub fn has(&self, traits: Traits) -> bool {
+        self.spec.traits.has(traits)
+    }
+
+    /// Whether the command runs the queued transaction.
+    #[inline]
+    #[must_use]
+    pub fn is_exec(&self) -> bool {
+        self.spec.route == RouteClass::Exec
+    }
+
+    /// Whether the command starts a transaction.
+    pub(crate) fn is_multi(&self) -> bool {
+        self.spec.route == RouteClass::Multi
+    }
+
+    /// Whether this is a subcommand of a container.
+    pub(crate) fn is_subcommand(&self) -> bool {
+        self.full_name.contains('|')
+    }
+
     /// The subcommand with this name.
     #[must_use]
     pub fn subcommand(&self, name: &[u8]) -> Option<&Entry> {
@@ -167,10 +191,10 @@ impl Table {
         let mut next_id = 0;
         let data = trefoil_commands::families::all().map(|command| {
             let mut data =
-                entry(command, "", &mut next_id, |run, spec| Run::Data(run, locking(spec)));
+                entry(command, None, &mut next_id, |run, spec| Run::Data(run, locking(spec)));
             for (container, subcommand) in data_subcommands {
                 if *container == command.spec.name {
-                    let added = entry(subcommand, container, &mut next_id, register);
+                    let added = entry(subcommand, Some(&command.spec), &mut next_id, register);
                     data.subcommands.push(added);
                 }
             }
@@ -178,7 +202,7 @@ impl Table {
         });
         let mut entries: Vec<Entry> = data.collect();
         for command in commands {
-            entries.push(entry(command, "", &mut next_id, register));
+            entries.push(entry(command, None, &mut next_id, register));
         }
         let mut table = Table {
             slots: Box::new([const { AtomicU16::new(EMPTY) }; SLOTS]),
@@ -272,17 +296,21 @@ impl Table {
 
 fn entry<H: Copy>(
     command: &'static Command<H>,
-    container: &str,
+    container: Option<&Spec>,
     next_id: &mut u16,
     run: impl Fn(H, &Spec) -> Run + Copy,
 ) -> Entry {
     let name = command.spec.name;
-    let full_name =
-        if container.is_empty() { name.to_string() } else { format!("{container}|{name}") };
+    let (declared, full_name) = match container {
+        Some(container) => {
+            (command.spec.inheriting_from(container), format!("{}|{name}", container.name))
+        }
+        None => (command.spec, name.to_string()),
+    };
     let id = *next_id;
     *next_id += 1;
     let subcommands =
-        command.subcommands.iter().map(|sub| entry(sub, &full_name, next_id, run)).collect();
+        command.subcommands.iter().map(|sub| entry(sub, Some(&declared), next_id, run)).collect();
     let plain = |spec: Spec| Entry {
         id,
         spec,
@@ -291,9 +319,8 @@ fn entry<H: Copy>(
         subcommands: Vec::new(),
         forms: Vec::new(),
     };
-    let forms =
-        (0..command.spec.forms.len()).map(|form| plain(command.spec.of_form(form))).collect();
-    Entry { subcommands, forms, ..plain(command.spec) }
+    let forms = (0..declared.forms.len()).map(|form| plain(declared.of_form(form))).collect();
+    Entry { subcommands, forms, ..plain(declared) }
 }
 
 fn locking(spec: &Spec) -> Locking {

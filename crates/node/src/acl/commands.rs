@@ -137,7 +137,7 @@ fn find(name: &[u8]) -> Option<&'static Entry> {
 fn parse_first_arg(name: &[u8]) -> Result<(u16, Vec<u8>), Reason> {
     let bar = name.iter().rposition(|&byte| byte == b'|').ok_or(Reason::UnknownName)?;
     let (entry, first) = (find(&name[..bar]).ok_or(Reason::UnknownName)?, &name[bar + 1..]);
-    if entry.full_name.contains('|') {
+    if entry.is_subcommand() {
         return Err(Reason::FirstArgOfSubcommand);
     }
     if first.is_empty() || !is_word(first) {

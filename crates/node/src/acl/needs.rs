@@ -1,6 +1,6 @@
 //! The keys and channels that a call uses, and the permission that each of them needs.
 
-use trefoil_commands::{Access, Flags, Group};
+use trefoil_commands::{Access, ChannelUse, Flags, Group};
 use trefoil_wire::Args;
 
 use crate::table::Entry;
@@ -43,11 +43,13 @@ pub(super) fn try_each<E>(
 ) -> Result<(), E> {
     let spec = &entry.spec;
     if spec.group == Group::Pubsub {
-        return match entry.full_name.as_str() {
-            "publish" | "spublish" => check(Need::Channel(1)),
-            "subscribe" | "ssubscribe" => (1..args.len()).map(Need::Channel).try_for_each(check),
-            "psubscribe" => (1..args.len()).map(Need::Pattern).try_for_each(check),
-            _ => Ok(()),
+        return match spec.channels {
+            ChannelUse::None => Ok(()),
+            ChannelUse::Publishes => check(Need::Channel(1)),
+            ChannelUse::Subscribes => (1..args.len()).map(Need::Channel).try_for_each(check),
+            ChannelUse::SubscribesToPatterns => {
+                (1..args.len()).map(Need::Pattern).try_for_each(check)
+            }
         };
     }
     for keys in spec.keys {

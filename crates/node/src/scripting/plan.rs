@@ -1,6 +1,6 @@
 //! Decides from a script's text whether its writes need an undo log (ADR 32).
 
-use trefoil_commands::{Access, Flags, Group, KeySpec};
+use trefoil_commands::{Access, Flags, Group, KeySpec, Traits};
 use trefoil_script::{Analysis, Argument};
 
 use crate::table::{Entry, Locking, Run, TABLE};
@@ -27,7 +27,7 @@ impl Plan {
 fn uses_only_declared_keys(arguments: &[Argument]) -> bool {
     command(arguments).is_some_and(|entry| {
         !needs_gate(entry)
-            && entry.spec.name != "select"
+            && !entry.has(Traits::SELECTS_DB)
             && !entry.spec.flags.has(Flags::MOVABLE_KEYS)
             && entry.spec.keys.iter().all(|keys| are_declared(keys, arguments))
     })
@@ -39,7 +39,7 @@ pub(crate) fn needs_gate(entry: &Entry) -> bool {
         Run::Data(_, locking) => matches!(locking, Locking::Walks | Locking::Exclusive),
         Run::Node(_) => {
             !matches!(entry.spec.group, Group::Pubsub | Group::Connection)
-                && entry.spec.name != "time"
+                && !entry.has(Traits::NO_KEYSPACE)
         }
     }
 }

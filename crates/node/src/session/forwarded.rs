@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::NodeId;
+use trefoil_commands::{RouteClass, Traits};
 use trefoil_replica::regions::Home;
 
 use crate::fan_out::ScatterGather;
@@ -55,16 +56,16 @@ impl Session {
     /// commands after it.
     pub(crate) fn depends_on_success_of(&self, entry: &Entry) -> bool {
         self.names.is_stream()
-            && entry.sets_stream_context()
+            && entry.has(Traits::SETS_STREAM_CONTEXT)
             // A read stream answers this at admission, and closes itself if that fails.
             && !(entry.full_name == "session|resume" && self.read_stream_generation().is_some())
             // Inside a transaction, these commands are the client's, and are only queued.
-            && (entry.spec.name == "multi" || !self.restrictions.has(Restrictions::IN_MULTI))
+            && (entry.is_multi() || !self.restrictions.has(Restrictions::IN_MULTI))
     }
 
-    /// Whether the current command has this name in the table, whatever the client called it.
+    /// Whether the current command is of this class.
     #[must_use]
-    pub fn is_running(&self, name: &str) -> bool {
-        TABLE.by_id(self.command).is_some_and(|entry| entry.full_name == name)
+    pub fn is_running(&self, class: RouteClass) -> bool {
+        TABLE.by_id(self.command).is_some_and(|entry| entry.spec.route == class)
     }
 }

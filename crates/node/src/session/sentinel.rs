@@ -1,5 +1,7 @@
 //! Sessions on the Sentinel port. They see neither the data nor the applications' channels.
 
+use trefoil_commands::Availability;
+
 use super::{Restrictions, Session};
 use crate::node::Node;
 use crate::pubsub::Hub;
@@ -20,11 +22,6 @@ impl Session {
 
     /// Whether the command exists on the port that the client connected to.
     pub(crate) fn port_has(&self, entry: &Entry) -> bool {
-        const COMMANDS: &str = "acl auth command hello info ping psubscribe punsubscribe quit role sentinel subscribe unsubscribe";
-        !self.is_sentinel()
-            || match entry.full_name.split_once('|').unwrap_or((&entry.full_name, "")) {
-                ("client", subcommand) => !["capa", "no-touch"].contains(&subcommand),
-                (name, _) => COMMANDS.split(' ').any(|known| known == name),
-            }
+        !self.is_sentinel() || entry.spec.on_sentinel_port == Availability::Yes
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Flags, Group, parse_i64};
+use trefoil_commands::{Flags, Group, Traits, parse_i64};
 use trefoil_store::Keyspace;
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_wire::{Args, Span};
@@ -260,7 +260,7 @@ impl Queue {
                     || entry.spec.flags.has(Flags::EXCLUSIVE)
             }
         };
-        if entry.spec.name == "select"
+        if entry.has(Traits::SELECTS_DB)
             && let Some(db) = parse_i64(args.get(1))
             && (0..databases.into()).contains(&db)
         {

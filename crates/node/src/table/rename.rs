@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::families::memcached_equivalents;
+use trefoil_commands::{ChannelUse, Traits};
 use trefoil_config::settings::Directive;
 use trefoil_wire::Args;
 
@@ -49,37 +50,6 @@ impl Names {
 
     fn are_original(self) -> bool {
         !matches!(self, Names::Client | Names::Verbatim)
-    }
-}
-
-impl Entry {
-    /// Whether a forwarding node sends this command to set up the stream for the commands after it.
-    pub(crate) fn sets_stream_context(&self) -> bool {
-        const NAMES: [&str; 8] = [
-            "hello",
-            "select",
-            "consistency",
-            "multi",
-            "session|resume",
-            "session|shards",
-            "session|routing",
-            "session|reads",
-        ];
-        NAMES.contains(&self.full_name.as_str())
-    }
-
-    /// Whether the command is a node's own if it arrives on a stream outside a transaction.
-    fn is_stream_protocol(&self) -> bool {
-        const NAMES: [&str; 5] =
-            ["session|token", "session|outcome", "ping", "client|tracking", "replication|promise"];
-        // MULTI stands for the client's.
-        (self.sets_stream_context() && self.spec.name != "multi")
-            || NAMES.contains(&self.full_name.as_str())
-    }
-
-    /// Whether a follower sends this command to its leader's client port to find the peer port.
-    fn is_follower_handshake(&self) -> bool {
-        matches!(self.full_name.as_str(), "replication|peer" | "session|user")
     }
 }
 
@@ -165,18 +135,20 @@ impl Table {
         let unchanged = found.filter(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name));
         let entry = unchanged.or_else(|| self.original(name))?;
         // A transaction that cannot end would swallow the commands after it.
-        let is_enabled = !self.is_disabled(entry.spec.name)
-            && (entry.spec.name != "multi" || !self.is_disabled("exec"));
+        let is_enabled =
+            !self.is_disabled(entry.spec.name) && (!entry.is_multi() || !self.is_disabled("exec"));
         let call = || if entry.subcommands.is_empty() { Some(entry) } else { entry.within(args) };
-        let is_allowed = match (names, entry.spec.name) {
-            (Names::Client, _) => call().is_some_and(Entry::is_follower_handshake),
-            (Names::Messages, "publish" | "spublish") | (Names::Gateway, "quit" | "mc.noop") => {
-                true
-            }
-            (Names::Gateway, "auth") | (Names::Verbatim, "multi") => is_enabled,
-            (Names::Gateway | Names::Messages, _) => unchanged.is_some(),
-            (Names::Original, _) => is_enabled || call().is_some_and(Entry::is_stream_protocol),
-            (Names::Verbatim, _) => call().is_some_and(Entry::is_stream_protocol),
+        let call_has = |traits| call().is_some_and(|call| call.has(traits));
+        let is_allowed = match names {
+            Names::Client => call_has(Traits::FOLLOWER_HANDSHAKE),
+            Names::Messages if entry.spec.channels == ChannelUse::Publishes => true,
+            Names::Gateway if entry.has(Traits::GATEWAY_PROTOCOL) => true,
+            Names::Gateway if entry.spec.name == "auth" => is_enabled,
+            Names::Gateway | Names::Messages => unchanged.is_some(),
+            Names::Original => is_enabled || call_has(Traits::STREAM_PROTOCOL),
+            // MULTI stands for the client's.
+            Names::Verbatim if entry.is_multi() => is_enabled,
+            Names::Verbatim => call_has(Traits::STREAM_PROTOCOL),
         };
         is_allowed.then_some(entry)
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::FeatureLevel;
-use trefoil_commands::{Flags, Group, Spec};
+use trefoil_commands::{Flags, Group, Spec, Traits};
 use trefoil_replica::{Held, multi_leader};
 use trefoil_store::txn::Writer;
 use trefoil_wire::Args;
@@ -229,7 +229,7 @@ impl Worker {
             session.silence = Silence::This;
         }
         // TOUCH updates access times even under NO-TOUCH.
-        let touches = entry.spec.name == "touch";
+        let touches = entry.has(Traits::ALWAYS_TOUCHES);
         self.writer.no_touch = session.restrictions.has(Restrictions::NO_TOUCH) && !touches;
         session.restrictions.clear(Restrictions::SILENT);
         session.restrictions.clear(Restrictions::NO_TOUCH);
@@ -267,18 +267,7 @@ impl Worker {
 /// Whether a subscribed RESP2 session may run the command. It could not tell other replies from
 /// messages.
 fn is_for_subscribers(entry: &Entry) -> bool {
-    const ALLOWED: [&str; 9] = [
-        "subscribe",
-        "unsubscribe",
-        "psubscribe",
-        "punsubscribe",
-        "ssubscribe",
-        "sunsubscribe",
-        "ping",
-        "quit",
-        "reset",
-    ];
-    ALLOWED.contains(&entry.full_name.as_str())
+    entry.has(Traits::WHILE_SUBSCRIBED)
 }
 
 fn not_for_subscribers(entry: &Entry) -> String {
@@ -298,7 +287,7 @@ pub(super) fn is_paused(held: Held, entry: &Entry) -> bool {
         Held::Writes => flags.has_any(Flags::WRITE | Flags::MAY_REPLICATE),
         Held::All => {
             let is_about_connection = group == Group::Connection && flags.has(Flags::NOSCRIPT);
-            !is_about_connection || entry.full_name == "client|pause"
+            !is_about_connection || entry.has(Traits::STARTS_PAUSE)
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Applies ACL permissions to commands: on arrival, at EXEC, and while they block.
 
-use trefoil_commands::{CommandError, Flags};
+use trefoil_commands::{AclExemption, CommandError, Flags, Traits};
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
@@ -52,7 +52,7 @@ impl Worker {
             return None;
         };
         let text = denial.error(session.login.name(), entry);
-        if entry.spec.name == "exec" {
+        if entry.is_exec() {
             session.abandon_leader();
         }
         Some(self.refuse_or_abort(session, entry, &text, out))
@@ -63,7 +63,7 @@ impl Worker {
     fn note_user_change(&self, session: &mut Session, entry: &Entry) {
         session.login.changes_users |= self.writer.following_ms.is_some()
             && entry.spec.flags.has(Flags::CATALOG)
-            && (self.node.proxy.get().is_none() || entry.full_name.starts_with("acl|"));
+            && (self.node.proxy.get().is_none() || entry.has(Traits::ABOUT_USERS));
     }
 
     /// Checks a queued command again, since the rules may have changed after it was queued.
@@ -88,34 +88,14 @@ impl Worker {
 /// Returns whether a forwarding node sends this command by itself, so that users need no rule for
 /// it. Any client can claim to be a peer; that alone unlocks nothing that reaches other data.
 fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
-    match entry.full_name.as_str() {
-        "session|leader" => true,
-        "session|token" | "session|resume" | "session|shards" | "session|reads" | "multi" => {
-            session.is_peer()
-        }
-        "session|outcome" => session.names.is_stream(),
-        "session|routing" => session.is_peer() || session.login.is_delegated,
-        "changes|slot" => session.appending_slot().is_some(),
-        "select"
-        | "changes.append"
-        | "consistency"
-        | "ping"
-        | "client|tracking"
-        | "replication|promise"
-        | "replication|peer" => session.login.is_delegated,
-        "publish" | "spublish" => session.login.is_delegated && session.relay().is_some(),
-        _ => false,
-    }
-}
-
-impl Session {
-    /// Wakes a blocked command that the user may no longer run. It is then denied like a new one.
-    pub(crate) fn recheck_blocked_command(&self, node: &Node) {
-        if let Some(waiter) = self.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref())
-            && !self.login.allows(waiter.request.entry, waiter.request.args())
-            && waiter.claim(State::Withdrawn)
-        {
-            node.post.post(self.address.worker, Mail::Resume(self.address));
-        }
+    match entry.spec.acl_exemption {
+        AclExemption::Never => false,
+        AclExemption::Always => true,
+        AclExemption::Peer => session.is_peer(),
+        AclExemption::Stream => session.names.is_stream(),
+        AclExemption::Delegated => session.login.is_delegated,
+        AclExemption::PeerOrDelegated => session.is_peer() || session.login.is_delegated,
+        AclExemption::Relay => session.login.is_delegated && session.relay().is_some(),
+        AclExemption::SlotAppender => session.appending_slot().is_some(),
     }
 }

@@ -162,7 +162,7 @@ impl Worker {
         match allowed.and_then(|()| handler(&mut call)) {
             Ok(flow) => {
                 let mut depends_on = call.depends_on;
-                if self.leased && entry.spec.name == "exec" {
+                if self.leased && entry.is_exec() {
                     depends_on = depends_on.max(UNDER_LEASE);
                 }
                 // The command may have changed the commit policy, which applies to later replies

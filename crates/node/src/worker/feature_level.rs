@@ -2,6 +2,7 @@
 
 use trefoil_clock::FeatureLevel;
 use trefoil_cluster::feature_level::Outlook;
+use trefoil_commands::Traits;
 use trefoil_wire::Args;
 
 use super::Worker;
@@ -51,17 +52,7 @@ fn highest_level(entry: &Entry, args: Args<'_>) -> FeatureLevel {
     let has_any = |words: &[&str]| {
         args.iter().any(|arg| words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes())))
     };
-    let is_checked_by_handler = match entry.full_name.as_str() {
-        "xadd" => has_any(&["idmp", "idmpauto"]),
-        "keyspace|alter" => has_any(&["failover-timeout", "leader-zones", "cross-zone"]),
-        "once"
-        | "restore"
-        | "acl|setuser"
-        | "acl|load"
-        | "cluster|rebalance"
-        | "replication|drain"
-        | "replication|accept-clock" => true,
-        name => name.starts_with("pubsub|") || entry.runs_script(),
-    };
+    let is_checked_by_handler =
+        entry.has(Traits::CHECKS_LEVEL) || has_any(entry.spec.level_options);
     if is_checked_by_handler { FeatureLevel::SUPPORTED } else { entry.spec.level }
 }

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{Command, CommandError, Group};
+use trefoil_commands::{Command, CommandError, Group, Traits};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
@@ -77,7 +77,7 @@ impl Worker {
             1 => session.record.peer.ip().to_canonical().is_loopback(),
             _ => false,
         };
-        if !allows_debug && entry.full_name.starts_with("debug|") {
+        if !allows_debug && entry.has(Traits::DEBUG_ONLY) {
             return |_| Err(CommandError::Other(DISABLED));
         }
         if matches!(entry.spec.group, Group::Cluster | Group::Sentinel)
@@ -94,15 +94,11 @@ fn refuse_discovery(entry: &Entry, presentation: Presentation) -> Option<NodeHan
     const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
     const NO_SENTINEL: &str =
         "ERR unknown command 'SENTINEL'; Sentinel emulation is off, see emulate-topology";
-    const DISCOVERY: [&str; 9] =
-        ["info", "links", "myid", "myshardid", "nodes", "replicas", "shards", "slaves", "slots"];
-    match entry.full_name.split_once('|')? {
-        ("cluster", name) if !presentation.emulates_cluster && DISCOVERY.contains(&name) => {
-            Some(|_| Err(CommandError::Other(NO_CLUSTER)))
-        }
-        ("sentinel", _) if !presentation.emulates_sentinel => {
-            Some(|_| Err(CommandError::Other(NO_SENTINEL)))
-        }
-        _ => None,
+    if entry.has(Traits::CLUSTER_EMULATION) && !presentation.emulates_cluster {
+        Some(|_| Err(CommandError::Other(NO_CLUSTER)))
+    } else if entry.has(Traits::SENTINEL_EMULATION) && !presentation.emulates_sentinel {
+        Some(|_| Err(CommandError::Other(NO_SENTINEL)))
+    } else {
+        None
     }
 }

@@ -87,7 +87,7 @@ impl Worker {
             // Like a new connection, it must still see its writes that survived.
             session.probe_again();
         }
-        if entry.spec.name == "exec" {
+        if entry.is_exec() {
             session.abandon_leader();
         }
         Some(self.refuse_or_abort(session, entry, text, out))

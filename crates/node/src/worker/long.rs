@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Flags, Group};
+use trefoil_commands::{Flags, Group, Traits};
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::txn::{Outcome, Txn};
 use trefoil_wire::Args;
@@ -49,7 +49,7 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Ran {
         // IDMP uses a key that the call does not name, and which would not be detached.
-        if entry.spec.name == "xadd" {
+        if entry.has(Traits::IDEMPOTENCE_KEY) {
             return self.run_under_locks(session, (entry, args), out);
         }
         let effort = Effort {

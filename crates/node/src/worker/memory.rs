@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_commands::Traits;
 use trefoil_replica::change_slots::Checkpoint;
 use trefoil_replica::regions::Metadata;
 use trefoil_telemetry::timing::Event;
@@ -47,7 +48,7 @@ impl Worker {
     /// [`Worker::make_room`] for a data command.
     #[inline]
     pub(super) fn make_room_for(&mut self, entry: &Entry, args: Args<'_>, limit: u64) -> Room {
-        if entry.spec.name == "changes.append" {
+        if entry.has(Traits::APPENDS_CHANGES) {
             return self.make_room_for_changes(args, limit);
         }
         self.make_room(limit)

@@ -7,7 +7,7 @@
 use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::{FeatureLevel, Lsn, Position};
-use trefoil_commands::{CommandError, Flags};
+use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_replica::completions::Lookup;
 use trefoil_replica::wal::LogHealth;
 use trefoil_replication::single_leader::{OnLost, Token};
@@ -29,7 +29,7 @@ impl Node {
     /// leader's log has its reply. Release 0.3.0 does not log those replies, and a shard sends its
     /// catalog to the other shards without waiting for the commit.
     pub(super) fn can_repeat_admin_write(&self, entry: &Entry) -> bool {
-        (entry.spec.flags.has(Flags::CATALOG) || entry.full_name == "conflict|resolve")
+        (entry.spec.flags.has(Flags::CATALOG) || entry.has(Traits::LOGS_REPLY))
             && self.feature_level.required() >= FeatureLevel::V0_4
             && !self.sharding.is_enabled()
     }

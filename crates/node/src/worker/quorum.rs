@@ -41,7 +41,7 @@ fn kind_for_quorums(entry: &Entry) -> Kind {
 
 fn is_write(session: &Session, entry: &Entry, kind: Kind) -> bool {
     match kind {
-        Kind::End if entry.spec.name == "exec" => {
+        Kind::End if entry.is_exec() => {
             session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE))
         }
         kind => matches!(kind, Kind::Write),
@@ -104,7 +104,7 @@ impl Worker {
             Kind::Watch if session.term().is_some() => {}
             Kind::Watch if is_following => return Some(self.reject(session, LOCAL_WATCH, out)),
             Kind::Watch => return Some(self.reject(session, WATCH, out)),
-            Kind::End if entry.spec.name == "exec" => {}
+            Kind::End if entry.is_exec() => {}
             _ => return None,
         }
         if is_following {

@@ -31,7 +31,7 @@ impl Worker {
         if !self.node.follows_redis() {
             return None;
         }
-        let queue = session.queue().filter(|_| entry.spec.name == "exec");
+        let queue = session.queue().filter(|_| entry.is_exec());
         let flags = queue.map_or(entry.spec.flags, |queue| queue.flags());
         let reads = flags.has(Flags::READONLY)
             || queue.map_or(entry.runs_script(), |queue| queue.runs_script());

@@ -1,6 +1,6 @@
 //! Runs the commands of a connection that has CLIENT TRACKING on.
 
-use trefoil_commands::Flags;
+use trefoil_commands::{Flags, Traits};
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
@@ -54,7 +54,7 @@ impl Worker {
         }
         let keeps_caching = matches!(ran.flow, Flow::Retry | Flow::Wait)
             || session.restrictions.has(Restrictions::IN_MULTI)
-            || prepared.entry.is_some_and(|entry| entry.full_name.starts_with("client|"));
+            || prepared.entry.is_some_and(|entry| entry.has(Traits::KEEPS_CACHING));
         if !keeps_caching {
             tracking.end_command();
         }

@@ -11,6 +11,7 @@ mod feature_level;
 mod long_calls;
 mod output_limits;
 mod paths;
+mod properties;
 mod pubsub;
 mod roles;
 mod scripts;

@@ -35,6 +35,7 @@ use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{NodeId, Shards};
+use trefoil_commands::RouteClass;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
 use trefoil_wire::resp::client::encode_command;
@@ -324,7 +325,7 @@ impl Upstream {
         }
         let target = Target::of(&forwarded);
         let lane = self.lane_to(forwarded.to, target, session);
-        if session.needs_leader() && session.is_running("watch") {
+        if session.needs_leader() && session.is_running(RouteClass::Watch) {
             self.watch_lane = Some(lane);
         }
         self.set_context(lane, session, Shards::NONE);
@@ -363,7 +364,7 @@ impl Upstream {
             // Release 0.2.0 would apply the user's ACL rules to SESSION RESUME.
             || self.names != Names::Original
             || session.consistency(&node.settings) != Consistency::Session
-            || session.is_running("session|route")
+            || session.is_running(RouteClass::FindsReplicas)
         {
             return;
         }

@@ -10,7 +10,7 @@ mod stored;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::types::may_block;
-use trefoil_commands::{CommandError, Flags};
+use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_replica::wal::LogHealth;
 use trefoil_script::Sha;
 use trefoil_store::reservation;
@@ -214,7 +214,7 @@ impl Worker {
 fn why_unsupported(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
     let spec = &entry.spec;
     let blocks = may_block(spec, args);
-    let is_data = matches!(entry.run, Run::Data(..)) && !spec.name.starts_with("mc.");
+    let is_data = matches!(entry.run, Run::Data(..)) && !entry.has(Traits::MEMCACHED);
     if spec.flags.has(Flags::READONLY) {
         Some("it only reads, so send it without ONCE")
     } else if !spec.flags.has(Flags::WRITE) || !(is_data || entry.runs_script()) {
@@ -223,7 +223,7 @@ fn why_unsupported(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
         Some("it names no key, so its reply has no slot to be stored in")
     } else if blocks {
         Some("it can block; use its non-blocking form")
-    } else if !spec.unknown_keys.is_empty() || spec.name == "migrate" {
+    } else if !spec.unknown_keys.is_empty() || entry.has(Traits::EXTERNAL_EFFECTS) {
         Some("its effects are not confined to the keys that it names")
     } else {
         None

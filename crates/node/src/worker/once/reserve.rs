@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::types::{earlier_entry, idempotence_key};
-use trefoil_commands::{Call, CommandError, Flags, Hold};
+use trefoil_commands::{Call, CommandError, Flags, Hold, Traits};
 use trefoil_replication::leaderless::Term;
 use trefoil_store::reservation::{Reserved, reserve};
 use trefoil_store::txn::{StripeId, Txn};
@@ -40,7 +40,7 @@ impl Worker {
         term: Term,
         command: QueuedCall<'_>,
     ) -> Result<bool, CommandError> {
-        let queue = session.queue().filter(|_| command.entry.spec.name == "exec");
+        let queue = session.queue().filter(|_| command.entry.is_exec());
         let calls = queue.into_iter().flat_map(Queue::calls).chain([command]);
         let requests: Vec<_> = calls.filter_map(|call| self.request_of(session, call)).collect();
         if requests.is_empty() || is_planted(Defect::OnceMergedTwice) {
@@ -72,7 +72,7 @@ impl Worker {
         let (reply_key, ttl_ms) = if entry.spec.flags.has(Flags::WRAPS) {
             let (name, _) = ReplyKey::identify(session.login.name(), self.check_once(args).ok()?);
             (name, self.node.settings.once_ttl_ms.load(Relaxed))
-        } else if entry.spec.name == "xadd" {
+        } else if entry.has(Traits::IDEMPOTENCE_KEY) {
             // Parsing locks no key and writes no reply.
             let txn = &mut Txn::several(&self.node.keyspace, &mut self.writer, db, &mut Vec::new());
             let mut unused = ReplyBuf::new();

@@ -151,7 +151,7 @@ impl Worker {
         text: &str,
         out: &mut ReplyBuf,
     ) -> Ran {
-        if entry.spec.name != "exec" {
+        if !entry.is_exec() {
             return self.refuse_command(session, entry, text, out);
         }
         let text = format!("EXECABORT Transaction discarded because of: {text}");
@@ -168,7 +168,7 @@ impl Worker {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             return Ran::independent(Flow::Retry);
         }
-        if entry.spec.name == "exec" {
+        if entry.is_exec() {
             discard(session);
         }
         self.calls[usize::from(entry.id)].rejected.add(1);

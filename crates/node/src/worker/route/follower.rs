@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::types::may_block;
+use trefoil_commands::{RouteClass, Traits};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_store::slot::slot_of;
@@ -53,7 +54,7 @@ impl Worker {
             }
             Kind::Write if !forwards => self.refuse_write(session, command, writes),
             // Only the leader wakes blocked clients, so XREAD BLOCK waits there. The feed polls.
-            Kind::Read if may_block(&entry.spec, args) && entry.full_name != "changes|read" => {
+            Kind::Read if may_block(&entry.spec, args) && !entry.has(Traits::POLLS) => {
                 self.route_to_leader(kind)
             }
             Kind::Read | Kind::Scan if !watches && !self.reads_from_replicas(session) => {
@@ -62,10 +63,12 @@ impl Worker {
             Kind::Unwatch if !watches => LOCAL,
             Kind::Watch if !forwards && !watches => LOCAL,
             // Counting the replicas of lost writes would be meaningless.
-            Kind::Asks if entry.full_name != "session|route" => match self.check_session(session) {
-                Ok(()) => self.route_to_leader(kind),
-                Err(error) => Route::refuse(error),
-            },
+            Kind::Asks if entry.spec.route != RouteClass::FindsReplicas => {
+                match self.check_session(session) {
+                    Ok(()) => self.route_to_leader(kind),
+                    Err(error) => Route::refuse(error),
+                }
+            }
             _ => self.route_to_leader(kind),
         }
     }

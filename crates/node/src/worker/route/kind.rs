@@ -1,6 +1,6 @@
 //! Classifies commands for routing and forwarding.
 
-use trefoil_commands::{Flags, Group};
+use trefoil_commands::{Flags, Group, RouteClass, Traits};
 
 use crate::session::Session;
 use crate::table::{Entry, Run};
@@ -32,24 +32,23 @@ impl Kind {
     pub(in crate::worker) fn of(entry: &Entry) -> Kind {
         match entry.run {
             Run::Data(..) if entry.spec.flags.has(Flags::WRITE) => Kind::Write,
-            Run::Data(..) if entry.spec.name == "scan" => Kind::Scan,
+            Run::Data(..) if entry.spec.route == RouteClass::Scan => Kind::Scan,
             Run::Data(..) => Kind::Read,
             Run::Node(_) if entry.spec.flags.has(Flags::CATALOG) => Kind::Write,
             Run::Node(_) if entry.runs_script() => match entry.spec.flags.has(Flags::READONLY) {
                 true => Kind::Read,
                 false => Kind::Write,
             },
-            Run::Node(_) => match entry.full_name.as_str() {
-                "function|list" | "function|dump" | "conflict|siblings" | "changes|read" => {
-                    Kind::Read
-                }
-                "conflict|resolve" | "once" => Kind::Write,
-                "watch" => Kind::Watch,
-                "multi" => Kind::Multi,
-                "exec" | "discard" => Kind::End,
-                "unwatch" => Kind::Unwatch,
-                "wait" | "waitaof" | "session|route" => Kind::Asks,
-                _ => Kind::Local,
+            Run::Node(_) => match entry.spec.route {
+                RouteClass::Read => Kind::Read,
+                RouteClass::Write => Kind::Write,
+                RouteClass::Scan => Kind::Scan,
+                RouteClass::Watch => Kind::Watch,
+                RouteClass::Multi => Kind::Multi,
+                RouteClass::Exec | RouteClass::Discard => Kind::End,
+                RouteClass::Unwatch => Kind::Unwatch,
+                RouteClass::CountsReplicas | RouteClass::FindsReplicas => Kind::Asks,
+                RouteClass::ByFlags => Kind::Local,
             },
         }
     }
@@ -64,8 +63,8 @@ pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
     }
     match group {
         Group::Connection => flags.has(Flags::NOSCRIPT),
-        Group::Pubsub => !flags.has(Flags::MAY_REPLICATE) && !entry.full_name.contains('|'),
-        _ => entry.full_name.starts_with("session|") || entry.spec.name == "consistency",
+        Group::Pubsub => !flags.has(Flags::MAY_REPLICATE) && !entry.is_subcommand(),
+        _ => entry.has(Traits::ABOUT_SESSION),
     }
 }
 
@@ -75,9 +74,7 @@ pub(in crate::worker) fn needs_leader(session: &Session, entry: &Entry) -> bool 
         Kind::Write | Kind::Read | Kind::FollowerRead | Kind::Scan | Kind::Watch | Kind::Asks => {
             !session.queues(entry)
         }
-        Kind::End if entry.spec.name == "exec" => {
-            session.queue().is_some_and(|queue| !queue.is_broken())
-        }
+        Kind::End if entry.is_exec() => session.queue().is_some_and(|queue| !queue.is_broken()),
         Kind::End | Kind::Multi | Kind::Unwatch | Kind::Local => false,
     }
 }
@@ -87,5 +84,5 @@ pub(in crate::worker) fn needs_leader(session: &Session, entry: &Entry) -> bool 
 pub(super) fn is_recorded(entry: &Entry) -> bool {
     entry.runs_script()
         || entry.spec.flags.has(Flags::WRAPS)
-        || (matches!(entry.run, Run::Data(..)) && entry.spec.name != "migrate")
+        || (matches!(entry.run, Run::Data(..)) && !entry.has(Traits::EXTERNAL_EFFECTS))
 }

@@ -123,7 +123,7 @@ impl<'a> Command<'a> {
     }
 
     fn is_exec(&self) -> bool {
-        self.entry.spec.name == "exec"
+        self.entry.is_exec()
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
-use trefoil_commands::{Flags, Group};
+use trefoil_commands::{ChannelUse, Flags, Traits};
 use trefoil_replication::single_leader::{Consistency, Token};
 
 use super::{Command, Kind, LOCAL, Route, Target};
@@ -31,9 +31,9 @@ impl Worker {
         let proxy = &Arc::clone(self.node.proxy.get()?);
         // The proxy reroutes the commands of a failed lane through a stream to itself.
         let sets_up_stream = session.names.is_stream()
-            && entry.sets_stream_context()
+            && entry.has(Traits::SETS_STREAM_CONTEXT)
             && !is_planted(Defect::ProxyLosesReplies);
-        if kind == Kind::Local && !sets_up_stream && !is_available(entry) {
+        if kind == Kind::Local && !sets_up_stream && !entry.spec.is_available_on_proxy() {
             return Some(Route::refuse(format!(
                 "ERR '{}' is not available through a proxy; send it to a node of the cluster",
                 entry.full_name
@@ -51,26 +51,26 @@ impl Worker {
         if session.queue().is_some() {
             return None;
         }
-        match entry.full_name.as_str() {
-            "subscribe" | "psubscribe" | "ssubscribe" if command.is_behind_others => {
-                Some(Route::Wait)
+        if matches!(entry.spec.channels, ChannelUse::Subscribes | ChannelUse::SubscribesToPatterns)
+        {
+            if command.is_behind_others {
+                return Some(Route::Wait);
             }
-            "subscribe" | "psubscribe" | "ssubscribe" => Some(self.await_feeds(proxy, session)),
-            "session|resume" if self.is_foreign_token(proxy, command.args.get(2)) => {
-                Some(Route::refuse(FOREIGN_TOKEN))
-            }
-            "session|token" | "config|get" => Some(self.route_to_leader(Kind::Asks)),
-            _ if self.may_read_from_follower(session, command) => {
-                let node = proxy.view().replica?;
-                let is_in_order = !command.is_behind_others || command.preferred == Some(node);
-                is_in_order.then_some(Route::Forward(Target {
-                    node,
-                    home: None,
-                    kind: Kind::FollowerRead,
-                }))
-            }
-            _ => None,
+            return Some(self.await_feeds(proxy, session));
         }
+        if entry.full_name == "session|resume" && self.is_foreign_token(proxy, command.args.get(2))
+        {
+            return Some(Route::refuse(FOREIGN_TOKEN));
+        }
+        if entry.has(Traits::PROXY_ASKS_LEADER) {
+            return Some(self.route_to_leader(Kind::Asks));
+        }
+        if !self.may_read_from_follower(session, command) {
+            return None;
+        }
+        let node = proxy.view().replica?;
+        let is_in_order = !command.is_behind_others || command.preferred == Some(node);
+        is_in_order.then_some(Route::Forward(Target { node, home: None, kind: Kind::FollowerRead }))
     }
 
     /// Delays a subscription until the leaders send their messages, so that it misses none.
@@ -105,7 +105,7 @@ impl Worker {
             && matches!(entry.run, Run::Data(..))
             && !entry.spec.flags.has(Flags::BLOCKING)
             // A cursor is valid on one node only.
-            && !entry.spec.name.ends_with("scan")
+            && !entry.has(Traits::CURSOR)
             // Invalidations come from the leader, and could overtake a follower's reply.
             && !session.is_tracking()
             && !session.needs_leader()
@@ -120,18 +120,5 @@ impl Worker {
                 Consistency::Eventual => true,
                 Consistency::Bounded(_) | Consistency::Linearizable => false,
             }
-    }
-}
-
-/// Whether a connection or server command makes sense on a proxy.
-fn is_available(entry: &Entry) -> bool {
-    let name = entry.full_name.as_str();
-    match name.split_once('|').unwrap_or((name, "")) {
-        (_, "help") | ("config", "get" | "resetstat") | ("session", "token" | "resume") => true,
-        // The presentation answers these as a standalone server does.
-        ("cluster", "info" | "nodes" | "shards" | "slots" | "keyslot") | ("sentinel", _) => true,
-        ("acl", "save") | ("session", _) | ("function", "stats") => false,
-        ("acl" | "command" | "info" | "module" | "role" | "shutdown" | "time", _) => true,
-        _ => matches!(entry.spec.group, Group::Connection | Group::Pubsub | Group::Scripting),
     }
 }

@@ -4,7 +4,7 @@
 //! Only WATCH is forwarded at once. If the session's forwarding stream is lost after that, EXEC
 //! aborts as if a watched key had changed.
 
-use trefoil_commands::Flags;
+use trefoil_commands::{Flags, RouteClass};
 use trefoil_config::settings::FollowerWrites;
 
 use super::{Command, Kind, LOCAL, READONLY, Route, is_about_connection};
@@ -23,10 +23,11 @@ impl Worker {
         Command { entry, kind, .. }: Command<'_>,
     ) -> Route {
         let forwards = self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
-        match entry.spec.name {
-            "exec" => self.route_exec(session, forwards),
-            "quit" | "reset" => LOCAL,
-            "discard" => {
+        match entry.spec.route {
+            RouteClass::Exec => self.route_exec(session, forwards),
+            // This also matches the subcommands that are named RESET, such as SLOWLOG RESET.
+            _ if matches!(entry.spec.name, "quit" | "reset") => LOCAL,
+            RouteClass::Discard => {
                 session.abandon_leader();
                 LOCAL
             }

@@ -7,7 +7,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::Flags;
+use trefoil_commands::{Flags, Traits};
 use trefoil_replica::Replica;
 use trefoil_replica::exclusive::GateHandle;
 use trefoil_wire::Args;
@@ -114,7 +114,7 @@ impl Worker {
             || entry.spec.flags.has(Flags::ALLOW_BUSY)
             || session.is_peer()
             || session.relay().is_some()
-            || entry.full_name == "session|leader"
+            || entry.has(Traits::OPENS_STREAM)
         {
             return None;
         }

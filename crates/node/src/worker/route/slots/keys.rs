@@ -1,5 +1,6 @@
 //! The slots that a command names, and the commands that cannot be confined to them.
 
+use trefoil_commands::Traits;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 
@@ -15,7 +16,7 @@ pub(super) enum Span {
 
 /// The slot of each key or shard channel. SUNSUBSCRIBE has none: it works on any node.
 pub(super) fn slots<'a>(entry: &Entry, args: Args<'a>) -> impl Iterator<Item = u16> + use<'a> {
-    let specs = if entry.spec.name == "sunsubscribe" { &[] } else { entry.spec.keys };
+    let specs = if entry.has(Traits::ANY_NODE) { &[] } else { entry.spec.keys };
     specs.iter().flat_map(move |keys| keys.indexes(args)).map(move |at| slot_of(args.get(at)))
 }
 
@@ -30,7 +31,7 @@ pub(super) fn span(mut slots: impl Iterator<Item = u16>) -> Span {
 /// The command's Redis Cluster tip on where to send it.
 pub(in crate::worker) fn request_policy(entry: &Entry) -> Option<&'static str> {
     // JSON.MGET does not advertise the tip: clients that follow it take all arguments for keys.
-    if entry.spec.name == "json.mget" {
+    if entry.has(Traits::SPLITS_BY_SHARD) {
         return Some("multi_shard");
     }
     entry.spec.tips.iter().find_map(|tip| tip.strip_prefix("request_policy:"))
@@ -49,7 +50,7 @@ pub(super) fn refusal(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
 
 /// Whether the command is a SORT whose BY or GET pattern can name keys of other slots.
 pub(in crate::worker) fn has_foreign_pattern(entry: &Entry, args: Args<'_>) -> bool {
-    if !matches!(entry.spec.name, "sort" | "sort_ro") {
+    if !entry.has(Traits::KEY_PATTERNS) {
         return false;
     }
     let is_foreign = |pattern: &[u8]| {

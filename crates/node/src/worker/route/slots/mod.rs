@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::sharding::{Access, SlotTable};
-use trefoil_commands::{Flags, parse_u64};
+use trefoil_commands::{Flags, Traits, parse_u64};
 use trefoil_replica::slots::has_logged_holdings;
 use trefoil_store::walk::slot_of_cursor;
 use trefoil_wire::Args;
@@ -107,7 +107,7 @@ impl Worker {
         slot: u16,
     ) -> Option<Route> {
         // A subscription cannot be forwarded.
-        let redirects = !forwards || entry.spec.name == "ssubscribe";
+        let redirects = !forwards || entry.has(Traits::NEVER_FORWARDED);
         if !redirects || session.is_peer() || session.relay().is_some() {
             return None;
         }
@@ -198,8 +198,7 @@ impl Worker {
 
 /// Refuses a command on slots that are being restored, which would see only a part of their keys.
 fn closed(table: &SlotTable, entry: &Entry, args: Args<'_>) -> Option<&'static str> {
-    let closed =
-        table.closed.as_ref().filter(|_| !matches!(entry.spec.name, "restore" | "unlink"))?;
+    let closed = table.closed.as_ref().filter(|_| !entry.has(Traits::RESTORES_SLOTS))?;
     let is_closed = slots(entry, args).any(|slot| closed.has_slot(slot));
     is_closed.then_some("TRYAGAIN this slot is being restored from a backup; nothing was done")
 }

@@ -1,0 +1,247 @@
+//! Lists the commands that have each property, so that none gains or loses one through `..`.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use trefoil_commands::{
+    AclExemption, Availability, ChannelUse, Conditional, Group, RouteClass, Spec, Traits,
+};
+use trefoil_node::table::{Entry, Run, TABLE};
+
+const TRAITS: &[(Traits, &str)] = &[
+    (Traits::EXTERNAL_EFFECTS, "migrate"),
+    (Traits::IDEMPOTENCE_KEY, "xadd"),
+    (Traits::APPENDS_CHANGES, "changes.append"),
+    (Traits::ALWAYS_TOUCHES, "touch"),
+    (Traits::SELECTS_DB, "select"),
+    (Traits::NO_KEYSPACE, "time"),
+    (
+        Traits::MEMCACHED,
+        "mc.append mc.cas mc.claim mc.decr mc.del mc.expireall mc.flushat mc.gat mc.get mc.incr \
+         mc.keys mc.noop mc.set",
+    ),
+    (
+        Traits::KEEPS_CACHING,
+        "client|caching client|capa client|getname client|getredir client|help client|id \
+         client|info client|kill client|list client|no-evict client|no-touch client|pause \
+         client|reply client|setinfo client|setname client|tracking client|trackinginfo \
+         client|unblock client|unpause",
+    ),
+    (
+        Traits::ABOUT_USERS,
+        "acl|cat acl|deluser acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|load \
+         acl|log acl|save acl|setuser acl|users acl|whoami",
+    ),
+    (Traits::CURSOR, "scan hscan sscan zscan"),
+    (Traits::MAY_CLAIM_TOKEN, "mc.get"),
+    (Traits::KEY_PATTERNS, "sort sort_ro"),
+    (Traits::SPLITS_BY_SHARD, "json.mget"),
+    (Traits::RESTORES_SLOTS, "restore unlink"),
+    (Traits::ANY_NODE, "sunsubscribe"),
+    (Traits::NEVER_FORWARDED, "ssubscribe"),
+    (Traits::POLLS, "changes|read"),
+    (Traits::PROXY_ASKS_LEADER, "session|token config|get"),
+    (Traits::LOGS_REPLY, "conflict|resolve"),
+    (
+        Traits::ABOUT_SESSION,
+        "consistency session|help session|leader session|outcome session|reads session|resume \
+         session|route session|routing session|shards session|token session|user",
+    ),
+    (
+        Traits::WHILE_SUBSCRIBED,
+        "subscribe unsubscribe psubscribe punsubscribe ssubscribe sunsubscribe ping quit reset",
+    ),
+    (Traits::STARTS_PAUSE, "client|pause"),
+    (
+        Traits::DEBUG_ONLY,
+        "debug|digest debug|digest-value debug|error debug|help debug|loadaof debug|object \
+         debug|protocol debug|quicklist-packed-threshold debug|reload debug|set-active-expire \
+         debug|sleep debug|type-sample debug|types",
+    ),
+    (
+        Traits::CLUSTER_EMULATION,
+        "cluster|info cluster|links cluster|myid cluster|myshardid cluster|nodes \
+         cluster|replicas cluster|shards cluster|slaves cluster|slots",
+    ),
+    (
+        Traits::SENTINEL_EMULATION,
+        "sentinel|ckquorum sentinel|config sentinel|debug sentinel|failover \
+         sentinel|flushconfig sentinel|get-master-addr-by-name \
+         sentinel|get-primary-addr-by-name sentinel|help sentinel|is-master-down-by-addr \
+         sentinel|is-primary-down-by-addr sentinel|master sentinel|masters sentinel|monitor \
+         sentinel|myid sentinel|pending-scripts sentinel|primaries sentinel|primary \
+         sentinel|remove sentinel|replicas sentinel|reset sentinel|sentinels sentinel|set \
+         sentinel|simulate-failure sentinel|slaves",
+    ),
+    (
+        Traits::NEEDS_PERSISTENCE,
+        "save bgsave changes changes|help changes|read changes|slot bgrewriteaof waitaof \
+         debug|reload debug|loadaof replicaof slaveof sync psync failover replication \
+         replication|accept-clock replication|backup replication|clock replication|diverged \
+         replication|drain replication|forget replication|help replication|lag \
+         replication|members replication|peer replication|promise replication|receipts \
+         replication|repair replication|scrub replication|status replication|verify \
+         keyspace|alter cluster|failover cluster|forget cluster|promote-voter \
+         cluster|demote-voter sentinel|failover",
+    ),
+    (
+        Traits::CHECKS_LEVEL,
+        "once restore acl|setuser acl|load cluster|rebalance replication|drain \
+         replication|accept-clock pubsub|channels pubsub|help pubsub|numpat pubsub|numsub \
+         pubsub|shardchannels pubsub|shardnumsub eval eval_ro evalsha evalsha_ro fcall fcall_ro",
+    ),
+    (Traits::OPENS_STREAM, "session|leader"),
+    (
+        Traits::SETS_STREAM_CONTEXT,
+        "hello select consistency session|resume session|shards session|routing session|reads \
+         multi",
+    ),
+    (
+        Traits::STREAM_PROTOCOL,
+        "hello select consistency session|resume session|shards session|routing session|reads \
+         session|token session|outcome ping client|tracking replication|promise",
+    ),
+    (Traits::FOLLOWER_HANDSHAKE, "replication|peer session|user"),
+    (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
+];
+
+const ROUTES: &[(RouteClass, &str)] = &[
+    (RouteClass::Read, "function|list function|dump conflict|siblings changes|read"),
+    (RouteClass::Write, "conflict|resolve once"),
+    (RouteClass::Scan, "scan"),
+    (RouteClass::Watch, "watch"),
+    (RouteClass::Unwatch, "unwatch"),
+    (RouteClass::Multi, "multi"),
+    (RouteClass::Exec, "exec"),
+    (RouteClass::Discard, "discard"),
+    (RouteClass::CountsReplicas, "wait waitaof"),
+    (RouteClass::FindsReplicas, "session|route"),
+];
+
+const CONDITIONAL: &[(Conditional, &str)] = &[
+    (
+        Conditional::Always,
+        "once setnx msetnx getset getdel delifeq hsetnx hgetdel renamenx smove lpop rpop lmpop \
+         lmove rpoplpush blpop brpop blmpop blmove brpoplpush spop zpopmin zpopmax zmpop \
+         bzpopmin bzpopmax bzmpop xreadgroup xclaim xautoclaim changes.append json.arrpop \
+         mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim eval evalsha fcall",
+    ),
+    (
+        Conditional::WithOptions {
+            first: 3,
+            options: &["nx", "xx", "get", "ifeq", "ifne", "ifdeq", "ifdne"],
+        },
+        "set msetex",
+    ),
+    (Conditional::WithOptions { first: 2, options: &["ifeq", "ifne", "ifdeq", "ifdne"] }, "delex"),
+    (Conditional::WithOptions { first: 3, options: &["acked"] }, "xackdel"),
+    (Conditional::WithOptions { first: 4, options: &["nx", "xx"] }, "json.set"),
+    (Conditional::WithOptions { first: 2, options: &["idmp", "idmpauto"] }, "xadd"),
+    (Conditional::WithOptions { first: 2, options: &["fnx", "fxx"] }, "hsetex"),
+    (
+        Conditional::WithOptions { first: 2, options: &["nx", "xx", "gt", "lt"] },
+        "zadd geoadd expire pexpire expireat pexpireat",
+    ),
+    (
+        Conditional::WithOptions { first: 3, options: &["nx", "xx", "gt", "lt"] },
+        "hexpire hpexpire hexpireat hpexpireat",
+    ),
+];
+
+const CHANNELS: &[(ChannelUse, &str)] = &[
+    (ChannelUse::Publishes, "publish spublish"),
+    (ChannelUse::Subscribes, "subscribe ssubscribe"),
+    (ChannelUse::SubscribesToPatterns, "psubscribe"),
+];
+
+const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
+    (AclExemption::Always, "session|leader"),
+    (AclExemption::Peer, "session|token session|resume session|shards session|reads multi"),
+    (AclExemption::Stream, "session|outcome"),
+    (AclExemption::PeerOrDelegated, "session|routing"),
+    (AclExemption::SlotAppender, "changes|slot"),
+    (
+        AclExemption::Delegated,
+        "select changes.append consistency ping client|tracking replication|promise \
+         replication|peer",
+    ),
+    (AclExemption::Relay, "publish spublish"),
+];
+
+const LEVEL_OPTIONS: &[(&[&str], &str)] = &[
+    (&["idmp", "idmpauto"], "xadd"),
+    (&["failover-timeout", "leader-zones", "cross-zone"], "keyspace|alter"),
+];
+
+const ON_SENTINEL_PORT: &str = "acl acl|cat acl|deluser \
+     acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|load \
+     acl|log acl|save acl|setuser acl|users acl|whoami auth command command|count \
+     command|docs command|getkeys command|getkeysandflags command|help command|info \
+     command|list hello info ping psubscribe punsubscribe quit role sentinel \
+     sentinel|ckquorum sentinel|config sentinel|debug sentinel|failover \
+     sentinel|flushconfig sentinel|get-master-addr-by-name \
+     sentinel|get-primary-addr-by-name sentinel|help sentinel|is-master-down-by-addr \
+     sentinel|is-primary-down-by-addr sentinel|master sentinel|masters sentinel|monitor \
+     sentinel|myid sentinel|pending-scripts sentinel|primaries sentinel|primary \
+     sentinel|remove sentinel|replicas sentinel|reset sentinel|sentinels sentinel|set \
+     sentinel|simulate-failure sentinel|slaves subscribe unsubscribe client client|caching \
+     client|getname client|getredir client|help client|id client|info client|kill \
+     client|list client|no-evict client|pause client|reply client|setinfo client|setname \
+     client|tracking client|trackinginfo client|unblock client|unpause";
+
+/// Whether a connection or server command is expected to be available on a proxy.
+fn is_expected_on_proxy(entry: &Entry) -> bool {
+    let name = entry.full_name.as_str();
+    match name.split_once('|').unwrap_or((name, "")) {
+        (_, "help") | ("config", "get" | "resetstat") | ("session", "token" | "resume") => true,
+        // The presentation answers these as a standalone server does.
+        ("cluster", "info" | "nodes" | "shards" | "slots" | "keyslot") | ("sentinel", _) => true,
+        ("acl", "save") | ("session", _) | ("function", "stats") => false,
+        ("acl" | "command" | "info" | "module" | "role" | "shutdown" | "time", _) => true,
+        _ => matches!(entry.spec.group, Group::Connection | Group::Pubsub | Group::Scripting),
+    }
+}
+
+/// Asserts that exactly the commands in `names` have a property, in each of their forms.
+fn check(property: impl Debug, names: &str, has: impl Fn(&Spec) -> bool) {
+    let mut found = BTreeSet::new();
+    for entry in TABLE.with_subcommands() {
+        let name = entry.full_name.as_str();
+        if has(&entry.spec) {
+            found.insert(name);
+        }
+        for form in &entry.forms {
+            assert_eq!(has(&form.spec), has(&entry.spec), "{property:?} in a form of {name}");
+        }
+    }
+    assert_eq!(found, names.split_whitespace().collect::<BTreeSet<_>>(), "{property:?}");
+}
+
+/// Asserts that the commands in `rows` have their row's value, and all others the default.
+fn check_choice<T: PartialEq + Debug>(rows: &[(T, &str)], of: impl Fn(&Spec) -> T) {
+    for (value, names) in rows {
+        check(value, names, |spec| of(spec) == *value);
+    }
+    let default = of(&Spec::BASE);
+    let listed: Vec<&str> = rows.iter().map(|row| row.1).collect();
+    check(("not", &default), &listed.join(" "), |spec| of(spec) != default);
+}
+
+#[test]
+fn each_property_belongs_to_exactly_the_listed_commands() {
+    crate::install_commands();
+    for &(traits, names) in TRAITS {
+        check(traits, names, |spec| spec.traits.has(traits));
+    }
+    check_choice(ROUTES, |spec| spec.route);
+    check_choice(CONDITIONAL, |spec| spec.conditional);
+    check_choice(CHANNELS, |spec| spec.channels);
+    check_choice(ACL_EXEMPTIONS, |spec| spec.acl_exemption);
+    check_choice(LEVEL_OPTIONS, |spec| spec.level_options);
+    check("on_sentinel_port", ON_SENTINEL_PORT, |spec| spec.on_sentinel_port == Availability::Yes);
+    // A proxy forwards every data command.
+    for entry in TABLE.with_subcommands().filter(|entry| matches!(entry.run, Run::Node(_))) {
+        let name = &entry.full_name;
+        assert_eq!(entry.spec.is_available_on_proxy(), is_expected_on_proxy(entry), "{name}");
+    }
+}
