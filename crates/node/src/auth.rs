@@ -142,7 +142,7 @@ pub(crate) fn log_in(session: &mut Session, account: &Arc<Account>) {
 }
 
 fn record_failure(call: &mut NodeCall<'_>, name: &[u8]) {
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     call.session.publish(now_ms);
     let context = if call.worker.is_in_exec() { "multi" } else { "toplevel" };
     let event = Event::new(Cause::Auth, context, call.args.name(), name);
@@ -225,7 +225,7 @@ pub fn authenticate_stream(
             Credential::Link | Credential::Proof(_) => UNKNOWN_USER,
         };
         let event = Event::new(Cause::Auth, "toplevel", b"AUTH", name);
-        event.record(&node.acl.log, &node.settings, &session.record, worker.writer.now_ms);
+        event.record(&node.acl.log, &node.settings, &session.record, worker.now_ms());
         return Err(error);
     };
     log_in(session, account);

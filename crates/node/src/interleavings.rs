@@ -117,7 +117,8 @@ impl Stock {
                 self.waiters.claim_next((0, NAMES[at]), ValueKind::List, |_| true)
         {
             let reply = vec![values.remove(0)];
-            waiter.answer(Answer { reply, depends_on: Lsn::ZERO, role_generation: 0 });
+            let took = std::time::Duration::ZERO;
+            waiter.answer(Answer { reply, depends_on: Lsn::ZERO, role_generation: 0, took });
             self.bells[waiter.address.worker as usize].ring();
         }
     }

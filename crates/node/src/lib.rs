@@ -14,6 +14,7 @@ pub mod event_loop;
 pub mod fan_out;
 #[cfg(all(test, shuttle))]
 mod interleavings;
+mod invoke;
 mod journal;
 pub mod long_calls;
 pub mod mail;

@@ -7,18 +7,17 @@
 //! The thread runs one command at a time. While it is busy, workers run long commands themselves,
 //! also on detached keys and outside the exclusive gate.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{Call, CommandError, Hold};
+use trefoil_commands::{CommandError, Hold};
 use trefoil_store::txn::{DetachedKeys, Writer};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
+use crate::invoke::Invocation;
 use crate::mail::{Address, Mail, Post};
 use crate::sync::{Condvar, Mutex, MutexGuard};
-use crate::table::Run;
 use crate::waiters::Request;
 
 /// The submission slot of the background thread.
@@ -44,7 +43,7 @@ pub(crate) struct LongCall {
     pub(crate) string_len_max: usize,
     /// See [`ReplyBuf::allow`].
     pub(crate) reply_len_max: u64,
-    pub(crate) apart: DetachedKeys,
+    pub(crate) detached: DetachedKeys,
     pub(crate) writer: Writer,
     pub(crate) effort: Effort,
 }
@@ -62,7 +61,7 @@ pub(crate) struct Effort {
 
 /// The result of a long command.
 pub(crate) struct Finished {
-    pub(crate) apart: DetachedKeys,
+    pub(crate) detached: DetachedKeys,
     pub(crate) writer: Writer,
     pub(crate) reply: Vec<u8>,
     /// `Ok(true)` if the command found nothing and would block.
@@ -84,23 +83,17 @@ impl LongCall {
     /// Runs the command on its detached keys.
     pub(crate) fn run(self) -> Finished {
         let LongCall { request, db, protocol, string_len_max, reply_len_max, .. } = self;
-        let LongCall { apart, mut writer, effort, .. } = self;
-        let Run::Data(handler, _) = request.entry.run else {
-            unreachable!("only commands on data take long")
-        };
+        let LongCall { detached, mut writer, effort, .. } = self;
         let (begun, mut out) = (Instant::now(), ReplyBuf::new());
         out.allow(reply_len_max);
-        let mut txn = apart.txn(&mut writer, db);
-        let result = catch_unwind(AssertUnwindSafe(|| {
-            let (args, txn, out) = (request.args(), &mut txn, Reply::new(&mut out, protocol));
-            let (hold, first_key, wait) = (Hold::Long, None, None);
-            let mut call = Call { args, txn, out, db, string_len_max, hold, first_key, wait };
-            handler(&mut call).map(|()| call.wait.is_some())
-        }));
+        let mut txn = detached.txn(&mut writer, db);
+        let (entry, args, hold) = (request.entry, request.args(), Hold::Long);
+        let invocation = Invocation { entry, args, db, string_len_max, hold, first_key: None };
+        let result = invocation.run(&mut txn, Reply::new(&mut out, protocol));
         let depends_on = txn.commit().depends_on;
-        let result = result.unwrap_or(Err(PANICKED));
+        let result = result.map(|wait| wait.is_some());
         let took_ns = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        Finished { apart, writer, reply: out.into_bytes(), result, depends_on, effort, took_ns }
+        Finished { detached, writer, reply: out.into_bytes(), result, depends_on, effort, took_ns }
     }
 }
 
@@ -110,8 +103,9 @@ impl Completion {
         Arc::new(Completion { address, finished: Mutex::new(Some(finished)) })
     }
 
-    pub(crate) fn is_finished(&self) -> bool {
-        lock(&self.finished).is_some()
+    /// The role generation in which the keys were detached, once the command has finished.
+    pub(crate) fn finished_in(&self) -> Option<u64> {
+        lock(&self.finished).as_ref().map(|finished| finished.effort.role_generation)
     }
 
     /// Whether the result has changes to install, or the command must run again.
@@ -136,21 +130,21 @@ impl LongCalls {
         if !state.is_idle || state.next.is_some() {
             return Err(call);
         }
-        let promised = Arc::new(Completion { address, finished: Mutex::new(None) });
-        state.next = Some((call, Arc::clone(&promised)));
+        let completion = Arc::new(Completion { address, finished: Mutex::new(None) });
+        state.next = Some((call, Arc::clone(&completion)));
         self.filled.notify_one();
-        Ok(promised)
+        Ok(completion)
     }
 
     /// The thread's loop: runs submitted commands until the node stops.
     pub fn run(&self, post: &dyn Post) {
-        while let Some((call, promised)) = self.wait() {
+        while let Some((call, completion)) = self.wait() {
             let finished = call.run();
             // Before the client can get its reply: its next long command must not find the thread
             // busy.
             lock(&self.state).is_idle = true;
-            *lock(&promised.finished) = Some(finished);
-            post.post(promised.address.worker, Mail::Resume(promised.address));
+            *lock(&completion.finished) = Some(finished);
+            post.post(completion.address.worker, Mail::Resume(completion.address));
         }
     }
 
@@ -179,7 +173,3 @@ impl LongCalls {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
-
-pub(crate) const PANICKED: CommandError = CommandError::Other(
-    "ERR internal error; any changes that the command had already made are kept",
-);

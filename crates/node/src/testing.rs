@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use crate::mail::transfer::Transfer;
 use crate::mail::{Mail, Post};
 use crate::node::Node;
-use crate::session::Session;
+use crate::session::{Session, Suspended};
 use crate::worker::{Flow, Worker};
 use trefoil_clock::{ClusterId, EpochTable, Hlc, Identity, Lsn, NodeId};
 use trefoil_config::settings::{Fsync, Settings};
@@ -144,7 +144,9 @@ impl TestNode {
             client.run_within_turn(worker, words);
             client.session.publish(self.now_ms);
             let _wake = worker.end_turn();
-            if client.flow != Flow::Retry || client.session.promised.is_none() {
+            if client.flow != Flow::Retry
+                || !matches!(client.session.suspended, Some(Suspended::Long(_)))
+            {
                 break;
             }
         }
@@ -165,7 +167,7 @@ impl TestClient {
         let prepared = worker.prepare(&self.session, args);
         worker.begin_commands();
         let ran = worker.run(&mut self.session, args, &prepared, &mut self.out);
-        (self.flow, self.depends_on) = (ran.flow, ran.depends_on);
+        (self.flow, self.depends_on) = (ran.flow, ran.depends_on());
     }
 
     /// Takes the output written since the last call.

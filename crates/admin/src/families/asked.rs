@@ -47,10 +47,10 @@ pub(super) fn ask(
     call: &mut NodeCall<'_>,
     request: impl FnOnce() -> Request,
 ) -> Result<Option<Done>, CommandError> {
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     let node = Arc::clone(&call.worker.node);
     // Register before checking, so that a later answer wakes this worker.
-    call.worker.expect_change_since(node.replication.changes());
+    call.worker.router().expect_change_since(node.replication.changes());
     let Some(waiting) = &call.session.waiting else {
         let asked = Asked::Answer(give(call, request())?);
         let until_ms = now_ms.saturating_add(REQUEST_TIMEOUT_MS);
@@ -88,7 +88,7 @@ pub(super) fn ask(
 
 /// Stores the state of the session's request.
 fn note(call: &mut NodeCall<'_>, asked: Asked) {
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     if let Some(waiting) = &mut call.session.waiting {
         if asked != Asked::Again {
             waiting.asked_ms = now_ms;
@@ -109,7 +109,7 @@ pub(super) fn is_early(error: &RequestError) -> bool {
 
 /// Retries the command until the committed change takes effect or `until_ms` passes.
 pub(super) fn keep_waiting(call: &mut NodeCall<'_>, until_ms: Option<u64>) {
-    let until_ms = until_ms.unwrap_or(call.worker.writer.now_ms);
+    let until_ms = until_ms.unwrap_or(call.worker.now_ms());
     let waiters = &call.worker.node.counters.waiting;
     call.session.waiting = Some(Box::new(Waiting::new(until_ms, Lsn::ZERO, waiters)));
 }
@@ -130,9 +130,10 @@ pub(super) fn commit(
         keep_waiting(call, waiting.map(|(_, until_ms)| until_ms));
     }
     // Register before checking, so that a later change wakes this worker.
-    call.worker.expect_change_since(call.worker.node.replication.changes());
+    let seen = call.worker.node.replication.changes();
+    call.worker.router().expect_change_since(seen);
     let is_over =
-        call.session.waiting.as_ref().is_none_or(|it| it.until_ms <= call.worker.writer.now_ms);
+        call.session.waiting.as_ref().is_none_or(|it| it.until_ms <= call.worker.now_ms());
     if !is_over && !is_in_force(&call.worker.node) {
         return Ok(Flow::Retry);
     }

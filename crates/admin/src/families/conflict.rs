@@ -13,7 +13,7 @@ use trefoil_replica::regions::check_handler;
 use trefoil_store::Kind;
 use trefoil_store::collection::Field;
 use trefoil_store::crdt::{Conflict, Write};
-use trefoil_store::txn::{Deadline, Txn, WrongType, set_handler};
+use trefoil_store::txn::{Deadline, WrongType, set_handler};
 use trefoil_store::types::Registered;
 
 use super::fields::{Fields, write_all};
@@ -100,15 +100,12 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
         ..SUBCOMMAND
     },
     |call| {
-        if !call.worker.may_touch_data() {
-            return Ok(Flow::Retry);
-        }
         let node = Arc::clone(&call.worker.node);
         let map = node.regions.as_ref().ok_or(ONE_REGION)?.map();
         let (key, db) = (node.keyspace.key(call.args.get(2)), call.session.db);
-        let mut txn = Txn::single(&node.keyspace, &mut call.worker.writer, db, &key);
-        let siblings = txn.siblings(&key);
-        txn.commit();
+        let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+        let siblings = reader.key(db, &key).siblings(&key);
+        call.depend_on(node.keyspace.sequencer().last_lsn());
         let of_place = |(name, writes): &(Box<[u8]>, Vec<Write>)| -> Vec<Fields> {
             let row = |Write { dot, value, .. }: &Write| {
                 let mut fields = Fields::default();
@@ -149,9 +146,8 @@ fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         5 => (Some(call.args.get(3)), call.args.get(4)),
         _ => return Err(CommandError::Syntax),
     };
-    let (key, db) = (node.keyspace.key(call.args.get(2)), call.session.db);
-    let resolved = call.worker.run_alone(|node, writer| {
-        let mut txn = Txn::single(&node.keyspace, writer, db, &key);
+    let key = node.keyspace.key(call.args.get(2));
+    call.write_key(&key, |txn, reply| {
         let is_json = txn.peek(&key).is_some_and(|it| it.kind == Kind::Other(Registered::Json));
         match name {
             _ if is_json => {
@@ -166,13 +162,9 @@ fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 hash.put(Field { name, value, deadline });
             }
         }
-        call.session.record_ok(&mut txn);
-        Ok(txn.commit())
-    });
-    let Some(resolved) = resolved else { return Ok(Flow::Retry) };
-    call.depends_on = resolved?.depends_on;
-    call.reply().ok();
-    Ok(Flow::Continue)
+        reply.ok();
+        Ok(())
+    })
 }
 
 const HANDLER: Command<NodeHandler> = Command::new(
@@ -220,11 +212,8 @@ fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.reply().error(&format!("ERR the handler can't be used: {why}"));
         return Ok(Flow::Continue);
     }
-    let set = call
-        .worker
-        .run_alone(|node, writer| set_handler(&node.keyspace, writer, (name, source), None));
-    let Some(outcome) = set else { return Ok(Flow::Retry) };
-    call.depends_on = outcome.depends_on;
+    let Some(permit) = call.admit_exclusive_write()? else { return Ok(Flow::Retry) };
+    call.write(permit, |keyspace, writer| set_handler(keyspace, writer, (name, source), None));
     call.reply().ok();
     Ok(Flow::Continue)
 }

@@ -68,7 +68,7 @@ fn mint(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let claims = Claims {
         key: key.to_owned(),
         access,
-        exp: (call.worker.writer.now_ms.div_ceil(1_000) + lifetime_s).into(),
+        exp: (call.worker.now_ms().div_ceil(1_000) + lifetime_s).into(),
         nbf: None,
         user: (name != DEFAULT_USER).then(|| user.to_owned()),
         create,

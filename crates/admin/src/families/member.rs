@@ -223,9 +223,9 @@ fn submit(
     call: &mut NodeCall<'_>,
     request: impl FnOnce(&NodeCall<'_>, &Table) -> Result<Request, CommandError>,
 ) -> Result<Flow, CommandError> {
-    let (node, now_ms) = (Arc::clone(&call.worker.node), call.worker.writer.now_ms);
+    let (node, now_ms) = (Arc::clone(&call.worker.node), call.worker.now_ms());
     let live = &node.control_plane.live;
-    call.worker.expect_change_since(node.replication.changes());
+    call.worker.router().expect_change_since(node.replication.changes());
     let Some(&Waiting { asked: Asked::Answer(id), until_ms, .. }) = call.session.waiting.as_deref()
     else {
         if call.worker.is_in_exec() {

@@ -56,7 +56,5 @@ fn is_secret(args: Args<'_>, at: usize) -> bool {
 }
 
 fn run(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let ran = call.worker.run_once(call.session, call.args, call.out)?;
-    call.depends_on = ran.depends_on;
-    Ok(ran.flow)
+    call.worker.run_once(call.session, call.args, call.out)
 }

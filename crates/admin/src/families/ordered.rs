@@ -25,11 +25,11 @@ pub(super) fn carry_out(
     order: impl FnOnce() -> PeerCommand,
     is_done: impl Fn(&Replication) -> bool,
 ) -> Result<Flow, CommandError> {
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     let node = Arc::clone(&call.worker.node);
     let until_ms = call.session.waiting.as_ref().map(|waiting| waiting.until_ms);
     // Register before checking, so that a later change wakes this worker.
-    call.worker.expect_change_since(node.replication.changes());
+    call.worker.router().expect_change_since(node.replication.changes());
     if until_ms.is_none() {
         node.replication.orders.put(order());
         node.post.wake_peers();

@@ -216,7 +216,7 @@ const SPUBLISH: Command<NodeHandler> = Command::new(
 fn publish(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
     let (channel, payload) = (call.args.get(1), call.args.get(2));
     let receivers = match call.session.relay() {
-        None => call.worker.publish_message(kind, channel, payload),
+        None => call.worker.executor.publish_message(kind, channel, payload),
         relay => call.worker.node.broadcast(kind, channel, payload, relay),
     };
     call.reply().integer(receivers as i64);
@@ -281,7 +281,7 @@ fn channels(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
 fn census(call: &mut NodeCall<'_>, query: &Query) -> Option<Tally> {
     match call.worker.is_in_exec() {
         true => Some(call.worker.node.hub.tally(query)),
-        false => call.session.take_census(&call.worker.node, query, call.worker.writer.now_ms),
+        false => call.session.take_census(&call.worker.node, query, call.worker.now_ms()),
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) fn check_demotion(
         return Ok(());
     }
     // A transaction cannot wait for the probe, but the Sentinel repeats it.
-    let target = node.new_redis_source(host, port, call.worker.writer.now_ms);
+    let target = node.new_redis_source(host, port, call.worker.now_ms());
     let kind = node.redis.probe(client, &target);
     if kind.is_some() {
         node.redis.end_probe(client);

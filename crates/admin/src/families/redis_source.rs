@@ -82,7 +82,7 @@ fn cut_over_from_cluster(
              cutover-allow-incomplete yes to stop following anyway"
         )));
     }
-    let cutover = Cutover { since_ms: source.since_ms, at_ms: call.worker.writer.now_ms };
+    let cutover = Cutover { since_ms: source.since_ms, at_ms: call.worker.now_ms() };
     if !change_source(call, None, Some(cutover))? {
         return Ok(Some(Flow::Retry));
     }
@@ -100,7 +100,7 @@ fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
         node.redis_coverage(shard).is_some_and(|it| it.since_ms == since_ms && it.is_following)
     });
     if let Some(shard) = late {
-        let is_recent = call.worker.writer.now_ms.abs_diff(at_ms) < CUTOVER_TIMEOUT_MS;
+        let is_recent = call.worker.now_ms().abs_diff(at_ms) < CUTOVER_TIMEOUT_MS;
         if is_recent && !call.worker.is_in_exec() {
             return Ok(Some(Flow::Retry));
         }
@@ -154,7 +154,7 @@ pub(super) fn follow(
         return Ok(None);
     }
     let (client, target) =
-        (call.session.address.id, node.new_redis_source(host, port, call.worker.writer.now_ms));
+        (call.session.address.id, node.new_redis_source(host, port, call.worker.now_ms()));
     // A transaction, in which Sentinel sends the command, cannot wait for a probe. The link reports
     // a target that is of no use, and keeps the data.
     if call.worker.is_in_exec() {

@@ -7,7 +7,6 @@ use trefoil_commands::{
     Spec, Traits,
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_store::txn::{StripeId, Txn};
 
 /// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
@@ -59,9 +58,7 @@ const EXEC: Command<NodeHandler> = Command::new(
 );
 
 fn exec(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let ran = call.worker.exec(call.session, call.out)?;
-    call.depends_on = ran.depends_on;
-    Ok(ran.flow)
+    call.worker.exec(call.session, call.out)
 }
 
 const DISCARD: Command<NodeHandler> = Command::new(
@@ -106,18 +103,13 @@ const WATCH: Command<NodeHandler> = Command::new(
 );
 
 fn watch(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.may_touch_data() {
-        return Ok(Flow::Retry);
-    }
-    let (db, worker) = (call.session.db, &mut *call.worker);
-    let keyspace = &worker.node.keyspace;
-    let transaction = call.session.transaction.get_or_insert_default();
-    transaction.begin_watching(worker.node.replication.role_generation());
-    for key in call.args.skip(1) {
-        let mut stripes = vec![StripeId::of(keyspace, db, &keyspace.key(key))];
-        let mut txn = Txn::several(keyspace, &mut worker.writer, db, &mut stripes);
-        transaction.watch(&mut txn, db, key);
-        txn.commit();
+    let role_generation = call.worker.replica.replication.role_generation();
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+    let (db, transaction) = (call.session.db, call.session.transaction.get_or_insert_default());
+    transaction.begin_watching(role_generation);
+    for name in call.args.skip(1) {
+        let key = reader.keyspace().key(name);
+        transaction.watch(&mut reader.key(db, &key), db, name);
     }
     call.session.record.watched.store(call.session.watched() as u32, Relaxed);
     call.reply().ok();

@@ -99,7 +99,7 @@ fn waitaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is_met = have >= wanted && (local == 0 || is_durable);
     if !is_met && !is_over(call, timeout_ms) {
         if local > 0 && !is_durable {
-            call.worker.sync_soon();
+            call.worker.executor.sync_soon();
         }
         return Ok(Flow::Retry);
     }
@@ -131,7 +131,7 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     }
     // A client that wrote through this node while it was a follower has a session clock.
     if session.waiting.is_none() {
-        worker.check_session(session).map_err(CommandError::Other)?;
+        worker.router().check_session(session).map_err(CommandError::Other)?;
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
 fn count(call: &mut NodeCall<'_>, has: impl Fn(&FollowerRow) -> bool) -> i64 {
     // Read before the rows, so that a later change wakes this worker.
     let changes = call.worker.node.replication.changes();
-    call.worker.expect_change_since(changes);
+    call.worker.router().expect_change_since(changes);
     let rows = call.worker.node.replication.followers();
     rows.iter().filter(|row| row.state.is_online() && !row.is_read_replica && has(row)).count()
         as i64
@@ -171,7 +171,7 @@ fn is_over(call: &mut NodeCall<'_>, timeout_ms: u64) -> bool {
     if call.worker.is_in_exec() {
         return true;
     }
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     let target = target(call);
     let node = &call.worker.node;
     let (waiters, role_generation) = (&node.counters.waiting, node.replication.role_generation());

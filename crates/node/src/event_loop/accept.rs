@@ -90,7 +90,7 @@ impl EventLoop {
 
     fn new_session(&self, token: Token, (peer, local): (SocketAddr, SocketAddr)) -> Session {
         let (node, place) = (&self.worker.node, (self.worker.index as u32, token.0 as u32));
-        let record = node.clients.register(place, peer, local, self.worker.writer.now_ms);
+        let record = node.clients.register(place, peer, local, self.worker.now_ms());
         Session::new(record, node.first_restrictions())
     }
 }

@@ -167,10 +167,10 @@ impl EventLoop {
             return Some(DRAIN_INTERVAL);
         }
         let has_connections = !(self.ready.is_empty() && self.subscribers.is_empty());
-        if has_connections || self.needs_turn || self.worker.has_chores() {
+        if has_connections || self.needs_turn || self.worker.executor.has_background_work() {
             return Some(Duration::ZERO);
         }
-        let blocked = self.blocked.timeout(self.worker.writer.now_ms);
+        let blocked = self.blocked.timeout(self.worker.now_ms());
         let has_retries = self.worker.take_timed_retry() || self.bus.is_waiting;
         let timeouts = blocked.into_iter().chain(self.upstreams.timeout(has_retries));
         timeouts.min().filter(|timeout| *timeout < TICK)
@@ -442,7 +442,7 @@ impl EventLoop {
             Mail::Invalidated(address) => self.invalidate(address, None),
             Mail::Redirected(address, keys) => self.invalidate(address, Some(&keys)),
             Mail::Monitored(lines) => self.deliver_to_monitor(lines),
-            Mail::Arrived(mut arrivals) => self.worker.writer.arrivals.append(&mut arrivals),
+            Mail::Arrived(arrivals) => self.worker.executor.add_arrivals(arrivals),
             Mail::Resume(address) => {
                 let key = address.slot as usize;
                 if self.connections.get(key).is_some_and(|it| it.session.address == address) {

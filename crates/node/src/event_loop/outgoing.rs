@@ -30,7 +30,7 @@ impl EventLoop {
     /// Gets the turn's records written. If its replies need nothing else, this thread writes them
     /// itself, and the replies leave in the same turn.
     pub(super) fn write_log(&mut self) {
-        if !self.worker.take_queued() {
+        if !self.worker.executor.take_queued() {
             return;
         }
         let node = &self.worker.node;
@@ -90,8 +90,8 @@ impl EventLoop {
             if released.is_outdated(&node)
                 || node.releases() != releases
                 || (by_shard.is_some() && node.acknowledged() != logged)
-                || self.worker.has_seen_less_than_applied()
-                || self.worker.has_missed_a_change()
+                || self.worker.router().has_seen_less_than_applied()
+                || self.worker.router().has_missed_a_change()
             {
                 // The change happened before the mailbox was marked, so no other thread will wake
                 // this loop.

@@ -23,7 +23,7 @@ impl EventLoop {
 
     #[inline]
     pub(super) fn leave_moved_channels(&mut self) {
-        let version = self.worker.slots_version();
+        let version = self.worker.executor.slots_version();
         if std::mem::replace(&mut self.slots_version, version) == version {
             return;
         }

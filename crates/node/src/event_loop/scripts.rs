@@ -133,7 +133,7 @@ impl EventLoop {
         let ran = worker.run_supervised(&mut session, args, reply, self);
         self.scripts.running = None;
         // After a slow script, the time at which the turn began would make new keys expire early.
-        worker.writer.now_ms = self.environment.wall_ms();
+        worker.set_now_ms(self.environment.wall_ms());
         self.connections[key].session = session;
         ran
     }
@@ -148,9 +148,9 @@ impl EventLoop {
             reply.advance(piece.len());
         }
         forward::count_command(&mut connection.session, ran.flow, &connection.out, position);
-        if worker.gated && connection.out.position() > position {
-            if connection.waits(ran.depends_on, Lsn::ZERO) {
-                lists.wait(key, connection, position, ran.depends_on, worker);
+        if worker.executor.is_gated() && connection.out.position() > position {
+            if connection.waits(ran.depends_on(), Lsn::ZERO) {
+                lists.wait(key, connection, position, ran.depends_on(), worker);
             }
             connection.count_reply();
         }

@@ -73,8 +73,8 @@ impl EventLoop {
         if self.upstreams.timeout(false).is_some() {
             self.check_upstreams(now_ms);
         }
-        if self.worker.has_chores() {
-            self.worker.do_chores();
+        if self.worker.executor.has_background_work() {
+            self.worker.executor.do_background_work();
         }
     }
 

@@ -278,7 +278,7 @@ impl Turn {
         let mut prepared = [Prepared::default(); PREFETCH];
         // A reply does not wait for a record that is already released. A lease must be checked
         // after the command has run, so under a lease every reply waits.
-        let asks = worker.gated && !worker.is_leased();
+        let asks = worker.executor.is_gated() && !worker.executor.is_leased();
         let released = if asks { worker.node.released() } else { Lsn::ZERO };
         let mut start = 0;
         while start < self.commands.len() {
@@ -315,7 +315,7 @@ impl Turn {
                 match ran.flow {
                     Flow::Continue if is_queued && !is_tracking => {}
                     Flow::Continue => {
-                        worker.note_sizes(session, prepared, args, out.position() - position);
+                        worker.stats.note_sizes(session, prepared, args, out.position() - position);
                     }
                     Flow::Close => connection.closing = true,
                     Flow::Forward => {
@@ -328,16 +328,22 @@ impl Turn {
                         lists.park(source.connection, connection, ran.flow, worker);
                     }
                 }
-                if worker.gated && connection.out.position() > position {
-                    if connection.waits(ran.depends_on, released) {
-                        lists.wait(source.connection, connection, position, ran.depends_on, worker);
+                if worker.executor.is_gated() && connection.out.position() > position {
+                    if connection.waits(ran.depends_on(), released) {
+                        lists.wait(
+                            source.connection,
+                            connection,
+                            position,
+                            ran.depends_on(),
+                            worker,
+                        );
                     }
                     connection.count_reply();
                 }
             }
             start = end;
         }
-        self.finish(worker.writer.now_ms, connections, &mut lists);
+        self.finish(worker.now_ms(), connections, &mut lists);
     }
 
     /// Looks up a batch of commands, prefetches their keys and starts their timer.

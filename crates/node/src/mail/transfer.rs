@@ -164,7 +164,7 @@ pub fn io_failure(operation: &str, error: &io::Error) -> String {
 }
 
 /// A MIGRATE whose client is parked.
-pub(crate) struct Migration {
+pub struct Migration {
     pub(crate) request: Migrate,
     pub(crate) report: Arc<OnceLock<Report>>,
     pub(crate) attempts: u32,

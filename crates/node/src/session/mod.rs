@@ -16,23 +16,22 @@ mod retry;
 mod routes;
 mod sentinel;
 pub mod subscriptions;
+mod suspended;
 pub mod tracking;
 pub mod transaction;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use trefoil_clock::Lsn;
-use trefoil_replica::diverged::{Diff, Reapply};
 use trefoil_replica::redis_links::Handshake;
 use trefoil_replica::rejoin_state::SoleCopyPermit;
 use trefoil_wire::resp::{Protocol, ProtocolError};
 
 use crate::clients::{ClientRecord, Mark, NO_COMMAND};
 use crate::journal::Journal;
-use crate::long_calls::Completion;
 use crate::mail::Address;
-use crate::mail::transfer::Migration;
 use crate::node::Node;
 use crate::session::subscriptions::Subscriptions;
 use crate::session::tracking::ClientTracking;
@@ -47,6 +46,7 @@ pub use login::{Caller, Identity, Login};
 pub use presentation::{Presentation, ServerMode};
 pub use routes::Routes;
 pub(crate) use routes::SlotWatch;
+pub use suspended::{ScriptRestart, Suspended};
 
 /// The conditions that take a session off the fast path. One branch tests all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -121,22 +121,10 @@ pub struct Session {
     pub silence: Silence,
     /// Several commands arrived together.
     pub is_pipelined: bool,
-    /// The pending script gave up its stripe locks and has to run behind the exclusive gate.
-    pub(crate) restarts_script: bool,
-    /// The pending script has tried to write, and waits for followers.
-    pub(crate) is_script_postponed: bool,
-    /// The progress of REPLICATION DIVERGED APPLY.
-    pub reapply: Option<Box<Reapply>>,
-    /// The progress of REPLICATION DIVERGED DIFF.
-    pub diff: Option<Box<Diff>>,
-    /// The number of the request to compare followers that a command waits for.
-    pub comparison: Option<u64>,
+    /// The state of a command that runs in several steps.
+    pub suspended: Option<Suspended>,
     /// The state of a pending WAIT, WAITAOF, BLPOP or other waiting command.
     pub waiting: Option<Box<Waiting>>,
-    /// The pending result of a long command; goes with [`Restrictions::WAITS`].
-    pub promised: Option<Arc<Completion>>,
-    /// A MIGRATE in progress; goes with [`Restrictions::WAITS`].
-    pub(crate) migration: Option<Box<Migration>>,
     /// Its thread for CHANGES. A pending job goes with [`Restrictions::WAITS`].
     pub(crate) change_reads: Option<Box<change_reads::ChangeReads>>,
     /// The WATCH and MULTI state.
@@ -174,6 +162,8 @@ pub struct Waiting {
     pub asked_ms: u64,
     /// Set if it is blocked on keys; goes with [`Restrictions::WAITS`].
     pub(crate) waiter: Option<Arc<Waiter>>,
+    /// How long the command ran before it blocked on keys.
+    pub(crate) ran: Duration,
     /// The count of waiting sessions, including this one.
     counted: Arc<AtomicU64>,
     /// The connection's record, if it waits for followers or the disk.
@@ -205,6 +195,7 @@ impl Waiting {
             asked,
             asked_ms: 0,
             waiter,
+            ran: Duration::ZERO,
             counted,
             record,
         }
@@ -281,14 +272,8 @@ impl Session {
             published: (NO_COMMAND, 0),
             silence: Silence::None,
             is_pipelined: false,
-            restarts_script: false,
-            is_script_postponed: false,
-            reapply: None,
-            diff: None,
-            comparison: None,
+            suspended: None,
             waiting: None,
-            promised: None,
-            migration: None,
             change_reads: None,
             transaction: None,
             subscriptions: None,

@@ -297,6 +297,7 @@ impl Session {
         let Some(tracking) = &mut self.tracking else { return };
         let answered = tracking.outstanding.pop_front().unwrap_or_default();
         answered.overtaken.iter().for_each(|key| tracking.inbox.push(key));
+        tracking.inbox.on_replied();
     }
 
     /// The forwarding connection was lost, and up to `retries` commands will be run again.

@@ -257,7 +257,7 @@ impl Queue {
             // It may lock stripes itself.
             Run::Node(_) => {
                 matches!(entry.spec.group, Group::Server | Group::Cluster | Group::Scripting)
-                    || entry.spec.flags.has(Flags::EXCLUSIVE)
+                    || entry.spec.flags.has_any(Flags::EXCLUSIVE | Flags::CATALOG)
             }
         };
         if entry.has(Traits::SELECTS_DB)

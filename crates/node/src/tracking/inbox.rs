@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use trefoil_replica::sync::lock;
 
-use super::Name;
+use super::{Name, SERVED};
 use crate::mail::{Address, Mail, Post};
 
 /// Queued keys that need more memory than this are replaced by one full invalidation.
@@ -53,17 +53,31 @@ pub(crate) struct Inbox {
     pub(super) is_feed: bool,
     is_closed: AtomicBool,
     pending: Mutex<KeySet>,
+    /// The keys that the client's blocked command has changed, until it has its reply.
+    after_reply: Mutex<KeySet>,
     post: Arc<dyn Post>,
 }
 
 impl Inbox {
     pub(crate) fn new(address: Address, is_feed: bool, post: Arc<dyn Post>) -> Inbox {
-        let (is_closed, pending) = Default::default();
-        Inbox { address, is_feed, is_closed, pending, post }
+        let (is_closed, pending, after_reply) = Default::default();
+        Inbox { address, is_feed, is_closed, pending, after_reply, post }
     }
 
     pub(crate) fn push(&self, key: &Name) {
+        if SERVED.get() == Some(self.address.id) {
+            return lock(&self.after_reply).insert(key);
+        }
         self.update(|pending| pending.insert(key));
+    }
+
+    /// Queues the invalidations that have waited for a blocked command's reply.
+    pub(crate) fn on_replied(&self) {
+        let KeySet { is_all, keys, .. } = std::mem::take(&mut *lock(&self.after_reply));
+        if is_all {
+            self.push_all();
+        }
+        keys.iter().for_each(|key| self.push(key));
     }
 
     pub(crate) fn push_all(&self) {

@@ -33,11 +33,24 @@ pub(crate) type Name = Arc<[u8]>;
 thread_local! {
     /// The NOLOOP client whose write this thread is running.
     static WRITER: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The blocked client whose command this thread is running.
+    static SERVED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Suppresses invalidations to this client for the changes that the current thread makes next.
 pub(crate) fn set_noloop_writer(client: Option<u64>) {
     WRITER.set(client);
+}
+
+/// Runs the command of a blocked client. The invalidations that it causes for that client follow
+/// its reply, as for any other command. The thread's later changes are not its own client's.
+pub(crate) fn as_served_client<T>(client: u64, is_noloop: bool, run: impl FnOnce() -> T) -> T {
+    WRITER.set(is_noloop.then_some(client));
+    SERVED.set(Some(client));
+    let result = run();
+    WRITER.set(None);
+    SERVED.set(None);
+    result
 }
 
 /// The tracking state shared by all threads of a node.

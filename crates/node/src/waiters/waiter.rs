@@ -1,6 +1,7 @@
 //! One blocked client and the outcome of its wait.
 
 use std::sync::PoisonError;
+use std::time::Duration;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::Wait;
@@ -28,6 +29,8 @@ pub struct Waiter {
     pub(crate) term: Option<Term>,
     /// The state of its forwarding stream, if its reply must be logged.
     pub(crate) journal: Option<Box<Journal>>,
+    /// It tracks keys, and wants no invalidations for its own writes.
+    pub(crate) is_noloop: bool,
     kind: Kind,
     state: AtomicU8,
     /// The reply. It is set once, after the record that it depends on was handed to the log.
@@ -64,6 +67,8 @@ pub struct Answer {
     pub(crate) depends_on: Lsn,
     /// The role generation in which that record was written.
     pub(crate) role_generation: u64,
+    /// How long the command ran.
+    pub(crate) took: Duration,
 }
 
 impl Request {
@@ -118,6 +123,7 @@ impl Waiter {
             request,
             term: None,
             journal: None,
+            is_noloop: false,
             kind: wait.kind,
             state: AtomicU8::new(State::Waiting as u8),
             answer: Mutex::new(None),
@@ -151,7 +157,8 @@ impl Waiter {
     }
 
     pub(crate) fn answer(&self, answer: Answer) {
-        *self.answer.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+        let earlier = self.answer.lock().unwrap_or_else(PoisonError::into_inner).replace(answer);
+        assert!(earlier.is_none(), "a blocked client is served once");
     }
 
     pub(crate) fn take_answer(&self) -> Option<Answer> {

@@ -4,7 +4,7 @@ use trefoil_commands::{AclExemption, CommandError, Flags, Traits};
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::{Ran, Worker};
+use super::Worker;
 use crate::mail::Mail;
 use crate::node::Node;
 use crate::session::{Caller, Restrictions, Session};
@@ -20,20 +20,19 @@ impl Worker {
         entry: &Entry,
         args: Args<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         let is_in_flight = session.restrictions.has(Restrictions::IN_FLIGHT);
         let is_in_multi = session.restrictions.has(Restrictions::IN_MULTI);
-        if self.writer.following_ms.is_some() {
+        if self.executor.is_following() {
             // A change made through this follower is in force here once it is acknowledged.
             if self.node.awaits_users() {
-                self.expect_change();
-                self.needs_timed_retry = true;
-                return Some(Ran::independent(Flow::Retry));
+                self.router().retry_later();
+                return Some(Flow::Retry);
             }
             session.login.changes_users &= is_in_flight || is_in_multi;
         }
         if !session.login.refresh(&self.node) {
-            return Some(Ran::independent(Flow::Close));
+            return Some(Flow::Close);
         }
         if session.login.admits(&self.node, entry, args) || is_forwarding_protocol(session, entry) {
             self.note_user_change(session, entry);
@@ -41,9 +40,9 @@ impl Worker {
         }
         if is_in_flight {
             // The error must not overtake the replies to forwarded commands.
-            return Some(Ran::independent(Flow::Retry));
+            return Some(Flow::Retry);
         }
-        let now_ms = self.writer.now_ms;
+        let now_ms = self.now_ms();
         session.publish(now_ms);
         let context = if is_in_multi { "multi" } else { "toplevel" };
         let check = |caller: Caller| caller.check(&self.node, entry, args, context, now_ms).err();
@@ -61,7 +60,7 @@ impl Worker {
     /// Notes a permitted command after which this node must catch up with the leader's catalog.
     /// That delays all its clients. A proxy has only the users.
     fn note_user_change(&self, session: &mut Session, entry: &Entry) {
-        session.login.changes_users |= self.writer.following_ms.is_some()
+        session.login.changes_users |= self.executor.is_following()
             && entry.spec.flags.has(Flags::CATALOG)
             && (self.node.proxy.get().is_none() || entry.has(Traits::ABOUT_USERS));
     }
@@ -80,7 +79,7 @@ impl Worker {
             return Err(CommandError::Other("NOPERM the user of this connection has been deleted"));
         }
         let Some(caller) = session.restricted_caller() else { return Ok(()) };
-        let checked = caller.check(&self.node, entry, args, "multi", self.writer.now_ms);
+        let checked = caller.check(&self.node, entry, args, "multi", self.now_ms());
         checked.map_err(|denial| CommandError::Detailed(denial.error_at_exec()))
     }
 }
@@ -97,5 +96,17 @@ fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
         AclExemption::PeerOrDelegated => session.is_peer() || session.login.is_delegated,
         AclExemption::Relay => session.login.is_delegated && session.relay().is_some(),
         AclExemption::SlotAppender => session.appending_slot().is_some(),
+    }
+}
+
+impl Session {
+    /// Wakes a blocked command that the user may no longer run. It is then denied like a new one.
+    pub(crate) fn recheck_blocked_command(&self, node: &Node) {
+        if let Some(waiter) = self.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref())
+            && !self.login.allows(waiter.request.entry, waiter.request.args())
+            && waiter.claim(State::Withdrawn)
+        {
+            node.post.post(self.address.worker, Mail::Resume(self.address));
+        }
     }
 }

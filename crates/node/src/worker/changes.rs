@@ -7,16 +7,13 @@ use trefoil_commands::CommandError;
 use trefoil_replica::change_slots::{Cursor, Target};
 use trefoil_replica::changes::FeedError;
 use trefoil_replica::changes::feed::Start;
-use trefoil_wire::Args;
-use trefoil_wire::resp::ReplyBuf;
 
-use super::{NodeCall, Ran, UNBLOCKED_BY_CLIENT, Worker};
+use super::{NodeCall, UNBLOCKED_BY_CLIENT};
 use crate::clients::Wait;
 use crate::mail::Address;
 use crate::node::Node;
 use crate::session::change_reads::{Done, Job, JobQueue, Work};
 use crate::session::{Restrictions, Session, Waiting};
-use crate::table::{Entry, Run};
 
 /// Starts a thread that does the jobs in a queue, and wakes the connection's worker after each.
 pub type StartReader = fn(&Arc<Node>, &Arc<JobQueue>, Address) -> Result<(), FeedError>;
@@ -44,7 +41,7 @@ impl NodeCall<'_> {
         into: Option<&Target>,
         store: impl FnOnce(&mut Self, &Cursor) -> Result<bool, CommandError>,
     ) -> Result<Option<Cursor>, CommandError> {
-        let now_ms = self.worker.writer.now_ms;
+        let now_ms = self.worker.now_ms();
         let kept = self.session.change_reads.as_mut().and_then(|reads| reads.kept.take());
         let is_usable = |(cursor, since_ms): &(Cursor, u64)| {
             cursor.is_in_snapshot() == (start == Start::Snapshot) && now_ms < since_ms + KEPT_MS_MAX
@@ -129,23 +126,8 @@ impl Session {
         self.change_reads.as_ref()?.appending_slot
     }
 
-    fn pending_change_read(&self) -> Option<&Arc<Job>> {
+    pub(super) fn pending_change_read(&self) -> Option<&Arc<Job>> {
         self.change_reads.as_ref()?.pending.as_ref()
-    }
-}
-
-impl Worker {
-    /// Continues the session's CHANGES command. Returns `None` if it has none.
-    pub(super) fn resume_change_read(
-        &mut self,
-        session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
-        out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        session.pending_change_read()?;
-        let Run::Node(index) = entry.run else { return None };
-        let handler = self.handler(index, entry, session);
-        Some(self.run_node(session, args, (entry, handler), out))
     }
 }
 

@@ -1,33 +1,43 @@
-//! Command dispatch: looks a command up, checks that it may run, and calls its handler.
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::Ordering::Relaxed;
+//! Looks a command up, and runs a plain data command or a server command.
 
 use crossbeam_epoch::Guard;
-use trefoil_clock::Lsn;
-use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::CommandError::{NeedsRecacheToken, NeedsTransfer, TakesLong};
-use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold, Wait};
-use trefoil_config::event_classes;
-use trefoil_replica::wal::LogHealth;
-use trefoil_store::txn::{Outcome, Txn};
+use trefoil_commands::{CommandError, Flags, Hold};
 use trefoil_store::{Key, KeyHash};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::errors::{MISCONF, is_http, unknown_command, wrong_arity};
-use super::locks::Locks;
-use super::memory::Room;
-use super::serve::{Served, serve};
+use super::errors::{is_http, unknown_command, wrong_arity};
+use super::executor::{Admission, Locks, Progress, Scope};
+use super::route::may_lack_level;
 use super::waits::begin_to_wait;
-use super::{Prepared, Ran, UNDER_LEASE, Worker};
-use crate::journal::Recorded;
-use crate::long_calls::PANICKED;
-use crate::node::Node;
+use super::{Flow, NodeCall, Prepared, Ran, Worker};
+use crate::invoke::Invocation;
 use crate::session::Session;
 use crate::table::{Entry, Locking, Run, TABLE};
 use crate::waiters::Request;
-use crate::worker::{Flow, NodeCall, NodeHandler};
+
+/// A command and its arguments.
+#[derive(Clone, Copy)]
+pub(super) struct Command<'a> {
+    pub(super) entry: &'static Entry,
+    pub(super) args: Args<'a>,
+}
+
+/// A data command that has been admitted in this turn.
+#[derive(Clone, Copy)]
+pub(super) struct Admitted<'a> {
+    pub(super) command: Command<'a>,
+    pub(super) admission: Admission,
+}
+
+/// Why a data command has no reply yet.
+enum Interruption {
+    /// It has found nothing, and waits for a write.
+    Blocked,
+    /// Its handler has stopped before it changed or wrote anything, because of this need.
+    Needs(CommandError),
+}
 
 impl Worker {
     /// Looks a command up and prefetches its key's stripe.
@@ -38,9 +48,9 @@ impl Worker {
         if let Run::Data(_, Locking::Single) = entry.run
             && args.len() > 1
         {
-            let hash = self.node.keyspace.key(args.get(1)).hash();
+            let hash = self.replica.keyspace.key(args.get(1)).hash();
             prepared.hash = Some(hash);
-            self.node.keyspace.prefetch_stripe(session.db, hash);
+            self.replica.keyspace.prefetch_stripe(session.db, hash);
         } else if entry.has_variants() {
             prepared.entry = entry.within(args);
         }
@@ -50,7 +60,7 @@ impl Worker {
     /// Prefetches the buckets of all keys and then their entries, so that the cache misses overlap.
     #[inline]
     pub fn prefetch<const N: usize>(&self, prepared: &[Prepared], pinned: &Guard) {
-        let (keyspace, mut buckets) = (&self.node.keyspace, [None; N]);
+        let (keyspace, mut buckets) = (&self.replica.keyspace, [None; N]);
         for (Prepared { hash, db, .. }, bucket) in prepared.iter().zip(&mut buckets) {
             *bucket = hash.and_then(|hash| keyspace.prefetch_bucket(*db, hash, pinned));
         }
@@ -66,7 +76,7 @@ impl Worker {
     /// Restarts the command timer, so that earlier work is not charged to a command.
     #[inline]
     pub fn begin_commands(&mut self) {
-        self.stopwatch.start();
+        self.stats.restart_timer();
     }
 
     /// Runs a command.
@@ -78,6 +88,22 @@ impl Worker {
         prepared: &Prepared,
         out: &mut ReplyBuf,
     ) -> Ran {
+        let flow = self.dispatch(session, args, prepared, out);
+        if session.suspended.is_some() && !matches!(flow, Flow::Retry | Flow::Wait) {
+            // A command can be refused between two of its steps.
+            session.suspended = None;
+        }
+        self.executor.finish(flow)
+    }
+
+    #[inline]
+    pub(super) fn dispatch(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        prepared: &Prepared,
+        out: &mut ReplyBuf,
+    ) -> Flow {
         let Some(entry) = prepared.entry else {
             return self.refuse_unknown(session, args, out);
         };
@@ -86,225 +112,163 @@ impl Worker {
         if !entry.spec.takes(args.len()) {
             return self.reject(session, &wrong_arity(&entry.full_name), out);
         }
+        let command = Command { entry, args };
         if (!session.restrictions.is_none()
-            || self.node.is_special()
-            || !self.has_checked(session)
-            || self.needs_routing(prepared)
-            || self.may_lack_level(entry, args)
+            || self.replica.is_special()
+            || !self.routing.has_checked(session)
+            || self.executor.slots().needs_routing(prepared.hash)
+            || may_lack_level(self.executor.feature_level(), entry, args)
             || !session.login.admits(&self.node, entry, args))
-            && let Some(ran) = self.admit(session, entry, prepared, args, out)
+            && let Some(flow) = self.screen(session, command, prepared, out)
         {
-            return Ran { flow: flow_after_refusal(session, entry, ran.flow), ..ran };
+            return flow_after_refusal(session, entry, flow);
         }
-        if let Err(text) = self.node.feature_level.check(entry.spec.level, &entry.full_name) {
-            return self.deny(entry, session, &text, out);
+        if let Err(text) = self.replica.feature_level.check(entry.spec.level, &entry.full_name) {
+            self.stats.on_rejected(entry);
+            return self.refuse(session, &text, out);
         }
-        match entry.run {
-            Run::Data(handler, locking) => {
-                let may_be_alone = matches!(locking, Locking::Exclusive | Locking::Several);
-                if !self.pass.is_inside() && !may_be_alone {
-                    return Ran::independent(Flow::Retry);
-                }
-                if entry.spec.flags.has(Flags::WRITE) {
-                    self.publish_much();
-                    if self.node.log.holds_writes() {
-                        return Ran::independent(Flow::Retry);
-                    }
-                    if self.node.log.health() != LogHealth::Writing {
-                        return self.deny(entry, session, MISCONF, out);
-                    }
-                }
-                let limit = self.node.settings.data_limit();
-                if limit != 0 && self.pass.is_inside() {
-                    match self.make_room_for(entry, args, limit) {
-                        Room::Enough => {}
-                        _ if !entry.spec.flags.has(Flags::DENYOOM) => {}
-                        Room::Soon => return Ran::independent(Flow::Retry),
-                        Room::None => {
-                            return self.deny(entry, session, &self.out_of_memory_error(), out);
-                        }
-                    }
-                }
-                self.run_data(session, args, (entry, handler, locking), prepared.hash, out)
+        if let Run::Node(_) = entry.run {
+            return self.run_node(session, command, out);
+        }
+        match self.executor.admit(self.executor.intent_of(entry, args, session.address.id)) {
+            Ok(admission) => {
+                let hold = if self.may_detach(entry) { Hold::Brief } else { Hold::Long };
+                self.run_data(session, Admitted { command, admission }, prepared.hash, hold, out)
             }
-            Run::Node(index) => {
-                let handler = self.handler(index, entry, session);
-                self.run_node(session, args, (entry, handler), out)
-            }
+            Err(denial) => self.deny(entry, session, denial, out),
         }
     }
 
     #[cold]
-    fn refuse_unknown(&mut self, session: &mut Session, args: Args<'_>, out: &mut ReplyBuf) -> Ran {
-        if is_http(args) {
-            self.warn_of_http(session);
-            return Ran::independent(Flow::Close);
-        }
-        let ran = self.reject(session, &unknown_command(session.names, args), out);
-        let hidden = TABLE.meaning(session.names, args.name());
-        Ran {
-            flow: hidden.map_or(ran.flow, |entry| flow_after_refusal(session, entry, ran.flow)),
-            ..ran
-        }
-    }
-
-    pub(super) fn run_node(
+    fn refuse_unknown(
         &mut self,
         session: &mut Session,
         args: Args<'_>,
-        (entry, handler): (&Entry, NodeHandler),
         out: &mut ReplyBuf,
-    ) -> Ran {
-        let (start, begun) = (out.position(), self.stopwatch.last());
-        let depends_on = Lsn::ZERO;
-        let allowed = crate::cache_mode::check(&self.node.settings, entry, args);
-        let mut call = NodeCall { worker: self, session, args, out, depends_on };
-        match allowed.and_then(|()| handler(&mut call)) {
-            Ok(flow) => {
-                let mut depends_on = call.depends_on;
-                if self.leased && entry.is_exec() {
-                    depends_on = depends_on.max(UNDER_LEASE);
-                }
-                // The command may have changed the commit policy, which applies to later replies
-                // too.
-                self.gated |= self.node.is_gated();
-                if flow != Flow::Retry {
-                    self.on_ran(entry, session, args, begun);
-                }
-                Ran { flow, depends_on }
-            }
-            Err(error) => {
-                out.truncate_to(start);
-                self.calls[usize::from(entry.id)].failed.add(1);
-                self.on_ran(entry, session, args, begun);
-                let flow = flow_after_refusal(session, entry, self.flow_after(session, &error));
-                Ran { flow, ..self.refuse(session, &error.text(), out) }
-            }
+    ) -> Flow {
+        if is_http(args) {
+            self.warn_of_http(session);
+            return Flow::Close;
         }
+        let flow = self.reject(session, &unknown_command(session.names, args), out);
+        let hidden = TABLE.meaning(session.names, args.name());
+        hidden.map_or(flow, |entry| flow_after_refusal(session, entry, flow))
     }
 
+    /// Runs a connection or server command outside a transaction.
+    pub(super) fn run_node(
+        &mut self,
+        session: &mut Session,
+        command @ Command { entry, args }: Command<'_>,
+        out: &mut ReplyBuf,
+    ) -> Flow {
+        let (start, begun) = (out.position(), self.stats.last_lap());
+        let flow = match self.invoke_node(session, command, out) {
+            Ok(Flow::Retry) => return Flow::Retry,
+            Ok(flow) => flow,
+            Err(error) => {
+                let flow = self.fail(entry, session, &error, start, out);
+                flow_after_refusal(session, entry, flow)
+            }
+        };
+        self.stats.on_ran(entry, session, args, begun);
+        flow
+    }
+
+    /// Calls the handler of a connection or server command.
+    pub(super) fn invoke_node(
+        &mut self,
+        session: &mut Session,
+        Command { entry, args }: Command<'_>,
+        out: &mut ReplyBuf,
+    ) -> Result<Flow, CommandError> {
+        crate::cache_mode::check(&self.replica.settings, entry, args)?;
+        let handler = self.handler(entry, session);
+        let result = handler(&mut NodeCall { worker: self, session, args, out });
+        if !self.is_in_exec() {
+            self.executor.refresh_commit_policy();
+        }
+        result
+    }
+
+    /// Runs a data command in a transaction of its own. `hash` belongs to its only key.
     #[inline]
     pub(super) fn run_data(
         &mut self,
         session: &mut Session,
-        args: Args<'_>,
-        (entry, handler, locking): (&'static Entry, DataHandler, Locking),
+        admitted @ Admitted { command, admission }: Admitted<'_>,
         hash: Option<KeyHash>,
+        hold: Hold,
         out: &mut ReplyBuf,
-    ) -> Ran {
+    ) -> Flow {
+        let Command { entry, args } = command;
+        let key = hash.map(|hash| Key::hashed(args.get(1), hash));
+        let locks = match key {
+            Some(_) => Locks::Key,
+            None => self.executor.locks_of(entry, args, session.db),
+        };
+        let permit = match self.executor.lock(admission, locks) {
+            Ok(permit) => permit,
+            Err(denial) => return self.deny(entry, session, denial, out),
+        };
         session.history.has_used_data = true;
-        let first_key = hash.map(|hash| Key::hashed(args.get(1), hash));
-        let locks = match (locking, first_key) {
-            (Locking::Single, Some(_)) => Locks::First,
-            _ => match self.lock_more(session, args, entry, locking) {
-                Some(locks) => locks,
-                None => return Ran::independent(Flow::Retry),
-            },
+        let invocation = Invocation {
+            hold: if locks == Locks::Gate { Hold::Long } else { hold },
+            first_key: key,
+            ..Invocation::new(entry, args, session.db, &self.replica.settings)
         };
-        let keeps_locks = self.keeps_locks || !self.may_detach(entry);
-        let hold = if locks == Locks::Everything || keeps_locks { Hold::Long } else { Hold::Brief };
-        let node = &*self.node;
-        let (keyspace, writer, db) = (&node.keyspace, &mut self.writer, session.db);
-        let (writer_ms, start) = (writer.now_ms, out.position());
-        let mut txn = match (locks, first_key) {
-            (Locks::First, Some(key)) => Txn::single(keyspace, writer, db, &key),
-            (Locks::Everything, _) => Txn::exclusive(keyspace, writer, db),
-            (Locks::First | Locks::Several, _) => {
-                Txn::several(keyspace, writer, db, &mut self.stripes)
+        let (node, now_ms, start) = (&*self.node, self.now_ms(), out.position());
+        let (scope, events) = (Scope { session, out }, || entry.spec.events(args));
+        let result = self.executor.transact(permit, key.as_ref(), scope, events, |txn, scope| {
+            match invocation.run(txn, Reply::new(scope.out, scope.session.protocol)) {
+                Ok(None) => Ok(Progress::Replied),
+                Ok(Some(wait)) => {
+                    // Under the locks, so that the next write sees the blocked client.
+                    let request = Request::blocked(entry, args, wait, txn);
+                    begin_to_wait(node, scope.session, request, wait, now_ms);
+                    Ok(Progress::Pending(Interruption::Blocked))
+                }
+                Err(need @ (TakesLong(_) | NeedsTransfer | NeedsRecacheToken)) => {
+                    Ok(Progress::Pending(Interruption::Needs(need)))
+                }
+                Err(error) => Err(error),
             }
+        });
+        let flow = match result {
+            Ok(Progress::Replied) => Flow::Continue,
+            Ok(Progress::Pending(interruption)) => {
+                out.truncate_to(start);
+                return self.continue_call(session, admitted, &interruption, hash, out);
+            }
+            Err(error) => self.fail(entry, session, &error, start, out),
         };
-        let string_len_max = node.settings.proto_max_bulk_len.load(Relaxed) as usize;
-        let result = catch_unwind(AssertUnwindSafe(|| {
-            assert!(!is_planted(Defect::HandlerPanics) || entry.spec.name != "hset", "planted");
-            if locks == Locks::First {
-                check_words(hold, entry, args)?;
-            }
-            let reply = Reply::new(out, session.protocol);
-            let (db, txn) = (session.db, &mut txn);
-            let mut call =
-                Call { args, txn, out: reply, db, string_len_max, hold, first_key, wait: None };
-            handler(&mut call).map(|()| call.wait)
-        }));
-        let mut flow = Flow::Continue;
-        if let Ok(Ok(Some(wait))) = result {
-            // Register while the keys are locked, so that the next write sees the blocked client.
-            let request = Request::blocked(entry, args, wait, &mut txn);
-            begin_to_wait(node, session, request, wait, writer_ms);
-            out.truncate_to(start);
-            flow = Flow::Wait;
-        }
-        record_reply(session, entry, &mut txn, &result, Recorded::Output(out, start));
-        let own_len = serve_arrived(node, &mut txn, &mut self.served);
-        let Outcome { depends_on, written } = with_planted_defect(txn.commit());
-        self.settle(entry.spec.events(args), written, own_len);
-        if locks == Locks::Everything {
-            self.leave_exclusive();
-        }
-        match result {
-            Ok(Ok(_)) => {}
-            Ok(Err(need @ (TakesLong(_) | NeedsTransfer | NeedsRecacheToken))) => {
-                return self.continue_call(session, (entry, args), &need, hash, out);
-            }
-            Ok(Err(error)) => flow = self.fail(entry, session, &error, start, out),
-            Err(_) => flow = self.fail(entry, session, &PANICKED, start, out),
-        }
-        self.on_ran(entry, session, args, self.stopwatch.last());
-        let depends_on = if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on };
-        Ran { flow, depends_on }
+        self.stats.on_ran(entry, session, args, self.stats.last_lap());
+        flow
     }
 
-    /// Continues a command whose handler has stopped before it changed or wrote anything, because
-    /// of `need`.
+    /// Moves a data command to the path that it needs.
     #[cold]
     fn continue_call(
         &mut self,
         session: &mut Session,
-        call: (&'static Entry, Args<'_>),
-        need: &CommandError,
+        admitted: Admitted<'_>,
+        interruption: &Interruption,
         hash: Option<KeyHash>,
         out: &mut ReplyBuf,
-    ) -> Ran {
-        match need {
+    ) -> Flow {
+        // Its reply will come from a later read.
+        self.executor.take_dependency();
+        match interruption {
+            Interruption::Blocked => self.on_blocked(session, admitted.command),
             // A forwarded command that fails is put back into the input, which must not start with
             // one that waits.
-            _ if self.queues_reply => Ran::independent(Flow::Retry),
-            TakesLong(count) => self.run_long(session, call, *count, out),
-            NeedsTransfer => self.start_migration(session, call, out),
-            _ => self.claim_recache_token(session, call.1, hash, out),
+            _ if self.routing.queues_reply() => Flow::Retry,
+            Interruption::Needs(TakesLong(count)) => self.run_long(session, admitted, *count, out),
+            Interruption::Needs(NeedsTransfer) => self.start_migration(session, admitted, out),
+            Interruption::Needs(_) => {
+                self.claim_recache_token(session, admitted.command.args, hash, out)
+            }
         }
-    }
-
-    /// Serves blocked clients and sends keyspace notifications for a command's writes.
-    #[inline]
-    pub(super) fn settle(&mut self, events: Events, written: Option<Lsn>, own_len: usize) {
-        let classes = self.node.settings.notify.load(Relaxed);
-        if event_classes::is_on(classes) {
-            self.notify_of_records(classes, written.map(|_| (events, own_len)));
-            self.notify_of_served_pops(classes);
-        }
-        if !self.writer.arrivals.is_empty() {
-            self.serve_left();
-        }
-    }
-}
-
-/// Logs the reply of a forwarded command that has written. One that will run again has only deleted
-/// expired keys.
-#[inline]
-fn record_reply(
-    session: &mut Session,
-    entry: &Entry,
-    txn: &mut Txn<'_>,
-    result: &std::thread::Result<Result<Option<Wait>, CommandError>>,
-    reply: Recorded<'_>,
-) {
-    let Some(journal) = &mut session.journal else { return };
-    match result {
-        _ if txn.stamp().is_none() || !entry.spec.flags.has(Flags::WRITE) => {}
-        Ok(Ok(None)) => journal.record(txn, reply),
-        Ok(Ok(Some(_)) | Err(TakesLong(_) | NeedsTransfer | NeedsRecacheToken)) => {}
-        Ok(Err(error)) => journal.record(txn, Recorded::Error(error)),
-        Err(_) => journal.record(txn, Recorded::Error(&PANICKED)),
     }
 }
 
@@ -313,31 +277,4 @@ fn record_reply(
 #[inline]
 fn flow_after_refusal(session: &Session, entry: &Entry, flow: Flow) -> Flow {
     if flow == Flow::Continue && session.depends_on_success_of(entry) { Flow::Close } else { flow }
-}
-
-/// Estimates from the argument count whether the command is short enough to run under its key's
-/// lock. A read visits one element per argument, and a write one per two.
-#[inline]
-fn check_words(hold: Hold, entry: &Entry, args: Args<'_>) -> Result<(), CommandError> {
-    let words = args.len() as u64;
-    if entry.spec.flags.has(Flags::WRITE) { hold.writes(words / 2) } else { hold.reads(words) }
-}
-
-/// Serves the clients that are blocked on keys that the transaction wrote. Returns the length of
-/// its own effects.
-#[inline]
-pub(super) fn serve_arrived(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) -> usize {
-    if txn.arrivals().is_empty() {
-        return usize::MAX;
-    }
-    let own_len = txn.effects_since(0).len();
-    serve(node, txn, served);
-    own_len
-}
-
-/// Makes a read depend on no record, if [`Defect::ReadPassesGate`] is planted.
-#[inline]
-fn with_planted_defect(outcome: Outcome) -> Outcome {
-    let passes = is_planted(Defect::ReadPassesGate) && outcome.written.is_none();
-    if passes { Outcome { depends_on: Lsn::ZERO, ..outcome } } else { outcome }
 }

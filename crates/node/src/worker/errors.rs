@@ -6,15 +6,11 @@ use trefoil_commands::CommandError;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::{Ran, Worker};
+use super::Worker;
+use super::executor::Denial;
 use crate::session::Session;
 use crate::table::{Entry, Names, TABLE};
 use crate::worker::Flow;
-
-pub(super) const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or failing. Writes are refused until \
-     it recovers; reads still work";
-
-pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 const HTTP_WARNING_INTERVAL_MS: u64 = 60_000;
 
@@ -26,7 +22,7 @@ pub(super) fn is_http(args: Args<'_>) -> bool {
 
 impl Worker {
     pub(super) fn warn_of_http(&self, session: &Session) {
-        let interval = self.writer.now_ms / HTTP_WARNING_INTERVAL_MS;
+        let interval = self.now_ms() / HTTP_WARNING_INTERVAL_MS;
         if self.node.clients.http_warned_in.swap(interval, Relaxed) != interval {
             tracing::warn!(
                 "closed the connection of {}, which sent HTTP to the Redis port: a web page may be \
@@ -36,23 +32,24 @@ impl Worker {
         }
     }
 
-    pub(super) fn refuse(&mut self, session: &Session, text: &str, out: &mut ReplyBuf) -> Ran {
+    pub(super) fn refuse(&mut self, session: &Session, text: &str, out: &mut ReplyBuf) -> Flow {
         self.node.counters.on_error(text);
         Reply::new(out, session.protocol).error(text);
-        Ran::independent(Flow::Continue)
+        Flow::Continue
     }
 
-    /// Refuses a command without running it.
+    /// Delays or refuses a command that was not admitted.
     #[cold]
     pub(super) fn deny(
         &mut self,
         entry: &Entry,
         session: &Session,
-        text: &str,
+        denial: Denial,
         out: &mut ReplyBuf,
-    ) -> Ran {
-        self.calls[usize::from(entry.id)].rejected.add(1);
-        self.refuse(session, text, out)
+    ) -> Flow {
+        let Denial::Refused(refusal) = denial else { return Flow::Retry };
+        self.stats.on_rejected(entry);
+        self.refuse(session, &self.executor.error(refusal).text(), out)
     }
 
     /// Replies with the error of a command that ran, and returns what the connection does next.
@@ -65,7 +62,7 @@ impl Worker {
         start: u64,
         out: &mut ReplyBuf,
     ) -> Flow {
-        self.calls[usize::from(entry.id)].failed.add(1);
+        self.stats.on_failed(entry);
         out.truncate_to(start);
         self.refuse(session, &error.text(), out);
         self.flow_after(session, error)

@@ -9,7 +9,7 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use crate::session::{Presentation, Session};
-use crate::table::{Entry, TABLE, Table};
+use crate::table::{Entry, Run, TABLE, Table};
 use crate::worker::Worker;
 
 /// The handler of a connection or server command.
@@ -42,14 +42,18 @@ pub struct NodeCall<'c> {
     pub args: Args<'c>,
     /// The output buffer for the reply.
     pub out: &'c mut ReplyBuf,
-    /// The reply may be sent once this record is durable. It starts as zero.
-    pub depends_on: Lsn,
 }
 
 impl NodeCall<'_> {
     /// Returns a writer for the reply, in the session's protocol.
     pub fn reply(&mut self) -> Reply<'_> {
         Reply::new(self.out, self.session.protocol)
+    }
+
+    /// Holds the reply until a record is committed, because it shows data or a position that
+    /// depends on that record. Writes need no such call.
+    pub fn depend_on(&mut self, record: Lsn) {
+        self.worker.executor.depend_on(record);
     }
 }
 
@@ -69,9 +73,12 @@ pub fn install_commands(
 }
 
 impl Worker {
-    /// The handler that [`crate::table::Run::Node`] refers to, or a refusal if it is disabled.
-    pub(super) fn handler(&self, index: usize, entry: &Entry, session: &Session) -> NodeHandler {
+    /// The handler that [`Run::Node`] refers to, or a refusal if it is disabled.
+    pub(super) fn handler(&self, entry: &Entry, session: &Session) -> NodeHandler {
         const DISABLED: &str = "ERR DEBUG command not allowed; see enable-debug-command";
+        let Run::Node(index) = entry.run else {
+            unreachable!("data commands run in a transaction")
+        };
         let allows_debug = match self.node.settings.process.enable_debug_command.load(Relaxed) {
             0 => true,
             1 => session.record.peer.ip().to_canonical().is_loopback(),

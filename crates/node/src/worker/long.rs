@@ -2,22 +2,18 @@
 //! [`crate::long_calls`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Flags, Group, Traits};
-use trefoil_replica::wal::LogHealth;
-use trefoil_store::txn::{Outcome, Txn};
-use trefoil_wire::Args;
+use trefoil_commands::{CommandError, Flags, Group, Hold, Traits};
 use trefoil_wire::resp::ReplyBuf;
 
-use super::admission::is_paused;
-use super::{Ran, UNDER_LEASE, Wake, Worker};
-use crate::journal::Recorded;
+use super::dispatch::{Admitted, Command};
+use super::executor::{Denial, Intent, Progress, Scope};
+use super::{Flow, Wake, Worker};
+use crate::invoke::string_len_max;
 use crate::long_calls::{Completion, Effort, Finished, LongCall};
-use crate::session::{Restrictions, Session};
-use crate::table::{Entry, Run};
+use crate::session::{Restrictions, Session, Suspended};
+use crate::table::Entry;
 use crate::waiters::Request;
-use crate::worker::Flow;
 
 /// A command with at least this many elements (about a millisecond) moves to the background thread.
 const HANDED_OVER_MIN: u64 = 20_000;
@@ -34,7 +30,7 @@ impl Worker {
     /// document's cache would be lost whenever a merge copies the detached value.
     #[inline]
     pub(super) fn may_detach(&self, entry: &Entry) -> bool {
-        self.node.regions.is_none()
+        self.replica.regions.is_none()
             || entry.spec.group == Group::Json
             || !(entry.spec.flags.has(Flags::WRITE) || entry.spec.group == Group::Document)
     }
@@ -44,184 +40,172 @@ impl Worker {
     pub(super) fn run_long(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        admitted: Admitted<'_>,
         elements: u64,
         out: &mut ReplyBuf,
-    ) -> Ran {
+    ) -> Flow {
         // IDMP uses a key that the call does not name, and which would not be detached.
-        if entry.has(Traits::IDEMPOTENCE_KEY) {
-            return self.run_under_locks(session, (entry, args), out);
+        if admitted.command.entry.has(Traits::IDEMPOTENCE_KEY) {
+            return self.run_data(session, admitted, None, Hold::Long, out);
         }
-        let effort = Effort {
-            elements,
-            failures: 0,
-            role_generation: self.node.replication.role_generation(),
-        };
-        self.try_long(session, (entry, args), effort, out)
+        let role_generation = self.replica.replication.role_generation();
+        self.try_long(session, admitted, Effort { elements, failures: 0, role_generation }, out)
     }
 
     fn try_long(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        admitted: Admitted<'_>,
         effort: Effort,
         out: &mut ReplyBuf,
-    ) -> Ran {
-        let call = self.detach_keys(session, (entry, args), effort);
+    ) -> Flow {
+        let Some(call) = self.detach_keys(session, admitted, effort, out) else {
+            return Flow::Retry;
+        };
         if effort.elements < HANDED_OVER_MIN {
             // Later records of other workers cannot be published before this worker's.
-            self.publish();
-            return self.adopt(session, (entry, args), call.run(), out);
+            self.executor.publish();
+            return self.adopt(session, admitted, call.run(), out);
         }
         session.restrictions.set(Restrictions::WAITS);
-        let (promised, flow) = match self.node.long_calls.hand_over(call, session.address) {
-            Ok(promised) => (promised, Flow::Wait),
+        let (completion, flow) = match self.node.long_calls.hand_over(call, session.address) {
+            Ok(completion) => (completion, Flow::Wait),
             Err(call) => (self.run_outside(session, *call), Flow::Retry),
         };
-        session.promised = Some(promised);
-        Ran::independent(flow)
+        session.suspended = Some(Suspended::Long(completion));
+        flow
     }
 
     /// Runs a command on this thread but outside the gate, so that only this worker's clients wait.
     /// Earlier records are published first. The result is validated and installed in the next turn.
     fn run_outside(&mut self, session: &Session, call: LongCall) -> Arc<Completion> {
         let wake = self.end_turn();
-        self.publish();
-        self.node.wake(wake);
-        let promised = Completion::kept(session.address, call.run());
-        self.node.wake(Wake::One(self.index));
-        promised
+        self.executor.publish();
+        self.replica.wake(wake);
+        let completion = Completion::kept(session.address, call.run());
+        self.replica.wake(Wake::One(self.index));
+        completion
     }
 
+    /// Returns `None` if the worker is outside the gate.
     fn detach_keys(
         &mut self,
-        session: &Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        session: &mut Session,
+        Admitted { command: Command { entry, args }, admission }: Admitted<'_>,
         effort: Effort,
-    ) -> Box<LongCall> {
-        self.find_stripes(session, args, entry);
-        let keyspace = &self.node.keyspace;
-        let (db, table) = (session.db, keyspace.table_of(session.db));
+        out: &mut ReplyBuf,
+    ) -> Option<Box<LongCall>> {
+        let (db, table) = (session.db, self.replica.keyspace.table_of(session.db));
+        let permit = self.executor.lock_keys(admission, entry, args, db).ok()?;
         let keys = entry.key_indexes(args).map(|at| (table, args.get(at)));
-        let apart =
-            Txn::several(keyspace, &mut self.writer, db, &mut self.stripes).detach_keys(keys);
-        let writer = apart.writer(&mut self.writer);
-        let string_len_max = self.node.settings.proto_max_bulk_len.load(Relaxed) as usize;
-        let (request, protocol) = (Request::new(entry, args), session.protocol);
-        let reply_len_max = self.reply_len_max(session);
-        Box::new(LongCall {
-            request,
+        let scope = Scope { session, out };
+        let detached = self.executor.step(permit, scope, |txn| txn.detach_keys(keys));
+        Some(Box::new(LongCall {
+            request: Request::new(entry, args),
             db,
-            protocol,
-            string_len_max,
-            reply_len_max,
-            apart,
-            writer,
+            protocol: session.protocol,
+            string_len_max: string_len_max(&self.replica.settings),
+            reply_len_max: self.reply_len_max(session),
+            writer: self.executor.writer_for(&detached),
+            detached,
             effort,
-        })
+        }))
     }
 
     /// Installs the result of a detached command in its keys and writes the reply.
     fn adopt(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        admitted @ Admitted { command: Command { entry, args }, admission }: Admitted<'_>,
         finished: Finished,
         out: &mut ReplyBuf,
-    ) -> Ran {
-        let Finished { apart, mut writer, reply, result, mut depends_on, mut effort, took_ns } =
+    ) -> Flow {
+        let Finished { detached, mut writer, reply, result, depends_on, mut effort, took_ns } =
             finished;
-        let mut is_valid = result != Ok(true);
-        if is_valid && !writer.log.is_empty() {
+        let start = out.position();
+        let progress = if result == Ok(true) {
+            Ok(Progress::Pending(()))
+        } else if writer.log.is_empty() {
+            write_reply(result, reply, out)
+        } else {
             // Publish first, so that the record need not be copied under the locks.
-            self.publish();
-            self.find_stripes(session, args, entry);
-            let node = Arc::clone(&self.node);
-            let (keyspace, db) = (&node.keyspace, session.db);
-            let mut txn = Txn::several(keyspace, &mut self.writer, db, &mut self.stripes);
-            is_valid = txn.adopt(&apart, &mut writer);
-            if is_valid {
-                let reply =
-                    result.as_ref().map_or_else(Recorded::Error, |_| Recorded::Bytes(&reply));
-                session.journal.iter_mut().for_each(|journal| journal.record(&mut txn, reply));
-            }
-            let own_len = super::serve_arrived(&node, &mut txn, &mut self.served);
-            let Outcome { written, .. } = txn.commit();
-            self.settle(entry.spec.events(args), written, own_len);
-            depends_on = written.unwrap_or(depends_on);
-        }
-        if !is_valid {
-            effort.failures += 1;
-            return match effort.failures {
-                FAILURES_MAX => self.run_under_locks(session, (entry, args), out),
-                _ => self.try_long(session, (entry, args), effort, out),
+            self.executor.publish();
+            let Ok(permit) = self.executor.lock_keys(admission, entry, args, session.db) else {
+                return Flow::Retry;
             };
-        }
-        self.note_ran(entry, session, args, took_ns);
-        let mut flow = Flow::Continue;
-        match result {
-            Ok(_) if reply.len() >= SHARED_REPLY_MIN => out.extend_shared(&Arc::new(reply)),
-            Ok(_) => out.extend(&reply),
-            Err(error) => flow = self.fail(entry, session, &error, out.position(), out),
-        }
-        let depends_on = if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on };
-        Ran { flow, depends_on }
-    }
-
-    /// Runs a command under its locks, because its keys keep changing.
-    fn run_under_locks(
-        &mut self,
-        session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
-        out: &mut ReplyBuf,
-    ) -> Ran {
-        let Run::Data(handler, locking) = entry.run else {
-            unreachable!("only commands on data take long")
+            let (scope, events) = (Scope { session, out }, || entry.spec.events(args));
+            self.executor.transact(permit, None, scope, events, |txn, scope| {
+                match txn.adopt(&detached, &mut writer) {
+                    true => write_reply(result, reply, scope.out),
+                    false => Ok(Progress::Pending(())),
+                }
+            })
         };
-        self.keeps_locks = true;
-        let ran = self.run_data(session, args, (entry, handler, locking), None, out);
-        self.keeps_locks = false;
-        ran
+        let flow = match progress {
+            Ok(Progress::Replied) => Flow::Continue,
+            Ok(Progress::Pending(())) => {
+                effort.failures += 1;
+                return match effort.failures {
+                    FAILURES_MAX => self.run_data(session, admitted, None, Hold::Long, out),
+                    _ => self.try_long(session, admitted, effort, out),
+                };
+            }
+            Err(error) => self.fail(entry, session, &error, start, out),
+        };
+        self.executor.depend_on(depends_on);
+        self.stats.note_ran(entry, session, args, took_ns);
+        flow
     }
 
     /// Takes the result of a background command. Returns `None` if the command must run again.
     pub(super) fn resume_long(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        command @ Command { entry, args }: Command<'_>,
+        completion: &Completion,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        if !session.promised.as_ref()?.is_finished() {
-            return Some(Ran::independent(Flow::Wait));
-        }
-        let writes = entry.spec.flags.has(Flags::WRITE);
-        let is_held = self.node.held(self.writer.now_ms).is_some_and(|held| is_paused(held, entry));
-        if is_held || (writes && self.node.log.holds_writes()) {
-            return Some(Ran::independent(Flow::Retry));
-        }
+    ) -> Option<Flow> {
+        let Some(role_generation) = completion.finished_in() else { return Some(Flow::Wait) };
+        // A follower checked the read's consistency when the keys were detached.
+        let admission = match role_generation == self.replica.replication.role_generation() {
+            true => match self.executor.admit(Intent::to_complete(entry, session.address.id)) {
+                Err(Denial::Wait) => return Some(Flow::Retry),
+                admitted => admitted.ok(),
+            },
+            false => None,
+        };
         session.restrictions.clear(Restrictions::WAITS);
-        let promised = session.promised.take()?;
+        let suspended = session.suspended.take();
+        let admission = admission?;
         // Quorums, barriers, primaries and shard ownership must hold when a write gets its dot. A
         // read was complete when its keys were detached.
-        if self.node.regions.is_some()
-            && promised.needs_keys()
-            && let Some(ran) = self.admit_to_data(session, entry, args, out)
+        if self.replica.regions.is_some()
+            && completion.needs_keys()
+            && let Some(flow) = self.screen_for_data(session, command, out)
         {
-            if ran.flow == Flow::Retry {
+            if flow == Flow::Retry {
                 session.restrictions.set(Restrictions::WAITS);
-                session.promised = Some(promised);
+                session.suspended = suspended;
             }
-            return Some(ran);
+            return Some(flow);
         }
-        let finished = promised.take()?;
-        // A follower checked the read's consistency when the keys were detached.
-        let is_of_now = finished.effort.role_generation == self.node.replication.role_generation();
-        let may_write = self.writer.following_ms.is_none()
-            && self.node.log.health() == LogHealth::Writing
-            && self.serves_keys(entry, args);
-        if !is_of_now || (writes && !may_write) {
+        let finished = completion.take()?;
+        if entry.spec.flags.has(Flags::WRITE) && !self.executor.slots().serves_keys(entry, args) {
             return None;
         }
-        Some(self.adopt(session, (entry, args), finished, out))
+        Some(self.adopt(session, Admitted { command, admission }, finished, out))
     }
+}
+
+fn write_reply(
+    result: Result<bool, CommandError>,
+    reply: Vec<u8>,
+    out: &mut ReplyBuf,
+) -> Result<Progress<()>, CommandError> {
+    result?;
+    match reply.len() >= SHARED_REPLY_MIN {
+        true => out.extend_shared(&Arc::new(reply)),
+        false => out.extend(&reply),
+    }
+    Ok(Progress::Replied)
 }

@@ -1,25 +1,14 @@
-//! The worker's part in serving memcached items: CAS values and recache tokens.
+//! The worker's part in serving memcached items: recache tokens.
 
-use trefoil_store::{CasIssuer, KeyHash};
+use trefoil_store::KeyHash;
 use trefoil_wire::resp::ReplyBuf;
 use trefoil_wire::{Args, Span};
 
-use super::{Prepared, Ran, Worker};
+use super::{Flow, Prepared, Worker};
 use crate::session::Session;
 use crate::table::{OwnedArgs, TABLE};
 
 impl Worker {
-    /// Keeps the epoch in new CAS values current, so that a new leader never repeats the value of
-    /// a write that was lost in the failover, whatever its clock says.
-    #[inline]
-    pub(super) fn refresh_cas_issuer(&mut self) {
-        let version = self.node.replication.version();
-        if std::mem::replace(&mut self.cas_issuer_version, version) != version {
-            let replica = self.node.regions.as_ref().map_or(0, |it| it.map().own().0.into());
-            self.writer.cas_issuer = CasIssuer { replica, epoch: self.node.replication.epoch().0 };
-        }
-    }
-
     /// Runs an MC.GET again as the write MC.CLAIM, with a write's admission and routing. Most
     /// `mg` requests need no token, and stay reads that any replica can serve.
     #[cold]
@@ -29,7 +18,7 @@ impl Worker {
         args: Args<'_>,
         hash: Option<KeyHash>,
         out: &mut ReplyBuf,
-    ) -> Ran {
+    ) -> Flow {
         // `rename-command` may have disabled it.
         let mut name = OwnedArgs::default();
         name.push(&[b"mc.claim"]);
@@ -39,7 +28,12 @@ impl Worker {
             return self.reject(session, "ERR unknown command 'mc.claim'", out);
         }
         if needs_write || claim.is_some_and(|it| session.login.allows(it, args)) {
-            return self.run(session, args, &Prepared { entry: claim, hash, db: session.db }, out);
+            return self.dispatch(
+                session,
+                args,
+                &Prepared { entry: claim, hash, db: session.db },
+                out,
+            );
         }
         // A user who may only read still gets a stale item. The inert flag L replaces W.
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
@@ -49,6 +43,6 @@ impl Worker {
         }
         let args = Args::new(&bytes, &spans);
         let prepared = self.prepare(session, args);
-        self.run(session, args, &prepared, out)
+        self.dispatch(session, args, &prepared, out)
     }
 }

@@ -8,16 +8,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{CommandError, Events, Migrate};
-use trefoil_replica::wal::LogHealth;
+use trefoil_commands::{CommandError, Migrate};
 use trefoil_store::txn::Txn;
-use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::admission::is_paused;
-use super::{Ran, UNDER_LEASE, Worker};
+use super::Worker;
+use super::dispatch::{Admitted, Command};
+use super::executor::{Denial, Intent, Permit, Scope};
 use crate::mail::transfer::{Migration, Reporter, SentKey, Transfer};
-use crate::session::{Restrictions, Session};
+use crate::session::{Restrictions, Session, Suspended};
 use crate::table::Entry;
 use crate::worker::Flow;
 
@@ -35,14 +34,15 @@ impl Worker {
     pub(super) fn start_migration(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        Admitted { command, admission }: Admitted<'_>,
         out: &mut ReplyBuf,
-    ) -> Ran {
+    ) -> Flow {
+        let Command { entry, args } = command;
         // With many keys the handler ran under the exclusive gate, and the role may have changed
         // since.
-        if !self.may_touch_data() || self.writer.following_ms.is_some() {
-            return Ran::independent(Flow::Retry);
-        }
+        let Ok(permit) = self.executor.lock_keys(admission, entry, args, session.db) else {
+            return Flow::Retry;
+        };
         let request = Migrate::parse(args).expect("the handler parsed the same arguments");
         let names = request.keys.clone().map(|at| args.get(at)).collect();
         let migration = Migration {
@@ -53,30 +53,28 @@ impl Worker {
             table: self.node.keyspace.table_of(session.db),
             depends_on: Lsn::ZERO,
         };
-        self.on_ran(entry, session, args, self.stopwatch.last());
-        self.start_transfer(session, (entry, args), migration, names, out)
+        self.stats.on_ran(entry, session, args, self.stats.last_lap());
+        self.start_transfer(Scope { session, out }, entry, permit, migration, names)
     }
 
     fn start_transfer(
         &mut self,
-        session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        Scope { session, out }: Scope<'_>,
+        entry: &Entry,
+        permit: Permit,
         mut migration: Migration,
         names: BTreeSet<&[u8]>,
-        out: &mut ReplyBuf,
-    ) -> Ran {
-        self.find_stripes(session, args, entry);
-        let (keyspace, db) = (&self.node.keyspace, session.db);
-        let mut txn = Txn::several(keyspace, &mut self.writer, db, &mut self.stripes);
-        let existing = names.into_iter().filter_map(|name| {
-            let meta = txn.peek(&keyspace.key(name))?;
-            Some(SentKey { name: name.into(), version: meta.version, deadline: meta.deadline })
+    ) -> Flow {
+        let (keys, snapshot) = self.executor.step(permit, Scope { session, out }, |txn| {
+            let existing = names.into_iter().filter_map(|name| {
+                let meta = txn.peek(&txn.key(name))?;
+                Some(SentKey { name: name.into(), version: meta.version, deadline: meta.deadline })
+            });
+            let keys: Vec<SentKey> = existing.collect();
+            let snapshot = txn.detach_keys(keys.iter().map(|key| (migration.table, &*key.name)));
+            (keys, snapshot)
         });
-        let keys: Vec<SentKey> = existing.collect();
-        let snapshot = txn.detach_keys(keys.iter().map(|key| (migration.table, &*key.name)));
-        let outcome = txn.commit();
-        self.settle(Events::default(), outcome.written, usize::MAX);
-        migration.depends_on = migration.depends_on.max(outcome.depends_on);
+        migration.depends_on = migration.depends_on.max(self.executor.take_dependency());
         if keys.is_empty() {
             let result = if migration.attempts == 0 { Ok("NOKEY") } else { Err(CHANGED) };
             return self.end_migration(session, entry, result, migration.depends_on, out);
@@ -89,48 +87,53 @@ impl Worker {
             client: session.address,
             post: Arc::clone(&self.node.post),
         };
-        let (request, writer) = (migration.request.clone(), snapshot.writer(&mut self.writer));
+        let (request, writer) = (migration.request.clone(), self.executor.writer_for(&snapshot));
         self.node.post.start_transfer(Box::new(Transfer {
             request,
             keys,
             snapshot,
             writer,
-            db,
+            db: session.db,
             reporter,
         }));
-        session.migration = Some(Box::new(migration));
+        session.suspended = Some(Suspended::Migration(Box::new(migration)));
         session.restrictions.set(Restrictions::WAITS);
-        Ran::independent(Flow::Wait)
+        Flow::Wait
     }
 
-    /// Continues the session's MIGRATE once its transfer has ended. Returns None if the session has
-    /// none.
+    /// Continues the session's MIGRATE once its transfer has ended.
     pub(super) fn resume_migration(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        Command { entry, args }: Command<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        let slot = Arc::clone(&session.migration.as_ref()?.report);
-        let Some(report) = slot.get() else { return Some(Ran::independent(Flow::Wait)) };
-        let is_paused =
-            self.node.held(self.writer.now_ms).is_some_and(|held| is_paused(held, entry));
-        if is_paused || self.node.log.holds_writes() {
-            return Some(Ran::independent(Flow::Retry));
+    ) -> Flow {
+        let Some(Suspended::Migration(migration)) = session.suspended.take() else {
+            unreachable!("the caller has found it")
+        };
+        let (slot, db) = (Arc::clone(&migration.report), session.db);
+        let Some(report) = slot.get() else {
+            session.suspended = Some(Suspended::Migration(migration));
+            return Flow::Wait;
+        };
+        let admitted = self.may_finish(session, &migration).then(|| {
+            let admission = self.executor.admit(Intent::to_complete(entry, session.address.id))?;
+            Ok((admission, self.executor.lock_keys(admission, entry, args, db)?))
+        });
+        if let Some(Err(Denial::Wait)) = admitted {
+            session.suspended = Some(Suspended::Migration(migration));
+            return Flow::Retry;
         }
         session.restrictions.clear(Restrictions::WAITS);
-        let mut migration = *session.migration.take()?;
-        if !self.may_finish(session, &migration) || !self.serves_keys(entry, args) {
-            return Some(self.end_migration(session, entry, Err(NOT_WRITABLE), Lsn::ZERO, out));
-        }
+        let serves_keys = self.executor.slots().serves_keys(entry, args);
+        let Some(Ok((admission, permit))) = admitted.filter(|_| serves_keys) else {
+            return self.end_migration(session, entry, Err(NOT_WRITABLE), Lsn::ZERO, out);
+        };
+        let mut migration = *migration;
         let moved = if migration.request.copies { &[] } else { &report.restored[..] };
-        self.find_stripes(session, args, entry);
-        let mut txn =
-            Txn::several(&self.node.keyspace, &mut self.writer, session.db, &mut self.stripes);
-        let rewritten = delete_unchanged(&mut txn, moved);
-        let outcome = txn.commit();
-        self.settle(Events::default(), outcome.written, usize::MAX);
-        migration.depends_on = migration.depends_on.max(outcome.depends_on);
+        let scope = Scope { session, out };
+        let rewritten = self.executor.step(permit, scope, |txn| delete_unchanged(txn, moved));
+        migration.depends_on = migration.depends_on.max(self.executor.take_dependency());
         // Without REPLACE, sending again could overwrite what a client of the target has written
         // since.
         let may_resend = migration.request.replaces && migration.attempts < ATTEMPTS_MAX;
@@ -138,16 +141,24 @@ impl Worker {
             (Some(error), _) => Err(error.as_str()),
             (None, Some(names)) if names.is_empty() => Ok("OK"),
             (None, Some(names)) if may_resend => {
-                return Some(self.start_transfer(session, (entry, args), migration, names, out));
+                let permit = self.executor.lock_keys(admission, entry, args, db);
+                let permit = permit.expect("the worker has not left the gate since the last step");
+                return self.start_transfer(
+                    Scope { session, out },
+                    entry,
+                    permit,
+                    migration,
+                    names,
+                );
             }
             (None, _) => Err(CHANGED),
         };
-        Some(self.end_migration(session, entry, result, migration.depends_on, out))
+        self.end_migration(session, entry, result, migration.depends_on, out)
     }
 
     /// Whether this node still accepts writes for the keys that it sent.
     fn may_finish(&self, session: &Session, migration: &Migration) -> bool {
-        let node = &self.node;
+        let node = &self.replica;
         let shards = session.freshness.as_ref().and_then(|freshness| freshness.shards);
         let owns_shards = node
             .regions
@@ -157,9 +168,7 @@ impl Worker {
         owns_shards
             && migration.role_generation == node.replication.role_generation()
             && migration.table == node.keyspace.table_of(session.db)
-            && self.writer.following_ms.is_none()
-            && !node.replication.is_blocked()
-            && node.log.health() == LogHealth::Writing
+            && self.executor.check_followers().is_ok()
     }
 
     fn end_migration(
@@ -169,7 +178,7 @@ impl Worker {
         result: Result<&str, &str>,
         depends_on: Lsn,
         out: &mut ReplyBuf,
-    ) -> Ran {
+    ) -> Flow {
         match result {
             Ok(status) => Reply::new(out, session.protocol).simple(status),
             Err(text) => {
@@ -182,8 +191,8 @@ impl Worker {
                 );
             }
         }
-        let depends_on = if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on };
-        Ran { flow: Flow::Continue, depends_on }
+        self.executor.depend_on(depends_on);
+        Flow::Continue
     }
 }
 

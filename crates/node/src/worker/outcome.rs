@@ -9,15 +9,12 @@ use std::sync::{Arc, OnceLock};
 use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_replica::completions::Lookup;
-use trefoil_replica::wal::LogHealth;
 use trefoil_replication::single_leader::{OnLost, Token};
-use trefoil_store::txn::Txn;
 
-use super::{Flow, NodeCall, UNDER_LEASE, Worker};
-use crate::journal::{Recorded, logged_id};
+use super::{Flow, NodeCall};
+use crate::journal::logged_id;
 use crate::mail::Mail;
 use crate::node::Node;
-use crate::session::Session;
 use crate::table::Entry;
 
 impl Node {
@@ -93,7 +90,7 @@ impl NodeCall<'_> {
                 return self.reply_with_outcome(since.position, slot_map);
             }
         }
-        self.worker.retry_later();
+        self.worker.router().retry_later();
         Ok(Flow::Retry)
     }
 
@@ -105,7 +102,7 @@ impl NodeCall<'_> {
         let token = node.token_for(node.replication.epochs().position(lookup.end)).encode();
         let is_complete = node.has_all_surviving_writes(since, slot_map)
             && !node.may_be_superseded(since, lookup.end);
-        self.depends_on = lookup.end.max(if self.worker.leased { UNDER_LEASE } else { Lsn::ZERO });
+        self.depend_on(lookup.end);
         let mut reply = self.reply();
         reply.array(3 + 2 * outcome.replies.len());
         reply.bulk(token.as_bytes());
@@ -116,34 +113,5 @@ impl NodeCall<'_> {
             reply.bulk(bytes);
         }
         Ok(Flow::Continue)
-    }
-}
-
-impl Session {
-    /// Logs `OK` as the current command's reply, if it was forwarded and has written in `txn`.
-    pub fn record_ok(&mut self, txn: &mut Txn<'_>) {
-        if let Some(journal) = self.journal.as_mut().filter(|_| txn.stamp().is_some()) {
-            journal.record(txn, Recorded::Bytes(b"+OK\r\n"));
-        }
-    }
-}
-
-impl Worker {
-    /// Logs the reply of a forwarded transaction or script that has written. One that has only
-    /// published gets a record too if it `may_write`, so that its messages are not published again.
-    pub(super) fn record_reply(
-        &self,
-        session: &mut Session,
-        txn: &mut Txn<'_>,
-        may_write: bool,
-        reply: Recorded<'_>,
-    ) {
-        let Some(journal) = &mut session.journal else { return };
-        let can_commit = self.writer.following_ms.is_none()
-            && self.node.log.health() == LogHealth::Writing
-            && !self.node.replication.is_blocked();
-        if txn.stamp().is_some() || (may_write && can_commit && self.has_published()) {
-            journal.record(txn, reply);
-        }
     }
 }

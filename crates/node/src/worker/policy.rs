@@ -1,37 +1,29 @@
 //! A worker's part in replicating policies; see [`trefoil_replica::policy`].
 
 use trefoil_replica::policy;
-use trefoil_replica::wal::LogHealth;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::txn::change_catalog;
-use trefoil_wire::Args;
 
 use super::Worker;
-use crate::table::Entry;
+use super::executor::{Intent, Locks, Memory, Writes};
 
 impl Worker {
-    /// Whether this is a KEYSPACE ALTER that writes to the catalog, and so needs the leader. Other
-    /// forms stay local: they have to work while there is no leader.
-    pub(super) fn alters_shared_policy(&self, entry: &Entry, args: Args<'_>) -> bool {
-        entry.full_name == "keyspace|alter"
-            && policy::is_shared(&self.node)
-            && args.iter().skip(3).step_by(2).any(|name| policy::replicated(name).is_some())
-    }
-
     /// Applies the catalog's policies, and publishes a founder's defaults.
     pub(super) fn sync_policies(&mut self) {
-        let node = &self.node;
+        let (node, executor) = (&self.replica, &mut self.executor);
         if let Err(error) = policy::apply(node) {
             tracing::error!("cannot store the cluster's policies in the manifest: {error}");
         }
-        let may_write = self.pass.is_inside()
-            && node.replication.is_leading()
-            && self.writer.following_ms.is_none()
-            && node.held(self.writer.now_ms).is_none()
-            && node.log.health() == LogHealth::Writing;
-        if may_write {
+        // A founder has no followers yet, so this is admitted like a write to keys.
+        let intent = Intent { writes: Writes::Keys, memory: Memory::Ignored, client: None };
+        let admission = executor.admit(intent);
+        if let Ok(permit) = admission.and_then(|it| executor.lock(it, Locks::Stripes)) {
             let defaults = policy::unpublished_defaults(node);
-            change_catalog(&node.keyspace, &mut self.writer, Namespace::Policies, &defaults);
+            executor.write(permit, |keyspace, writer| {
+                change_catalog(keyspace, writer, Namespace::Policies, &defaults)
+            });
+            // No reply waits for this record.
+            executor.take_dependency();
         }
     }
 }

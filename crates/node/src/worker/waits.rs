@@ -5,17 +5,17 @@
 //! element has already been popped.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Flags, Wait};
-use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::{Ran, UNDER_LEASE, Worker};
+use super::Worker;
+use super::dispatch::Command;
 use crate::clients::Mark;
 use crate::node::Node;
-use crate::session::{Restrictions, Session, Waiting};
-use crate::table::Entry;
+use crate::session::{Restrictions, Session, Suspended, Waiting};
 use crate::waiters::{Answer, Request, State, Waiter};
 use crate::worker::Flow;
 
@@ -33,9 +33,11 @@ pub(super) fn begin_to_wait(
     wait: Wait,
     now_ms: u64,
 ) {
+    assert!(session.suspended.is_none(), "a command that blocks has no other state");
     let until_ms = wait.timeout_ms.map_or(u64::MAX, |timeout_ms| now_ms.saturating_add(timeout_ms));
     let mut waiter = Waiter::new((session.address, session.db, session.protocol), request, wait);
     waiter.term = session.term();
+    waiter.is_noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
     if waiter.request.entry.spec.flags.has(Flags::WRITE) {
         waiter.journal.clone_from(&session.journal);
     }
@@ -66,62 +68,95 @@ impl Session {
 }
 
 impl Worker {
-    /// Handles the outcome of a blocked command. Returns `None` if the command must run again.
+    /// Parks a command that has blocked.
+    pub(super) fn on_blocked(
+        &mut self,
+        session: &mut Session,
+        Command { entry, args }: Command<'_>,
+    ) -> Flow {
+        let ran = Duration::from_nanos(self.stats.on_blocked(entry, session, args));
+        session.waiting.as_mut().expect("the command has begun to wait").ran = ran;
+        Flow::Wait
+    }
+
+    /// Continues a suspended or blocked command. Returns `None` if it must run again.
     #[cold]
     pub(super) fn resume(
         &mut self,
         session: &mut Session,
-        call: (&'static Entry, Args<'_>),
+        command: Command<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        if !self.pass.is_inside() {
+    ) -> Option<Flow> {
+        if !self.executor.may_touch_data() {
             // The role may be about to change.
-            return Some(Ran::independent(Flow::Retry));
+            return Some(Flow::Retry);
         }
-        let resumed = self.resume_migration(session, call, out);
-        if let Some(ran) = resumed.or_else(|| self.resume_change_read(session, call, out)) {
-            return Some(ran);
+        match &session.suspended {
+            Some(Suspended::Migration(_)) => Some(self.resume_migration(session, command, out)),
+            Some(Suspended::Long(completion)) => {
+                let completion = Arc::clone(completion);
+                self.resume_long(session, command, &completion, out)
+            }
+            _ if session.pending_change_read().is_some() => {
+                Some(self.run_node(session, command, out))
+            }
+            _ => self.resume_blocked(session, command, out),
         }
-        if session.promised.is_some() {
-            return self.resume_long(session, call, out);
-        }
+    }
+
+    fn resume_blocked(
+        &mut self,
+        session: &mut Session,
+        Command { entry, args }: Command<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
         let waiting = session.waiting.as_ref()?;
-        let waiter = Arc::clone(waiting.waiter.as_ref()?);
-        let replication = &self.node.replication;
+        let (waiter, mut ran) = (Arc::clone(waiting.waiter.as_ref()?), waiting.ran);
+        let replication = &self.replica.replication;
         if waiting.role_generation != replication.role_generation() || !replication.is_leading() {
             waiter.claim(State::Withdrawn);
-        } else if self.writer.now_ms >= waiting.until_ms {
+        } else if self.now_ms() >= waiting.until_ms {
             waiter.claim(State::TimedOut);
         }
         let answer = waiter.take_answer();
         let state = waiter.state();
         if state == State::Waiting || (state == State::Served && answer.is_none()) {
-            return Some(Ran::independent(Flow::Wait));
+            return Some(Flow::Wait);
         }
         session.end_waiting(&self.node);
-        match (state, answer) {
-            (_, Some(answer)) => return Some(self.pass_on(session, &answer, out)),
+        let flow = match (state, answer) {
+            (_, Some(answer)) => {
+                assert_eq!(state, State::Served, "only a served client has an answer");
+                ran += answer.took;
+                if answer.reply.starts_with(b"-") {
+                    self.stats.on_failed(entry);
+                }
+                self.pass_on(session, &answer, out)
+            }
             (State::Withdrawn, None) => return None,
-            (State::Refused, None) => return Some(self.refuse(session, UNBLOCKED_BY_CLIENT, out)),
-            (_, None) => Reply::new(out, session.protocol).null_array(),
-        }
-        Some(Ran::independent(Flow::Continue))
+            (State::Refused, None) => self.refuse(session, UNBLOCKED_BY_CLIENT, out),
+            (_, None) => {
+                Reply::new(out, session.protocol).null_array();
+                Flow::Continue
+            }
+        };
+        self.stats.on_unblocked(entry, session, args, ran.as_nanos() as u64);
+        Some(flow)
     }
 
     /// Delivers a reply from another worker, unless its record may have been lost in a role change.
-    fn pass_on(&mut self, session: &Session, answer: &Answer, out: &mut ReplyBuf) -> Ran {
+    fn pass_on(&mut self, session: &Session, answer: &Answer, out: &mut ReplyBuf) -> Flow {
         let replication = &self.node.replication;
         let is_of_now = answer.role_generation == replication.role_generation();
         if !is_of_now && answer.depends_on > replication.final_commit(answer.role_generation) {
             return match session.journal {
                 // The forwarding node asks the next leader.
-                Some(_) => Ran::independent(Flow::Close),
+                Some(_) => Flow::Close,
                 None => self.refuse(session, UNKNOWN, out),
             };
         }
         out.extend(&answer.reply);
-        let depends_on = if is_of_now { answer.depends_on } else { Lsn::ZERO };
-        let depends_on = if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on };
-        Ran { flow: Flow::Continue, depends_on }
+        self.executor.depend_on(if is_of_now { answer.depends_on } else { Lsn::ZERO });
+        Flow::Continue
     }
 }

@@ -117,7 +117,7 @@ fn records_are_applied_up_to_the_watermark_and_not_further() {
     follower.check(&[("GET c", "$-1"), ("GET b", "$1 1"), ("DBSIZE", ":2")]);
     assert_eq!((follower.queue().applied(), follower.queue().bytes()), (Lsn(4), 0));
     assert_eq!(follower.node.node.keyspace.sequencer().last_lsn(), Lsn(4));
-    assert!(follower.node.workers[0].writer.log.is_empty());
+    assert!(!follower.node.workers[0].executor.has_unpublished_records());
 }
 
 #[test]
@@ -177,8 +177,8 @@ fn keys_expire_by_the_streams_time_and_go_when_the_leader_says() {
     let worker = &mut follower.node.workers[0];
     worker.on_tick();
     worker.begin_turn(START_MS + 60_000);
-    worker.do_chores();
-    assert!(!worker.has_chores() && worker.writer.log.is_empty());
+    worker.executor.do_background_work();
+    assert!(!worker.executor.has_background_work() && !worker.executor.has_unpublished_records());
     let _wake = worker.end_turn();
     leader.node.pass_ms(2_000);
     follower.apply_all(&leader.run(&["GET k", "SET kept w"]));
@@ -228,7 +228,7 @@ fn a_claim_is_given_up_when_the_queue_is_paused_and_a_cleared_queue_starts_anew(
     let _wake = follower.node.workers[1].end_turn();
     for worker in &mut follower.node.workers {
         worker.begin_turn(START_MS);
-        assert!(worker.may_touch_data(), "nobody claims the gate");
+        assert!(worker.executor.may_touch_data(), "nobody claims the gate");
         let _wake = worker.end_turn();
     }
     assert_eq!((node.applier.applied(), node.applier.bytes()), (Lsn(1), received.bytes.len()));
@@ -328,7 +328,7 @@ fn a_damaged_message_stops_it_behind_the_last_good_record() {
         assert_eq!(follower.applier.step(), Err(lost));
     }
     follower.node.workers[0].begin_turn(START_MS);
-    assert!(follower.node.workers[0].may_touch_data(), "it left the gate");
+    assert!(follower.node.workers[0].executor.may_touch_data(), "it left the gate");
 }
 
 #[test]

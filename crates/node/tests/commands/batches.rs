@@ -93,12 +93,12 @@ fn replies_wait_for_the_log_under_every_fsync_policy() {
     for policy in ["no", "everysec", "always"] {
         worker.begin_turn(START_MS);
         run(worker, &mut client, &[b"CONFIG", b"SET", b"appendfsync", policy.as_bytes()]);
-        assert!(worker.gated);
-        let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on;
+        assert!(worker.executor.is_gated());
+        let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on();
         assert!(written > Lsn::ZERO);
-        assert_eq!(run(worker, &mut client, &[b"GET", b"k"]).depends_on, written);
+        assert_eq!(run(worker, &mut client, &[b"GET", b"k"]).depends_on(), written);
         let _wake = worker.end_turn();
-        assert!(worker.take_queued() && worker.node.released() < written, "{policy}");
+        assert!(worker.executor.take_queued() && worker.node.released() < written, "{policy}");
         worker.node.log.set_progress(written, Lsn::ZERO);
         assert_eq!(worker.node.released() == written, policy != "always", "{policy}");
     }
@@ -111,10 +111,10 @@ fn replies_wait_for_nothing_without_a_log() {
     node.node.settings.memcache.persistence.store(false, Ordering::Relaxed);
     let worker = &mut node.workers[0];
     worker.begin_turn(START_MS);
-    assert!(!worker.gated);
-    let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on;
+    assert!(!worker.executor.is_gated());
+    let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on();
     let _wake = worker.end_turn();
-    assert!(!worker.take_queued() && worker.node.released() >= written);
+    assert!(!worker.executor.take_queued() && worker.node.released() >= written);
 }
 
 #[test]

@@ -105,7 +105,7 @@ impl Fixture {
         mailboxes.of(node.client_counts.admit(1, |_| false).unwrap()).send(accepted);
 
         let (mut worker, environment) = (Worker::new(node, 0, 1), Manual::default());
-        worker.make_deterministic();
+        worker.executor.make_deterministic();
         let event_loop =
             EventLoop::new(worker, Arc::clone(&mailboxes), Box::new(environment.clone()));
         let mut fixture = Fixture { event_loop, mailboxes, environment, pipe, wakes };

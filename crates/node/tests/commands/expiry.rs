@@ -9,11 +9,11 @@ const KEYS: usize = 100_000;
 /// Runs the background work of one tick, budgeted by its amount.
 pub(crate) fn tick(node: &mut TestNode) {
     for worker in &mut node.workers {
-        worker.make_deterministic();
+        worker.executor.make_deterministic();
         worker.on_tick();
-        while worker.has_chores() {
+        while worker.executor.has_background_work() {
             worker.begin_turn(node.now_ms);
-            worker.do_chores();
+            worker.executor.do_background_work();
             let _wake = worker.end_turn();
         }
     }
@@ -44,12 +44,15 @@ fn keys_that_live_cost_a_tick_little() {
         node.run_words(&mut client, &[b"set", key.as_bytes(), b"value", b"ex", b"1000"]);
     }
     let worker = &mut node.workers[0];
-    worker.make_deterministic();
+    worker.executor.make_deterministic();
     worker.on_tick();
     worker.begin_turn(START_MS);
-    worker.do_chores();
-    assert!(!worker.has_chores(), "one slice is enough to see that nothing is to be done");
-    assert!(worker.chores.expiry.looked_at < 1_000);
+    worker.executor.do_background_work();
+    assert!(
+        !worker.executor.has_background_work(),
+        "one slice is enough to see that nothing is to be done"
+    );
+    assert!(worker.executor.examined_for_expiry() < 1_000);
     let _wake = worker.end_turn();
 }
 

@@ -158,9 +158,9 @@ fn a_worker_that_does_it_keeps_only_its_own_clients_waiting() {
     let worker = &mut node.workers[0];
     worker.begin_turn(START_MS);
     client.run_within_turn(worker, &[b"INCR", b"n"]);
-    assert!(!worker.writer.log.is_empty());
+    assert!(worker.executor.has_unpublished_records());
     client.run_within_turn(worker, &[b"SMEMBERS", b"s"]);
-    assert_eq!((client.flow, worker.writer.log.is_empty()), (Flow::Retry, true));
+    assert_eq!((client.flow, worker.executor.has_unpublished_records()), (Flow::Retry, false));
     node.check(&mut other, &[("FLUSHALL", "+OK")]);
     let _wake = node.workers[0].end_turn();
     assert!(node.run(&mut client, "SMEMBERS s").contains("*30000 $"), "as it was");

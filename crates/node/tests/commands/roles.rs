@@ -604,5 +604,5 @@ fn a_leader_found_during_the_turn_wakes_the_commands_that_wait_for_one() {
     client.run_within_turn(worker, &[b"SET", b"k", b"v"]);
     let _wake = worker.end_turn();
     assert_eq!(client.flow, Flow::Retry);
-    assert!(worker.has_missed_a_change());
+    assert!(worker.router().has_missed_a_change());
 }

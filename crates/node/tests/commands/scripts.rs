@@ -36,7 +36,7 @@ fn a_script_that_finds_a_stripe_locked_is_rolled_back_and_waits_for_it() {
     is_locked.recv().expect("the holder runs");
     for worker in &mut test.workers {
         // Otherwise a delay of this thread would make the script count as slow.
-        worker.make_deterministic();
+        worker.executor.make_deterministic();
     }
     test.check(&mut client, &[(SCRIPT, ":11"), ("GET n", "$1 1"), ("LLEN list", ":0")]);
     holder.join().expect("no panic");

@@ -109,7 +109,7 @@ pub(super) struct WorkerThread {
 impl WorkerThread {
     pub(super) fn new(surroundings: Surroundings, seed: u32) -> WorkerThread {
         let mut worker = Worker::new(Arc::clone(&surroundings.node), surroundings.index, seed);
-        worker.make_deterministic();
+        worker.executor.make_deterministic();
         let mailboxes = Arc::clone(&surroundings.mailboxes);
         let event_loop = EventLoop::new(worker, mailboxes, Box::new(surroundings));
         WorkerThread { event_loop, events: Vec::new(), tick_at_ms: 0 }

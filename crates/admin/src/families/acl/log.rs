@@ -38,7 +38,7 @@ fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let count = argument.map_or(Some(10), parse_i64).ok_or(CommandError::NotInteger)?;
     let shown = entries.iter().take(usize::try_from(count).unwrap_or(0));
     reply.array(shown.len());
-    shown.for_each(|entry| reply_entry(&mut reply, entry, call.worker.writer.now_ms));
+    shown.for_each(|entry| reply_entry(&mut reply, entry, call.worker.now_ms()));
     Ok(Flow::Continue)
 }
 

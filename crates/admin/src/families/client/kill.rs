@@ -50,7 +50,7 @@ fn kill(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 /// Returns the number of killed connections, and whether the caller's own must close.
 fn kill_matching(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
-    let (own, now_ms) = (call.session.address, call.worker.writer.now_ms);
+    let (own, now_ms) = (call.session.address, call.worker.now_ms());
     let node = &call.worker.node;
     let mut mail: BTreeMap<u32, Vec<Address>> = BTreeMap::new();
     let (mut killed, mut flow) = (0, Flow::Continue);

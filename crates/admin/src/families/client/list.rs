@@ -18,7 +18,7 @@ pub(super) const INFO: Command<NodeHandler> = Command::new(
 );
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     call.session.publish(now_ms);
     let mut line = Vec::new();
     call.session.record.describe(now_ms, &mut line);
@@ -43,7 +43,7 @@ pub(super) const LIST: Command<NodeHandler> = Command::new(
 );
 
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let (args, now_ms) = (call.args, call.worker.writer.now_ms);
+    let (args, now_ms) = (call.args, call.worker.now_ms());
     let own = call.session.address;
     let filter = Filter::default().with(&call.worker.node, args.skip(2))?;
     call.session.publish(now_ms);

@@ -46,11 +46,11 @@ fn pause(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         .ok_or(CommandError::Other("ERR timeout is not an integer or out of range"))?;
     let millis =
         u64::try_from(millis).map_err(|_| CommandError::Other("ERR timeout is negative"))?;
-    let until_ms = call.worker.writer.now_ms.saturating_add(millis);
+    let until_ms = call.worker.now_ms().saturating_add(millis);
     if i64::try_from(until_ms).is_err() {
         return Err(CommandError::Other("ERR timeout is out of range"));
     }
-    if !call.worker.pause(held, until_ms) {
+    if !call.worker.executor.pause(held, until_ms) {
         return Ok(Flow::Retry);
     }
     call.reply().ok();

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, parse_i64};
-use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler, Reader};
 use trefoil_store::slot::{SLOTS, slot_of};
 use trefoil_store::walk::visit_slot;
 
@@ -40,11 +40,9 @@ pub(super) const COUNTKEYSINSLOT: Command<NodeHandler> = Command::new(
 
 fn countkeysinslot(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let slot = slot(call, 2).ok_or(CommandError::Other("ERR Invalid slot"))?;
-    if !call.worker.may_look_at_data() {
-        return Ok(Flow::Retry);
-    }
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
     let mut count = 0;
-    visit(call, slot, |_| {
+    visit(&mut reader, slot, |_| {
         count += 1;
         ControlFlow::Continue(())
     });
@@ -69,12 +67,10 @@ fn getkeysinslot(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     const WRONG: CommandError = CommandError::Other("ERR Invalid slot or number of keys");
     let count = parse_i64(call.args.get(3)).ok_or(CommandError::NotInteger)?;
     let (slot, count) = (slot(call, 2).ok_or(WRONG)?, usize::try_from(count).map_err(|_| WRONG)?);
-    if !call.worker.may_look_at_data() {
-        return Ok(Flow::Retry);
-    }
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     let caller = call.session.restricted_caller();
-    visit(call, slot, |key| {
+    visit(&mut reader, slot, |key| {
         if keys.len() < count && caller.as_ref().is_none_or(|caller| caller.may_read(key)) {
             keys.push(key.into());
         }
@@ -93,8 +89,8 @@ fn getkeysinslot(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 /// Visits database 0 only, the one that cluster clients use.
-fn visit(call: &NodeCall<'_>, slot: u16, visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
-    visit_slot(&call.worker.node.keyspace, &call.worker.writer, 0, slot, visit);
+fn visit(reader: &mut Reader<'_>, slot: u16, visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
+    visit_slot(reader.keyspace(), reader.writer(), 0, slot, visit);
 }
 
 fn slot(call: &NodeCall<'_>, at: usize) -> Option<u16> {

@@ -18,7 +18,7 @@ pub(super) const NODES: Command<NodeHandler> = Command::new(
         ..TELLS
     },
     |call| {
-        let (mut text, now_ms) = (String::new(), call.worker.writer.now_ms);
+        let (mut text, now_ms) = (String::new(), call.worker.now_ms());
         let placement = Placement::of(call);
         for shard in &topologies(call) {
             for instance in placement.as_ref().map_or(&shard.instances, |it| &it.instances) {
@@ -60,7 +60,7 @@ pub(super) const SLAVES: Command<NodeHandler> = Command::new(
 );
 
 fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let ((node, topology), now_ms) = (known(call, call.args.get(2))?, call.worker.writer.now_ms);
+    let ((node, topology), now_ms) = (known(call, call.args.get(2))?, call.worker.now_ms());
     if topology.leader != Some(node) {
         return Err(CommandError::Other("ERR The specified node is not a master"));
     }

@@ -140,14 +140,14 @@ fn change(call: &mut NodeCall<'_>, request: Request) -> Result<bool, CommandErro
     if call.worker.node.regions.is_some() {
         return Err(CommandError::Other("ERR only a single-leader cluster can have shards"));
     }
-    call.worker.expect_change();
+    call.worker.router().expect_change();
     let version = Lsn(asked::view(call)?.state.sharding.version);
     let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.target, it.until_ms));
     let before = waiting.map_or(version, |(_, before, _)| before);
     let is_committed = waiting.is_some_and(|(asked, ..)| asked == Asked::Nothing)
         || asked::ask(call, || request)?.is_some();
     let until_ms = waiting.map(|(.., until_ms)| until_ms);
-    if is_committed && (version > before || until_ms <= Some(call.worker.writer.now_ms)) {
+    if is_committed && (version > before || until_ms <= Some(call.worker.now_ms())) {
         call.session.waiting = None;
         return Ok(true);
     }

@@ -12,7 +12,7 @@ use trefoil_commands::{
 };
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
-use trefoil_node::worker::follower_read::ReadRoute;
+use trefoil_node::worker::ReadRoute;
 use trefoil_node::worker::{BEYOND_LOG, Flow, LOST, NodeCall, NodeHandler, UNDECIDED, Worker};
 use trefoil_replication::single_leader::{Token, TokenError, Verdict};
 
@@ -46,26 +46,26 @@ pub(super) const TOKEN: Command<NodeHandler> = Command::new(
 );
 
 fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.may_touch_data() {
+    if !call.worker.executor.may_touch_data() {
         return Ok(Flow::Retry);
     }
     let (worker, session) = (&mut *call.worker, &mut *call.session);
     session.on_token_command();
-    worker.check_session(session).map_err(CommandError::Other)?;
+    worker.router().check_session(session).map_err(CommandError::Other)?;
     let node = Arc::clone(&worker.node);
     let replication = &node.replication;
     let position = if replication.is_leading() {
         let last = node.keyspace.sequencer().last_lsn();
-        call.depends_on = last;
         if node.regions.is_some() && session.names.is_stream() {
             // The follower holds earlier replies back until it has this one, even -NOQUORUM.
             session.waive_write_quorum();
         }
+        call.depend_on(last);
         replication.epochs().position(last)
     } else if let Some(flow) = worker.route_token(session, call.out) {
         return Ok(flow);
     } else {
-        let view = &worker.follower;
+        let view = worker.follower();
         let seen = session.seen(&worker.node, view);
         if view.has_lost(seen) {
             return Err(CommandError::Other(LOST));
@@ -102,7 +102,7 @@ pub(super) const RESUME: Command<NodeHandler> = Command::new(
 );
 
 fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.may_touch_data() {
+    if !call.worker.executor.may_touch_data() {
         return Ok(Flow::Retry);
     }
     let token = decode(&call.worker.node, call.args.get(2))?;
@@ -117,17 +117,16 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
     result?;
     session.on_token_command();
-    if worker.node.regions.is_some()
-        && worker.node.replication.is_leading()
-        && !session.names.is_stream()
-    {
-        // The writes of other regions may be here only in records that a failover could still lose.
-        call.depends_on = worker.node.keyspace.sequencer().last_lsn();
-    }
     if worker.node.sharding.is_enabled() || token.shard != worker.node.sharding.shard() {
         // The session may have written to this shard through any other. A probe covers those
         // writes.
         session.probe_again();
+    }
+    let replica = &worker.replica;
+    if replica.regions.is_some() && replica.replication.is_leading() && !session.names.is_stream() {
+        // The writes of other regions may be here only in records that a failover could still lose.
+        let last = replica.keyspace.sequencer().last_lsn();
+        call.depend_on(last);
     }
     ok(call)
 }
@@ -158,7 +157,7 @@ fn check_for_follower(
         // The follower is joining this log, which resets its sessions.
         return Ok(Flow::Continue);
     }
-    match worker.verify_position(session, token.position) {
+    match worker.router().verify_position(session, token.position) {
         Verdict::Exists => Ok(Flow::Continue),
         verdict => Err(refusal(&worker.node, token, verdict)),
     }
@@ -181,8 +180,8 @@ fn resume_from(
         } else if token.position.lsn == Lsn::ZERO {
             // The session has seen nothing. A node that has yet to join its leader issues such
             // tokens.
-            worker.follower.refresh(&node);
-            session.restart(&node, &worker.follower);
+            worker.router().refresh_follower();
+            session.restart(&node, worker.follower());
             Ok(Flow::Continue)
         } else if replication.is_leading() || replication.is_ready() {
             Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"))
@@ -193,13 +192,13 @@ fn resume_from(
     }
     if token.shard != node.sharding.shard() {
         // The position is in another shard's log.
-        worker.follower.refresh(&node);
-        session.restart(&node, &worker.follower);
+        worker.router().refresh_follower();
+        session.restart(&node, worker.follower());
         return Ok(Flow::Continue);
     }
-    let verdict = worker.verify_position(session, token.position);
+    let verdict = worker.router().verify_position(session, token.position);
     let may_learn_more = match verdict {
-        Verdict::Unconfirmed => worker.follower.is_linked,
+        Verdict::Unconfirmed => worker.follower().is_linked,
         verdict => verdict == Verdict::Undecided,
     };
     if may_learn_more
@@ -210,11 +209,11 @@ fn resume_from(
     }
     match verdict {
         Verdict::Exists => {
-            session.restart(&node, &worker.follower);
-            session.resume(&node, &worker.follower, token.position);
+            session.restart(&node, worker.follower());
+            session.resume(&node, worker.follower(), token.position);
         }
         Verdict::Unconfirmed if !replication.is_leading() => {
-            session.restart(&node, &worker.follower);
+            session.restart(&node, worker.follower());
             session.resume_unverified(token.shard, token.position);
         }
         // Another region had received the writes before the failover, and has sent them back.
@@ -256,14 +255,14 @@ fn own_region(node: &Node) -> RegionId {
 /// Resumes from this node's own position if it has the writes that the token's version vector
 /// covers.
 fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token) -> bool {
-    let node = &worker.node;
+    let node = &Arc::clone(&worker.node);
     // Shards that this node does not store are read on their replicas.
     let here = node.regions.as_ref().map_or(Shards::ALL, |regions| regions.shards());
     if !node.keyspace.clock_within(here).includes_within(&token.clock, here) {
         return false;
     }
-    let view = &mut worker.follower;
-    view.refresh(node);
+    worker.router().refresh_follower();
+    let view = worker.follower();
     session.restart(node, view);
     let position = view.epochs.position(view.applied);
     if view.is_ready || node.replication.is_leading() {
@@ -284,8 +283,8 @@ fn wait_for_region(worker: &mut Worker, session: &mut Session) -> Result<Flow, C
 /// Has the command run again after the next change. Returns `None` once it has waited for
 /// `timeout_ms`.
 fn wait(worker: &mut Worker, session: &mut Session, timeout_ms: u64) -> Option<Flow> {
-    (worker.wait_or_forward(session, timeout_ms) == ReadRoute::Wait).then(|| {
-        worker.expect_change();
+    (worker.router().wait_or_forward(session, timeout_ms) == ReadRoute::Wait).then(|| {
+        worker.router().expect_change();
         Flow::Retry
     })
 }

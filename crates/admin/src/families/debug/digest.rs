@@ -5,13 +5,12 @@
 
 use std::fmt;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use trefoil_commands::types::spec_of;
-use trefoil_node::worker::Worker;
+use trefoil_node::worker::Reader;
 use trefoil_store::collection::Direction;
-use trefoil_store::txn::{Kept, StripeId, Txn};
+use trefoil_store::txn::{Kept, Txn};
 use trefoil_store::{Key, Kind};
 use trefoil_wire::resp::format_double;
 
@@ -30,17 +29,17 @@ impl fmt::Display for Digest {
 
 impl Digest {
     /// Digests all data. Concurrent changes may or may not be included.
-    pub(super) fn of_all(worker: &mut Worker) -> Digest {
+    pub(super) fn of_all(reader: &mut Reader<'_>) -> Digest {
         let mut all = Digest::default();
         for db in 0..DATABASES {
-            if worker.node.keyspace.is_empty(db) {
+            if reader.keyspace().is_empty(db) {
                 continue;
             }
             all.mix(&u32::from(db).to_be_bytes());
-            for name in names(worker, db) {
+            for name in names(reader, db) {
                 let mut one = Digest::default();
                 one.mix(&name);
-                if one.mix_value(worker, db, &name) {
+                if one.mix_value(reader, db, &name) {
                     all.add(&one.0);
                 }
             }
@@ -49,9 +48,9 @@ impl Digest {
     }
 
     /// The digest of one value; all zeros for a missing key.
-    pub(super) fn of_value(worker: &mut Worker, db: u8, name: &[u8]) -> Digest {
+    pub(super) fn of_value(reader: &mut Reader<'_>, db: u8, name: &[u8]) -> Digest {
         let mut digest = Digest::default();
-        digest.mix_value(worker, db, name);
+        digest.mix_value(reader, db, name);
         digest
     }
 
@@ -77,11 +76,9 @@ impl Digest {
     }
 
     /// Mixes in a key's value. Returns whether the key exists.
-    fn mix_value(&mut self, worker: &mut Worker, db: u8, name: &[u8]) -> bool {
-        let node = Arc::clone(&worker.node);
-        let key = node.keyspace.key(name);
-        let mut stripes = vec![StripeId::of(&node.keyspace, db, &key)];
-        let mut txn = Txn::several(&node.keyspace, &mut worker.writer, db, &mut stripes);
+    fn mix_value(&mut self, reader: &mut Reader<'_>, db: u8, name: &[u8]) -> bool {
+        let key = reader.keyspace().key(name);
+        let mut txn = reader.key(db, &key);
         let meta = txn.peek(&key);
         if let Some(meta) = meta {
             self.mix(&number(meta.kind).to_be_bytes());
@@ -143,10 +140,9 @@ fn number(kind: Kind) -> u32 {
 }
 
 /// The names of a database's keys, without duplicates.
-fn names(worker: &mut Worker, db: u8) -> Vec<Vec<u8>> {
-    let node = Arc::clone(&worker.node);
+fn names(reader: &mut Reader<'_>, db: u8) -> Vec<Vec<u8>> {
     let mut names = Vec::new();
-    let mut txn = Txn::several(&node.keyspace, &mut worker.writer, db, &mut Vec::new());
+    let mut txn = reader.unlocked(db);
     txn.each_key(|visited| names.push(visited.key.to_vec()));
     txn.commit();
     names

@@ -3,7 +3,6 @@
 mod digest;
 mod types;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use trefoil_commands::{
     Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, dumped, encoding_of, parse_f64,
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_store::txn::{StripeId, Txn};
 use trefoil_wire::resp::Protocol;
 
 use self::digest::Digest;
@@ -87,10 +85,8 @@ const DIGEST: Command<NodeHandler> = Command::new(
         ..TESTS_ONLY
     },
     |call| {
-        if !call.worker.may_look_at_data() {
-            return Ok(Flow::Retry);
-        }
-        let digest = Digest::of_all(call.worker);
+        let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+        let digest = Digest::of_all(&mut reader);
         call.reply().simple(&digest.to_string());
         Ok(Flow::Continue)
     },
@@ -109,13 +105,11 @@ const DIGEST_VALUE: Command<NodeHandler> = Command::new(
 );
 
 fn digest_value(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.may_look_at_data() {
-        return Ok(Flow::Retry);
-    }
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
     let keys: Vec<&[u8]> = call.args.skip(2).iter().collect();
     let db = call.session.db;
     let digests: Vec<Digest> =
-        keys.iter().map(|key| Digest::of_value(call.worker, db, key)).collect();
+        keys.iter().map(|key| Digest::of_value(&mut reader, db, key)).collect();
     let mut reply = call.reply();
     reply.array(digests.len());
     digests.iter().for_each(|digest| reply.simple(&digest.to_string()));
@@ -146,19 +140,16 @@ const OBJECT: Command<NodeHandler> = Command::new(
 );
 
 fn object(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.may_look_at_data() {
-        return Ok(Flow::Retry);
-    }
-    let (db, node) = (call.session.db, Arc::clone(&call.worker.node));
-    let key = node.keyspace.key(call.args.get(2));
-    let mut stripes = vec![StripeId::of(&node.keyspace, db, &key)];
-    let mut txn = Txn::several(&node.keyspace, &mut call.worker.writer, db, &mut stripes);
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+    let (db, keyspace) = (call.session.db, reader.keyspace());
+    let key = keyspace.key(call.args.get(2));
+    let mut txn = reader.key(db, &key);
     let (meta, encoding) = (txn.peek(&key), encoding_of(&mut txn, &key));
     let (Some(meta), Some(encoding)) = (meta, encoding) else {
         return Err(CommandError::Other("ERR no such key"));
     };
     let bytes = dumped(&mut txn, &key)?.map_or(0, |payload| payload.len());
-    let idle_s = node.keyspace.access_mode().idle_ms(meta.access, txn.now_ms()) / 1_000;
+    let idle_s = keyspace.access_mode().idle_ms(meta.access, txn.now_ms()) / 1_000;
     let access = meta.access;
     txn.commit();
     let text = format!(

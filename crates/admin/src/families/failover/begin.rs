@@ -25,9 +25,9 @@ pub(in crate::families) fn begin(
 ) -> Result<Flow, CommandError> {
     let view = asked::view_of_cluster(call)?;
     let node = Arc::clone(&call.worker.node);
-    let (control_plane, now_ms) = (&node.control_plane, call.worker.writer.now_ms);
+    let (control_plane, now_ms) = (&node.control_plane, call.worker.now_ms());
     // Register before checking, so that a later answer wakes this worker.
-    call.worker.expect_change_since(node.replication.changes());
+    call.worker.router().expect_change_since(node.replication.changes());
     let epoch = epoch(&view);
     let is_under_way = control_plane.failovers.is_under_way(&control_plane.requests, epoch);
     let Some(waiting) = &call.session.waiting else {
@@ -62,7 +62,7 @@ pub(in crate::families) fn begin(
 /// Sends the request, which is retried for a limited time while it is too early.
 fn give(call: &mut NodeCall<'_>, request: Request, epoch: Epoch) -> Result<(), CommandError> {
     let request = asked::give(call, request)?;
-    let (node, now_ms) = (&call.worker.node, call.worker.writer.now_ms);
+    let (node, now_ms) = (&call.worker.node, call.worker.now_ms());
     node.control_plane.failovers.begin(request, epoch);
     let waiting = call.session.waiting.get_or_insert_with(|| {
         let until_ms = now_ms.saturating_add(asked::EARLY_MS);

@@ -26,7 +26,7 @@ pub(super) fn now(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             return Err(CommandError::Syntax);
         }
     }
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     let asked_ms = call
         .session
         .waiting

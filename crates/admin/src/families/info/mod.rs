@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let asked: Vec<&[u8]> = call.args.skip(1).iter().collect();
-    let (node, now_ms) = (&call.worker.node, call.worker.writer.now_ms);
+    let (node, now_ms) = (&call.worker.node, call.worker.now_ms());
     let Presentation { mode, hides_role, .. } = call.session.presentation(node);
     let is_for_sentinel = super::redis_sentinel::is_sender(call);
     let hides_role = hides_role && !is_for_sentinel;

@@ -27,7 +27,7 @@ pub(super) const GRAPH: Command<NodeHandler> = Command::new(
 
 fn graph(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let timing = &call.worker.node.timing;
-    let now_s = call.worker.writer.now_ms / 1_000;
+    let now_s = call.worker.now_ms() / 1_000;
     let found = find(call.args.get(2)).and_then(|event| {
         let series = timing.series(event);
         let samples: Vec<Sample> = series.samples().collect();
@@ -90,7 +90,7 @@ pub(super) const DOCTOR: Command<NodeHandler> = Command::new(
 
 fn doctor(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let timing = &call.worker.node.timing;
-    let now_s = call.worker.writer.now_ms / 1_000;
+    let now_s = call.worker.now_ms() / 1_000;
     let seen: Vec<(Event, Summary)> = Event::ALL
         .into_iter()
         .filter_map(|event| Some((event, timing.series(event).summary(now_s)?)))

@@ -32,7 +32,7 @@ pub(super) const BACKUP: Command<NodeHandler> = Command::new(
 
 fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let (client, now_ms) = (call.session.address.id, call.worker.writer.now_ms);
+    let (client, now_ms) = (call.session.address.id, call.worker.now_ms());
     let failed = |error: std::io::Error| CommandError::Detailed(format!("ERR {error}"));
     let number = |at| parse_u64(call.args.get(at)).ok_or(CommandError::NotInteger);
     let fields = match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {

@@ -20,7 +20,7 @@ pub(super) const CLOCK: Command<NodeHandler> = Command::new(
         ..ABOUT
     },
     |call| {
-        describe(&call.worker.node, call.worker.writer.now_ms).write(&mut call.reply());
+        describe(&call.worker.node, call.worker.now_ms()).write(&mut call.reply());
         Ok(Flow::Continue)
     },
 );

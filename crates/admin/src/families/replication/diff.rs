@@ -3,6 +3,7 @@
 
 use trefoil_commands::{CommandError, parse_i64};
 use trefoil_node::mail::Mail;
+use trefoil_node::session::Suspended;
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::diverged::{self, Diff, KeyDiff, Lost, quoted_part};
 
@@ -15,7 +16,7 @@ const KEYS_MAX: i64 = 10_000;
 
 /// Processes one batch of the archive per turn, like APPLY.
 pub(super) fn diff(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if call.session.diff.is_none() {
+    if call.session.suspended.is_none() {
         let count = match call.args.len() {
             5 => parse_i64(call.args.get(4)).ok_or(CommandError::NotInteger)?,
             _ => KEYS,
@@ -26,14 +27,14 @@ pub(super) fn diff(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let disk = disk(call)?;
         let archive = diverged::find(&disk, &wanted(call)).map_err(failed)?;
         let diff = Diff::new(&disk, &archive, count as usize).map_err(failed)?;
-        call.session.diff = Some(Box::new(diff));
+        call.session.suspended = Some(Suspended::Diff(Box::new(diff)));
     }
-    if !call.worker.may_touch_data() {
-        return Ok(Flow::Retry);
-    }
-    let mut diff = call.session.diff.take().expect("it was just there");
-    if diff.step(&call.worker.node.keyspace, &mut call.worker.writer).map_err(failed)? {
-        call.session.diff = Some(diff);
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+    let Some(Suspended::Diff(mut diff)) = call.session.suspended.take() else {
+        unreachable!("the state belongs to this command")
+    };
+    if diff.step(reader.keyspace(), reader.writer()).map_err(failed)? {
+        call.session.suspended = Some(Suspended::Diff(diff));
         call.worker.node.post.post(call.session.address.worker, Mail::Wake);
         return Ok(Flow::Retry);
     }

@@ -4,10 +4,10 @@
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_log::{DivergedName, FsDisk, list_diverged, remove_diverged};
 use trefoil_node::mail::Mail;
-use trefoil_node::node::Node;
+use trefoil_node::session::Suspended;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::Replica;
 use trefoil_replica::diverged::{self, DivergedError, Reapply, Receipt};
-use trefoil_replica::wal::LogHealth;
 
 use super::ABOUT;
 use super::copy::{fetch, store};
@@ -119,7 +119,7 @@ fn show(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 fn remove(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let disk = disk(call)?;
     let archive = diverged::find(&disk, &wanted(call)).map_err(failed)?;
-    let now_ms = call.worker.writer.now_ms;
+    let now_ms = call.worker.now_ms();
     remove_diverged(&disk, &archive)
         .and_then(|()| diverged::mark_dropped(&disk, &archive, now_ms))
         .map_err(|error| failed(error.into()))?;
@@ -132,33 +132,42 @@ fn apply(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.args.len() == 5 && !call.args.get(4).eq_ignore_ascii_case(b"IF-UNCHANGED") {
         return Err(CommandError::Syntax);
     }
-    if let Some(reason) = refusal(&call.worker.node) {
-        let done = call.session.reapply.take().map_or(0, |reapply| reapply.report.applied);
-        let text = format!("ERR {reason}; {done} changes were applied before");
-        return Err(CommandError::Detailed(text));
+    let begun = match call.session.suspended.take() {
+        Some(Suspended::Reapply(reapply)) => Some(reapply),
+        _ => None,
+    };
+    let done = begun.as_ref().map_or(0, |reapply| reapply.report.applied);
+    let stopped = |reason| {
+        CommandError::Detailed(format!("ERR {reason}; {done} changes were applied before"))
+    };
+    if let Some(reason) = refusal(&call.worker.replica) {
+        return Err(stopped(reason));
     }
-    if call.session.reapply.is_none() {
-        let disk = disk(call)?;
-        let archive = diverged::find(&disk, &wanted(call)).map_err(failed)?;
-        let reapply = Reapply::new(&disk, &archive).map_err(failed)?;
-        call.session.reapply = Some(Box::new(reapply));
-    }
-    if !call.worker.may_touch_data() || call.worker.node.log.holds_writes() {
+    let permit = call.admit_write().map_err(|_| stopped("the log can't be written"))?;
+    let mut reapply = match begun {
+        Some(reapply) => reapply,
+        None => {
+            let disk = disk(call)?;
+            let archive = diverged::find(&disk, &wanted(call)).map_err(failed)?;
+            Box::new(Reapply::new(&disk, &archive).map_err(failed)?)
+        }
+    };
+    let Some(permit) = permit else {
+        call.session.suspended = Some(Suspended::Reapply(reapply));
         return Ok(Flow::Retry);
-    }
-    let mut reapply = call.session.reapply.take().expect("it was just there");
-    let stepped = reapply.step(&call.worker.node.keyspace, &mut call.worker.writer);
+    };
+    let stepped = call.write(permit, |keyspace, writer| reapply.step(keyspace, writer));
     let report = reapply.report;
     let goes_on = stepped.map_err(|error| {
         let done = report.applied;
         CommandError::Detailed(format!("ERR {error}; {done} changes were applied before"))
     })?;
     if goes_on {
-        call.session.reapply = Some(reapply);
+        call.session.suspended = Some(Suspended::Reapply(reapply));
         call.worker.node.post.post(call.session.address.worker, Mail::Wake);
         return Ok(Flow::Retry);
     }
-    call.depends_on = report.depends_on;
+    call.depend_on(report.depends_on);
     let mut fields = Fields::default();
     fields.number("records", report.records);
     fields.number("applied", report.applied);
@@ -169,7 +178,7 @@ fn apply(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 /// The reason why writes are refused now, if they are.
-fn refusal(node: &Node) -> Option<&'static str> {
+fn refusal(node: &Replica) -> Option<&'static str> {
     if !node.replication.is_leading() {
         return Some(
             "only a leader can apply an archive; `trefoil diverged apply` copies it to the \
@@ -179,10 +188,10 @@ fn refusal(node: &Node) -> Option<&'static str> {
     if node.sharding.table().is_some_and(|table| table.migration.is_some()) {
         return Some("slots are moving; wait for the rebalance to end");
     }
-    if node.replication.is_blocked() {
-        return Some("too few followers are connected");
+    if node.follows_redis() {
+        return Some("this cluster follows a Redis server, so it takes no writes");
     }
-    (node.log.health() != LogHealth::Writing).then_some("the log can't be written")
+    node.replication.is_blocked().then_some("too few followers are connected")
 }
 
 pub(super) const RECEIPTS: Command<NodeHandler> = Command::new(
@@ -312,7 +321,7 @@ mod tests {
                 ("EXISTS absent gone", ":0"),
             ],
         );
-        assert!(client.session.reapply.is_none());
+        assert!(client.session.suspended.is_none());
     }
 
     #[test]

@@ -60,7 +60,7 @@ fn list_clients(call: &mut NodeCall<'_>) -> Flow {
     let (own, mut lines) = (call.session.address.id, Vec::new());
     let all = call.worker.node.clients.all();
     for record in all.iter().filter(|it| it.is_marked(Mark::ACCEPTED) && it.address.id != own) {
-        record.describe(call.worker.writer.now_ms, &mut lines);
+        record.describe(call.worker.now_ms(), &mut lines);
         lines.push(b'\n');
     }
     call.reply().verbatim(*b"txt", &lines);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_commands::CommandError;
 use trefoil_node::node::Node;
+use trefoil_node::session::Suspended;
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::follower_comparison::{Compared, Obstacle, PassResult, describe_part};
 use trefoil_replica::replication::LinkState;
@@ -18,9 +19,12 @@ pub(super) fn compare(
     others: impl FnOnce(&NodeCall<'_>) -> Option<Vec<Fields>>,
 ) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let mut request = call.session.comparison.take();
+    let mut request = match call.session.suspended.take() {
+        Some(Suspended::Comparison(request)) => Some(request),
+        _ => None,
+    };
     let is_alone = node.replication.followers().is_empty() && !node.control_plane.is_managed();
-    call.worker.expect_change();
+    call.worker.router().expect_change();
     let comparison = &node.follower_comparison;
     let result = match node.replication.is_leading() {
         false => PassResult::NotLeader,
@@ -38,7 +42,8 @@ pub(super) fn compare(
         }
     };
     let Some((mut rows, followers)) = rows else {
-        call.session.comparison = request.filter(|_| !call.worker.is_in_exec());
+        call.session.suspended =
+            request.filter(|_| !call.worker.is_in_exec()).map(Suspended::Comparison);
         return Ok(Flow::Retry);
     };
     rows.extend(followers.iter().map(|(follower, compared)| row(&node, *follower, compared)));

@@ -26,7 +26,7 @@ pub(super) const LAG: Command<NodeHandler> = Command::new(
 
 fn lag(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     keyspace::check_name(call, 2)?;
-    let rows = rows(&call.worker.node, call.worker.writer.now_ms);
+    let rows = rows(&call.worker.node, call.worker.now_ms());
     write_all(&mut call.reply(), &rows);
     Ok(Flow::Continue)
 }

@@ -39,7 +39,7 @@ pub(super) const PROMISE: Command<NodeHandler> = Command::new(
 fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     keyspace::check_name(call, 2)?;
     let guarantees = Guarantees::of(&call.worker.node, call.session);
-    describe(guarantees, call.worker.writer.now_ms).write(&mut call.reply());
+    describe(guarantees, call.worker.now_ms()).write(&mut call.reply());
     Ok(Flow::Continue)
 }
 

@@ -9,7 +9,6 @@ use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::regions::Regions;
-use trefoil_replica::wal::LogHealth;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};
@@ -49,10 +48,10 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         members(&node, regions).write(&mut call.reply());
         return Ok(Flow::Continue);
     }
-    if !node.replication.is_leading() || call.worker.writer.following_ms.is_some() {
+    if !node.replication.is_leading() || call.worker.executor.is_following() {
         return Err(CommandError::Other("READONLY run REPAIR on this region's leader"));
     }
-    if !call.worker.may_touch_data() {
+    if !call.worker.executor.may_touch_data() {
         return Ok(Flow::Retry);
     }
     match (&verb[..], call.args.len()) {
@@ -125,7 +124,8 @@ fn list_keys(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandEr
 fn sample(call: &mut NodeCall<'_>, regions: &Regions, verb: &[u8]) -> Result<(), CommandError> {
     let node = Arc::clone(&call.worker.node);
     let (db, key) = (index(call, 3, TABLES.into())? as u8, node.keyspace.key(call.args.get(4)));
-    let sample = Txn::single(&node.keyspace, &mut call.worker.writer, db, &key).sample(&key);
+    let mut reader = call.worker.executor.reader().expect("the caller is inside the gate");
+    let sample = reader.key(db, &key).sample(&key);
     if !serves(&node, regions, key.stripe()) {
         call.reply().null();
         return Ok(());
@@ -146,21 +146,21 @@ fn sample(call: &mut NodeCall<'_>, regions: &Regions, verb: &[u8]) -> Result<(),
 fn write(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError> {
     let node = Arc::clone(&call.worker.node);
     let (db, key) = (index(call, 3, TABLES.into())? as u8, node.keyspace.key(call.args.get(4)));
-    if node.log.health() != LogHealth::Writing {
-        return Err(CommandError::Other("ERR the log cannot be written; nothing was repaired"));
-    }
-    let is_paused = node.held(call.worker.writer.now_ms).is_some()
-        || node.control_plane.lease.expired_for_ms().is_some()
-        || node.log.holds_writes();
-    if is_paused || !serves(&node, regions, key.stripe()) {
+    let permit = call
+        .admit_write()
+        .map_err(|_| CommandError::Other("ERR the log cannot be written; nothing was repaired"))?;
+    let has_lease = node.control_plane.lease.expired_for_ms().is_none();
+    let Some(permit) = permit.filter(|_| has_lease && serves(&node, regions, key.stripe())) else {
         call.reply().integer(0);
         return Ok(());
-    }
-    let mut txn = Txn::single(&node.keyspace, &mut call.worker.writer, db, &key);
-    let is_replaced = txn.repair(&key, call.args.get(5), call.args.get(6)).map_err(|error| {
+    };
+    let (token, payload) = (call.args.get(5), call.args.get(6));
+    let repaired = call.write(permit, |keyspace, writer| {
+        Txn::single(keyspace, writer, db, &key).repair(&key, token, payload)
+    });
+    let is_replaced = repaired.map_err(|error| {
         CommandError::Detailed(format!("ERR invalid repair payload ({error}); nothing was changed"))
     })?;
-    call.depends_on = txn.commit().depends_on;
     call.reply().integer(is_replaced.into());
     Ok(())
 }

@@ -27,7 +27,7 @@ fn scrub(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             call.reply().integer(request.cast_signed());
         }
         3 if call.args.get(2).eq_ignore_ascii_case(b"status") => {
-            describe(node, call.worker.writer.now_ms).write(&mut call.reply());
+            describe(node, call.worker.now_ms()).write(&mut call.reply());
         }
         _ => return Err(CommandError::Syntax),
     }

@@ -48,7 +48,7 @@ pub(super) const STATUS: Command<NodeHandler> = Command::new(
         let node = &call.worker.node;
         let for_client = |view| node.view_for_client(view, call.session.record.local);
         let view = node.control_plane.view().map(for_client);
-        describe(node, view.as_deref(), call.worker.writer.now_ms).write(&mut call.reply());
+        describe(node, view.as_deref(), call.worker.now_ms()).write(&mut call.reply());
         Ok(Flow::Continue)
     },
 );

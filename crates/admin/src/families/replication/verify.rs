@@ -28,7 +28,7 @@ fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 fn member_rows(call: &NodeCall<'_>) -> Option<Vec<Fields>> {
     let node = &call.worker.node;
     let Some(regions) = &node.regions else { return Some(Vec::new()) };
-    let rows = regions.verify(node, call.worker.writer.now_ms)?;
+    let rows = regions.verify(node, call.worker.now_ms())?;
     let row = |(region, verified): (RegionId, Verified)| {
         let Verified { same, busy, differs } = verified;
         let state = match &differs {

@@ -73,7 +73,7 @@ const DUMP: Command<NodeHandler> = Command::new(
     |call| {
         let keyspace = &call.worker.node.keyspace;
         let libraries = keyspace.catalog().entries(Namespace::Functions);
-        call.depends_on = keyspace.sequencer().last_lsn();
+        call.depend_on(keyspace.sequencer().last_lsn());
         call.reply().bulk(&rdb::encode_libraries(libraries.iter().map(|(_, source)| &**source)));
         Ok(Flow::Continue)
     },
@@ -132,7 +132,7 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             }
         }
     });
-    call.depends_on = call.worker.node.keyspace.sequencer().last_lsn();
+    call.depend_on(call.worker.node.keyspace.sequencer().last_lsn());
     Ok(Flow::Continue)
 }
 

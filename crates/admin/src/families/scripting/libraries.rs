@@ -156,7 +156,7 @@ fn install(
     reply: impl FnOnce(&[Change], &mut Reply<'_>),
 ) -> Result<Flow, CommandError> {
     if !sources.is_empty() {
-        call.worker.check_memory()?;
+        call.check_memory()?;
     }
     let mut runtime = call.worker.take_runtime();
     let changes = |node: &Node| plan(node, &mut runtime, sources, policy);

@@ -115,9 +115,7 @@ const fn arguments(first: &'static str) -> [Arg; 4] {
 
 fn run(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let entry = TABLE.by_id(call.session.command).expect("the command has just been dispatched");
-    let ran = call.worker.run_script(call.session, (entry, call.args), None, call.out)?;
-    call.depends_on = ran.depends_on;
-    Ok(ran.flow)
+    call.worker.run_script(call.session, entry, call.args, None, call.out)
 }
 
 const fn help(run: NodeHandler) -> Command<NodeHandler> {

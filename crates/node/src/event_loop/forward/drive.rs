@@ -86,7 +86,7 @@ impl EventLoop {
     /// Relays one client's replies, after giving up the oldest reply's lane if there is a
     /// `failure`.
     fn relay_to(&mut self, key: usize, mut failure: Option<LaneFailure>) {
-        let (node, now_ms) = (&self.worker.node, self.worker.writer.now_ms);
+        let (node, now_ms) = (&self.worker.node, self.worker.now_ms());
         let Some(connection) = self.connections.get_mut(key) else { return };
         let Some(mut upstream) = connection.upstream.take() else { return };
         while let Some(failure) =
@@ -165,7 +165,7 @@ impl EventLoop {
                 send(attempt, end);
             }
             upstream.report(&mut connection.session);
-            connection.cancel_forwarded(self.worker.writer.now_ms);
+            connection.cancel_forwarded(self.worker.now_ms());
         }
         if self.worker.index == 0 {
             self.bus.send(node, &mut self.links, environment);

@@ -43,11 +43,11 @@ impl Upstream {
         let ran = worker.run_behind_others(session, args, prepared, &mut self.local);
         let end = self.local.position();
         if ran.flow == Flow::Continue {
-            worker.note_sizes(session, prepared, args, end - start);
+            worker.stats.note_sizes(session, prepared, args, end - start);
         }
         if end > start {
-            let waits_for = (worker.gated && ran.depends_on > Lsn::ZERO)
-                .then(|| (awaited_record(ran.depends_on, &worker.node), session.write_quorum()));
+            let waits_for = (worker.executor.is_gated() && ran.depends_on() > Lsn::ZERO)
+                .then(|| (awaited_record(ran.depends_on(), &worker.node), session.write_quorum()));
             let kind = ReplyKind::Local(LocalReply { end, waits_for, role_generation });
             let lane = self.lane_to(worker.node.id, Target::Local, session);
             self.expected.push_back(Expected {

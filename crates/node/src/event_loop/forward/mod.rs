@@ -176,7 +176,7 @@ pub(super) fn enqueue(
     let args = with_source.as_ref().map_or(args, |command| command.args());
     let Some(mut forwarded) = session.take_forwarded_request() else { return false };
     let upstream = upstream.get_or_insert_default();
-    upstream.used_ms = worker.writer.now_ms;
+    upstream.used_ms = worker.now_ms();
     if upstream.expected.is_empty() {
         upstream.drop_stale_lanes(session, &forwarded, stream_names(&worker.node));
     }

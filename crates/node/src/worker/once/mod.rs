@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::types::may_block;
 use trefoil_commands::{CommandError, Flags, Traits};
-use trefoil_replica::wal::LogHealth;
 use trefoil_script::Sha;
 use trefoil_store::reservation;
 use trefoil_store::slot::slot_of;
@@ -19,12 +18,11 @@ use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::errors::{MISCONF, unknown_command, wrong_arity};
-use super::locks::Locks;
-use super::memory::Room;
-use super::script::Ending;
-use super::{Flow, Ran, UNDER_LEASE, Worker};
-use crate::journal::Recorded;
+use super::dispatch::Command;
+use super::errors::{unknown_command, wrong_arity};
+use super::executor::{Intent, Memory, Progress, Scope, Writes};
+use super::script::Restart;
+use super::{Flow, Worker};
 use crate::session::Session;
 use crate::session::transaction::QueuedCall;
 use crate::table::{Entry, Names, Run, TABLE, WRAPPED_AT};
@@ -76,7 +74,7 @@ impl Worker {
         // Writes to several shards would not replicate or move together with the reply.
         let mut slots = entry.key_indexes(args).map(|at| slot_of(args.get(at)));
         let first = slots.next();
-        if self.is_partitioned() && slots.any(|slot| Some(slot) != first) {
+        if self.executor.is_partitioned() && slots.any(|slot| Some(slot) != first) {
             return Err(CROSS_SLOT);
         }
         Ok(Once { id, entry, args, sha: None })
@@ -88,38 +86,26 @@ impl Worker {
         session: &mut Session,
         args: Args<'_>,
         out: &mut ReplyBuf,
-    ) -> Result<Ran, CommandError> {
+    ) -> Result<Flow, CommandError> {
         let once @ Once { id, entry, args, .. } = self.check_once(args)?;
-        let Run::Data(_, locking) = entry.run else {
-            return self.run_script(session, (entry, args), Some(id), out);
-        };
-        self.publish_much();
-        let room = self.room();
-        if self.node.log.holds_writes() || room == Room::Soon {
-            return Ok(Ran::independent(Flow::Retry));
+        if entry.runs_script() {
+            return self.run_script(session, entry, args, Some(id), out);
         }
-        let Some(locks) = self.lock_more(session, args, entry, locking) else {
-            return Ok(Ran::independent(Flow::Retry));
-        };
-        let (is_exclusive, start) = (locks == Locks::Everything, out.position());
-        let admitted = self.admit_once(room == Room::None);
-        let (result, depends_on) = self.in_transaction(session.db, is_exclusive, |worker, txn| {
-            let result = worker.run_data_once(session, (once, admitted), txn, out);
-            let reply =
-                result.as_ref().map_or_else(Recorded::Error, |()| Recorded::Output(out, start));
-            worker.record_reply(session, txn, true, reply);
-            result
+        let (db, start) = (session.db, out.position());
+        let permit = self.executor.admit(once_intent(session)).and_then(|admission| {
+            let locks = self.executor.locks_of(entry, args, db);
+            self.executor.lock(admission, locks)
         });
-        if is_exclusive {
-            self.leave_exclusive();
-        }
-        // An error is stored too, so it waits for the log like any other reply.
-        let flow = result
-            .map_or_else(|it| self.fail(entry, session, &it, start, out), |()| Flow::Continue);
-        Ok(Ran {
-            flow,
-            depends_on: if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on },
-        })
+        let permit = match permit {
+            Ok(permit) => permit,
+            Err(denial) => return Ok(self.deny(entry, session, denial, out)),
+        };
+        let scope = Scope { session, out };
+        let result = self.transact_nested(permit, db, scope, |worker, txn, scope| {
+            let admitted = worker.admit_once();
+            worker.run_data_once(scope, once, admitted, txn)
+        });
+        Ok(result.map_or_else(|it| self.fail(entry, session, &it, start, out), |_| Flow::Continue))
     }
 
     /// Runs ONCE within EXEC, which has been admitted as a write.
@@ -132,57 +118,50 @@ impl Worker {
     ) -> Result<(), CommandError> {
         let once @ Once { id, entry, args, .. } = self.check_once(args)?;
         match entry.runs_script() {
-            true => self.run_queued_script(session, (entry, args), Some(id), txn, out),
-            false => self.run_data_once(session, (once, Ok(())), txn, out),
+            true => self.run_queued_script(session, Command { entry, args }, Some(id), txn, out),
+            false => self.run_data_once(Scope { session, out }, once, Ok(()), txn).map(drop),
         }
     }
 
-    /// Fails if a reply cannot be stored now.
-    pub(super) fn admit_once(&self, is_out_of_memory: bool) -> Result<(), CommandError> {
-        if self.node.log.health() != LogHealth::Writing {
-            Err(CommandError::Other(MISCONF))
-        } else if is_out_of_memory {
-            Err(CommandError::Detailed(self.out_of_memory_error().into()))
-        } else {
-            Ok(())
-        }
+    /// Admits the open transaction as a write. Fails if a reply cannot be stored now.
+    pub(super) fn admit_once(&mut self) -> Result<(), CommandError> {
+        self.executor.admit_first_write(true).map_err(|refusal| self.executor.error(refusal))
     }
 
     fn run_data_once(
         &mut self,
-        session: &mut Session,
-        (once, admitted): (Once<'_>, Result<(), CommandError>),
+        scope: Scope<'_>,
+        once: Once<'_>,
+        admitted: Result<(), CommandError>,
         txn: &mut Txn<'_>,
-        out: &mut ReplyBuf,
-    ) -> Result<(), CommandError> {
-        let call = QueuedCall { entry: once.entry, db: session.db, args: once.args };
-        self.run_or_replay(session, (once, admitted), txn, out, |worker, session, txn, out| {
-            worker.run_in_transaction(session, &call, txn, out).map(|_| Ending::Replied)
+    ) -> Result<Progress<Restart>, CommandError> {
+        let call = QueuedCall { entry: once.entry, db: scope.session.db, args: once.args };
+        self.run_or_replay(scope, once, admitted, txn, |worker, session, txn, out| {
+            worker.run_in_transaction(session, &call, txn, out).map(|_| Progress::Replied)
         })
-        .map(drop)
     }
 
     /// Repeats the stored reply, if there is one. Otherwise it fails with the error in `admitted`,
     /// or calls `run` and stores the result.
     pub(super) fn run_or_replay(
         &mut self,
-        session: &mut Session,
-        (once, admitted): (Once<'_>, Result<(), CommandError>),
+        Scope { session, out }: Scope<'_>,
+        once: Once<'_>,
+        admitted: Result<(), CommandError>,
         txn: &mut Txn<'_>,
-        out: &mut ReplyBuf,
         run: impl FnOnce(
             &mut Worker,
             &mut Session,
             &mut Txn<'_>,
             &mut ReplyBuf,
-        ) -> Result<Ending, CommandError>,
-    ) -> Result<Ending, CommandError> {
+        ) -> Result<Progress<Restart>, CommandError>,
+    ) -> Result<Progress<Restart>, CommandError> {
         session.history.has_used_data = true;
         let key = ReplyKey::new(session.login.name(), once);
         txn.select(session.db);
         if let Some(stored) = key.load(txn, session.protocol) {
             out.extend(&stored?);
-            return Ok(Ending::Replied);
+            return Ok(Progress::Replied);
         }
         admitted?;
         if reservation::is_lost(txn, &key.name) {
@@ -192,7 +171,7 @@ impl Worker {
         reply.allow(self.reply_len_max(session));
         let logged = txn.record_len();
         let result = match run(self, session, txn, &mut reply) {
-            Ok(ending @ (Ending::Restart(_) | Ending::Postponed)) => return Ok(ending),
+            Ok(pending @ Progress::Pending(_)) => return Ok(pending),
             result => result.map(|_| reply.into_bytes()),
         };
         // A script may have selected another database.
@@ -207,8 +186,14 @@ impl Worker {
         }
         reservation::release(txn, &key.name);
         out.extend(&result?);
-        Ok(Ending::Replied)
+        Ok(Progress::Replied)
     }
+}
+
+/// ONCE stores its reply even if the command writes nothing.
+pub(super) fn once_intent(session: &Session) -> Intent {
+    let client = Some(session.address.id);
+    Intent { writes: Writes::UnlessRepeated, memory: Memory::RequiredToWrite, client }
 }
 
 fn why_unsupported(entry: &Entry, args: Args<'_>) -> Option<&'static str> {

@@ -8,14 +8,15 @@ use trefoil_commands::types::{earlier_entry, idempotence_key};
 use trefoil_commands::{Call, CommandError, Flags, Hold, Traits};
 use trefoil_replication::leaderless::Term;
 use trefoil_store::reservation::{Reserved, reserve};
-use trefoil_store::txn::{StripeId, Txn};
+use trefoil_store::txn::StripeId;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
+use super::once_intent;
 use super::stored::ReplyKey;
 use crate::session::Session;
 use crate::session::transaction::{Queue, QueuedCall};
 use crate::worker::Worker;
-use crate::worker::memory::Room;
+use crate::worker::executor::{Locks, Permit, Progress, Scope};
 
 /// While all replicas are reachable, a revocation becomes causally stable well within this time.
 const DOUBT_WAIT_MS: u64 = 3_000;
@@ -25,8 +26,10 @@ const UNCONFIRMED: CommandError = CommandError::Other(
 );
 
 /// A call that must not run twice.
-struct Request<'a> {
-    call: QueuedCall<'a>,
+struct Request {
+    db: u8,
+    /// The stream, for XADD IDMP.
+    stream: Option<Vec<u8>>,
     reply_key: Vec<u8>,
     ttl_ms: u64,
 }
@@ -47,34 +50,36 @@ impl Worker {
             return Ok(true);
         }
         let reserved = Some((term, requests.iter().map(|it| it.reply_key.clone()).collect()));
-        if !self.pass.is_inside() {
+        if !self.executor.may_touch_data() {
             // A command that waits for the exclusive gate has to renew its claim in every turn.
             return Ok(session.freshness.as_ref().is_some_and(|it| it.reserved == reserved));
         }
-        if self.node.held(self.writer.now_ms).is_some() {
-            self.node.note_held(session.address.id);
-            return Ok(false);
-        }
-        let (room, mut may_run) = (self.room(), true);
-        if self.node.log.holds_writes() || room == Room::Soon {
-            return Ok(false);
-        }
+        let Ok(admission) = self.executor.admit(once_intent(session)) else { return Ok(false) };
+        let mut may_run = true;
         for request in requests {
-            let state = self.reserve_id(&request, room == Room::None)?;
+            self.executor.collect_stripes(|keyspace, stripes| {
+                let key = keyspace.key(&request.reply_key);
+                stripes.push(StripeId::of(keyspace, request.db, &key));
+            });
+            let Ok(permit) = self.executor.lock(admission, Locks::Stripes) else {
+                return Ok(false);
+            };
+            let state = self.reserve_id(session, &request, permit)?;
             may_run &= self.is_ready(state, term)?;
         }
         session.freshness.get_or_insert_default().reserved = reserved.filter(|_| may_run);
         Ok(may_run)
     }
 
-    fn request_of<'a>(&mut self, session: &Session, call: QueuedCall<'a>) -> Option<Request<'a>> {
+    fn request_of(&mut self, session: &Session, call: QueuedCall<'_>) -> Option<Request> {
         let QueuedCall { entry, db, args } = call;
         let (reply_key, ttl_ms) = if entry.spec.flags.has(Flags::WRAPS) {
             let (name, _) = ReplyKey::identify(session.login.name(), self.check_once(args).ok()?);
             (name, self.node.settings.once_ttl_ms.load(Relaxed))
         } else if entry.has(Traits::IDEMPOTENCE_KEY) {
             // Parsing locks no key and writes no reply.
-            let txn = &mut Txn::several(&self.node.keyspace, &mut self.writer, db, &mut Vec::new());
+            let mut reader = self.executor.parser();
+            let txn = &mut reader.unlocked(db);
             let mut unused = ReplyBuf::new();
             let (out, hold) = (Reply::new(&mut unused, session.protocol), Hold::Brief);
             let (string_len_max, first_key, wait) = (0, None, None);
@@ -82,29 +87,33 @@ impl Worker {
         } else {
             return None;
         };
-        Some(Request { call, reply_key, ttl_ms })
+        let stream = (!entry.spec.flags.has(Flags::WRAPS)).then(|| args.get(1).to_vec());
+        Some(Request { db, stream, reply_key, ttl_ms })
     }
 
     fn reserve_id(
         &mut self,
-        Request { call, reply_key, ttl_ms }: &Request<'_>,
-        is_out_of_memory: bool,
+        session: &mut Session,
+        Request { db, stream, reply_key, ttl_ms }: &Request,
+        permit: Permit,
     ) -> Result<Reserved, CommandError> {
-        let key = self.node.keyspace.key(reply_key);
-        self.stripes.clear();
-        self.stripes.push(StripeId::of(&self.node.keyspace, call.db, &key));
-        let may_write = self.admit_once(is_out_of_memory);
-        let (state, _) = self.in_transaction(call.db, false, |_, txn| {
-            let has_run = match call.entry.spec.flags.has(Flags::WRAPS) {
-                true => txn.peek(&key).is_some(),
-                false => earlier_entry(txn, &txn.key(call.args.get(1)), reply_key).is_some(),
+        let scope = Scope { session, out: &mut ReplyBuf::new() };
+        let state = self.transact_nested(permit, *db, scope, |worker, txn, _| {
+            let has_run = match stream {
+                Some(stream) => earlier_entry(txn, &txn.key(stream), reply_key).is_some(),
+                None => txn.peek(&txn.key(reply_key)).is_some(),
             };
-            match has_run {
+            Ok(Progress::Pending(match has_run {
                 true => Ok(Reserved::Unnecessary),
-                false => reserve(txn, reply_key, *ttl_ms, may_write),
-            }
+                false => reserve(txn, reply_key, *ttl_ms, worker.admit_once()),
+            }))
         });
-        state
+        // An error that says that the reservation is unconfirmed must not wait for it.
+        self.executor.take_dependency();
+        match state? {
+            Progress::Pending(state) => state,
+            Progress::Replied => unreachable!("a reservation has no reply"),
+        }
     }
 
     /// Whether a request may run. If not, this arranges a retry, or fails after a timeout.
@@ -117,10 +126,10 @@ impl Worker {
             }
             Reserved::InDoubt(since_ms) => (since_ms, DOUBT_WAIT_MS, CommandError::IN_DOUBT),
         };
-        if timeout_ms != 0 && self.writer.now_ms.abs_diff(since_ms) >= timeout_ms {
+        if timeout_ms != 0 && self.now_ms().abs_diff(since_ms) >= timeout_ms {
             return Err(error);
         }
-        self.retry_later();
+        self.router().retry_later();
         Ok(false)
     }
 }

@@ -8,12 +8,12 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::kind::is_recorded;
-use super::{Command, Kind, Route, Scope, Target};
+use super::{Command, Kind, Route, Router, Scope, Target};
 use crate::fan_out::{Merge, Part, ScatterGather};
 use crate::node::Node;
 use crate::session::{ForwardedRequest, Restrictions, Session};
 use crate::table::Entry;
-use crate::worker::{Flow, Ran, Worker};
+use crate::worker::{Flow, Worker};
 
 /// The most forwarded commands in flight for one connection.
 const IN_FLIGHT_MAX: u32 = 1_024;
@@ -22,33 +22,49 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 
 impl Worker {
     /// Routes a command. Returns its outcome, or `None` if it runs here and now.
-    pub(in crate::worker) fn admit_by_route(
+    pub(in crate::worker) fn route_command(
         &mut self,
         session: &mut Session,
         entry: &'static Entry,
         args: Args<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
+        let mut router = self.router();
+        let obstacle = router.redis_source_obstacle(session, entry);
+        if let Some(route) = obstacle.or_else(|| router.history_obstacle(session, entry)) {
+            return self.apply(session, entry, route, out);
+        }
         let command = Command::new(session, entry, args);
-        let has_peers = self.node.regions.is_some() || self.slots.table.is_some();
+        let has_peers = router.replica.regions.is_some() || router.executor.slots().table.is_some();
         if has_peers && command.is_behind_others {
-            if let Some(shards) = self.independent_shards(session, command) {
-                return self.fan_out(session, command, shards);
+            if let Some(shards) = router.independent_shards(session, command) {
+                return router.fan_out(session, command, shards);
             }
             if session.routes().is_split() {
-                return Some(Ran::independent(Flow::Retry));
+                return Some(Flow::Retry);
             }
         }
-        let route = self.route(session, command);
+        let route = router.route(session, command);
         // The commands of a transaction keep the scope of its EXEC.
         if !self.is_in_exec() {
             set_scope(session, &route);
         }
-        let ran = self.apply(session, entry, route, out)?;
-        if has_peers && ran.flow == Flow::Forward {
-            self.pin_in_order(session, command);
+        let flow = self.apply(session, entry, route, out)?;
+        if has_peers && flow == Flow::Forward {
+            self.router().pin_in_order(session, command);
         }
-        Some(ran)
+        Some(flow)
+    }
+
+    /// Returns the outcome of a command that lacks a quorum or a read barrier.
+    pub(in crate::worker) fn await_quorum(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        let route = self.router().quorum_obstacle(session, entry)?;
+        self.apply(session, entry, route, out)
     }
 
     /// Forwards an admitted command to this follower's leader.
@@ -58,8 +74,8 @@ impl Worker {
         entry: &Entry,
         kind: Kind,
         out: &mut ReplyBuf,
-    ) -> Ran {
-        let route = self.route_to_leader(kind);
+    ) -> Flow {
+        let route = self.router().route_to_leader(kind);
         self.apply(session, entry, route, out).expect("a command for the leader does not run here")
     }
 
@@ -69,7 +85,7 @@ impl Worker {
         entry: &Entry,
         route: Route,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         let is_behind_others = session.restrictions.has(Restrictions::IN_FLIGHT);
         let last = session.freshness.as_ref().and_then(|it| Some((it.at?, it.reads_on_follower)));
         let stream_of = |target: &Target| (target.node, target.kind == Kind::FollowerRead);
@@ -78,7 +94,7 @@ impl Worker {
             // Commands in flight on another stream must be answered or returned first. After a
             // failover, a proxy's follower and its leader can briefly be the same node.
             Route::Forward(target)
-                if self.may_send(session, &target)
+                if self.router().may_send(session, &target)
                     && (!is_behind_others || last == Some(stream_of(&target))) =>
             {
                 let freshness = session.freshness.get_or_insert_default();
@@ -88,40 +104,69 @@ impl Worker {
             }
             Route::Dismiss => self.refuse_peer_commands(session, out),
             Route::DismissToOwner => self.send_peer_to_owner(session, out),
-            Route::Forward(_) | Route::Wait => Ran::independent(Flow::Retry),
+            Route::Forward(_) | Route::Wait => Flow::Retry,
             // No reply may overtake those of forwarded commands.
-            _ if is_behind_others => Ran::independent(Flow::Retry),
-            Route::Split(parts) => self.send_parts(session, entry, parts),
+            _ if is_behind_others => Flow::Retry,
+            Route::Split(parts) => self.router().send_parts(session, entry, parts),
             Route::Redirect(text) => self.refuse_command(session, entry, &text, out),
             Route::Refuse(text) => self.refuse_or_abort(session, entry, &text, out),
             Route::AbortWatched => {
                 discard(session);
                 Reply::new(out, session.protocol).null_array();
-                Ran::independent(Flow::Continue)
+                Flow::Continue
             }
         })
     }
 
+    /// Refuses a command, and marks an open transaction as failed. A refused EXEC ends its
+    /// transaction.
+    pub(in crate::worker) fn refuse_or_abort(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        text: &str,
+        out: &mut ReplyBuf,
+    ) -> Flow {
+        if !entry.is_exec() {
+            return self.refuse_command(session, entry, text, out);
+        }
+        let text = format!("EXECABORT Transaction discarded because of: {text}");
+        self.refuse_command(session, entry, &text, out)
+    }
+
+    fn refuse_command(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        text: &str,
+        out: &mut ReplyBuf,
+    ) -> Flow {
+        if session.restrictions.has(Restrictions::IN_FLIGHT) {
+            return Flow::Retry;
+        }
+        if entry.is_exec() {
+            discard(session);
+        }
+        self.stats.on_rejected(entry);
+        self.reject(session, text, out)
+    }
+}
+
+impl Router<'_> {
     /// Whether the session has room for another forwarded command, and is not backing off from the
     /// target.
     pub(super) fn may_send(&mut self, session: &Session, target: &Target) -> bool {
-        if session.is_backing_off(target.node, self.writer.now_ms) {
+        if session.is_backing_off(target.node, self.executor.now_ms()) {
             self.retry_later();
             return false;
         }
         has_room(session)
     }
 
-    /// Has the current command retried after a change or a short time.
-    pub(in crate::worker) fn retry_later(&mut self) {
-        self.expect_change();
-        self.needs_timed_retry = true;
-    }
-
-    fn send_parts(&mut self, session: &mut Session, entry: &Entry, parts: Vec<Part>) -> Ran {
-        if parts.iter().any(|part| session.is_backing_off(part.home.node, self.writer.now_ms)) {
+    fn send_parts(&mut self, session: &mut Session, entry: &Entry, parts: Vec<Part>) -> Flow {
+        if parts.iter().any(|part| session.is_backing_off(part.home.node, self.executor.now_ms())) {
             self.retry_later();
-            return Ran::independent(Flow::Retry);
+            return Flow::Retry;
         }
         let first = &parts[0].home;
         let request = ForwardedRequest {
@@ -139,40 +184,7 @@ impl Worker {
             spread: Some(Box::new(ScatterGather::new(parts, Merge::of(entry.spec.tips)))),
         };
         session.freshness.get_or_insert_default().forwarded = Some(request);
-        Ran::independent(Flow::Forward)
-    }
-
-    /// Refuses a command, and marks an open transaction as failed. A refused EXEC ends its
-    /// transaction.
-    pub(in crate::worker) fn refuse_or_abort(
-        &mut self,
-        session: &mut Session,
-        entry: &Entry,
-        text: &str,
-        out: &mut ReplyBuf,
-    ) -> Ran {
-        if !entry.is_exec() {
-            return self.refuse_command(session, entry, text, out);
-        }
-        let text = format!("EXECABORT Transaction discarded because of: {text}");
-        self.refuse_command(session, entry, &text, out)
-    }
-
-    fn refuse_command(
-        &mut self,
-        session: &mut Session,
-        entry: &Entry,
-        text: &str,
-        out: &mut ReplyBuf,
-    ) -> Ran {
-        if session.restrictions.has(Restrictions::IN_FLIGHT) {
-            return Ran::independent(Flow::Retry);
-        }
-        if entry.is_exec() {
-            discard(session);
-        }
-        self.calls[usize::from(entry.id)].rejected.add(1);
-        self.reject(session, text, out)
+        Flow::Forward
     }
 }
 
@@ -201,7 +213,7 @@ fn discard(session: &mut Session) {
 }
 
 /// Hands a command to the event loop.
-pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Target) -> Ran {
+pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Target) -> Flow {
     let Target { node, home, kind } = target;
     let queue = if kind == Kind::End { session.take_queue() } else { None };
     let request = ForwardedRequest {
@@ -229,5 +241,5 @@ pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Tar
         _ => {}
     }
     session.freshness.get_or_insert_default().forwarded = Some(request);
-    Ran::independent(Flow::Forward)
+    Flow::Forward
 }

@@ -9,20 +9,20 @@ use trefoil_clock::defect::{Defect, is_planted};
 use super::conditional::{is_conditional, may_claim_token};
 use super::{Command, Kind};
 use crate::session::Session;
-use crate::worker::Worker;
+use crate::worker::Router;
 
-impl Worker {
+impl Router<'_> {
     /// Selects the stream on which a command would go to the leader. Returns false if the command
     /// must wait for the replies on the other one.
     pub(super) fn select_leader_stream(&self, session: &mut Session, command: Command<'_>) -> bool {
         let Command { entry, args, kind, .. } = command;
-        if command.is_queued || self.is_in_exec() {
+        if command.is_queued || self.executor.is_nested() {
             return true;
         }
         if self.node.is_leaderless() {
             return session.try_set_leader_forwards(true);
         }
-        if session.needs_replicas(&self.node) != [true; 2] {
+        if session.needs_replicas(self.node) != [true; 2] {
             return session.try_set_leader_forwards(false);
         }
         let needs_primary = match (kind, session.queue()) {
@@ -41,7 +41,7 @@ impl Worker {
     /// Whether a read needs more than a follower's own data: a read quorum, or other nodes' keys.
     /// With `r 1` and a larger `w`, it relies on the leader's copy, which is the one that counts.
     pub(in crate::worker) fn reads_from_replicas(&self, session: &Session) -> bool {
-        let has_quorums = session.needs_replicas(&self.node) != [false; 2];
+        let has_quorums = session.needs_replicas(self.node) != [false; 2];
         let is_partial =
             self.node.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated());
         (has_quorums || is_partial) && !is_planted(Defect::QuorumsNotForwarded)

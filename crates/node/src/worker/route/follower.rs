@@ -7,30 +7,32 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_commands::types::may_block;
 use trefoil_commands::{RouteClass, Traits};
 use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::policy;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_store::slot::slot_of;
+use trefoil_wire::Args;
 
 use super::{Command, Kind, LOCAL, Route, Target};
 use crate::session::{Restrictions, Session};
-use crate::worker::follower_read::ReadRoute;
-use crate::worker::{LOST, Worker};
+use crate::table::Entry;
+use crate::worker::ReadRoute;
+use crate::worker::executor::READONLY;
+use crate::worker::{LOST, Router};
 
 const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; nothing was done";
 pub(in crate::worker) const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
-pub(in crate::worker) const READONLY: &str =
-    "READONLY You can't write against a read only replica.";
 pub(super) const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
      node; nothing was done";
 
-impl Worker {
+impl Router<'_> {
     pub(super) fn route_following(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         let Command { entry, args, kind, .. } = command;
         if command.is_behind_others {
             return self.route_behind_forwarded(session, kind);
         }
         // In a sharded cluster, EXEC checks that it goes where the watches are.
-        if self.follower.leader.is_some_and(|leader| command.preferred != Some(leader))
+        if self.state.follower.leader.is_some_and(|leader| command.preferred != Some(leader))
             && session.slot_watch().is_none()
         {
             session.abandon_leader();
@@ -78,7 +80,7 @@ impl Worker {
     fn redirect_to_leader(&self, session: &Session, command: Command<'_>) -> Option<Route> {
         let is_redirected = session.record.follows_redirects.load(Relaxed)
             && self.node.settings.freshness.follower_writes() == FollowerWrites::Readonly
-            && self.slots.table.is_none()
+            && self.executor.slots().table.is_none()
             && match command.kind {
                 Kind::Write if !command.entry.runs_script() => true,
                 Kind::Write | Kind::Read | Kind::Scan => !session.is_readonly(),
@@ -95,7 +97,7 @@ impl Worker {
             return self.route_to_leader(kind);
         }
         let settings = &self.node.settings;
-        if !self.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
+        if !self.state.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
             return Route::refuse(STALE);
         }
         let is_linearizable = session.consistency(settings) == Consistency::Linearizable;
@@ -122,7 +124,7 @@ impl Worker {
             Kind::Unwatch => session.needs_leader(),
             Kind::Multi | Kind::Scan | Kind::End | Kind::Local => false,
         };
-        if goes && self.follower.leader.is_some() {
+        if goes && self.state.follower.leader.is_some() {
             self.route_to_leader(kind)
         } else {
             Route::Wait
@@ -131,13 +133,21 @@ impl Worker {
 
     pub(super) fn route_to_leader(&mut self, kind: Kind) -> Route {
         // A proxy has one stream per shard, which keeps keyless commands in order with the others.
-        if let (Some(_), Some(table)) = (self.node.proxy.get(), &self.slots.table) {
-            return Route::to_home(Arc::clone(&self.slots.homes[&table.owner(0)]), kind);
+        if let (Some(_), Some(table)) = (self.node.proxy.get(), &self.executor.slots().table) {
+            return Route::to_home(Arc::clone(&self.executor.slots().homes[&table.owner(0)]), kind);
         }
-        match self.follower.leader {
+        match self.state.follower.leader {
             Some(node) => Route::Forward(Target { node, home: None, kind }),
             None => self.wait_for_leader(NO_LEADER),
         }
+    }
+
+    /// Whether this is a KEYSPACE ALTER that writes to the catalog, and so needs the leader. Other
+    /// forms stay local: they have to work while there is no leader.
+    fn alters_shared_policy(&self, entry: &Entry, args: Args<'_>) -> bool {
+        entry.full_name == "keyspace|alter"
+            && policy::is_shared(self.node)
+            && args.iter().skip(3).step_by(2).any(|name| policy::replicated(name).is_some())
     }
 
     fn refuse_write(

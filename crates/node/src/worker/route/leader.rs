@@ -3,6 +3,7 @@
 //! While there is no leader with a lease and enough followers, data commands wait for a limited
 //! time.
 
+use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
@@ -10,14 +11,13 @@ use trefoil_replica::replication::Role;
 
 use super::{Command, Kind, LOCAL, Route, needs_leader};
 use crate::session::Session;
-use crate::worker::Worker;
+use crate::worker::Router;
+use crate::worker::executor::NO_LEADER;
 
 pub(super) const LEASE_EXPIRED: &str =
     "MASTERDOWN this node has lost contact with the majority of the cluster; nothing was done";
-const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
-const NO_LEADER: &str = "MASTERDOWN there is currently no leader; nothing was done";
 
-impl Worker {
+impl Router<'_> {
     /// The reason, if any, why this leader cannot run a command now.
     pub(super) fn leader_obstacle(
         &mut self,
@@ -35,20 +35,14 @@ impl Worker {
             return Some(self.wait_for_leader(LEASE_EXPIRED));
         }
         let queue = session.queue().filter(|_| command.is_exec());
-        let error = self.lack_of_followers()?;
+        let refusal = self.executor.check_followers().err()?;
         // A new leader's followers are about to connect.
         if queue.map_or(command.entry.surely_writes(), |it| it.surely_writes()) {
-            return Some(self.wait_for_leader(error));
+            return Some(self.wait_for_leader(self.executor.error(refusal).text().into_owned()));
         }
         // A script in a transaction cannot start to wait once it runs.
         let may_write = queue.is_some_and(|it| it.flags().has(Flags::WRITE));
         (may_write && self.may_wait_for_leader()).then_some(Route::Wait)
-    }
-
-    /// The error for writes, if this leader has too few followers for them.
-    pub(in crate::worker) fn lack_of_followers(&self) -> Option<&'static str> {
-        let error = || if self.node.control_plane.is_interim() { NO_LEADER } else { NOREPLICAS };
-        self.node.replication.is_blocked().then(error)
     }
 
     /// Routes a command while a leader is being elected.
@@ -65,7 +59,7 @@ impl Worker {
     }
 
     /// Delays a command, or refuses it once the wait has been too long.
-    pub(super) fn wait_for_leader(&mut self, error: &'static str) -> Route {
+    pub(super) fn wait_for_leader(&mut self, error: impl Into<Cow<'static, str>>) -> Route {
         if self.may_wait_for_leader() { Route::Wait } else { Route::refuse(error) }
     }
 
@@ -74,8 +68,8 @@ impl Worker {
         if !self.node.control_plane.is_managed() {
             return false;
         }
-        let now_ms = self.writer.now_ms;
-        let since_ms = *self.unled_since_ms.get_or_insert(now_ms);
+        let now_ms = self.executor.now_ms();
+        let since_ms = *self.state.unled_since_ms.get_or_insert(now_ms);
         self.expect_change();
         let wait_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
         now_ms.saturating_sub(since_ms) < wait_ms
@@ -83,17 +77,17 @@ impl Worker {
 
     /// Resets the no-leader timer once there is a leader.
     #[cold]
-    pub(in crate::worker) fn notice_leader(&mut self) {
+    pub(super) fn notice_leader(&mut self) {
         let led = match self.node.replication.role() {
             Role::Leading => {
                 let has_expired = self.node.control_plane.lease.expired_for_ms().is_some();
                 !has_expired && !self.node.replication.is_blocked()
             }
-            Role::Following => self.follower.leader.is_some(),
+            Role::Following => self.state.follower.leader.is_some(),
             Role::Recovering | Role::Loading | Role::Deposed => false,
         };
         if led {
-            self.unled_since_ms = None;
+            self.state.unled_since_ms = None;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Routing: decides where a command runs.
 //!
-//! [`Worker::route`] asks, in this order, which shard owns the keys ([`slots`]), what the node's
+//! [`Router::route`] asks, in this order, which shard owns the keys ([`slots`]), what the node's
 //! role allows ([`leader`], [`follower`]), which replica is the primary of a conditional command
 //! ([`primary`]), and which replicas store the keys ([`replicas`]). It writes no reply and sends
 //! nothing; [`apply`] does that with its answer. The only session state that it changes is that of
@@ -12,16 +12,22 @@
 mod apply;
 mod conditional;
 mod coordinator;
+mod feature_level;
 mod follower;
+mod follower_read;
+mod history;
 mod kind;
 mod leader;
 mod peer;
 mod pipeline;
 mod primary;
 mod proxy;
+mod quorum;
 mod read_stream;
+mod redis_source;
 mod replicas;
 mod slots;
+mod state;
 mod transaction;
 
 use std::borrow::Cow;
@@ -33,16 +39,18 @@ use trefoil_replica::replication::Role;
 use trefoil_replication::leaderless::Term;
 use trefoil_wire::Args;
 
-use super::Worker;
 use crate::fan_out::Part;
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
-pub(super) use follower::{READONLY, STALE};
+pub(super) use feature_level::may_lack_level;
+pub use follower_read::ReadRoute;
+pub use history::{BEYOND_LOG, LOST, UNDECIDED};
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
 pub use peer::NOT_DONE;
 pub(super) use primary::withdraw_if_deposed;
 pub(super) use replicas::shards_of;
-pub(super) use slots::SlotCache;
+pub use state::Router;
+pub(super) use state::RoutingState;
 
 /// The error for blocked clients when the role changes.
 pub const UNBLOCKED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
@@ -141,7 +149,7 @@ impl Route {
     }
 }
 
-impl Worker {
+impl Router<'_> {
     /// Decides where a command runs.
     fn route(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         if self.node.settings.replication.is_witness() {

@@ -9,7 +9,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use crate::session::{Restrictions, Session};
 use crate::waiters::State;
-use crate::worker::{Flow, Ran, Worker};
+use crate::worker::{Flow, Worker};
 
 /// The error code that tells a forwarding node that neither this command nor any later one was
 /// executed. An optional session token gives a committed position that covers all earlier replies.
@@ -36,7 +36,7 @@ impl Worker {
         &mut self,
         session: &mut Session,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         let role_generation =
             session.freshness.as_ref().and_then(|freshness| freshness.peer_generation)?;
         let replication = &self.node.replication;
@@ -51,27 +51,28 @@ impl Worker {
         &mut self,
         session: &mut Session,
         out: &mut ReplyBuf,
-    ) -> Ran {
+    ) -> Flow {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             // The refusal would be taken for the reply to a command that this node has passed on.
-            return Ran::independent(Flow::Retry);
+            return Flow::Retry;
         }
         session.break_transaction();
         self.dismiss_peer(session, out);
-        Ran::independent(Flow::Close)
+        Flow::Close
     }
 
     /// Like [`Worker::refuse_peer_commands`], for a command on another shard's slot. If this node
     /// still leads, the refusal waits for the earlier replies to commit, and confirms that they
     /// have.
-    pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
-        if let Some(ran) = self.refuse_peer(session, out) {
-            return ran;
+    pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Flow {
+        if let Some(flow) = self.refuse_peer(session, out) {
+            return flow;
         }
         let last = self.node.keyspace.sequencer().last_lsn();
         session.break_transaction();
         self.reply_not_done(session, last, out);
-        Ran { depends_on: last, ..Ran::independent(Flow::Close) }
+        self.executor.depend_on(last);
+        Flow::Close
     }
 
     /// Tells a forwarding node that its unanswered commands will not run. Returns whether the

@@ -15,19 +15,19 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
 use super::apply::{has_room, send, set_scope};
-use super::{Command, Kind, Route, Target};
+use super::{Command, Kind, Route, Router, Target};
 use crate::session::Session;
 use crate::table::Run;
 use crate::worker::{Flow, Prepared, Ran, Worker};
 
-impl Worker {
+impl Router<'_> {
     /// The shards of a command that need not be ordered against commands on other shards.
     pub(super) fn independent_shards(
         &self,
         session: &mut Session,
         Command { entry, args, kind, .. }: Command<'_>,
     ) -> Option<Shards> {
-        if self.slots.table.is_none() {
+        if self.executor.slots().table.is_none() {
             self.node.regions.as_ref()?.quorum.replication_factor()?;
         }
         let is_plain = matches!(kind, Kind::Read | Kind::Write)
@@ -50,7 +50,7 @@ impl Worker {
         session: &mut Session,
         command: Command<'_>,
         shards: Shards,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         let pinned = session.routes().node_of(shards);
         let is_free = self.node.regions.is_some() && pinned.is_none_or(|it| it == self.node.id);
         let preferred = pinned.or(command.preferred);
@@ -59,12 +59,12 @@ impl Worker {
         let target = match route {
             Route::Forward(target) => Some(target),
             Route::Local(_) if is_free => {
-                let may_run = self.queues_reply
+                let may_run = self.state.queues_reply
                     && matches!(command.entry.run, Run::Data(..))
                     && has_room(session)
                     && session.routes().try_pin(self.node.id, shards);
                 set_scope(session, &route);
-                return (!may_run).then_some(Ran::independent(Flow::Retry));
+                return (!may_run).then_some(Flow::Retry);
             }
             // A shard's leader forwards to itself, so that the outcome can be recovered if it is
             // deposed.
@@ -78,36 +78,21 @@ impl Worker {
             self.may_send(session, target)
                 && self.pin(session, target.node, target.home.is_some(), shards)
         });
-        let Some(target) = target else { return Some(Ran::independent(Flow::Retry)) };
+        let Some(target) = target else { return Some(Flow::Retry) };
         let freshness = session.freshness.get_or_insert_default();
         freshness.forwarded_shards = Some(shards);
         if target.node != self.node.id {
             freshness.at = Some(target.node);
         }
-        Some(send(&self.node, session, command.entry, target))
-    }
-
-    /// Like [`Worker::run`], for a session with forwarded commands in flight. The caller delivers
-    /// `out` after their replies, so a leaderless node need not wait for them to run a command on
-    /// its own shards.
-    pub fn run_behind_others(
-        &mut self,
-        session: &mut Session,
-        args: Args<'_>,
-        prepared: &Prepared,
-        out: &mut ReplyBuf,
-    ) -> Ran {
-        self.queues_reply = true;
-        let ran = self.run(session, args, prepared, out);
-        self.queues_reply = false;
-        ran
+        Some(send(self.node, session, command.entry, target))
     }
 
     /// This node's address, if it leads the shard of the command's keys.
     fn own_home(&self, command: Command<'_>) -> Option<Arc<Home>> {
-        let table = self.slots.table.as_ref()?;
-        let home = self.slots.homes.get(&table.own).filter(|home| home.node == self.node.id);
-        home.filter(|_| self.serves_keys(command.entry, command.args)).cloned()
+        let table = self.executor.slots().table.as_ref()?;
+        let home =
+            self.executor.slots().homes.get(&table.own).filter(|home| home.node == self.node.id);
+        home.filter(|_| self.executor.slots().serves_keys(command.entry, command.args)).cloned()
     }
 
     /// Records the target of a command that has been forwarded behind all of the session's others.
@@ -130,5 +115,23 @@ impl Worker {
         let routes = session.routes();
         routes.follows_local_writes |= shares_keys;
         routes.try_pin(to, shards)
+    }
+}
+
+impl Worker {
+    /// Like [`Worker::run`], for a session with forwarded commands in flight. The caller delivers
+    /// `out` after their replies, so a leaderless node need not wait for them to run a command on
+    /// its own shards.
+    pub fn run_behind_others(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        prepared: &Prepared,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        self.routing.queues_reply = true;
+        let ran = self.run(session, args, prepared, out);
+        self.routing.queues_reply = false;
+        ran
     }
 }

@@ -5,8 +5,6 @@
 //!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
-use std::sync::Arc;
-
 use trefoil_clock::Shards;
 use trefoil_config::region_map::Participation;
 use trefoil_config::settings::FollowerWrites;
@@ -22,14 +20,14 @@ use crate::node::Node;
 use crate::session::Session;
 use crate::session::transaction::Queue;
 use crate::waiters::{State, Waiter};
-use crate::worker::Worker;
+use crate::worker::Router;
 
 const CROSS_SHARD: &str =
     "CROSSSLOT WATCH and its transaction must use keys of one shard: give them a common {tag}";
 const NO_PRIMARY: &str = "NOQUORUM a majority of the replicas did not confirm a primary for this \
     conditional command in time; nothing was done";
 
-impl Worker {
+impl Router<'_> {
     /// Finds the primary, if the command needs one. A local route then has its term.
     pub(super) fn route_to_primary(
         &mut self,
@@ -37,13 +35,13 @@ impl Worker {
         command: Command<'_>,
     ) -> Route {
         let Command { entry, args, kind, .. } = command;
-        let is_routed = !self.is_in_exec() && !command.is_queued;
+        let is_routed = !self.executor.is_nested() && !command.is_queued;
         let Some(regions) = self.node.regions.as_ref().filter(|_| is_routed) else { return LOCAL };
         let watched = session.watched_shards().map(|(shards, _)| shards);
         let needs_primary = match (kind, session.queue()) {
             // A replica refuses an `mg` that turns out to need a token, unless it is the primary.
             (Kind::Read, _) => {
-                session.stays(self.writer.now_ms)
+                session.stays(self.executor.now_ms())
                     && may_claim_token(entry, args)
                     && !regions.quorum.served().includes(shards_of(entry, args))
             }
@@ -59,7 +57,7 @@ impl Worker {
             _ => return LOCAL,
         };
         if watched.is_none()
-            && !(needs_primary && regions.serializes(&self.node, session.quorums(&self.node)))
+            && !(needs_primary && regions.serializes(self.node, session.quorums(self.node)))
         {
             return LOCAL;
         }
@@ -94,17 +92,17 @@ impl Worker {
         command: Command<'_>,
         shards: Shards,
     ) -> Route {
-        let (node, kind) = (Arc::clone(&self.node), command.kind);
+        let (node, kind) = (self.node, command.kind);
         let regions = node.regions.as_ref().expect("only leaderless nodes have primaries");
         if regions.quorum.served().includes(shards)
-            && let Some(lack) = regions.quorum.unavailable(session.quorums(&node), shards)
+            && let Some(lack) = regions.quorum.unavailable(session.quorums(node), shards)
         {
             return match self.awaits_first_links() {
                 true => Route::Wait,
                 false => Route::refuse(format!("NOQUORUM {lack}; nothing was done")),
             };
         }
-        let route = regions.route_conditional(&node, shards, !session.is_from_member());
+        let route = regions.route_conditional(node, shards, !session.is_from_member());
         let (primary, term) = match route {
             PrimaryRoute::Local(term) => (regions.map().own(), Some(term)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
@@ -155,12 +153,12 @@ impl Worker {
             regions.map().participation(),
             Participation::Leaving | Participation::Removed
         );
-        if std::mem::replace(&mut self.step_downs, step_downs) != step_downs || is_leaving {
+        if std::mem::replace(&mut self.state.step_downs, step_downs) != step_downs || is_leaving {
             self.node
                 .waiters
                 .all()
                 .iter()
-                .for_each(|waiter| withdraw_if_deposed(&self.node, waiter));
+                .for_each(|waiter| withdraw_if_deposed(self.node, waiter));
         }
     }
 }

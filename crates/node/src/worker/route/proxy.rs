@@ -12,16 +12,16 @@ use trefoil_replication::single_leader::{Consistency, Token};
 use super::{Command, Kind, LOCAL, Route, Target};
 use crate::node::Proxy;
 use crate::session::Session;
-use crate::table::{Entry, Run};
-use crate::worker::Worker;
-use crate::worker::follower_read::ReadRoute;
+use crate::table::Run;
+use crate::worker::ReadRoute;
+use crate::worker::Router;
 
 const NO_FEED: &str =
     "MASTERDOWN the proxy cannot receive messages from every leader; nothing was done";
 const FOREIGN_TOKEN: &str =
     "ERR the session token is from another cluster or region, which a proxy cannot wait for";
 
-impl Worker {
+impl Router<'_> {
     /// Returns `None` if the command is routed as on a follower.
     pub(super) fn route_on_proxy(
         &mut self,
@@ -39,7 +39,7 @@ impl Worker {
                 entry.full_name
             )));
         }
-        if self.slots.table.is_some() {
+        if self.executor.slots().table.is_some() {
             // Commands and watches from before the cluster was sharded are on another stream.
             if command.is_behind_others && session.routes().node_of(Shards::ALL).is_none() {
                 return Some(Route::Wait);
@@ -112,7 +112,7 @@ impl Worker {
             && !self.reads_from_replicas(session)
             // Only the leader can verify a token.
             && session.claim().is_none()
-            && !session.stays(self.writer.now_ms)
+            && !session.stays(self.executor.now_ms())
             && match session.consistency(settings) {
                 // The first command learns what the leader had acknowledged when the client
                 // connected.

@@ -11,28 +11,29 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 use super::{Kind, NOT_DONE};
 use crate::session::Session;
 use crate::table::Entry;
-use crate::worker::follower_read::ReadRoute;
-use crate::worker::{Flow, Ran, Worker};
+use crate::worker::ReadRoute;
+use crate::worker::{Flow, Worker};
 
 impl Worker {
     /// Returns `None` if the session is not a read stream, or the command can run now.
-    pub(in crate::worker) fn admit_read_stream(
+    pub(in crate::worker) fn screen_read_stream(
         &mut self,
         session: &mut Session,
-        (entry, args): (&Entry, Args<'_>),
+        entry: &Entry,
+        args: Args<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         let generation = session.read_stream_generation()?;
-        if !self.may_touch_data() {
-            return Some(Ran::independent(Flow::Retry));
+        if !self.executor.may_touch_data() {
+            return Some(Flow::Retry);
         }
         let replication = &self.node.replication;
         let cluster = replication.cluster();
         if replication.role_generation() != generation || !self.node.serves_proxy_reads() {
             return Some(dismiss(session, out));
         }
-        self.follower.refresh(&self.node);
-        let view = &self.follower;
+        self.router().refresh_follower();
+        let view = self.follower();
         match entry.full_name.as_str() {
             "hello" | "select" => return None,
             "session|token" => {
@@ -48,21 +49,21 @@ impl Worker {
             },
             _ if Kind::of(entry) != Kind::Read => return Some(dismiss(session, out)),
             _ => {
-                return match self.route_read(session) {
+                return match self.router().route_read(session) {
                     ReadRoute::Serve => None,
                     ReadRoute::Wait => {
-                        self.retry_later();
-                        Some(Ran::independent(Flow::Retry))
+                        self.router().retry_later();
+                        Some(Flow::Retry)
                     }
                     ReadRoute::Forward | ReadRoute::Lost => Some(dismiss(session, out)),
                 };
             }
         }
-        Some(Ran::independent(Flow::Continue))
+        Some(Flow::Continue)
     }
 }
 
-fn dismiss(session: &Session, out: &mut ReplyBuf) -> Ran {
+fn dismiss(session: &Session, out: &mut ReplyBuf) -> Flow {
     Reply::new(out, session.protocol).error(&format!("{NOT_DONE} this node cannot serve the read"));
-    Ran::independent(Flow::Close)
+    Flow::Close
 }

@@ -18,21 +18,21 @@ use trefoil_store::walk::shard_of_cursor;
 use trefoil_wire::Args;
 
 use super::follower::first_slot;
+use super::quorum::WATCH;
 use super::slots::{has_foreign_pattern, request_policy};
 use super::{Command, Kind, Route, Scope};
 use crate::fan_out::{Part, is_incomplete};
 use crate::session::Session;
 use crate::session::transaction::Queue;
 use crate::table::Entry;
-use crate::worker::Worker;
+use crate::worker::Router;
 use crate::worker::errors::wrong_arity;
-use crate::worker::quorum::WATCH;
 
 const APART: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
      use separate commands";
 pub(super) const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
 
-impl Worker {
+impl Router<'_> {
     /// Finds a node that stores the command's keys. `term` is set if this node is their primary.
     pub(super) fn route_to_replica(
         &mut self,
@@ -46,13 +46,13 @@ impl Worker {
         else {
             return local(None);
         };
-        self.writer.within = session.freshness.as_ref().and_then(|freshness| freshness.within);
+        self.executor.set_within(session.freshness.as_ref().and_then(|freshness| freshness.within));
         let policy = request_policy(entry);
         let is_about_all = policy == Some("all_shards")
             && !entry.spec.flags.has(Flags::CATALOG)
             && !session.is_from_member();
         let (shards, shows_all) = match kind {
-            _ if command.is_queued || self.is_in_exec() => return local(None),
+            _ if command.is_queued || self.executor.is_nested() => return local(None),
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
             Kind::Read | Kind::Write | Kind::Scan => (shards_of(entry, args), false),
             Kind::End if command.is_exec() => shards_of_queue(session),
@@ -72,7 +72,7 @@ impl Worker {
             return Route::Dismiss;
         }
         let may_split = is_about_all || policy == Some("multi_shard");
-        let is_avoided = |node| session.is_backing_off(node, self.writer.now_ms);
+        let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
         let preferred = self.preference(session, command, regions);
         let redirects = self.node.settings.freshness.follower_writes() == FollowerWrites::Moved;
         match regions.home_of(shards, may_split, preferred, is_avoided) {
@@ -94,7 +94,7 @@ impl Worker {
         command: Command<'_>,
         regions: &Regions,
     ) -> Option<NodeId> {
-        let quorums = session.quorums(&self.node);
+        let quorums = session.quorums(self.node);
         // A zone-local quorum must be coordinated within the zone.
         if quorums.are_local() {
             return None;
@@ -102,14 +102,9 @@ impl Worker {
         let sees_all =
             usize::from(quorums.reads) + usize::from(quorums.writes) > regions.quorum.replicas();
         // Switching nodes would have to wait for the commands in flight.
-        let is_free = sees_all && !command.is_behind_others && !session.stays(self.writer.now_ms);
+        let is_free =
+            sees_all && !command.is_behind_others && !session.stays(self.executor.now_ms());
         command.preferred.filter(|_| !is_free)
-    }
-
-    /// Whether this node stores only some of the keys: in leaderless mode with `n`, or with shards.
-    pub(in crate::worker) fn is_partitioned(&self) -> bool {
-        self.slots.table.is_some()
-            || self.node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some())
     }
 }
 

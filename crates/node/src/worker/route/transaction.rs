@@ -7,15 +7,16 @@
 use trefoil_commands::{Flags, RouteClass};
 use trefoil_config::settings::FollowerWrites;
 
-use super::{Command, Kind, LOCAL, READONLY, Route, is_about_connection};
+use super::{Command, Kind, LOCAL, Route, is_about_connection};
 use crate::session::Session;
-use crate::worker::Worker;
-use crate::worker::follower_read::ReadRoute;
+use crate::worker::ReadRoute;
+use crate::worker::Router;
+use crate::worker::executor::READONLY;
 
 const NOT_QUEUED: &str = "ERR on a follower this command is not allowed within MULTI, because it acts on the local \
      node or connection";
 
-impl Worker {
+impl Router<'_> {
     /// Routes a command inside a locally queued transaction.
     pub(super) fn route_in_transaction(
         &mut self,
@@ -25,13 +26,11 @@ impl Worker {
         let forwards = self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
         match entry.spec.route {
             RouteClass::Exec => self.route_exec(session, forwards),
-            // This also matches the subcommands that are named RESET, such as SLOWLOG RESET.
-            _ if matches!(entry.spec.name, "quit" | "reset") => LOCAL,
             RouteClass::Discard => {
                 session.abandon_leader();
                 LOCAL
             }
-            _ if entry.spec.flags.has(Flags::NO_MULTI) => LOCAL,
+            _ if entry.spec.flags.has_any(Flags::NO_MULTI | Flags::NOT_QUEUED) => LOCAL,
             _ if kind == Kind::Write && !forwards && !entry.runs_script() => {
                 Route::refuse(READONLY)
             }

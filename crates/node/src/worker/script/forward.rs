@@ -108,18 +108,22 @@ impl Worker {
     /// A forwarded FCALL can overtake the replication of a library that its client just loaded.
     pub(super) fn awaits_library(&mut self, session: &Session) -> bool {
         // Libraries reach other shards asynchronously, and cluster clients call those directly.
-        if !self.is_partitioned() || !(session.is_peer() || self.slots.table.is_some()) {
+        if !self.executor.is_partitioned()
+            || !(session.is_peer() || self.executor.slots().table.is_some())
+        {
             return false;
         }
         // One timer per worker is enough: it restarts after a pause in the calls that miss.
-        let now_ms = self.writer.now_ms;
+        let now_ms = self.now_ms();
         let misses = &mut self.scripts.function_misses_ms;
         if now_ms.abs_diff(misses.end) > LIBRARY_WAIT_MS {
             misses.start = now_ms;
         }
         misses.end = now_ms;
         let waits = now_ms.abs_diff(misses.start) < LIBRARY_WAIT_MS;
-        self.needs_timed_retry |= waits;
+        if waits {
+            self.router().retry_soon();
+        }
         waits
     }
 
@@ -129,12 +133,12 @@ impl Worker {
         session: &mut Session,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
-        let forwards = self.writer.following_ms.is_some()
-            && self.follower.leader.is_some()
+        let forwards = self.executor.is_following()
+            && self.follower().leader.is_some()
             && self.node.settings.freshness.follower_writes() == FollowerWrites::Forward
             && !self.is_in_exec();
         let entry = TABLE.by_id(session.command).filter(|_| forwards)?;
-        Some(self.forward(session, entry, Kind::Asks, out).flow)
+        Some(self.forward(session, entry, Kind::Asks, out))
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group};
 use trefoil_replica::multi_leader;
-use trefoil_replica::wal::LogHealth;
 use trefoil_script::{Abort, Host, LogLevel, ScriptFlags};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_telemetry::timing::Lap;
@@ -15,15 +14,14 @@ use trefoil_telemetry::timing::redact::shown;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply};
 
-use super::{Ending, Restart, ScriptCall, Supervision};
+use super::{Restart, ScriptCall, Supervision};
 use crate::scripting::{self, Flavor, SlowScript, needs_gate};
 use crate::session::transaction::QueuedCall;
 use crate::session::{Caller, Session};
 use crate::table::{Entry, Run, TABLE};
 use crate::worker::Worker;
-use crate::worker::errors::{MISCONF, OUT_OF_MEMORY};
-use crate::worker::notice::SLOW;
-use crate::worker::route::{READONLY, is_about_connection, shards_of};
+use crate::worker::route::{is_about_connection, shards_of};
+use crate::worker::stats::SLOW;
 
 /// After this time a script can be killed, and one that holds stripes is restarted if possible.
 const SLOW_AFTER: Duration = Duration::from_millis(50);
@@ -53,8 +51,8 @@ pub(super) struct ScriptHost<'h, 't> {
     client_db: u8,
     client_protocol: Protocol,
     has_written: bool,
-    /// Anything but `Replied` once the run has been aborted in order to repeat it.
-    ending: Ending,
+    /// Set once the run has been aborted in order to repeat it.
+    restart: Option<Restart>,
     phase: Phase,
     started: Lap,
     next_check: Duration,
@@ -68,15 +66,15 @@ impl<'h, 't> ScriptHost<'h, 't> {
         script: &'h ScriptCall<'h>,
         txn: &'h mut Txn<'t>,
     ) -> Self {
-        worker.scripts.is_running = true;
+        worker.stats.set_in_script(true);
         ScriptHost {
             caller: session.restricted_caller(),
             client_db: session.db,
             client_protocol: session.protocol,
             has_written: false,
-            ending: Ending::Replied,
+            restart: None,
             phase: Phase::Fast,
-            started: worker.stopwatch.last(),
+            started: worker.stats.last_lap(),
             next_check: SLOW_AFTER,
             published_bytes: 0,
             worker,
@@ -86,8 +84,8 @@ impl<'h, 't> ScriptHost<'h, 't> {
         }
     }
 
-    pub(super) fn end(self) -> Ending {
-        self.worker.scripts.is_running = false;
+    pub(super) fn end(self) -> Option<Restart> {
+        self.worker.stats.set_in_script(false);
         self.session.protocol = self.client_protocol;
         if self.session.db != self.client_db {
             self.session.select(self.client_db);
@@ -96,10 +94,10 @@ impl<'h, 't> ScriptHost<'h, 't> {
         if self.phase != Phase::Fast {
             node.scripting.slow.unregister(node, self.worker.index);
         }
-        if !matches!(self.ending, Ending::Replied) {
-            self.worker.discard_script_messages(self.txn);
+        if self.restart.is_some() {
+            self.worker.executor.discard_script_messages(self.txn);
         }
-        self.ending
+        self.restart
     }
 
     fn flavor(&self) -> Flavor {
@@ -111,7 +109,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         if self.script.is_exclusive || (self.has_written && !self.txn.is_tentative()) {
             return Ok(());
         }
-        self.ending = Ending::Restart(restart);
+        self.restart = Some(restart);
         Err(Abort("ERR the script is restarted"))
     }
 
@@ -124,13 +122,17 @@ impl<'h, 't> ScriptHost<'h, 't> {
             return Err("ERR This Redis command is not allowed from script".into());
         }
         if let Some(caller) = &self.caller {
-            caller.check_script_call(node, entry, args, self.worker.writer.now_ms)?;
+            caller.check_script_call(node, entry, args, self.worker.now_ms())?;
         }
         if flags.has_any(Flags::WRITE | Flags::MAY_REPLICATE) && self.script.is_read_only() {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         if flags.has(Flags::WRITE) && !self.has_written {
-            self.admit_first_write(flags)?;
+            // A script with flags was checked for memory before it started.
+            let grows = flags.has(Flags::DENYOOM) && self.script.target.flags.is_none();
+            let executor = &mut self.worker.executor;
+            let admitted = executor.admit_first_write(grows);
+            admitted.map_err(|refusal| executor.error(refusal).text().into_owned())?;
         }
         if self.has_written
             || self.script.target.flags.is_some_and(|it| it.has(ScriptFlags::ALLOW_OOM))
@@ -146,7 +148,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
                 );
             }
         }
-        let in_shard = self.worker.refusal_in_shard(entry, args).map_or(Ok(()), Err);
+        let in_shard = self.worker.router().refusal_in_shard(entry, args).map_or(Ok(()), Err);
         in_shard.and_then(|()| self.admit_in_region(entry, args)).map_err(|refusal| {
             // The script's caller would take a code such as TRYAGAIN to mean that nothing ran.
             match self.has_written && !refusal.starts_with("ERR ") {
@@ -154,24 +156,6 @@ impl<'h, 't> ScriptHost<'h, 't> {
                 false => refusal.into(),
             }
         })
-    }
-
-    /// Later writes are never refused for these reasons, which would leave the work half done.
-    fn admit_first_write(&self, flags: Flags) -> Result<(), &'static str> {
-        if self.worker.writer.following_ms.is_some() || self.worker.node.follows_redis() {
-            Err(READONLY)
-        } else if self.worker.node.log.health() != LogHealth::Writing {
-            Err(MISCONF)
-        } else if let Some(refusal) = self.worker.scripts.write_refusal {
-            Err(refusal)
-        } else if self.script.is_out_of_memory
-            && flags.has(Flags::DENYOOM)
-            && self.script.target.flags.is_none()
-        {
-            Err(OUT_OF_MEMORY)
-        } else {
-            Ok(())
-        }
     }
 
     fn admit_in_region(&self, entry: &Entry, args: Args<'_>) -> Result<(), &'static str> {
@@ -290,7 +274,7 @@ impl Host for ScriptHost<'_, '_> {
         };
         let writes = entry.spec.flags.has(Flags::WRITE) && !self.script.is_read_only();
         if writes && self.script.awaits_followers {
-            self.ending = Ending::Postponed;
+            self.restart = Some(Restart::WithFollowers);
             return Err(Abort("ERR the script is postponed"));
         }
         let mut admitted = self.admit(entry, args);
@@ -302,7 +286,7 @@ impl Host for ScriptHost<'_, '_> {
             admitted = Err(NOT_LOCKED.into());
         }
         if let Err(error) = admitted {
-            self.worker.calls[usize::from(entry.id)].rejected.add(1);
+            self.worker.stats.on_rejected(entry);
             reply.error(&error);
             return Ok(());
         }
@@ -314,15 +298,15 @@ impl Host for ScriptHost<'_, '_> {
             self.has_written = true;
         }
         self.session.protocol = reply.protocol;
-        let (start, begun) = (reply.buf.position(), self.worker.stopwatch.last());
+        let (start, begun) = (reply.buf.position(), self.worker.stats.last_lap());
         let call = QueuedCall { entry, db: self.session.db, args };
         if let Err(error) = self.worker.run_in_transaction(self.session, &call, self.txn, reply.buf)
         {
-            self.worker.calls[usize::from(entry.id)].failed.add(1);
+            self.worker.stats.on_failed(entry);
             reply.buf.truncate_to(start);
             reply.error(&error.text());
         }
-        self.worker.on_ran(entry, self.session, args, begun);
+        self.worker.stats.on_ran(entry, self.session, args, begun);
         Ok(())
     }
 
@@ -345,10 +329,10 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn elapsed(&self) -> Duration {
-        if self.worker.is_deterministic {
+        if self.worker.executor.is_deterministic() {
             return Duration::ZERO;
         }
-        self.worker.stopwatch.since(self.started)
+        self.worker.stats.since(self.started)
     }
 }
 

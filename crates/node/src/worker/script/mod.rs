@@ -13,22 +13,20 @@ use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{CommandError, Flags, parse_i64};
-use trefoil_config::settings::FollowerWrites;
-use trefoil_replica::wal::LogHealth;
 use trefoil_script::{Invocation, ScriptFlags, Sha};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::errors::{MISCONF, OUT_OF_MEMORY};
-use super::exec::STRIPES_MAX;
-use super::memory::Room;
-use super::once::Once;
-use super::{Ran, UNDER_LEASE, Worker};
-use crate::journal::Recorded;
+use super::dispatch::Command;
+use super::executor::{
+    Denial, Intent, Locks, Memory, Progress, Refusal, STRIPES_MAX, Scope, Writes,
+};
+use super::once::{Once, once_intent};
+use super::{Permit, Worker};
 use crate::mail::Address;
 use crate::scripting::{Lookup, Plan, Retention};
-use crate::session::Session;
+use crate::session::{ScriptRestart, Session, Suspended};
 use crate::table::Entry;
 use crate::worker::Flow;
 use crate::worker::script::runtime::{Runtime, Target};
@@ -46,11 +44,6 @@ const CONFLICTS_MAX: u32 = 4;
 pub(super) struct Scripts {
     /// Created on first use, and absent while it is in use.
     runtime: Option<Box<Runtime>>,
-    /// Whether the command that runs now was called by a script.
-    pub(super) is_running: bool,
-    /// The error for the current transaction's scripts if they write, because followers are
-    /// lacking.
-    pub(super) write_refusal: Option<&'static str>,
     /// Connections that wait for [`Worker::run_supervised`]. `None` if the event loop does not
     /// supervise scripts.
     deferred: Option<Vec<Address>>,
@@ -69,7 +62,6 @@ struct ScriptCall<'a> {
     sha: Option<Sha>,
     target: Target,
     is_exclusive: bool,
-    is_out_of_memory: bool,
     /// A first write that lacks followers ends the run, which is repeated later.
     awaits_followers: bool,
     /// The id, if it runs within ONCE.
@@ -94,21 +86,14 @@ impl<'a> ScriptCall<'a> {
     }
 }
 
-/// How a run ended, unless it failed.
-pub(super) enum Ending {
-    Replied,
-    /// No write remains, and the script has to start again with more locks.
-    Restart(Restart),
-    /// Nothing was written, and the script has to start again when followers have connected.
-    Postponed,
-}
-
-/// The locks that a script needs for its next run.
+/// How a script has to start again. No write of the aborted run remains.
 pub(super) enum Restart {
-    /// The stripes that it held, and one that another thread held.
+    /// With the stripes that it held, and one that another thread held.
     WithStripes(Vec<StripeId>),
-    /// The exclusive gate.
+    /// Behind the exclusive gate.
     Exclusively,
+    /// When followers have connected.
+    WithFollowers,
 }
 
 impl Worker {
@@ -118,7 +103,7 @@ impl Worker {
             .scripts
             .runtime
             .take()
-            .unwrap_or_else(|| Box::new(Runtime::new(self.writer.random())));
+            .unwrap_or_else(|| Box::new(Runtime::new(self.executor.random())));
         runtime.refresh(&self.node);
         runtime
     }
@@ -137,44 +122,51 @@ impl Worker {
         result
     }
 
-    /// Fails if `maxmemory` is exceeded and nothing can be evicted.
-    pub fn check_memory(&mut self) -> Result<(), CommandError> {
-        match self.room() {
-            Room::None => Err(CommandError::Other(OUT_OF_MEMORY)),
-            Room::Enough | Room::Soon => Ok(()),
-        }
-    }
-
     /// Runs EVAL, EVALSHA, FCALL or a read-only form outside MULTI.
     pub fn run_script(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        entry: &'static Entry,
+        args: Args<'_>,
         once_id: Option<&[u8]>,
         out: &mut ReplyBuf,
-    ) -> Result<Ran, CommandError> {
+    ) -> Result<Flow, CommandError> {
         self.with_runtime(|worker, runtime| {
             let mut call = match worker.resolve(runtime, session, entry, args, once_id) {
                 Err(error) if error == NO_FUNCTION && worker.awaits_library(session) => {
-                    return Ok(Ran::independent(Flow::Retry));
+                    return Ok(Flow::Retry);
                 }
                 resolved => resolved?,
             };
+            let mut restart = match session.suspended.take() {
+                Some(Suspended::Script(restart)) => restart,
+                _ => ScriptRestart::default(),
+            };
             let (mut stripes, mut conflicts) = (Vec::new(), 0);
-            while worker.lock_for_script(session, &mut call) {
-                worker.stripes.append(&mut stripes);
-                match worker.run_locked(runtime, session, &call, out) {
-                    Ok(ran) => return Ok(ran),
+            loop {
+                let permit = match worker.admit_script(session, &mut call, restart, &stripes) {
+                    Ok(permit) => permit,
+                    Err(Denial::Wait) => break,
+                    Err(denial) => return Ok(worker.deny(entry, session, denial, out)),
+                };
+                restart = ScriptRestart::default();
+                match worker.run_locked(runtime, Scope { session, out }, &call, permit) {
+                    Ok(flow) => return Ok(flow),
                     Err(Restart::WithStripes(needed)) => {
                         worker.node.scripting.conflict_restarts.fetch_add(1, Relaxed);
                         stripes = needed;
                         conflicts += 1;
-                        session.restarts_script = conflicts == CONFLICTS_MAX;
+                        restart.needs_gate = conflicts == CONFLICTS_MAX;
                     }
-                    Err(Restart::Exclusively) => session.restarts_script = true,
+                    Err(Restart::Exclusively) => restart.needs_gate = true,
+                    Err(Restart::WithFollowers) => {
+                        restart.writes = true;
+                        break;
+                    }
                 }
             }
-            Ok(Ran::independent(Flow::Retry))
+            session.suspended = Some(Suspended::Script(restart));
+            Ok(Flow::Retry)
         })
     }
 
@@ -182,7 +174,7 @@ impl Worker {
     pub(super) fn run_queued_script(
         &mut self,
         session: &mut Session,
-        (entry, args): (&'static Entry, Args<'_>),
+        Command { entry, args }: Command<'_>,
         once_id: Option<&[u8]>,
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
@@ -229,103 +221,70 @@ impl Worker {
             sha,
             target,
             is_exclusive: false,
-            is_out_of_memory: false,
             awaits_followers: false,
             once_id,
         })
     }
 
-    /// Collects the script's stripes or takes the gate. Returns false if the script has to wait.
-    fn lock_for_script(&mut self, session: &mut Session, call: &mut ScriptCall<'_>) -> bool {
-        let is_once = call.once_id.is_some();
-        let may_write = is_once || !call.is_read_only();
-        self.publish_much();
-        if may_write && self.node.log.holds_writes() {
-            return false;
-        }
-        // ONCE has been admitted as a write.
-        self.scripts.write_refusal = self.lack_of_followers().filter(|_| !is_once);
-        call.awaits_followers = self.scripts.write_refusal.is_some() && self.may_wait_for_leader();
+    /// Admits a run, and gets the gate or the stripes of its declared keys and of `more_stripes`.
+    fn admit_script(
+        &mut self,
+        session: &Session,
+        call: &mut ScriptCall<'_>,
+        restart: ScriptRestart,
+        more_stripes: &[StripeId],
+    ) -> Result<Permit, Denial> {
+        let client = Some(session.address.id);
+        let admission = self.executor.admit(match call.once_id {
+            Some(_) => once_intent(session),
+            None if call.is_read_only() => {
+                Intent { writes: Writes::Nothing, memory: Memory::Evicts, client }
+            }
+            None => Intent { writes: Writes::Perhaps, memory: Memory::RequiredToWrite, client },
+        })?;
+        call.awaits_followers = admission.lacks_followers() && self.router().may_wait_for_leader();
         // Before the gate is taken, because releasing it would have the script tried again at once.
-        let will_write = session.is_script_postponed || call.target.flags.is_some();
-        if call.awaits_followers && may_write && will_write {
-            return false;
+        if call.awaits_followers && (restart.writes || call.target.flags.is_some()) {
+            return Err(Denial::Wait);
         }
-        call.is_exclusive = session.restarts_script || call.key_count > STRIPES_MAX;
+        call.is_exclusive = restart.needs_gate || call.key_count > STRIPES_MAX;
         if call.is_exclusive {
-            let was_following = self.writer.following_ms.is_some();
-            if self.defers_script(session) || !self.try_exclusive() {
-                return false;
-            }
-            // The other workers wait for the end of this turn anyway, so its scripts share one
-            // claim.
-            self.pass.stay_exclusive(&self.node.exclusive);
-            let is_paused = may_write && self.node.held(self.writer.now_ms).is_some();
-            self.notice_role();
-            if was_following != self.writer.following_ms.is_some() || is_paused {
-                return false;
-            }
+            return match self.defers_script(session) {
+                true => Err(Denial::Wait),
+                false => self.executor.lock(admission, Locks::GateForTurn),
+            };
         }
-        let belongs_on_leader = self.writer.following_ms.is_some()
-            && may_write
-            && (is_once
-                || self.node.settings.freshness.follower_writes() == FollowerWrites::Forward);
-        if !self.pass.is_inside() || belongs_on_leader {
-            return false;
-        }
-        match self.room() {
-            Room::Soon if may_write => return false,
-            room => call.is_out_of_memory = room == Room::None,
-        }
-        (session.restarts_script, session.is_script_postponed) = (false, false);
-        let keyspace = &self.node.keyspace;
-        self.stripes.clear();
-        if !call.is_exclusive {
-            self.stripes.extend(
-                call.keys().map(|key| StripeId::of(keyspace, session.db, &keyspace.key(key))),
-            );
-        }
-        true
+        self.executor.collect_stripes(|keyspace, stripes| {
+            let stripe_of = |key| StripeId::of(keyspace, session.db, &keyspace.key(key));
+            stripes.extend(call.keys().map(stripe_of));
+            stripes.extend_from_slice(more_stripes);
+        });
+        self.executor.lock(admission, Locks::Stripes)
     }
 
     /// Fails if the script has to be restarted.
     fn run_locked(
         &mut self,
         runtime: &mut Runtime,
-        session: &mut Session,
+        Scope { session, out }: Scope<'_>,
         call: &ScriptCall<'_>,
-        out: &mut ReplyBuf,
-    ) -> Result<Ran, Restart> {
-        let start = out.position();
-        let (ending, depends_on) =
-            self.in_transaction(session.db, call.is_exclusive, |worker, txn| {
-                let ending = match call.is_exclusive || call.target.plan == Plan::DeclaredKeys {
-                    true => worker.execute_script(runtime, session, call, txn, out),
-                    false => worker.execute_tentatively(runtime, session, call, txn, out),
-                };
-                let ending = ending.map_err(|error| forward::escape_refusal(session, error));
-                let reply = match &ending {
-                    Ok(Ending::Restart(_) | Ending::Postponed) => return ending,
-                    Ok(Ending::Replied) => Recorded::Output(out, start),
-                    Err(error) => Recorded::Error(error),
-                };
-                worker.record_reply(session, txn, !call.is_read_only(), reply);
-                ending
-            });
-        // An error can reveal data or follow writes, so it waits for the log like any other reply.
-        let flow = match ending {
-            Ok(Ending::Restart(restart)) => return Err(restart),
-            Ok(Ending::Postponed) => {
-                session.is_script_postponed = true;
-                Flow::Retry
-            }
-            Ok(Ending::Replied) => Flow::Continue,
-            Err(error) => self.fail(call.entry, session, &error, start, out),
-        };
-        Ok(Ran {
-            flow,
-            depends_on: if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on },
-        })
+        permit: Permit,
+    ) -> Result<Flow, Restart> {
+        let (db, start) = (session.db, out.position());
+        let scope = Scope { session, out };
+        let result = self.transact_nested(permit, db, scope, |worker, txn, scope| {
+            let Scope { session, out } = scope;
+            let result = match call.is_exclusive || call.target.plan == Plan::DeclaredKeys {
+                true => worker.execute_script(runtime, session, call, txn, out),
+                false => worker.execute_tentatively(runtime, session, call, txn, out),
+            };
+            result.map_err(|error| forward::escape_refusal(session, error))
+        });
+        match result {
+            Ok(Progress::Replied) => Ok(Flow::Continue),
+            Ok(Progress::Pending(restart)) => Err(restart),
+            Err(error) => Ok(self.fail(call.entry, session, &error, start, out)),
+        }
     }
 
     /// Rolls the script's writes back if it has to start again. After an error they stay, as in
@@ -337,16 +296,16 @@ impl Worker {
         call: &ScriptCall<'_>,
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
-    ) -> Result<Ending, CommandError> {
+    ) -> Result<Progress<Restart>, CommandError> {
         txn.tentatively(|txn| match self.execute_script(runtime, session, call, txn, out) {
-            Ok(ending @ (Ending::Restart(_) | Ending::Postponed)) => {
+            Ok(pending @ Progress::Pending(_)) => {
                 // Its writes have ended a NOLOOP client's registrations without a message, and may
                 // not be repeated.
                 let is_noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
                 if is_noloop && txn.stamp().is_some() {
                     session.on_untracked_read(None);
                 }
-                Err(ending)
+                Err(pending)
             }
             finished => Ok(finished),
         })
@@ -360,14 +319,15 @@ impl Worker {
         call: &ScriptCall<'_>,
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
-    ) -> Result<Ending, CommandError> {
-        let admitted = self.check_flags(call).map_err(CommandError::Other);
+    ) -> Result<Progress<Restart>, CommandError> {
+        let admitted = self.check_flags(call);
         let Some(id) = call.once_id else {
             return admitted.and_then(|()| self.interpret(runtime, session, call, txn, out));
         };
         let once = Once { id, entry: call.entry, args: call.args, sha: call.sha };
-        let admitted = admitted.and_then(|()| self.admit_once(call.is_out_of_memory));
-        self.run_or_replay(session, (once, admitted), txn, out, |worker, session, txn, out| {
+        let admitted = admitted.and_then(|()| self.admit_once());
+        let scope = Scope { session, out };
+        self.run_or_replay(scope, once, admitted, txn, |worker, session, txn, out| {
             worker.interpret(runtime, session, call, txn, out)
         })
     }
@@ -379,12 +339,12 @@ impl Worker {
         call: &ScriptCall<'_>,
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
-    ) -> Result<Ending, CommandError> {
+    ) -> Result<Progress<Restart>, CommandError> {
         if call.is_exclusive {
             self.node.scripting.exclusive_runs.fetch_add(1, Relaxed);
         }
         if self.node.timing.report_threshold_ns() == 0 && !self.node.monitors.is_empty() {
-            self.monitor(call.entry, session, call.args);
+            self.stats.monitor(call.entry, session, call.args);
         }
         let invocation = Invocation {
             function: call.target.function,
@@ -395,34 +355,32 @@ impl Worker {
         let reply = Reply::new(out, session.protocol);
         let mut host = ScriptHost::begin(self, session, call, txn);
         let result = runtime.engine.run(invocation, &mut host, reply);
-        if let ending @ (Ending::Restart(_) | Ending::Postponed) = host.end() {
-            return Ok(ending);
+        if let Some(restart) = host.end() {
+            return Ok(Progress::Pending(restart));
         }
         result.map_err(CommandError::Detailed)?;
         out.check_len()?;
-        Ok(Ending::Replied)
+        Ok(Progress::Replied)
     }
 
     /// A script that declares flags is refused up front if its writes would fail.
-    fn check_flags(&self, call: &ScriptCall<'_>) -> Result<(), &'static str> {
+    fn check_flags(&mut self, call: &ScriptCall<'_>) -> Result<(), CommandError> {
         let Some(flags) = call.target.flags else { return Ok(()) };
-        if flags.has(ScriptFlags::NO_CLUSTER) && self.is_partitioned() {
-            Err("ERR Can not run script on cluster, 'no-cluster' flag is set.")
+        let text = if flags.has(ScriptFlags::NO_CLUSTER) && self.executor.is_partitioned() {
+            "ERR Can not run script on cluster, 'no-cluster' flag is set."
         } else if flags.has(ScriptFlags::NO_WRITES) {
-            Ok(())
+            return Ok(());
         } else if call.entry.spec.flags.has(Flags::READONLY) {
-            Err("ERR Can not execute a script with write flag using *_ro command.")
-        } else if self.writer.following_ms.is_some() || self.node.follows_redis() {
-            Err("READONLY Can not run script with write flag on readonly replica")
-        } else if self.node.log.health() != LogHealth::Writing {
-            Err(MISCONF)
-        } else if let Some(refusal) = self.scripts.write_refusal {
-            Err(refusal)
-        } else if call.is_out_of_memory && !flags.has(ScriptFlags::ALLOW_OOM) {
-            Err(OUT_OF_MEMORY)
+            "ERR Can not execute a script with write flag using *_ro command."
         } else {
-            Ok(())
-        }
+            match self.executor.admit_first_write(!flags.has(ScriptFlags::ALLOW_OOM)) {
+                Err(Refusal::NotLeader) => {
+                    "READONLY Can not run script with write flag on readonly replica"
+                }
+                admitted => return admitted.map_err(|refusal| self.executor.error(refusal)),
+            }
+        };
+        Err(CommandError::Other(text))
     }
 }
 

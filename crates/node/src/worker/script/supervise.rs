@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{Flags, Traits};
 use trefoil_replica::Replica;
-use trefoil_replica::exclusive::GateHandle;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
@@ -56,8 +55,8 @@ impl Worker {
     #[must_use]
     pub fn enable_supervision(&mut self) -> Worker {
         self.scripts.deferred = Some(Vec::new());
-        let mut standby = Worker::new(Arc::clone(&self.node), self.index, self.writer.random());
-        standby.pass = GateHandle::barred(self.index);
+        let mut standby = Worker::new(Arc::clone(&self.node), self.index, self.executor.random());
+        standby.executor.bar();
         standby
     }
 
@@ -81,7 +80,7 @@ impl Worker {
         let start = out.position();
         let ran = run(Detach(self).0, session, args, &prepared, out);
         if ran.flow == Flow::Continue {
-            self.note_sizes(session, &prepared, args, out.position() - start);
+            self.stats.note_sizes(session, &prepared, args, out.position() - start);
         }
         ran
     }
@@ -98,7 +97,7 @@ impl Worker {
             return true;
         }
         // The standby worker may send earlier replies, whose records must be in the log by then.
-        self.publish();
+        self.executor.publish();
         false
     }
 
@@ -109,7 +108,7 @@ impl Worker {
         session: &mut Session,
         entry: &Entry,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         if self.node.special.load(Relaxed) & Replica::BUSY == 0
             || entry.spec.flags.has(Flags::ALLOW_BUSY)
             || session.is_peer()
@@ -119,7 +118,7 @@ impl Worker {
             return None;
         }
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
-            return Some(Ran::independent(Flow::Retry));
+            return Some(Flow::Retry);
         }
         let error = self.node.scripting.slow.busy_error()?;
         session.waiting = None;

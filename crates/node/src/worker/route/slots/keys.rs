@@ -14,12 +14,6 @@ pub(super) enum Span {
     Several,
 }
 
-/// The slot of each key or shard channel. SUNSUBSCRIBE has none: it works on any node.
-pub(super) fn slots<'a>(entry: &Entry, args: Args<'a>) -> impl Iterator<Item = u16> + use<'a> {
-    let specs = if entry.has(Traits::ANY_NODE) { &[] } else { entry.spec.keys };
-    specs.iter().flat_map(move |keys| keys.indexes(args)).map(move |at| slot_of(args.get(at)))
-}
-
 pub(super) fn span(mut slots: impl Iterator<Item = u16>) -> Span {
     match slots.next() {
         None => Span::None,

@@ -4,7 +4,6 @@
 //! Invariant: a command runs under the table that admitted it. A freeze takes the exclusive gate,
 //! and the worker reloads its table whenever it has been outside the gate.
 
-mod cache;
 mod keys;
 mod scatter;
 mod transaction;
@@ -23,10 +22,10 @@ use super::leader::LEASE_EXPIRED;
 use super::{Command, Kind, Route};
 use crate::session::Session;
 use crate::table::Entry;
-use crate::worker::Worker;
+use crate::worker::Router;
+use crate::worker::executor::slots;
 use crate::worker::script::NOT_LOCAL;
-pub(in crate::worker) use cache::SlotCache;
-use keys::{Span, slots, span};
+use keys::{Span, span};
 pub(super) use keys::{has_foreign_pattern, request_policy};
 
 const CROSS_SLOT: Route =
@@ -40,7 +39,7 @@ struct Map<'a> {
     forwards: bool,
 }
 
-impl Worker {
+impl Router<'_> {
     /// Returns `None` if this node's shard handles the command.
     pub(super) fn route_by_slot(
         &mut self,
@@ -48,9 +47,10 @@ impl Worker {
         command: Command<'_>,
     ) -> Option<Route> {
         let Command { entry, args, kind, is_queued, .. } = command;
-        let table = Arc::clone(self.slots.table.as_ref()?);
+        let table = Arc::clone(self.executor.slots().table.as_ref()?);
         let map = Map { table: &table, forwards: session.choose_routing(&self.node.settings) };
-        self.writer.scans_all_shards = map.forwards && kind == Kind::Scan && !is_queued;
+        let scans_all_shards = map.forwards && kind == Kind::Scan && !is_queued;
+        self.executor.set_scans_all_shards(scans_all_shards);
         if let Some(error) = keys::refusal(entry, args).or_else(|| closed(&table, entry, args)) {
             return Some(Route::refuse(error));
         }
@@ -59,7 +59,7 @@ impl Worker {
         }
         let may_split = map.forwards && !is_queued && request_policy(entry) == Some("multi_shard");
         let slot = match span(slots(entry, args)) {
-            Span::None if self.writer.scans_all_shards => slot_of_cursor(parse_u64(args.get(1))?),
+            Span::None if scans_all_shards => slot_of_cursor(parse_u64(args.get(1))?),
             Span::None if is_queued => return None,
             Span::None => return self.route_keyless(session, command, map),
             Span::One(slot) => slot,
@@ -84,7 +84,7 @@ impl Worker {
         slot: u16,
     ) -> Option<Route> {
         match table.access(slot) {
-            Access::Serve if self.slots.readable.has_slot(slot) => None,
+            Access::Serve if self.executor.slots().readable.has_slot(slot) => None,
             Access::Serve => self.read_on_leader(command),
             Access::Hold => Some(self.hold(command)),
             Access::Moved(_) if session.is_peer() => Some(Route::DismissToOwner),
@@ -92,7 +92,7 @@ impl Worker {
                 self.note_remote_read(session);
                 // SPUBLISH has no effect on the data, but must not be repeated either.
                 let kind = if command.kind == Kind::Local { Kind::Write } else { command.kind };
-                Some(Route::to_home(Arc::clone(&self.slots.homes[&shard]), kind))
+                Some(Route::to_home(Arc::clone(&self.executor.slots().homes[&shard]), kind))
             }
         }
     }
@@ -145,7 +145,7 @@ impl Worker {
     /// voters.
     fn hold(&mut self, command: Command<'_>) -> Route {
         // Logging the holdings wakes no worker.
-        match self.slots.table.as_ref().is_some_and(|table| table.is_holding()) {
+        match self.executor.slots().table.as_ref().is_some_and(|table| table.is_holding()) {
             true => self.expect_change(),
             false => self.retry_later(),
         }
@@ -169,15 +169,8 @@ impl Worker {
     fn runner(&self, table: &SlotTable, slot: u16) -> Option<NodeId> {
         match table.owner(slot) {
             shard if shard != table.own => table.leaders.get(&shard).map(|leader| leader.node),
-            _ => self.follower.leader.filter(|_| self.writer.following_ms.is_some()),
+            _ => self.state.follower.leader.filter(|_| self.executor.is_following()),
         }
-    }
-
-    /// Whether this node may access all keys of a command now. True in an unsharded cluster.
-    pub(in crate::worker) fn serves_keys(&self, entry: &Entry, args: Args<'_>) -> bool {
-        self.slots.table.as_ref().is_none_or(|table| {
-            slots(entry, args).all(|slot| table.serves(slot) && self.slots.readable.has_slot(slot))
-        })
     }
 
     /// Why a script may not call a command in a sharded cluster.
@@ -186,12 +179,12 @@ impl Worker {
         entry: &Entry,
         args: Args<'_>,
     ) -> Option<&'static str> {
-        let table = self.slots.table.as_ref()?;
+        let table = self.executor.slots().table.as_ref()?;
         if entry.spec.keys.is_empty() && entry.spec.flags.has(Flags::WRITE) && self.is_moving(table)
         {
             return Some("TRYAGAIN slots are moving between shards");
         }
-        let foreign = (!self.serves_keys(entry, args)).then_some(NOT_LOCAL);
+        let foreign = (!self.executor.slots().serves_keys(entry, args)).then_some(NOT_LOCAL);
         keys::refusal(entry, args).or(foreign).or_else(|| closed(table, entry, args))
     }
 }

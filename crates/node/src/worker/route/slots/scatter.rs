@@ -9,17 +9,18 @@ use trefoil_cluster::sharding::{Access, SlotTable};
 use trefoil_commands::Flags;
 use trefoil_store::slot::slot_of;
 
-use super::keys::{request_policy, slots};
+use super::keys::request_policy;
 use super::{CROSS_SLOT, Map};
 use crate::fan_out::{Part, is_incomplete};
 use crate::session::Session;
 use crate::table::Run;
-use crate::worker::Worker;
+use crate::worker::Router;
 use crate::worker::errors::wrong_arity;
+use crate::worker::executor::slots;
 use crate::worker::route::follower::SCAN_BEHIND;
 use crate::worker::route::{Command, Kind, Route};
 
-impl Worker {
+impl Router<'_> {
     /// Routes a command that can be split, and whose keys are in different slots.
     pub(super) fn route_several(
         &mut self,
@@ -39,7 +40,8 @@ impl Worker {
         }
         let shards: BTreeSet<ShardId> = slots(entry, args).map(|slot| table.owner(slot)).collect();
         if shards.len() == 1 {
-            let unreadable = slots(entry, args).find(|slot| !self.slots.readable.has_slot(*slot));
+            let unreadable =
+                slots(entry, args).find(|slot| !self.executor.slots().readable.has_slot(*slot));
             return self.route_slot(session, command, table, unreadable?);
         }
         if session.is_peer() {
@@ -70,7 +72,7 @@ impl Worker {
                 return Some(self.split_by_shard(session, command, table, shards));
             }
         }
-        if self.slots.readable != table.owned {
+        if self.executor.slots().readable != table.owned {
             // Some of the shard's keys are hidden on this follower.
             return match kind {
                 Kind::Scan => Some(Route::refuse(SCAN_BEHIND)),
@@ -96,9 +98,9 @@ impl Worker {
         shards.sort_by_key(|shard| *shard != table.own);
         let keys: Vec<usize> = entry.key_indexes(args).collect();
         let part = |shard: ShardId| {
-            let home = Arc::clone(&self.slots.homes[&shard]);
+            let home = Arc::clone(&self.executor.slots().homes[&shard]);
             let is_own = |key: &[u8]| table.owner(slot_of(key)) == shard;
-            let is_for_leader = shard == table.own && self.writer.following_ms.is_some();
+            let is_for_leader = shard == table.own && self.executor.is_following();
             let shard = (keys.is_empty() && entry.spec.flags.has(Flags::WRITE)).then_some(shard);
             Part {
                 is_for_leader,

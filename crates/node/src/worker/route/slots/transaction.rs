@@ -6,10 +6,11 @@ use trefoil_cluster::sharding::{Access, SlotTable};
 use trefoil_cluster::state::{GROUP_SLOTS, SlotSet};
 use trefoil_commands::Flags;
 
-use super::keys::{Span, slots, span};
+use super::keys::{Span, span};
 use super::{CROSS_SLOT, Map};
 use crate::session::{Session, SlotWatch};
-use crate::worker::Worker;
+use crate::worker::Router;
+use crate::worker::executor::slots;
 use crate::worker::route::{Command, Kind, Route, is_about_connection};
 
 const CROSS_SHARD: Route = Route::Redirect(Cow::Borrowed(
@@ -18,7 +19,7 @@ const CROSS_SHARD: Route = Route::Redirect(Cow::Borrowed(
 const NOT_FORWARDABLE: &str =
     "ERR it runs in another shard, but has a command that acts on this node or connection";
 
-impl Worker {
+impl Router<'_> {
     /// Records where a WATCH is about to run, or refuses it.
     pub(super) fn note_watch(
         &self,

@@ -6,35 +6,73 @@ use std::sync::Arc;
 use trefoil_clock::ShardId;
 use trefoil_cluster::sharding::{Holdings, SlotTable};
 use trefoil_cluster::state::SlotSet;
+use trefoil_commands::Traits;
 use trefoil_replica::regions::Home;
 use trefoil_replica::slots::stored_holdings;
+use trefoil_store::KeyHash;
 use trefoil_store::catalog::Namespace;
+use trefoil_store::slot::slot_of;
+use trefoil_wire::Args;
 
+use super::Executor;
 use crate::mail::Mail;
+use crate::table::Entry;
 use crate::waiters::State;
-use crate::worker::{Prepared, Worker};
 
 /// The table, and what a worker derives from it.
 #[derive(Default)]
-pub(in crate::worker) struct SlotCache {
+pub(crate) struct SlotCache {
     /// `None` in an unsharded cluster.
-    pub(in crate::worker) table: Option<Arc<SlotTable>>,
+    pub(crate) table: Option<Arc<SlotTable>>,
     /// The owned slots whose data this node has.
-    pub(super) readable: SlotSet,
+    pub(crate) readable: SlotSet,
     /// The leader of each shard.
-    pub(in crate::worker) homes: BTreeMap<ShardId, Arc<Home>>,
+    pub(crate) homes: BTreeMap<ShardId, Arc<Home>>,
     version: u64,
     /// On a follower: the version of its holdings.
     holdings_version: Option<u64>,
     lacks_map: bool,
 }
 
-impl Worker {
+/// The slot of each key or shard channel. SUNSUBSCRIBE has none: it works on any node.
+pub(crate) fn slots<'a>(entry: &Entry, args: Args<'a>) -> impl Iterator<Item = u16> + use<'a> {
+    let specs = if entry.has(Traits::ANY_NODE) { &[] } else { entry.spec.keys };
+    specs.iter().flat_map(move |keys| keys.indexes(args)).map(move |at| slot_of(args.get(at)))
+}
+
+impl SlotCache {
     /// Whether a command needs more than a look at its only key's slot to be routed.
     #[inline]
-    pub(in crate::worker) fn needs_routing(&self, prepared: &Prepared) -> bool {
-        let Some(table) = &self.slots.table else { return false };
-        table.closed.is_some() || !prepared.hash.is_some_and(|hash| table.serves(hash.slot()))
+    pub(crate) fn needs_routing(&self, only_key: Option<KeyHash>) -> bool {
+        let Some(table) = &self.table else { return false };
+        table.closed.is_some() || !only_key.is_some_and(|hash| table.serves(hash.slot()))
+    }
+
+    /// Whether a follower's log has released slots, although its control plane does not know of any
+    /// shards yet.
+    pub(crate) fn lacks_map(&self) -> bool {
+        self.lacks_map
+    }
+
+    /// Whether this node may access all keys of a command now. True in an unsharded cluster.
+    pub(crate) fn serves_keys(&self, entry: &Entry, args: Args<'_>) -> bool {
+        self.table.as_ref().is_none_or(|table| {
+            slots(entry, args).all(|slot| table.serves(slot) && self.readable.has_slot(slot))
+        })
+    }
+}
+
+impl Executor {
+    /// The table that commands are routed by. It stays the same while the worker is in the gate.
+    #[inline]
+    pub(crate) fn slots(&self) -> &SlotCache {
+        &self.slots
+    }
+
+    /// Whether this node stores only some of the keys: in leaderless mode with `n`, or with shards.
+    pub(crate) fn is_partitioned(&self) -> bool {
+        self.slots.table.is_some()
+            || self.replica.regions.as_ref().is_some_and(|it| it.map().copies().is_some())
     }
 
     /// The version of the table that this worker routes by.
@@ -46,15 +84,9 @@ impl Worker {
 
     /// Whether the table or a follower's holdings have changed since they were loaded.
     #[inline]
-    pub(in crate::worker) fn are_slots_stale(&self) -> bool {
+    pub(super) fn are_slots_stale(&self) -> bool {
         (self.node.sharding.version(), self.holdings_version())
             != (self.slots.version, self.slots.holdings_version)
-    }
-
-    /// Whether a follower's log has released slots, although its control plane does not know of any
-    /// shards yet.
-    pub(in crate::worker) fn lacks_slot_map(&self) -> bool {
-        self.slots.lacks_map
     }
 
     fn holdings_version(&self) -> Option<u64> {
@@ -63,7 +95,7 @@ impl Worker {
 
     /// Reloads the table if it is stale. Call it after entering the gate and reading the role.
     #[inline]
-    pub(in crate::worker) fn refresh_slots(&mut self) {
+    pub(super) fn refresh_slots(&mut self) {
         if self.are_slots_stale() {
             self.load_slots();
         }
@@ -91,7 +123,7 @@ impl Worker {
         self.slots = SlotCache { table, readable, homes, version, holdings_version, lacks_map };
         // These clients run their commands again, and are then held or sent to the new owner.
         for waiter in self.node.waiters.all() {
-            if !self.serves_keys(waiter.request.entry, waiter.request.args())
+            if !self.slots.serves_keys(waiter.request.entry, waiter.request.args())
                 && waiter.claim(State::Withdrawn)
             {
                 self.node.post.post(waiter.address.worker, Mail::Resume(waiter.address));

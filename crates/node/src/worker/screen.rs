@@ -1,20 +1,17 @@
-//! Admission: decides whether a command may run now.
+//! Screening: decides whether this client may run a command here and now, before admission.
 //!
 //! These checks are off the fast path. They run only if the session has
 //! [`crate::session::Restrictions`] or the node is in a special state.
 
-use std::sync::Arc;
-
 use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Flags, Group, Spec, Traits};
 use trefoil_replica::{Held, multi_leader};
-use trefoil_store::txn::Writer;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
-use super::{Prepared, Ran, Worker};
+use super::dispatch::Command;
+use super::{Prepared, Worker};
 use crate::clients::Mark;
-use crate::node::Node;
 use crate::session::transaction::QueuedCall;
 use crate::session::{Restrictions, Session, Silence};
 use crate::table::Entry;
@@ -27,55 +24,54 @@ impl Worker {
     /// Returns the command's outcome if it was refused, queued, delayed or forwarded, or `None` if
     /// it should run normally.
     #[cold]
-    pub(super) fn admit(
+    pub(super) fn screen(
         &mut self,
         session: &mut Session,
-        entry: &'static Entry,
+        command @ Command { entry, args }: Command<'_>,
         prepared: &Prepared,
-        args: Args<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         if !session.port_has(entry) {
             let text = format!("ERR unknown command '{}' on the Sentinel port", entry.full_name);
             return Some(self.reject(session, &text, out));
         }
         let restrictions = session.restrictions;
         if restrictions.has(Restrictions::SILENT) || restrictions.has(Restrictions::NO_TOUCH) {
-            return Some(self.run_with_client_modes(session, entry, prepared, args, out));
+            return Some(self.run_with_client_modes(session, command, prepared, out));
         }
         if restrictions.has(Restrictions::WAITS)
-            && let Some(ran) = self.resume(session, (entry, args), out)
+            && let Some(flow) = self.resume(session, command, out)
         {
-            return Some(ran);
+            return Some(flow);
         }
         if self.must_log_in(session) && !entry.spec.flags.has(Flags::NO_AUTH) {
             return Some(self.reject(session, NOAUTH, out));
         }
         if session.is_peer()
-            && let Some(ran) = self.refuse_peer(session, out)
+            && let Some(flow) = self.refuse_peer(session, out)
         {
-            return Some(ran);
+            return Some(flow);
         }
-        if let Some(ran) = self.admit_read_stream(session, (entry, args), out) {
-            return Some(ran);
+        if let Some(flow) = self.screen_read_stream(session, entry, args, out) {
+            return Some(flow);
         }
-        if let Some(ran) = self.authorize(session, entry, args, out) {
-            return Some(ran);
+        if let Some(flow) = self.authorize(session, entry, args, out) {
+            return Some(flow);
         }
-        if self.awaits_level(entry, args) {
-            return Some(Ran::independent(Flow::Retry));
+        if self.router().awaits_level(entry, args) {
+            return Some(Flow::Retry);
         }
         if let Some(text) = self.refusal_of_once(entry, args) {
             return Some(self.refuse_or_abort(session, entry, &text, out));
         }
-        if let Some(ran) = self.refuse_if_busy(session, entry, out) {
-            return Some(ran);
+        if let Some(flow) = self.refuse_if_busy(session, entry, out) {
+            return Some(flow);
         }
-        if let Some(held) = self.node.held(self.writer.now_ms)
+        if let Some(held) = self.node.held(self.now_ms())
             && is_paused(held, entry)
         {
             self.node.note_held(session.address.id);
-            return Some(Ran::independent(Flow::Retry));
+            return Some(Flow::Retry);
         }
         if restrictions.has(Restrictions::SUBSCRIBED)
             && session.protocol == Protocol::Resp2
@@ -83,50 +79,45 @@ impl Worker {
         {
             return Some(self.reject(session, &not_for_subscribers(entry), out));
         }
-        self.admit_to_data(session, entry, args, out)
+        self.screen_for_data(session, command, out)
     }
 
-    /// The checks of [`Worker::admit`] that depend on this node's role and on the other replicas.
-    pub(super) fn admit_to_data(
+    /// The checks of [`Worker::screen`] that depend on this node's role and on the other replicas.
+    pub(super) fn screen_for_data(
         &mut self,
         session: &mut Session,
-        entry: &'static Entry,
-        args: Args<'_>,
+        Command { entry, args }: Command<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Flow> {
         if let Some(text) =
             self.refusal_after_removal(entry).or_else(|| self.refusal_in_region(entry))
         {
             return Some(self.reject(session, text, out));
         }
-        if let Some(ran) = self.admit_by_redis_source(session, entry, out) {
-            return Some(ran);
-        }
-        let refused = self.admit_by_history(session, entry, out);
-        if let Some(ran) = refused.or_else(|| self.admit_by_route(session, entry, args, out)) {
-            return Some(ran);
+        if let Some(flow) = self.route_command(session, entry, args, out) {
+            return Some(flow);
         }
         if session.queues(entry) {
             return Some(self.queue(session, entry, args, out));
         }
-        self.admit_by_quorum(session, entry, out)
-            .or_else(|| self.admit_on_primary(session, entry, args, out))
+        self.await_quorum(session, entry, out)
+            .or_else(|| self.prepare_on_primary(session, entry, args, out))
     }
 
     /// Gives the writes of a conditional command their term, and reserves its ONCE ids.
-    fn admit_on_primary(
+    fn prepare_on_primary(
         &mut self,
         session: &mut Session,
         entry: &'static Entry,
         args: Args<'_>,
         out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        let regions = self.node.regions.as_ref().filter(|_| !self.is_in_exec())?;
+    ) -> Option<Flow> {
+        let regions = self.replica.regions.as_ref().filter(|_| !self.is_in_exec())?;
         let term = session.term().filter(|_| self.node.feature_level.allows(FeatureLevel::V0_4));
-        self.writer.terms = term.map(|_| regions.quorum_core().primaries.won());
+        self.executor.set_terms(term.map(|_| regions.quorum_core().primaries.won()));
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => None,
-            Ok(false) => Some(Ran::independent(Flow::Retry)),
+            Ok(false) => Some(Flow::Retry),
             Err(error) => Some(self.refuse_or_abort(session, entry, &error.text(), out)),
         }
     }
@@ -164,42 +155,12 @@ impl Worker {
         session.restrictions.has(Restrictions::UNAUTHENTICATED)
     }
 
-    /// Starts a pause. Returns false if an earlier command may still be running on another worker;
-    /// retry when woken.
-    pub fn pause(&mut self, held: Held, until_ms: u64) -> bool {
-        // EXEC already holds the exclusive gate.
-        let is_in_exec = self.is_in_exec();
-        if !is_in_exec && !self.try_exclusive() {
-            return false;
-        }
-        self.node.pause(held, until_ms);
-        self.writer.hides_expired = true;
-        if !is_in_exec {
-            self.leave_exclusive();
-        }
-        true
-    }
-
-    /// Runs a write under the exclusive gate. Returns `None` if the gate is not available yet;
-    /// retry when woken.
-    pub fn run_alone<T>(&mut self, run: impl FnOnce(&Node, &mut Writer) -> T) -> Option<T> {
-        if !self.try_exclusive() {
-            return None;
-        }
-        self.notice_role();
-        let node = Arc::clone(&self.node);
-        let may_write = self.writer.following_ms.is_none();
-        let done = may_write.then(|| run(&node, &mut self.writer));
-        self.leave_exclusive();
-        done
-    }
-
     /// Refuses an unknown command or a wrong number of arguments.
     #[cold]
-    pub(super) fn reject(&mut self, session: &mut Session, text: &str, out: &mut ReplyBuf) -> Ran {
+    pub(super) fn reject(&mut self, session: &mut Session, text: &str, out: &mut ReplyBuf) -> Flow {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             // The error must not overtake the replies to forwarded commands.
-            return Ran::independent(Flow::Retry);
+            return Flow::Retry;
         }
         self.node.counters.on_error(text);
         session.break_transaction();
@@ -211,7 +172,7 @@ impl Worker {
             }
             Silence::None | Silence::This => Reply::new(out, session.protocol).error(text),
         }
-        Ran::independent(Flow::Continue)
+        Flow::Continue
     }
 
     /// Runs a command under CLIENT REPLY OFF or SKIP, or CLIENT NO-TOUCH. The command may change
@@ -219,28 +180,27 @@ impl Worker {
     fn run_with_client_modes(
         &mut self,
         session: &mut Session,
-        entry: &'static Entry,
+        Command { entry, args }: Command<'_>,
         prepared: &Prepared,
-        args: Args<'_>,
         out: &mut ReplyBuf,
-    ) -> Ran {
+    ) -> Flow {
         let (start, before) = (out.position(), session.silence);
         if before == Silence::Next {
             session.silence = Silence::This;
         }
         // TOUCH updates access times even under NO-TOUCH.
         let touches = entry.has(Traits::ALWAYS_TOUCHES);
-        self.writer.no_touch = session.restrictions.has(Restrictions::NO_TOUCH) && !touches;
+        self.executor.set_no_touch(session.restrictions.has(Restrictions::NO_TOUCH) && !touches);
         session.restrictions.clear(Restrictions::SILENT);
         session.restrictions.clear(Restrictions::NO_TOUCH);
         self.kept_pushes = Some(ReplyBuf::new());
-        let ran = self.run(session, args, prepared, out);
+        let flow = self.dispatch(session, args, prepared, out);
         let pushes = self.kept_pushes.take().map(ReplyBuf::into_bytes).unwrap_or_default();
-        self.writer.no_touch = false;
-        if matches!(ran.flow, Flow::Retry | Flow::Wait) {
+        self.executor.set_no_touch(false);
+        if matches!(flow, Flow::Retry | Flow::Wait) {
             session.silence = before;
         }
-        if ran.flow == Flow::Forward
+        if flow == Flow::Forward
             && matches!(session.silence, Silence::Always | Silence::This)
             && let Some(forwarded) =
                 session.freshness.as_mut().and_then(|freshness| freshness.forwarded.as_mut())
@@ -260,7 +220,7 @@ impl Worker {
         if session.record.is_marked(Mark::NO_TOUCH) {
             session.restrictions.set(Restrictions::NO_TOUCH);
         }
-        ran
+        flow
     }
 }
 
@@ -281,7 +241,7 @@ fn not_for_subscribers(entry: &Entry) -> String {
 /// Whether a pause holds this command back. Under `All`, connection commands that scripts may not
 /// use (CLIENT, AUTH, HELLO, RESET, QUIT) still run, so that a client can end the pause. Another
 /// CLIENT PAUSE waits.
-pub(super) fn is_paused(held: Held, entry: &Entry) -> bool {
+fn is_paused(held: Held, entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     match held {
         Held::Writes => flags.has_any(Flags::WRITE | Flags::MAY_REPLICATE),

@@ -32,7 +32,7 @@ const CREDIT_MAX: usize = 20_000;
 
 /// One worker's active expiry.
 #[derive(Default)]
-pub struct Expiry {
+pub(super) struct Expiry {
     cursor: ExpiryCursor,
     probe: ExpiryProbe,
     /// The time for this tick, and what is left of it.
@@ -45,7 +45,7 @@ pub struct Expiry {
     /// Set while the scan continues.
     scan: Option<Scan>,
     /// The keys that were examined in this tick.
-    pub looked_at: usize,
+    pub(super) looked_at: usize,
     pub(super) deleted: usize,
 }
 

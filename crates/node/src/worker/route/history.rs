@@ -9,11 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_replica::sessions::ProbeState;
 use trefoil_replication::single_leader::{Consistency, History, Verdict};
-use trefoil_wire::resp::ReplyBuf;
 
 use super::follower_read::ReadRoute;
-use super::route::{Kind, needs_leader};
-use super::{Flow, Ran, Worker};
+use super::{Kind, Route, Router, needs_leader};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 
@@ -27,24 +25,17 @@ pub const BEYOND_LOG: &str = "ERR invalid session token: its position is beyond 
 pub const UNDECIDED: &str = "TRYAGAIN this node cannot tell yet whether the session's writes survived the last \
      failover; retry, or use another node";
 
-impl Worker {
-    /// Whether the session needs no check, because this leader has already made one.
-    #[inline]
-    pub(super) fn has_checked(&self, session: &Session) -> bool {
-        session.history.checked_generation == self.role_generation
-    }
-
+impl Router<'_> {
     /// Refuses or delays a data command if the session's history is lost or in doubt.
-    pub(super) fn admit_by_history(
+    pub(super) fn history_obstacle(
         &mut self,
         session: &mut Session,
         entry: &Entry,
-        out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        if self.has_checked(session) {
+    ) -> Option<Route> {
+        if self.state.has_checked(session) {
             return None;
         }
-        session.notice_reloads(&self.node);
+        session.notice_reloads(self.node);
         let replication = &self.node.replication;
         // Read before the role, so that a follower's generation is never recorded.
         let generation = replication.role_generation();
@@ -75,22 +66,23 @@ impl Worker {
             && self.wait_or_forward(session, timeout_ms) == ReadRoute::Wait
         {
             self.expect_change();
-            return Some(Ran::independent(Flow::Retry));
+            return Some(Route::Wait);
         }
-        let awaits_election = text == UNDECIDED && !is_leading && self.follower.leader.is_none();
+        let awaits_election =
+            text == UNDECIDED && !is_leading && self.state.follower.leader.is_none();
         if is_in_flight || (awaits_election && self.may_wait_for_leader()) {
-            return Some(Ran::independent(Flow::Retry));
+            return Some(Route::Wait);
         }
         if text == LOST && !session.is_explicit() {
             // An unmodified client would keep this connection in its pool, and fail for ever.
-            session.restart(&self.node, &self.follower);
+            session.restart(self.node, &self.state.follower);
             // Like a new connection, it must still see its writes that survived.
             session.probe_again();
         }
         if entry.is_exec() {
             session.abandon_leader();
         }
-        Some(self.refuse_or_abort(session, entry, text, out))
+        Some(Route::refuse(text))
     }
 
     /// Refuses an unverified token that the leader would not verify either. Below feature level 3,
@@ -104,7 +96,7 @@ impl Worker {
     /// Whether the answer to a probe will decide on the session's unverified token.
     fn is_probing_for(&self, session: &Session) -> bool {
         let is_unconfirmed = |claim| self.history(None).verify(claim) == Verdict::Unconfirmed;
-        self.follower.is_linked && session.claim().is_some_and(is_unconfirmed)
+        self.state.follower.is_linked && session.claim().is_some_and(is_unconfirmed)
     }
 
     /// Checks that this node's history includes the session's positions, as far as the node can
@@ -114,18 +106,18 @@ impl Worker {
     /// [`LOST`], [`UNDECIDED`], or [`BEYOND_LOG`] for an unverified token, which is then forgotten.
     pub fn check_session(&mut self, session: &mut Session) -> Result<(), &'static str> {
         let is_leading = self.node.replication.is_leading();
-        session.notice_reloads(&self.node);
+        session.notice_reloads(self.node);
         if is_leading && !session.has_clock() {
             return Ok(());
         }
-        if is_leading || self.writer.following_ms.is_none() {
-            self.follower.refresh(&self.node);
+        if is_leading || !self.executor.is_following() {
+            self.refresh_follower();
         }
         if let Some(claim) = session.claim() {
             match self.verify_position(session, claim) {
                 Verdict::Exists => {
                     session.drop_claim();
-                    session.resume(&self.node, &self.follower, claim);
+                    session.resume(self.node, &self.state.follower, claim);
                 }
                 Verdict::Unconfirmed => {}
                 Verdict::BeyondLog => {
@@ -136,9 +128,9 @@ impl Worker {
                 Verdict::Undecided => return Err(UNDECIDED),
             }
         }
-        let observed = session.observed(&self.node, &self.follower);
+        let observed = session.observed(self.node, &self.state.follower);
         // A follower that lags behind the session waits for it, or forwards.
-        if !is_leading && !self.follower.has_lost(observed) {
+        if !is_leading && !self.state.follower.has_lost(observed) {
             return Ok(());
         }
         match self.history(None).verify(observed) {
@@ -152,24 +144,24 @@ impl Worker {
     /// after a wakeup.
     pub fn verify_position(&mut self, session: &mut Session, position: Position) -> Verdict {
         if self.node.replication.is_leading() {
-            self.follower.refresh(&self.node);
+            self.refresh_follower();
             return self.history(None).verify(position);
         }
         let probe = session.verification(position, &self.node.sessions.probes);
         // The epoch table must be at least as new as the probe's answer.
-        self.follower.refresh(&self.node);
+        self.refresh_follower();
         let answer = if let ProbeState::Answered(end) = probe { Some(end) } else { None };
         let verdict = self.history(answer).verify(position);
         if verdict != Verdict::Unconfirmed {
             session.end_verification();
-        } else if probe == ProbeState::Wanted && self.follower.is_linked {
+        } else if probe == ProbeState::Wanted && self.state.follower.is_linked {
             self.ask_for_probe();
         }
         verdict
     }
 
     fn history(&self, probe_answer: Option<Lsn>) -> History<'_> {
-        let view = &self.follower;
+        let view = &self.state.follower;
         let (epochs, visible) = (&view.epochs, view.applied);
         if self.node.replication.is_leading() {
             let is_current = self.node.control_plane.lease.expired_for_ms().is_none();

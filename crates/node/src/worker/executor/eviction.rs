@@ -12,10 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Lsn, Shards};
 use trefoil_replica::readiness::readiness;
-use trefoil_replica::wal::LogHealth;
 use trefoil_store::eviction::{Policy, Pool};
 
-use super::Worker;
+use super::Executor;
 use super::memory::Room;
 
 /// The bytes that are evicted before one command, or between two clock reads in the background.
@@ -30,6 +29,8 @@ const FOREIGN_EXCESS_ONE_IN: u64 = 32;
 #[derive(Default)]
 pub(super) struct Eviction {
     pool: Pool,
+    /// The other workers' bytes of data, cached for this turn.
+    pub(super) others_bytes: Option<i64>,
     /// This worker's byte counter without its part of the excess.
     settled_bytes: i64,
     /// The limit and the excess at the last tick.
@@ -42,20 +43,15 @@ pub(super) struct Eviction {
     exhausted_at: Option<(Lsn, Policy)>,
 }
 
-impl Worker {
+impl Executor {
     /// Evicts one step's worth of keys while more than `limit` bytes are in use.
     #[cold]
     pub(super) fn evict(&mut self, limit: u64) -> Room {
         self.eviction.has_backlog = false;
         // An eviction is a write, so it is skipped while writes are refused, delayed, paused or
         // forwarded.
-        let (log, settings) = (&self.node.log, &self.node.settings);
-        if self.writer.following_ms.is_some()
-            || self.node.follows_redis()
-            || log.health() != LogHealth::Writing
-            || log.holds_writes()
-            || self.node.held(self.writer.now_ms).is_some()
-        {
+        let settings = &self.replica.settings;
+        if self.is_following() || self.replica.follows_redis() || self.holds_background_writes() {
             return Room::Enough;
         }
         let Some(policy) = settings.eviction_policy().filter(|_| settings.evicts()) else {
@@ -73,12 +69,12 @@ impl Worker {
             {
                 *exhausted_at = search;
                 // Another worker may have freed memory in the meantime.
-                self.others_bytes = None;
+                self.eviction.others_bytes = None;
                 return if self.memory() <= limit { Room::Enough } else { Room::None };
             }
         }
         if self.memory() > limit {
-            self.others_bytes = None;
+            self.eviction.others_bytes = None;
         }
         let excess = self.memory().saturating_sub(limit);
         let debt = self.debt(excess);
@@ -106,7 +102,7 @@ impl Worker {
         let is_filled_by_peers = excess > last_excess.max(limit / FOREIGN_EXCESS_ONE_IN)
             && self.node.keyspace.holdings().is_some_and(|it| !it.serves.includes(Shards::DATA));
         let starts = self.debt(excess) > 0
-            || (self.index == 0 && (limit < last_limit || is_filled_by_peers));
+            || (self.writer.worker == 0 && (limit < last_limit || is_filled_by_peers));
         self.eviction.is_started = excess > 0 && (self.eviction.is_started || starts);
         self.eviction.has_backlog |= self.eviction.is_started;
     }
@@ -115,15 +111,15 @@ impl Worker {
     pub(super) fn evict_in_background(&mut self, mut has_time: impl FnMut() -> bool) {
         self.eviction.has_backlog = self.eviction.has_backlog && self.may_evict_unasked();
         while self.eviction.has_backlog && has_time() {
-            (self.eviction.has_backlog, self.others_bytes) = (false, None);
+            (self.eviction.has_backlog, self.eviction.others_bytes) = (false, None);
             self.room();
         }
     }
 
-    /// Whether the node would accept a client's write. See `make_room_for_changes` for the slots.
+    /// Whether the node would accept a client's write. See `memory_for_changes` for the slots.
     fn may_evict_unasked(&self) -> bool {
-        let node = &self.node;
-        self.pass.is_inside()
+        let node = &self.replica;
+        self.gate.is_inside()
             && !self.writer.hides_expired
             && node.control_plane.lease.expired_for_ms().is_none()
             && readiness(node).is_ok()
@@ -138,6 +134,6 @@ impl Worker {
     }
 
     pub(super) fn own_bytes(&self) -> i64 {
-        self.node.keyspace.tally(self.index).bytes.get()
+        self.node.keyspace.tally(self.writer.worker).bytes.get()
     }
 }

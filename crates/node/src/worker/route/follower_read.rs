@@ -6,9 +6,9 @@ use trefoil_replica::replication::PeerCommand;
 use trefoil_replication::single_leader::{Consistency, Decision, ReadView, SessionClock, decide};
 use trefoil_wire::resp::ReplyBuf;
 
+use super::{Kind, Router};
 use crate::session::Session;
 use crate::table::TABLE;
-use crate::worker::route::Kind;
 use crate::worker::{Flow, Worker};
 
 /// How a read is handled.
@@ -24,12 +24,12 @@ pub enum ReadRoute {
     Lost,
 }
 
-impl Worker {
+impl Router<'_> {
     /// Routes a read. Call it within a turn.
     pub(crate) fn route_read(&mut self, session: &mut Session) -> ReadRoute {
         let consistency = session.consistency(&self.node.settings);
         let verdict = match consistency {
-            _ if self.lacks_slot_map() => ReadRoute::Forward,
+            _ if self.executor.slots().lacks_map() => ReadRoute::Forward,
             Consistency::Session => self.route_session_read(session),
             Consistency::Bounded(bound_ms) => self.route_bounded_read(bound_ms),
             other => self.verdict(self.decide(other, SessionClock::Unknown)),
@@ -47,33 +47,13 @@ impl Worker {
         }
     }
 
-    /// Delays or forwards SESSION TOKEN on a follower until it covers as much as a first read
-    /// would.
-    pub fn route_token(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Option<Flow> {
-        if session.is_probe_done()
-            || session.consistency(&self.node.settings) != Consistency::Session
-        {
-            return None;
-        }
-        match self.route_read(session) {
-            ReadRoute::Wait => {
-                self.expect_change();
-                Some(Flow::Retry)
-            }
-            ReadRoute::Forward if session.is_behind_probe() && self.follower.leader.is_some() => {
-                Some(self.forward(session, TABLE.by_id(session.command)?, Kind::Asks, out).flow)
-            }
-            ReadRoute::Serve | ReadRoute::Forward | ReadRoute::Lost => None,
-        }
-    }
-
     fn route_session_read(&mut self, session: &mut Session) -> ReadRoute {
-        let seen = session.seen(&self.node, &self.follower);
-        if self.follower.has_lost(seen) {
+        let seen = session.seen(self.node, &self.state.follower);
+        if self.state.follower.has_lost(seen) {
             return ReadRoute::Lost;
         }
         let freshness = session.freshness.get_or_insert_default();
-        let probed = freshness.is_probed(&self.node.sessions.probes, self.follower.applied);
+        let probed = freshness.is_probed(&self.node.sessions.probes, self.state.follower.applied);
         let clock = match probed {
             Some(true) => SessionClock::At(seen),
             _ => SessionClock::Unknown,
@@ -89,7 +69,7 @@ impl Worker {
     /// that lags beyond the configured limit does not serve the read.
     fn route_bounded_read(&mut self, bound_ms: u64) -> ReadRoute {
         let limits = self.node.settings.replication.lag_limits();
-        let behind = self.follower.leader_end.0.saturating_sub(self.follower.applied.0);
+        let behind = self.state.follower.leader_end.0.saturating_sub(self.state.follower.applied.0);
         if limits.records != 0 && behind > limits.records {
             return ReadRoute::Forward;
         }
@@ -107,7 +87,7 @@ impl Worker {
     }
 
     fn decide(&self, consistency: Consistency, clock: SessionClock) -> Decision {
-        let follower = &self.follower;
+        let follower = &self.state.follower;
         let view = ReadView {
             epochs: &follower.epochs,
             applied: follower.applied,
@@ -115,7 +95,7 @@ impl Worker {
             attached: follower.leader.is_some(),
             fresh_at: (follower.fresh_at_ms > 0).then_some(follower.fresh_at_ms),
         };
-        decide(consistency, clock, &view, self.writer.now_ms)
+        decide(consistency, clock, &view, self.executor.now_ms())
     }
 
     fn verdict(&self, decision: Decision) -> ReadRoute {
@@ -130,12 +110,34 @@ impl Worker {
     /// Delays the read until the timeout, and then forwards it to the leader.
     pub fn wait_or_forward(&self, session: &mut Session, timeout_ms: u64) -> ReadRoute {
         let freshness = session.freshness.get_or_insert_default();
-        let since_ms = *freshness.waits_since_ms.get_or_insert(self.writer.now_ms);
+        let since_ms = *freshness.waits_since_ms.get_or_insert(self.executor.now_ms());
         // A clock that steps back must not extend the wait.
-        if self.writer.now_ms >= since_ms && self.writer.now_ms - since_ms < timeout_ms {
+        if self.executor.now_ms() >= since_ms && self.executor.now_ms() - since_ms < timeout_ms {
             return ReadRoute::Wait;
         }
         freshness.waits_since_ms = None;
         ReadRoute::Forward
+    }
+}
+
+impl Worker {
+    /// Delays or forwards SESSION TOKEN on a follower until it covers as much as a first read
+    /// would.
+    pub fn route_token(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Option<Flow> {
+        if session.is_probe_done()
+            || session.consistency(&self.node.settings) != Consistency::Session
+        {
+            return None;
+        }
+        match self.router().route_read(session) {
+            ReadRoute::Wait => {
+                self.router().expect_change();
+                Some(Flow::Retry)
+            }
+            ReadRoute::Forward if session.is_behind_probe() && self.follower().leader.is_some() => {
+                Some(self.forward(session, TABLE.by_id(session.command)?, Kind::Asks, out))
+            }
+            ReadRoute::Serve | ReadRoute::Forward | ReadRoute::Lost => None,
+        }
     }
 }

@@ -8,24 +8,24 @@
 //! the key there has not changed meanwhile. Otherwise the client is served in a separate
 //! transaction that locks all its stripes in order.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
-use trefoil_commands::{Call, Events, Flags, Hold};
+use trefoil_commands::{Events, Flags};
 use trefoil_config::event_classes;
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::Worker;
-use super::route::withdraw_if_deposed;
+use super::{Executor, log_reply};
+use crate::invoke::Invocation;
 use crate::journal::Recorded;
-use crate::long_calls::PANICKED;
 use crate::mail::Mail;
 use crate::node::Node;
-use crate::table::Run;
+use crate::tracking::as_served_client;
 use crate::waiters::{Answer, Next, State, Waiter};
+use crate::worker::route::withdraw_if_deposed;
 
 /// A blocked client that has been served, and its reply.
 pub(super) struct Served {
@@ -33,6 +33,18 @@ pub(super) struct Served {
     answer: Answer,
     /// The command's effects, kept for keyspace notifications. Empty if those are off.
     changes: Vec<u8>,
+}
+
+/// Serves the clients that are blocked on keys that the transaction wrote. Returns the length of
+/// its own effects.
+#[inline]
+pub(super) fn serve_arrived(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) -> usize {
+    if txn.arrivals().is_empty() {
+        return usize::MAX;
+    }
+    let own_len = txn.effects_since(0).len();
+    serve(node, txn, served);
+    own_len
 }
 
 /// Serves the clients blocked on keys that this or an earlier transaction wrote. Keys whose stripes
@@ -126,8 +138,8 @@ fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
     let answer = run_for(node, txn, &waiter);
-    let is_told = event_classes::is_on(node.settings.notify.load(Relaxed));
-    let changes = if is_told { txn.effects_since(before) } else { &[] }.to_vec();
+    let notifies = event_classes::is_on(node.settings.notify.load(Relaxed));
+    let changes = if notifies { txn.effects_since(before) } else { &[] }.to_vec();
     Served { waiter, answer, changes }
 }
 
@@ -137,47 +149,42 @@ fn stripes(node: &Node, waiter: &Waiter) -> impl Iterator<Item = StripeId> {
     waiter.request.keys().map(move |key| StripeId::of(keyspace, db, &keyspace.key(key)))
 }
 
-/// Runs a blocked client's command.
+/// Runs a blocked client's command. It was admitted when it blocked.
 fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
-    // From here on the changes are made for other clients.
-    crate::tracking::set_noloop_writer(None);
-    let mut out = ReplyBuf::new();
-    let string_len_max = node.settings.proto_max_bulk_len.load(Relaxed) as usize;
-    let Run::Data(handler, _) = waiter.request.entry.run else {
-        unreachable!("only commands on data wait for data")
-    };
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        let (args, db, out) =
-            (waiter.request.args(), waiter.db, Reply::new(&mut out, waiter.protocol));
-        let hold = Hold::Long;
-        handler(&mut Call { args, txn, out, db, string_len_max, hold, first_key: None, wait: None })
-    }));
-    if let Err(error) = result.unwrap_or(Err(PANICKED)) {
+    assert_eq!(waiter.state(), State::Served, "only the worker that claims a client serves it");
+    let (request, replica) = (&waiter.request, &node.replica);
+    let (begun, mut out) = (Instant::now(), ReplyBuf::new());
+    let invocation = Invocation::new(request.entry, request.args(), waiter.db, &replica.settings);
+    let result = as_served_client(waiter.address.id, waiter.is_noloop, || {
+        invocation.run(txn, Reply::new(&mut out, waiter.protocol))
+    });
+    if let Err(error) = result {
         out.clear();
         node.counters.on_error(&error.text());
         Reply::new(&mut out, waiter.protocol).error(&error.text());
     }
     let (reply, written) = (out.into_bytes(), txn.stamp().map(|(lsn, _)| lsn));
     if let Some(journal) = waiter.journal.as_ref().filter(|_| written.is_some()) {
-        journal.clone().record(txn, Recorded::Bytes(&reply));
+        log_reply(&mut journal.clone(), txn, Recorded::Bytes(&reply));
     }
     Answer {
         reply,
-        depends_on: written.unwrap_or_else(|| node.keyspace.sequencer().last_lsn()),
-        role_generation: node.replication.role_generation(),
+        depends_on: written.unwrap_or_else(|| replica.keyspace.sequencer().last_lsn()),
+        role_generation: replica.replication.role_generation(),
+        took: begun.elapsed(),
     }
 }
 
-impl Worker {
+impl Executor {
     /// Serves the clients whose stripes a transaction could not lock. No lock is held now, so the
     /// stripes can be locked in order.
     #[cold]
     pub(super) fn serve_left(&mut self) {
-        if !self.pass.is_inside() {
+        if !self.gate.is_inside() {
             // This happens at the end of a turn.
             return;
         }
-        if self.writer.following_ms.is_some() {
+        if self.is_following() {
             // The new leader has the elements, and the blocked clients move there.
             self.writer.arrivals.clear();
         }
@@ -214,13 +221,14 @@ impl Worker {
             let changes = std::mem::take(&mut one.changes);
             let request = &one.waiter.request;
             let events = request.entry.spec.events(request.args());
-            self.tell(classes, events, &changes);
+            self.notify_of_effects(classes, events, &changes);
         }
         self.served = served;
     }
 
     /// Delivers the replies of served clients. Their records are in the log queue by now.
     pub(super) fn deliver_served_replies(&mut self) {
+        debug_assert!(self.writer.log.is_empty(), "a record is queued before its reply leaves");
         for Served { waiter, answer, .. } in self.served.drain(..) {
             waiter.answer(answer);
             self.node.post.post(waiter.address.worker, Mail::Resume(waiter.address));
@@ -247,13 +255,13 @@ mod tests {
         let mut elsewhere = Writer::new(1, 1);
         let busy = Txn::single(&node.keyspace, &mut elsewhere, 0, &to);
 
-        let worker = &mut test.workers[0];
+        let worker = &mut test.workers[0].executor;
         worker.begin_turn(START_MS);
         let mut txn = Txn::single(&node.keyspace, &mut worker.writer, 0, &from);
-        txn.edit_list(&from).expect("nothing is there").push(b"x");
+        txn.edit_list(&from).expect("the key is missing").push(b"x");
         serve(&node, &mut txn, &mut worker.served);
         txn.commit();
-        assert!(worker.served.is_empty(), "nobody overtakes the first one");
+        assert!(worker.served.is_empty(), "no client overtakes the first one");
         assert_eq!(worker.writer.arrivals.len(), 1);
 
         busy.commit();

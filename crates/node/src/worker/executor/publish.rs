@@ -1,12 +1,12 @@
-//! Publishing messages and keyspace notifications, and closing a session.
+//! Publishing messages and keyspace notifications.
 
 use trefoil_commands::Events;
 use trefoil_replica::notify;
 use trefoil_replica::outbox::Kind;
 use trefoil_store::txn::Txn;
 
-use super::Worker;
-use crate::session::Session;
+use super::Executor;
+use super::nested::Nested;
 
 /// A message that a transaction published.
 pub(super) struct Publication {
@@ -17,16 +17,11 @@ pub(super) struct Publication {
     is_notification: bool,
 }
 
-impl Worker {
-    /// Whether the current command runs inside EXEC.
-    pub fn is_in_exec(&self) -> bool {
-        self.publications.is_some()
-    }
-
+impl Executor {
     /// Publishes a message, at the end of the transaction if there is one. Returns the number of
     /// subscribers.
     pub fn publish_message(&mut self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
-        if let Some(publications) = &mut self.publications {
+        if let Some(Nested { publications, .. }) = &mut self.nested {
             let receivers = self.node.hub.receivers(kind, channel);
             let (channel, payload) = (channel.into(), payload.into());
             publications.push(Publication { kind, channel, payload, is_notification: false });
@@ -37,21 +32,19 @@ impl Worker {
 
     /// Whether the current transaction has published a message of its own.
     pub(super) fn has_published(&self) -> bool {
-        self.publications.iter().flatten().any(|publication| !publication.is_notification)
+        self.nested.iter().flat_map(|it| &it.publications).any(|it| !it.is_notification)
     }
 
     /// Drops the messages of a script that is restarted. Unless `txn` is rolled back, keys that the
     /// script found expired stay deleted, so their notifications are kept.
-    pub(super) fn discard_script_messages(&mut self, txn: &Txn<'_>) {
-        if let Some(publications) = &mut self.publications {
+    pub(crate) fn discard_script_messages(&mut self, txn: &Txn<'_>) {
+        if let Some(Nested { publications, .. }) = &mut self.nested {
             publications.retain(|publication| publication.is_notification && !txn.is_tentative());
         }
     }
 
-    pub(super) fn send_publications(&mut self) {
-        for Publication { kind, channel, payload, is_notification } in
-            self.publications.take().unwrap_or_default()
-        {
+    pub(super) fn send_publications(&self, publications: Vec<Publication>) {
+        for Publication { kind, channel, payload, is_notification } in publications {
             match is_notification {
                 true => self.node.tell(kind, &channel, &payload),
                 false => self.node.broadcast(kind, &channel, &payload, None),
@@ -81,7 +74,7 @@ impl Worker {
     }
 
     /// Sends the notifications for part of an unfinished record.
-    pub(super) fn tell(&mut self, classes: u64, call: Events, changes: &[u8]) {
+    pub(super) fn notify_of_effects(&mut self, classes: u64, call: Events, changes: &[u8]) {
         let keyspace = &self.node.keyspace;
         let db_of = |table| Some(keyspace.db_of(table));
         let messages = notify::messages(classes, changes, call, db_of);
@@ -91,25 +84,14 @@ impl Worker {
     fn send_notifications(&mut self, messages: &[(Vec<u8>, Vec<u8>)]) {
         for (channel, payload) in messages {
             // Each replica raises its own notifications, so they are not broadcast.
-            if !self.is_in_exec() {
+            if !self.is_nested() {
                 self.node.tell(Kind::Plain, channel, payload);
                 continue;
             }
             self.publish_message(Kind::Plain, channel, payload);
-            if let Some(held) = self.publications.as_mut().and_then(|held| held.last_mut()) {
+            if let Some(held) = self.nested.as_mut().and_then(|it| it.publications.last_mut()) {
                 held.is_notification = true;
             }
         }
-    }
-
-    /// Releases all state of a session whose connection has closed.
-    pub fn close(&mut self, session: &mut Session) {
-        session.end_waiting(&self.node);
-        self.node.forget_held(session.address.id);
-        session.unsubscribe_all(session.hub(&self.node));
-        session.end_monitoring(&self.node);
-        session.stop_tracking(&self.node);
-        session.reset_transaction();
-        self.node.wake(self.pass.abandon(&self.node.exclusive));
     }
 }

@@ -3,18 +3,17 @@
 //! CRDT metadata counts too (see `regions::pressure`). Eviction can't free all of it, so it may
 //! displace data only down to half of `maxmemory`.
 
-use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::Traits;
+use trefoil_commands::CommandError;
 use trefoil_replica::change_slots::Checkpoint;
 use trefoil_replica::regions::Metadata;
 use trefoil_telemetry::timing::Event;
 use trefoil_wire::Args;
 
-use super::Worker;
-use super::errors::OUT_OF_MEMORY;
-use crate::table::Entry;
+use super::{Executor, Memory};
+
+const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// How long an unused cache stays, normally and when memory is nearly full.
 const CACHE_IDLE_MS: u64 = 10_000;
@@ -34,44 +33,46 @@ pub(super) enum Room {
     None,
 }
 
-impl Worker {
+impl Executor {
     /// Evicts keys while more than `limit` bytes are in use. Only outside of any transaction.
     pub(super) fn make_room(&mut self, limit: u64) -> Room {
         let room = self.free_memory(limit);
-        let is_at_ceiling =
-            self.node.keyspace.headroom() == 0 && self.writer.following_ms.is_none();
+        let is_at_ceiling = self.node.keyspace.headroom() == 0 && !self.is_following();
         let room = if is_at_ceiling { Room::None } else { room };
         self.node.vitals.set_out_of_memory(room == Room::None);
         room
     }
 
-    /// [`Worker::make_room`] for a data command.
-    #[inline]
-    pub(super) fn make_room_for(&mut self, entry: &Entry, args: Args<'_>, limit: u64) -> Room {
-        if entry.has(Traits::APPENDS_CHANGES) {
-            return self.make_room_for_changes(args, limit);
-        }
-        self.make_room(limit)
+    /// Whether there is memory for a write, after evicting what the policy allows.
+    pub(super) fn room(&mut self) -> Room {
+        let limit = self.replica.settings.data_limit();
+        if limit != 0 && self.gate.is_inside() { self.make_room(limit) } else { Room::Enough }
     }
 
-    /// A slot without MAXLEN evicts nothing. Each eviction would add an entry to its stream, which
-    /// would cause further evictions until no other key is left.
     #[cold]
-    fn make_room_for_changes(&mut self, args: Args<'_>, limit: u64) -> Room {
+    pub(super) fn room_without_eviction(&mut self, limit: u64) -> Room {
+        let is_full = self.memory() + self.replica.keyspace.metadata_memory() > limit;
+        if is_full { Room::None } else { Room::Enough }
+    }
+
+    /// How `maxmemory` applies to CHANGES.APPEND. A slot without MAXLEN evicts nothing. Each
+    /// eviction would add an entry to its stream, which would cause further evictions until no
+    /// other key is left.
+    #[cold]
+    pub(super) fn memory_for_changes(&self, args: Args<'_>) -> Memory {
         let (checkpoint, len_max, has_entries) = (args.get(4), args.get(5), args.len() > 6);
-        if len_max != b"0" || self.node.settings.eviction_policy().is_none() {
-            return self.make_room(limit);
+        if len_max != b"0" || self.replica.settings.eviction_policy().is_none() {
+            return Memory::Required;
         }
-        let is_full = self.memory() + self.node.keyspace.metadata_memory() > limit;
         let stages = || Checkpoint::decode(checkpoint).is_some_and(|it| it.staged.is_some());
-        if is_full && (has_entries || stages()) { Room::None } else { Room::Enough }
+        if has_entries || stages() { Memory::RequiredWithoutEviction } else { Memory::Ignored }
     }
 
     fn free_memory(&mut self, limit: u64) -> Room {
         let data = self.memory();
         let Some(regions) = &self.node.regions else { return self.shrink_data(limit) };
         let (metadata, now_ms) = (self.node.keyspace.metadata_memory(), self.writer.now_ms);
-        if data + metadata <= limit || self.writer.following_ms.is_some() {
+        if data + metadata <= limit || self.is_following() {
             regions.pressure.on_room(now_ms);
             return Room::Enough;
         }
@@ -89,18 +90,22 @@ impl Worker {
 
     /// The error for [`Room::None`]. If CRDT metadata is the cause, it names the replicas at fault.
     #[cold]
-    pub(super) fn out_of_memory_error(&self) -> Cow<'static, str> {
+    pub(super) fn out_of_memory_error(&self) -> CommandError {
         let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
         let bytes = keyspace.metadata_memory();
         match &self.node.regions {
             _ if keyspace.headroom() == 0 || self.node.settings.data_limit() != limit => {
-                format!("{OUT_OF_MEMORY} The process has reached its memory limit.").into()
+                CommandError::Detailed(format!(
+                    "{OUT_OF_MEMORY} The process has reached its memory limit."
+                ))
             }
             Some(regions) if bytes > 0 && keyspace.memory() <= limit => {
                 let reason = regions.retention_reason();
-                format!("{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}").into()
+                CommandError::Detailed(format!(
+                    "{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}"
+                ))
             }
-            _ => OUT_OF_MEMORY.into(),
+            _ => CommandError::Other(OUT_OF_MEMORY),
         }
     }
 
@@ -128,15 +133,17 @@ impl Worker {
     /// are read once per turn.
     pub(super) fn memory(&mut self) -> u64 {
         let own = self.own_bytes();
-        let node = &self.node;
-        let others =
-            *self.others_bytes.get_or_insert_with(|| node.keyspace.sum(|tally| &tally.bytes) - own);
+        let node = &self.replica;
+        let others = *self
+            .eviction
+            .others_bytes
+            .get_or_insert_with(|| node.keyspace.sum(|tally| &tally.bytes) - own);
         u64::try_from(own + others).unwrap_or(0) + node.keyspace.caches().memory()
     }
 
     /// Drops the decoded documents that no command has needed lately, and allows the others what
     /// the data leaves of `maxmemory`.
-    pub(super) fn limit_caches(&self) {
+    pub(in crate::worker) fn limit_caches(&self) {
         let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
         let used = keyspace.memory() + keyspace.caches().memory();
         let is_tight = limit != 0 && used > limit / 10 * 9;

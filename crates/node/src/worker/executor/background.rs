@@ -8,10 +8,9 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use trefoil_replica::wal::LogHealth;
 use trefoil_telemetry::timing::Event;
 
-use super::Worker;
+use super::Executor;
 use super::expiry::Expiry;
 
 /// The time between two ticks.
@@ -57,43 +56,48 @@ impl SliceTimer {
 
 /// The state of the background work.
 #[derive(Default)]
-pub struct Chores {
-    pub expiry: Expiry,
+pub(super) struct Background {
+    expiry: Expiry,
+    /// See [`Executor::make_deterministic`].
+    is_deterministic: bool,
     /// The current or last turn was outside the exclusive gate.
     pub(super) is_outside_gate: bool,
     /// The end of the last slice, if work was left. The worker has not slept since.
     paused_at: Option<Instant>,
 }
 
-impl Worker {
+impl Executor {
     /// Keeps real time out of this worker's decisions, so that a simulation repeats exactly.
     /// Background work is budgeted by its amount, and a script never counts as slow.
     pub fn make_deterministic(&mut self) {
-        self.is_deterministic = true;
+        self.background.is_deterministic = true;
         self.writer.stopwatch = || 0;
     }
 
+    pub(crate) fn is_deterministic(&self) -> bool {
+        self.background.is_deterministic
+    }
+
+    /// The keys that active expiry has examined in this tick.
+    #[must_use]
+    pub fn examined_for_expiry(&self) -> usize {
+        self.background.expiry.looked_at
+    }
+
     fn start_slice(&self) -> SliceTimer {
-        match self.is_deterministic {
+        match self.background.is_deterministic {
             true => SliceTimer::Nominal(Duration::ZERO),
             false => SliceTimer::Real(Instant::now()),
         }
     }
 
-    /// Does the worker's periodic work. It is called about ten times a second.
-    pub fn on_tick(&mut self) {
-        self.reroute_blocked_clients();
-        if self.index == 0 {
-            self.sync_policies();
-            self.limit_caches();
-            self.node.retain_for_slots();
-        }
-        let settings = &self.node.settings;
-        self.node.applier.fit_to(settings.maxmemory.load(Relaxed));
+    /// Gives expiry and eviction their budgets for the next tick.
+    pub(in crate::worker) fn on_tick(&mut self) {
+        let settings = &self.replica.settings;
         let active = settings.active_expire.load(Relaxed);
         let effort = settings.active_expire_effort.load(Relaxed).clamp(1, EFFORT_MAX) as u32;
         let least = if active { ALLOWANCE_PER_EFFORT * effort } else { Duration::ZERO };
-        let expiry = &mut self.chores.expiry;
+        let expiry = &mut self.background.expiry;
         self.node.memory.on_expiry_tick(expiry.deleted, expiry.looked_at);
         expiry.on_tick(&self.node.keyspace, least, self.node.workers);
         self.check_eviction_backlog();
@@ -102,34 +106,31 @@ impl Worker {
     /// Whether background work remains to be done before the next tick.
     #[inline]
     #[must_use]
-    pub fn has_chores(&self) -> bool {
+    pub fn has_background_work(&self) -> bool {
         self.expires() || self.eviction.has_backlog || self.has_lazy_frees()
     }
 
     /// A backlog keeps its allowance while it is blocked, or frequent short blocks would starve it.
     #[inline]
     fn expires(&self) -> bool {
-        let expiry = &self.chores.expiry;
+        let expiry = &self.background.expiry;
         !(expiry.allowance.is_zero() || (expiry.has_backlog() && self.is_expiry_blocked()))
     }
 
     fn is_expiry_blocked(&self) -> bool {
-        self.chores.is_outside_gate
-            || self.node.log.holds_writes()
-            || self.node.log.health() != LogHealth::Writing
-            || self.node.held(self.writer.now_ms).is_some()
+        self.background.is_outside_gate || self.holds_background_writes()
     }
 
     /// Whether this worker frees deleted collections. The first worker does so for all.
     fn has_lazy_frees(&self) -> bool {
-        self.index == 0 && self.node.keyspace.has_lazy_frees()
+        self.writer.worker == 0 && self.node.keyspace.has_lazy_frees()
     }
 
     /// Does one slice of background work. Call it within a turn.
-    pub fn do_chores(&mut self) {
+    pub fn do_background_work(&mut self) {
         let begun = Instant::now();
-        self.chores.is_outside_gate = !self.pass.is_inside();
-        let commands = self.chores.paused_at.map_or(Duration::ZERO, |at| begun - at);
+        self.background.is_outside_gate = !self.gate.is_inside();
+        let commands = self.background.paused_at.map_or(Duration::ZERO, |at| begun - at);
         let slice = commands.clamp(CLEARING_SLICE, SLICE_MAX);
         if self.has_lazy_frees() {
             let mut timer = self.start_slice();
@@ -141,13 +142,14 @@ impl Worker {
         self.node.timing.on_event(Event::ExpireCycle, begun.elapsed());
         let mut timer = self.start_slice();
         self.evict_in_background(|| timer.elapsed() < slice);
-        self.chores.paused_at = (self.has_chores() && !self.is_deterministic).then(Instant::now);
+        self.background.paused_at =
+            (self.has_background_work() && !self.background.is_deterministic).then(Instant::now);
     }
 
     fn expire_slice(&mut self, commands: Duration) {
         let is_blocked = self.is_expiry_blocked();
         let mut timer = self.start_slice();
-        let expiry = &mut self.chores.expiry;
+        let expiry = &mut self.background.expiry;
         let allowance = std::mem::take(&mut expiry.allowance);
         if is_blocked {
             return;

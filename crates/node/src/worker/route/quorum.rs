@@ -1,4 +1,4 @@
-//! Quorum admission in the merging modes: a command needs enough reachable replicas, and a read
+//! Quorums in the merging modes: a command needs enough reachable replicas, and a read
 //! barrier or a read lease.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,14 +8,10 @@ use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
 use trefoil_replica::regions::Regions;
 use trefoil_replication::leaderless::LOCAL;
-use trefoil_wire::resp::ReplyBuf;
 
-use super::route::Kind;
-use super::{Ran, Worker};
+use super::{Kind, ReadRoute, Route, Router};
 use crate::session::Session;
 use crate::table::Entry;
-use crate::worker::Flow;
-use crate::worker::follower_read::ReadRoute;
 
 pub(super) const WATCH: &str =
     "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
@@ -48,7 +44,7 @@ fn is_write(session: &Session, entry: &Entry, kind: Kind) -> bool {
     }
 }
 
-impl Worker {
+impl Router<'_> {
     /// Before a write that waits for no other member, makes sure that this node would not give up
     /// its files by rejoining.
     fn note_sole_copies(
@@ -75,24 +71,22 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it
-    /// may run.
-    pub(super) fn admit_by_quorum(
+    /// Returns `None` if the command may run, and otherwise what to do with it.
+    pub(super) fn quorum_obstacle(
         &mut self,
         session: &mut Session,
         entry: &'static Entry,
-        out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    ) -> Option<Route> {
         let regions = self.node.regions.as_ref()?;
-        let Quorums { reads, writes } = session.quorums(&self.node);
+        let Quorums { reads, writes } = session.quorums(self.node);
         if let Err(text) = self.note_sole_copies(session, entry, writes) {
-            return Some(self.refuse_or_abort(session, entry, &text, out));
+            return Some(Route::refuse(text));
         }
-        if self.is_in_exec() {
+        if self.executor.is_nested() {
             return None;
         }
-        self.writer.confirmed_ms = u64::MAX;
-        let is_following = self.writer.following_ms.is_some();
+        self.executor.set_confirmed_ms(u64::MAX);
+        let is_following = self.executor.is_following();
         let needs_leader = is_following && self.reads_from_replicas(session);
         if reads.max(writes) <= 1 && !needs_leader {
             return None;
@@ -102,14 +96,14 @@ impl Worker {
         match kind {
             Kind::Write | Kind::Read | Kind::Scan => {}
             Kind::Watch if session.term().is_some() => {}
-            Kind::Watch if is_following => return Some(self.reject(session, LOCAL_WATCH, out)),
-            Kind::Watch => return Some(self.reject(session, WATCH, out)),
+            Kind::Watch if is_following => return Some(Route::refuse(LOCAL_WATCH)),
+            Kind::Watch => return Some(Route::refuse(WATCH)),
             Kind::End if entry.is_exec() => {}
             _ => return None,
         }
         if is_following {
             // Only a region's leader receives the other regions' logs.
-            return needs_leader.then(|| self.forward(session, entry, kind, out));
+            return needs_leader.then(|| self.route_to_leader(kind));
         }
         let about = session.freshness.as_ref().and_then(|freshness| freshness.shards);
         let shards = about.unwrap_or(regions.quorum.served());
@@ -122,10 +116,10 @@ impl Worker {
                 !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
             if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session)
             {
-                return Some(Ran::independent(Flow::Retry));
+                return Some(Route::Wait);
             }
             let text = format!("NOQUORUM {lack}; nothing was done");
-            return Some(self.refuse_or_abort(session, entry, &text, out));
+            return Some(Route::refuse(text));
         }
         // Read after the command arrived, as a lease check requires.
         let steady_ms = self.node.control_plane.lease.now_ms();
@@ -143,24 +137,18 @@ impl Worker {
             session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
             return None;
         }
-        self.await_answers(session, entry, (reads, shards), out)
+        self.await_answers(session, reads, shards)
     }
 
     /// Delays a command until a read quorum has sent everything that it held for these shards when
     /// the command arrived.
-    fn await_answers(
-        &mut self,
-        session: &mut Session,
-        entry: &'static Entry,
-        (reads, shards): (u8, Shards),
-        out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    fn await_answers(&mut self, session: &mut Session, reads: u8, shards: Shards) -> Option<Route> {
         let regions = self.node.regions.as_ref()?;
         let (is_pipelined, is_primary) = (session.is_pipelined, session.term().is_some());
         let in_flight = session.shards_in_flight(self.node.id);
         let freshness = session.freshness.get_or_insert_default();
-        let is_recent = self.writer.now_ms.abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
-        let age_ms = self.writer.now_ms.abs_diff(freshness.asked_ms);
+        let is_recent = self.executor.now_ms().abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
+        let age_ms = self.executor.now_ms().abs_diff(freshness.asked_ms);
         let is_asked = regions.quorum.is_current(freshness.question)
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
@@ -171,20 +159,20 @@ impl Worker {
             let about = if is_pipelined { later.with(shards) } else { shards };
             let (question, is_new) = regions.quorum.request_barrier(reads, about);
             (freshness.question, freshness.asked_about) = (question, about);
-            freshness.asked_ms = self.writer.now_ms;
+            freshness.asked_ms = self.executor.now_ms();
             if is_new {
                 self.node.post.wake_peers();
             }
         }
         if regions.quorum.answered(reads.into(), shards) >= freshness.question {
             // This node may have been paused since, while a key was renewed elsewhere.
-            self.writer.confirmed_ms = freshness.asked_ms;
-            freshness.used_ms = self.writer.now_ms;
+            self.executor.set_confirmed_ms(freshness.asked_ms);
+            freshness.used_ms = self.executor.now_ms();
             freshness.waits_since_ms = None;
             return None;
         }
         if self.waits_for_others(session) {
-            return Some(Ran::independent(Flow::Retry));
+            return Some(Route::Wait);
         }
         session.on_received();
         let quorum = &self.node.regions.as_ref()?.quorum;
@@ -192,13 +180,14 @@ impl Worker {
             "NOQUORUM {} to read, but too few responded in time; nothing was done",
             quorum.need(reads),
         );
-        Some(self.refuse_or_abort(session, entry, &text, out))
+        Some(Route::refuse(text))
     }
 
     /// Whether the node has only just started, so that a missing quorum means that its links are
     /// still connecting. If so, the command must be retried.
     pub(super) fn awaits_first_links(&mut self) -> bool {
-        let waits = self.writer.now_ms.abs_diff(self.node.counters.started_ms()) < FIRST_LINKS_MS;
+        let waits =
+            self.executor.now_ms().abs_diff(self.node.counters.started_ms()) < FIRST_LINKS_MS;
         if waits {
             self.retry_later();
         }

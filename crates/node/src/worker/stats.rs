@@ -1,15 +1,18 @@
 //! Records commands for the command logs, the latency statistics and MONITOR.
 
 use std::io::Write as _;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use trefoil_commands::Flags;
+use trefoil_telemetry::counters::Calls;
 use trefoil_telemetry::timing::redact::{Limits, shown};
-use trefoil_telemetry::timing::{Event, Lap, LogKind, LoggedCommand};
+use trefoil_telemetry::timing::{Event, Lap, LogKind, LoggedCommand, Stopwatch};
 use trefoil_wire::Args;
 
-use super::{Prepared, Worker};
+use super::Prepared;
+use crate::node::Node;
 use crate::session::Session;
 use crate::table::Entry;
 
@@ -26,7 +29,111 @@ const SLOW_NAME_BYTES_MAX: usize = 1_024;
 /// The most bytes that RESP adds to an argument.
 const FRAMING_MAX: u64 = 15;
 
-impl Worker {
+/// How often rates and peaks are sampled.
+const SAMPLE_EVERY_MS: u64 = 100;
+
+/// One worker's command timer and statistics.
+pub(crate) struct Stats {
+    node: Arc<Node>,
+    /// The call statistics of each command, indexed by [`Entry::id`].
+    calls: Arc<[Calls]>,
+    stopwatch: Stopwatch,
+    /// Whether each command's latency is recorded.
+    tracks_latency: bool,
+    /// This turn's output for monitors.
+    monitored: Vec<u8>,
+    /// The current command was called by a script.
+    is_in_script: bool,
+    /// The turn's time, and when rates and peaks are sampled next, in Unix milliseconds.
+    now_ms: u64,
+    next_sample_ms: u64,
+}
+
+impl Stats {
+    pub(super) fn new(node: Arc<Node>, worker: usize) -> Stats {
+        Stats {
+            calls: node.counters.calls(worker),
+            node,
+            stopwatch: Stopwatch::default(),
+            tracks_latency: true,
+            monitored: Vec::new(),
+            is_in_script: false,
+            now_ms: 0,
+            next_sample_ms: 0,
+        }
+    }
+
+    pub(super) fn begin_turn(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.tracks_latency = self.node.replica.settings.timing.tracks_latency.load(Relaxed);
+        // The second case is a time that has moved back.
+        if now_ms >= self.next_sample_ms || now_ms + SAMPLE_EVERY_MS < self.next_sample_ms {
+            self.sample();
+        }
+    }
+
+    /// Samples rates and peaks.
+    #[cold]
+    fn sample(&mut self) {
+        let replica = &self.node.replica;
+        self.next_sample_ms = self.now_ms + SAMPLE_EVERY_MS;
+        self.node.counters.sample(self.now_ms, replica.keyspace.used_memory());
+        replica.timing.on_event(Event::Fsync, replica.log.syncs.take_longest());
+    }
+
+    pub(super) fn set_now_ms(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
+    pub(super) fn set_in_script(&mut self, is_in_script: bool) {
+        self.is_in_script = is_in_script;
+    }
+
+    #[inline]
+    pub(super) fn restart_timer(&mut self) {
+        self.stopwatch.start();
+    }
+
+    /// The end of the last command, which is also the start of the next.
+    #[inline]
+    pub(super) fn last_lap(&self) -> Lap {
+        self.stopwatch.last()
+    }
+
+    pub(super) fn since(&self, lap: Lap) -> Duration {
+        self.stopwatch.since(lap)
+    }
+
+    /// Counts a command that was refused without running.
+    pub(super) fn on_rejected(&self, entry: &Entry) {
+        self.calls[usize::from(entry.id)].rejected.add(1);
+    }
+
+    /// Counts a command that ran and replied with an error.
+    pub(super) fn on_failed(&self, entry: &Entry) {
+        self.calls[usize::from(entry.id)].failed.add(1);
+    }
+
+    /// Shows monitors a command that blocks, and returns how long it has run, in nanoseconds. As in
+    /// Valkey, it is counted and logged only when it ends.
+    pub(super) fn on_blocked(&mut self, entry: &Entry, session: &Session, args: Args<'_>) -> u64 {
+        let nanos = self.stopwatch.end(self.stopwatch.last());
+        self.show_to_monitors(entry, session, args);
+        nanos
+    }
+
+    /// Records a blocking command that has ended. `nanos` excludes the wait.
+    pub(super) fn on_unblocked(
+        &self,
+        entry: &Entry,
+        session: &Session,
+        args: Args<'_>,
+        nanos: u64,
+    ) {
+        self.calls[usize::from(entry.id)].on_ran(nanos, self.tracks_latency);
+        self.log_if_slow(entry, session, args, nanos);
+    }
+
     /// Records a command that started at `begun`.
     #[inline]
     pub(super) fn on_ran(&mut self, entry: &Entry, session: &Session, args: Args<'_>, begun: Lap) {
@@ -44,25 +151,31 @@ impl Worker {
         nanos: u64,
     ) {
         self.calls[usize::from(entry.id)].on_ran(nanos, self.tracks_latency);
-        if nanos >= self.node.timing.report_threshold_ns() {
-            self.notice(entry, session, args, nanos);
+        if nanos >= self.node.replica.timing.report_threshold_ns() {
+            self.log_if_slow(entry, session, args, nanos);
+            self.show_to_monitors(entry, session, args);
         }
     }
 
     #[cold]
-    fn notice(&mut self, entry: &Entry, session: &Session, args: Args<'_>, nanos: u64) {
-        let timing = &self.node.timing;
+    fn log_if_slow(&self, entry: &Entry, session: &Session, args: Args<'_>, nanos: u64) {
+        let timing = &self.node.replica.timing;
         let flags = entry.spec.flags;
         let event = if flags.has(Flags::FAST) { Event::FastCommand } else { Event::Command };
         timing.on_event(event, Duration::from_nanos(nanos));
-        let settings = &self.node.settings.timing;
+        let settings = &self.node.replica.settings.timing;
         let micros = nanos / 1_000;
         if settings.slower_than_micros().is_some_and(|limit| micros >= limit)
             && !flags.has(Flags::SKIP_SLOWLOG)
         {
             self.log_command(LogKind::Slow, micros, entry, session, args);
         }
-        if !flags.has_any(Flags::ADMIN | Flags::SKIP_MONITOR) && !self.node.monitors.is_empty() {
+    }
+
+    #[cold]
+    fn show_to_monitors(&mut self, entry: &Entry, session: &Session, args: Args<'_>) {
+        let is_hidden = entry.spec.flags.has_any(Flags::ADMIN | Flags::SKIP_MONITOR);
+        if !is_hidden && !self.node.monitors.is_empty() {
             self.monitor(entry, session, args);
         }
     }
@@ -77,7 +190,7 @@ impl Worker {
         args: Args<'_>,
         reply_len: u64,
     ) {
-        let settings = &self.node.settings.timing;
+        let settings = &self.node.replica.settings.timing;
         let request_limit = settings.large_requests.from_bytes.load(Relaxed);
         let is_reply_large = reply_len >= settings.large_replies.from_bytes.load(Relaxed);
         let request_len_max = args.payload_len() + FRAMING_MAX * (args.len() as u64 + 1);
@@ -103,14 +216,14 @@ impl Worker {
         session: &Session,
         args: Args<'_>,
     ) {
-        let settings = &self.node.settings.timing;
+        let settings = &self.node.replica.settings.timing;
         let len_max = match kind {
             LogKind::Slow => &settings.slow_log_len_max,
             LogKind::LargeRequest => &settings.large_requests.len_max,
             LogKind::LargeReply => &settings.large_replies.len_max,
         };
         let command = LoggedCommand {
-            ended_s: self.writer.now_ms / 1_000,
+            ended_s: self.now_ms / 1_000,
             cost,
             args: shown(&entry.spec, args, SLOW),
             peer: session.record.peer,
@@ -119,7 +232,7 @@ impl Worker {
                 .with_labels(|it| it.name[..it.name.len().min(SLOW_NAME_BYTES_MAX)].into()),
         };
         let len_max = usize::try_from(len_max.load(Relaxed)).unwrap_or(usize::MAX);
-        self.node.timing.command_log(kind).push(command, len_max);
+        self.node.replica.timing.command_log(kind).push(command, len_max);
     }
 
     /// Appends a command's MONITOR line.
@@ -128,7 +241,7 @@ impl Worker {
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
         let db = session.db;
         let peer: &dyn std::fmt::Display =
-            if self.scripts.is_running { &"lua" } else { &session.record.peer };
+            if self.is_in_script { &"lua" } else { &session.record.peer };
         write!(self.monitored, "+{seconds}.{micros:06} [{db} {peer}]")
             .expect("a vector takes every byte");
         for arg in shown(&entry.spec, args, MONITORED) {

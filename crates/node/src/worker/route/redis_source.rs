@@ -1,33 +1,20 @@
-//! Admission while the cluster follows a Redis server: clients only read, and no key expires by
+//! Routing while the cluster follows a Redis server: clients only read, and no key expires by
 //! itself.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
 use trefoil_replica::redis_links::LinkPhase;
-use trefoil_wire::resp::ReplyBuf;
 
-use super::route::{READONLY, STALE};
-use super::{Flow, Ran, Worker};
-use crate::session::{Restrictions, Session};
+use super::follower::STALE;
+use super::{LOADING, Route, Router};
+use crate::session::Session;
 use crate::table::Entry;
+use crate::worker::executor::READONLY;
 
-const LOADING: &str = "LOADING Redis is loading the dataset in memory";
-
-impl Worker {
-    #[inline]
-    pub(super) fn notice_redis_source(&mut self) {
-        self.node.notice_redis_source();
-        self.writer.hides_expired |= self.node.follows_redis();
-    }
-
+impl Router<'_> {
     /// Returns `None` if the command may proceed. A follower leaves writes to its leader to refuse.
-    pub(super) fn admit_by_redis_source(
-        &mut self,
-        session: &mut Session,
-        entry: &Entry,
-        out: &mut ReplyBuf,
-    ) -> Option<Ran> {
+    pub(super) fn redis_source_obstacle(&self, session: &Session, entry: &Entry) -> Option<Route> {
         if !self.node.follows_redis() {
             return None;
         }
@@ -45,10 +32,7 @@ impl Worker {
         } else {
             return None;
         };
-        if session.restrictions.has(Restrictions::IN_FLIGHT) {
-            return Some(Ran::independent(Flow::Retry));
-        }
-        Some(self.refuse_or_abort(session, entry, text, out))
+        Some(Route::refuse(text))
     }
 
     /// Only the node that runs the link knows whether it is up.

@@ -5,27 +5,31 @@ use trefoil_cluster::feature_level::Outlook;
 use trefoil_commands::Traits;
 use trefoil_wire::Args;
 
-use super::Worker;
+use super::Router;
 use crate::table::Entry;
 
-impl Worker {
-    /// Whether a command might need more than the level that this worker last read.
-    #[inline]
-    pub(super) fn may_lack_level(&self, entry: &Entry, args: Args<'_>) -> bool {
-        let level = self.writer.feature_level;
-        level < FeatureLevel::SUPPORTED && level < highest_level(entry, args)
-    }
+/// Whether a command might need more than the level that the worker last read.
+#[inline]
+pub(in crate::worker) fn may_lack_level(
+    level: FeatureLevel,
+    entry: &Entry,
+    args: Args<'_>,
+) -> bool {
+    level < FeatureLevel::SUPPORTED && level < highest_level(entry, args)
+}
 
+impl Router<'_> {
     /// Whether a command must be retried, because the level that it may need is about to arrive.
-    pub(super) fn awaits_level(&mut self, entry: &Entry, args: Args<'_>) -> bool {
-        if !self.may_lack_level(entry, args) || self.is_in_exec() {
+    pub(in crate::worker) fn awaits_level(&mut self, entry: &Entry, args: Args<'_>) -> bool {
+        if !may_lack_level(self.executor.feature_level(), entry, args) || self.executor.is_nested()
+        {
             return false;
         }
         // The level is read last, because its rise is what ends the wait.
         let outlook = self.node.feature_level.outlook(self.node.control_plane.lease.now_ms());
-        self.writer.feature_level = self.node.feature_level.agreed();
+        self.executor.refresh_feature_level();
         let waits = match outlook {
-            _ if !self.may_lack_level(entry, args) => false,
+            _ if !may_lack_level(self.executor.feature_level(), entry, args) => false,
             Outlook::Rising => true,
             Outlook::Unjoined => self.expects_leader(),
             Outlook::Steady => false,

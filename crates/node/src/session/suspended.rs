@@ -1,0 +1,33 @@
+//! The state of a command that runs in several steps.
+
+use std::sync::Arc;
+
+use trefoil_replica::diverged::{Diff, Reapply};
+
+use crate::long_calls::Completion;
+use crate::mail::transfer::Migration;
+
+/// How far the session's current command has got. It is dropped when the command ends.
+pub enum Suspended {
+    /// A script has given up its stripe locks or its turn, and starts again.
+    Script(ScriptRestart),
+    /// A long command runs on detached keys; goes with [`super::Restrictions::WAITS`].
+    Long(Arc<Completion>),
+    /// MIGRATE sends its keys; goes with [`super::Restrictions::WAITS`].
+    Migration(Box<Migration>),
+    /// REPLICATION DIVERGED APPLY has applied a part of the archive.
+    Reapply(Box<Reapply>),
+    /// REPLICATION DIVERGED DIFF has compared a part of the archive.
+    Diff(Box<Diff>),
+    /// A command waits for the comparison of followers with this number.
+    Comparison(u64),
+}
+
+/// What an earlier run has shown about a script.
+#[derive(Clone, Copy, Default)]
+pub struct ScriptRestart {
+    /// It has to run behind the exclusive gate.
+    pub(crate) needs_gate: bool,
+    /// It has tried to write, and waits for followers.
+    pub(crate) writes: bool,
+}

@@ -1,0 +1,266 @@
+//! Admission: whether this node can take a command's writes now.
+//!
+//! A pause, a log backlog and lagging eviction delay a command. A failing log and full memory
+//! refuse it. A script or ONCE may turn out to write nothing, so it is refused only at its first
+//! write ([`Executor::check_first_write`]).
+//!
+//! The router has already decided that the command belongs on this node.
+
+use trefoil_commands::{CommandError, Flags, Traits};
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::Held;
+use trefoil_replica::wal::LogHealth;
+use trefoil_wire::Args;
+
+use super::memory::Room;
+use super::{Executor, Permit, UNPUBLISHED_MAX};
+use crate::table::Entry;
+
+const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or failing. Writes are refused until \
+     it recovers; reads still work";
+pub(crate) const READONLY: &str = "READONLY You can't write against a read only replica.";
+pub(crate) const NO_LEADER: &str = "MASTERDOWN there is currently no leader; nothing was done";
+const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
+
+/// What a command is about to do.
+#[derive(Clone, Copy)]
+pub(crate) struct Intent {
+    pub(crate) writes: Writes,
+    pub(crate) memory: Memory,
+    /// The id of the connection, which counts as blocked while a pause holds it.
+    pub(crate) client: Option<u64>,
+}
+
+/// What a command changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Writes {
+    /// It only reads, although it may delete the expired keys that it finds.
+    Nothing,
+    /// It is a transaction that publishes messages and changes no key.
+    Messages,
+    /// It runs a script that may write.
+    Perhaps,
+    /// It is ONCE, which writes unless its reply is stored already.
+    UnlessRepeated,
+    /// It changes keys.
+    Keys,
+    /// It changes replicated settings. Operators need those on a slow disk too, so it does not wait
+    /// for the log's backlog.
+    Catalog,
+}
+
+/// How `maxmemory` applies to a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Memory {
+    /// Not at all.
+    Ignored,
+    /// Keys are evicted first, but it runs in any case.
+    Evicts,
+    /// It waits for eviction, and is refused if nothing can be evicted.
+    Required,
+    /// Like `Required`, but the refusal is left to its first write.
+    RequiredToWrite,
+    /// It is refused if memory is full, and evicts nothing.
+    RequiredWithoutEviction,
+}
+
+/// Why a command does not run now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Denial {
+    /// It has done nothing, and is routed again when the worker is woken.
+    Wait,
+    Refused(Refusal),
+}
+
+/// Why a write fails; see [`Executor::error`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Refusal {
+    NotLeader,
+    LogFailing,
+    /// There are too few followers, because the leader is an interim one.
+    NoLeader,
+    TooFewFollowers,
+    OutOfMemory,
+}
+
+impl From<Refusal> for Denial {
+    fn from(refusal: Refusal) -> Denial {
+        Denial::Refused(refusal)
+    }
+}
+
+/// Proof that a command was admitted in this turn. [`Executor::lock`] needs it.
+#[derive(Clone, Copy)]
+pub(crate) struct Admission {
+    pub(super) intent: Intent,
+    pub(super) turn: u32,
+    pub(super) is_following: bool,
+    /// Whether memory is full. It is unknown if the worker was outside the gate.
+    pub(super) is_out_of_memory: Option<bool>,
+    /// Set if the first write of a script has to be refused for this reason.
+    pub(super) lack_of_followers: Option<Refusal>,
+}
+
+impl Admission {
+    /// Whether the first write of a script would be refused for lack of followers.
+    pub(crate) fn lacks_followers(&self) -> bool {
+        self.lack_of_followers.is_some()
+    }
+}
+
+impl Intent {
+    /// The intent of a data command that has started earlier, and only installs its result.
+    #[inline]
+    pub(crate) fn to_complete(entry: &Entry, client: u64) -> Intent {
+        let writes =
+            if entry.spec.flags.has(Flags::WRITE) { Writes::Keys } else { Writes::Nothing };
+        Intent { writes, memory: Memory::Ignored, client: Some(client) }
+    }
+}
+
+impl Executor {
+    /// The intent of a data command.
+    #[inline]
+    pub(crate) fn intent_of(&self, entry: &Entry, args: Args<'_>, client: u64) -> Intent {
+        let memory = if entry.has(Traits::APPENDS_CHANGES) {
+            self.memory_for_changes(args)
+        } else if entry.spec.flags.has(Flags::DENYOOM) {
+            Memory::Required
+        } else {
+            Memory::Evicts
+        };
+        Intent { memory, ..Intent::to_complete(entry, client) }
+    }
+
+    /// Decides whether a command may go on to take its locks.
+    #[inline]
+    pub(crate) fn admit(&mut self, intent: Intent) -> Result<Admission, Denial> {
+        if intent.writes == Writes::Catalog {
+            self.check_catalog_write()?;
+        }
+        self.check_pause(intent)?;
+        if matches!(intent.writes, Writes::Perhaps | Writes::UnlessRepeated | Writes::Keys) {
+            if self.writer.log.len() > UNPUBLISHED_MAX {
+                self.publish();
+            }
+            if self.has_log_backlog() || self.belongs_on_leader(intent.writes) {
+                return Err(Denial::Wait);
+            }
+            if intent.writes == Writes::Keys {
+                self.check_log()?;
+            }
+        }
+        let is_out_of_memory =
+            if self.gate.is_inside() { Some(self.check_room(intent.memory)?) } else { None };
+        let lack_of_followers =
+            if intent.writes == Writes::Perhaps { self.check_followers().err() } else { None };
+        let (turn, is_following) = (self.turn, self.is_following());
+        Ok(Admission { intent, turn, is_following, is_out_of_memory, lack_of_followers })
+    }
+
+    /// Decides on the first write of a script or ONCE. `grows` says whether it needs memory. Later
+    /// writes are never refused, which would leave the work half done.
+    pub(super) fn check_first_write(&self, permit: &Permit, grows: bool) -> Result<(), Refusal> {
+        if self.is_following() || self.replica.follows_redis() {
+            return Err(Refusal::NotLeader);
+        }
+        self.check_log()?;
+        permit.lack_of_followers.map_or(Ok(()), Err)?;
+        if grows && permit.is_out_of_memory { Err(Refusal::OutOfMemory) } else { Ok(()) }
+    }
+
+    /// Whether this node leads, and has the log and the followers to commit a record.
+    #[cold]
+    pub(super) fn check_catalog_write(&self) -> Result<(), Refusal> {
+        self.check_log()?;
+        if self.is_following() {
+            return Err(Refusal::NotLeader);
+        }
+        self.check_followers()
+    }
+
+    #[inline]
+    pub(super) fn check_pause(&self, intent: Intent) -> Result<(), Denial> {
+        match self.replica.held(self.writer.now_ms) {
+            Some(held) if held == Held::All || intent.writes != Writes::Nothing => {
+                intent.client.into_iter().for_each(|client| self.replica.note_held(client));
+                Err(Denial::Wait)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails while the disk is full or failing.
+    #[inline]
+    pub(crate) fn check_log(&self) -> Result<(), Refusal> {
+        match self.replica.log.health() {
+            LogHealth::Writing => Ok(()),
+            LogHealth::Refusing | LogHealth::Stalled => Err(Refusal::LogFailing),
+        }
+    }
+
+    #[inline]
+    fn has_log_backlog(&self) -> bool {
+        self.replica.log.holds_writes()
+    }
+
+    /// Fails if this leader has too few followers for writes.
+    pub(crate) fn check_followers(&self) -> Result<(), Refusal> {
+        match self.replica.replication.is_blocked() {
+            false => Ok(()),
+            true if self.replica.control_plane.is_interim() => Err(Refusal::NoLeader),
+            true => Err(Refusal::TooFewFollowers),
+        }
+    }
+
+    /// Fails if `maxmemory` is exceeded and nothing can be evicted.
+    pub(crate) fn check_memory(&mut self) -> Result<(), Refusal> {
+        if self.room() == Room::None { Err(Refusal::OutOfMemory) } else { Ok(()) }
+    }
+
+    /// Evicts what the policy allows. Returns whether a later write must be refused.
+    #[inline]
+    pub(super) fn check_room(&mut self, memory: Memory) -> Result<bool, Denial> {
+        let limit = self.replica.settings.data_limit();
+        let room = match memory {
+            _ if limit == 0 => return Ok(false),
+            Memory::Ignored => Room::Enough,
+            Memory::RequiredWithoutEviction => self.room_without_eviction(limit),
+            Memory::Evicts | Memory::Required | Memory::RequiredToWrite => self.make_room(limit),
+        };
+        match (room, memory) {
+            (Room::Enough, _) | (_, Memory::Evicts) => Ok(false),
+            (Room::Soon, _) => Err(Denial::Wait),
+            (Room::None, Memory::RequiredToWrite) => Ok(true),
+            (Room::None, _) => Err(Refusal::OutOfMemory.into()),
+        }
+    }
+
+    /// Whether the node has lost leadership since the command was routed. A follower that forwards
+    /// no writes runs a script until it tries to write.
+    #[inline]
+    fn belongs_on_leader(&self, writes: Writes) -> bool {
+        let forwards =
+            || self.replica.settings.freshness.follower_writes() == FollowerWrites::Forward;
+        self.is_following() && (writes != Writes::Perhaps || forwards())
+    }
+
+    /// Whether expiry and eviction have to stop, because a client's write would wait or fail.
+    pub(super) fn holds_background_writes(&self) -> bool {
+        self.has_log_backlog()
+            || self.check_log().is_err()
+            || self.replica.held(self.writer.now_ms).is_some()
+    }
+
+    /// The error reply for a refusal.
+    #[cold]
+    pub(crate) fn error(&self, refusal: Refusal) -> CommandError {
+        CommandError::Other(match refusal {
+            Refusal::NotLeader => READONLY,
+            Refusal::LogFailing => MISCONF,
+            Refusal::NoLeader => NO_LEADER,
+            Refusal::TooFewFollowers => NOREPLICAS,
+            Refusal::OutOfMemory => return self.out_of_memory_error(),
+        })
+    }
+}

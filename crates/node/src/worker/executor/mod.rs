@@ -1,0 +1,359 @@
+//! The executor: the only part of a worker that can change data (ADR 61).
+//!
+//! Every path that runs a command takes the same steps:
+//!
+//! 1. [`Executor::admit`] and [`Executor::lock`] delay or refuse it, or return a [`Permit`].
+//! 2. [`Executor::transact`] or [`crate::worker::Worker::transact_nested`] exchanges the permit for
+//!    a transaction, in which the path [invokes](crate::invoke) handlers. Closing the transaction
+//!    logs a forwarded reply, serves blocked clients and notes the record that the reply depends on.
+//! 3. [`Executor::finish`] returns that dependency in a [`Ran`], which nothing else can create.
+//!
+//! Invariants: data is accessed only between `begin_turn` and `end_turn`, with shared or exclusive
+//! access to the gate. A turn's records are in the log's queue before any of its replies is sent.
+
+mod admit;
+mod background;
+mod eviction;
+mod expiry;
+mod locks;
+mod memory;
+mod nested;
+mod publish;
+mod reader;
+mod serve;
+mod slot_cache;
+mod transact;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{FeatureLevel, Lsn, Shards};
+use trefoil_config::event_classes;
+use trefoil_replica::Replica;
+use trefoil_replica::exclusive::{GateHandle, Wake};
+use trefoil_store::crdt::Terms;
+use trefoil_store::record::LogBatch;
+use trefoil_store::txn::{DetachedKeys, StripeId, Writer};
+use trefoil_store::{Arrival, CasIssuer};
+use trefoil_telemetry::timing::{Lap, Stopwatch};
+
+pub(crate) use admit::{Admission, Denial, Intent, Memory, NO_LEADER, READONLY, Refusal, Writes};
+pub use background::TICK;
+pub use locks::Permit;
+pub(crate) use locks::{Locks, STRIPES_MAX};
+pub use reader::Reader;
+pub(crate) use slot_cache::{SlotCache, slots};
+pub(crate) use transact::{Progress, Scope, log_reply};
+
+use crate::node::Node;
+use crate::worker::Flow;
+
+/// A reply under a lease depends on at least this record, so that it is held for the lease check.
+const UNDER_LEASE: Lsn = Lsn(1);
+
+/// A turn hands its records to the log early once they exceed this many bytes.
+const UNPUBLISHED_MAX: usize = 1 << 20;
+
+/// One worker's access to the keyspace and the log.
+pub struct Executor {
+    node: Arc<Node>,
+    replica: Arc<Replica>,
+    /// The worker's counters, clock and log buffer.
+    writer: Writer,
+    gate: GateHandle,
+    /// The stripes that the next transaction with [`Locks::Stripes`] locks.
+    stripes: Vec<StripeId>,
+    slots: SlotCache,
+    /// Counts the turns. An [`Admission`] is valid only in its own.
+    turn: u32,
+    /// This turn's replies must wait for the log.
+    is_gated: bool,
+    /// The node serves under a lease, so replies wait until the lease has been checked.
+    is_leased: bool,
+    /// The newest record that the current command has read or written. Zero between commands.
+    dependency: Lsn,
+    /// Set while a transaction with several commands is open.
+    nested: Option<nested::Nested>,
+    /// Blocked clients served in this turn. They are woken once the records are in the log queue.
+    served: Vec<serve::Served>,
+    spare: LogBatch,
+    /// It has queued records, and no thread has been told to write them.
+    has_queued: bool,
+    /// The length of the unpublished records for which keyspace notifications were sent.
+    notified_len: usize,
+    /// A command of this turn must be retried after a short delay.
+    needs_timed_retry: bool,
+    eviction: eviction::Eviction,
+    background: background::Background,
+    stopwatch: Stopwatch,
+    /// When it took the exclusive gate.
+    exclusive_since: Lap,
+    /// The version of the epoch table that [`Writer::cas_issuer`] was derived from.
+    cas_issuer_version: u64,
+}
+
+/// The outcome of running a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub struct Ran {
+    /// What the connection does next.
+    pub flow: Flow,
+    depends_on: Lsn,
+}
+
+impl Ran {
+    /// The reply may be sent once this record is committed. It matters only while
+    /// [`Executor::is_gated`].
+    #[inline]
+    #[must_use]
+    pub fn depends_on(self) -> Lsn {
+        self.depends_on
+    }
+}
+
+impl Executor {
+    /// `seed` initializes its random sampling.
+    pub(super) fn new(node: Arc<Node>, index: usize, seed: u32) -> Executor {
+        let mut writer = Writer::new(index, seed);
+        writer.stopwatch = background::stopwatch_ms;
+        if node.replica.regions.is_some() {
+            // In the merging modes a record also carries the resulting effects.
+            writer.record_len_max /= 3;
+        }
+        Executor {
+            replica: Arc::clone(&node.replica),
+            node,
+            writer,
+            gate: GateHandle::new(index),
+            stripes: Vec::new(),
+            slots: SlotCache::default(),
+            turn: 0,
+            is_gated: false,
+            is_leased: false,
+            dependency: Lsn::ZERO,
+            nested: None,
+            served: Vec::new(),
+            spare: LogBatch::default(),
+            has_queued: false,
+            notified_len: 0,
+            needs_timed_retry: false,
+            eviction: eviction::Eviction::default(),
+            background: background::Background::default(),
+            stopwatch: Stopwatch::default(),
+            exclusive_since: Lap::default(),
+            cas_issuer_version: 0,
+        }
+    }
+
+    /// Enters the gate if it is open, and reads the node's state. `now_ms` is Unix time.
+    pub(super) fn begin_turn(&mut self, now_ms: u64) {
+        self.turn = self.turn.wrapping_add(1);
+        (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
+        self.writer.terms = None;
+        self.refresh_feature_level();
+        self.eviction.others_bytes = None;
+        self.gate.begin(&self.replica.exclusive);
+        self.background.is_outside_gate = false;
+        // Read inside the gate, where no pause can start and the role cannot change. A read that
+        // deleted an expired key would wait for a log that is failing.
+        self.writer.hides_expired = self.replica.held(now_ms).is_some()
+            || self.replica.holds_expiry()
+            || self.check_log().is_err();
+        self.is_leased = self.replica.control_plane.lease.is_required();
+        self.is_gated = false;
+        self.refresh_role();
+    }
+
+    /// Queues the turn's records and leaves the gate. Returns the workers to wake.
+    pub(super) fn end_turn(&mut self) -> Wake {
+        assert!(self.nested.is_none(), "a transaction ends within its turn");
+        if !self.writer.arrivals.is_empty() {
+            self.serve_left();
+        }
+        self.queue_records();
+        self.deliver_served_replies();
+        self.gate.end(&self.replica.exclusive)
+    }
+
+    /// Makes the current command's reply wait for a record, and for the lease if there is one.
+    #[inline]
+    pub(crate) fn depend_on(&mut self, record: Lsn) {
+        let lease = if self.is_leased { UNDER_LEASE } else { Lsn::ZERO };
+        self.dependency = self.dependency.max(record).max(lease);
+    }
+
+    /// Takes the current command's dependency, because it will reply later or start again.
+    #[inline]
+    pub(crate) fn take_dependency(&mut self) -> Lsn {
+        std::mem::take(&mut self.dependency)
+    }
+
+    /// Ends the current command.
+    #[inline]
+    pub(super) fn finish(&mut self, flow: Flow) -> Ran {
+        debug_assert!(self.nested.is_none(), "a command within a transaction has no own reply");
+        Ran { flow, depends_on: self.take_dependency() }
+    }
+
+    /// Rereads the role, which may have changed while the worker was outside the gate.
+    fn refresh_role(&mut self) {
+        self.writer.following_ms = self.replica.following_ms();
+        self.replica.notice_redis_source();
+        self.writer.hides_expired |= self.replica.follows_redis();
+        self.refresh_commit_policy();
+        self.refresh_cas_issuer();
+        self.refresh_slots();
+    }
+
+    /// Rereads the commit policy. A stricter one applies to the turn's later replies too.
+    pub(crate) fn refresh_commit_policy(&mut self) {
+        self.is_gated |= self.replica.is_gated();
+    }
+
+    pub(crate) fn refresh_feature_level(&mut self) {
+        self.writer.feature_level = self.replica.feature_level.agreed();
+    }
+
+    /// Keeps the epoch in new CAS values current, so that a new leader never repeats the value of
+    /// a write that was lost in the failover, whatever its clock says.
+    #[inline]
+    fn refresh_cas_issuer(&mut self) {
+        let replication = &self.replica.replication;
+        let version = replication.version();
+        if std::mem::replace(&mut self.cas_issuer_version, version) != version {
+            let replica = self.replica.regions.as_ref().map_or(0, |it| it.map().own().0.into());
+            self.writer.cas_issuer = CasIssuer { replica, epoch: replication.epoch().0 };
+        }
+    }
+}
+
+/// The state that the turn began with.
+impl Executor {
+    /// The turn's time, in Unix milliseconds.
+    #[inline]
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.writer.now_ms
+    }
+
+    /// Whether this node does not lead, and so changes no data by itself.
+    #[inline]
+    #[must_use]
+    pub fn is_following(&self) -> bool {
+        self.writer.following_ms.is_some()
+    }
+
+    /// Whether this turn's replies must wait for the log.
+    #[inline]
+    #[must_use]
+    pub fn is_gated(&self) -> bool {
+        self.is_gated
+    }
+
+    /// Whether replies to data commands wait for a lease check, whatever record they depend on.
+    #[inline]
+    #[must_use]
+    pub fn is_leased(&self) -> bool {
+        self.is_leased
+    }
+
+    #[inline]
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.writer.feature_level
+    }
+
+    /// Advances the turn's time after a slow command.
+    pub(crate) fn set_now_ms(&mut self, now_ms: u64) {
+        self.writer.now_ms = now_ms;
+    }
+
+    /// A random number for sampling, not for secrets.
+    pub(crate) fn random(&mut self) -> u32 {
+        self.writer.random()
+    }
+
+    /// Whether a command needs a timed retry, since no event will wake it.
+    pub(super) fn take_timed_retry(&mut self) -> bool {
+        std::mem::take(&mut self.needs_timed_retry)
+    }
+}
+
+/// Settings for the current command; see the fields of [`Writer`].
+impl Executor {
+    pub(crate) fn set_no_touch(&mut self, no_touch: bool) {
+        self.writer.no_touch = no_touch;
+    }
+
+    pub(crate) fn set_within(&mut self, within: Option<Shards>) {
+        self.writer.within = within;
+    }
+
+    pub(crate) fn set_scans_all_shards(&mut self, scans_all_shards: bool) {
+        self.writer.scans_all_shards = scans_all_shards;
+    }
+
+    pub(crate) fn set_confirmed_ms(&mut self, confirmed_ms: u64) {
+        self.writer.confirmed_ms = confirmed_ms;
+    }
+
+    pub(crate) fn set_terms(&mut self, terms: Option<Terms>) {
+        self.writer.terms = terms;
+    }
+
+    /// A writer with these settings that can change only the detached keys.
+    pub(crate) fn writer_for(&mut self, keys: &DetachedKeys) -> Writer {
+        keys.writer(&mut self.writer)
+    }
+}
+
+/// Handing records to the log.
+impl Executor {
+    /// Whether records were queued since the last call. The caller must then write them or wake the
+    /// log thread.
+    pub fn take_queued(&mut self) -> bool {
+        std::mem::take(&mut self.has_queued)
+    }
+
+    /// Whether there are records that the log's queue does not have yet.
+    #[must_use]
+    pub fn has_unpublished_records(&self) -> bool {
+        !self.writer.log.is_empty()
+    }
+
+    /// Requests an fsync of all records that this worker has written so far.
+    pub fn sync_soon(&mut self) {
+        self.publish();
+        self.replica.log.want_sync();
+    }
+
+    /// Has the clients that are blocked on these keys served at the end of the next turn.
+    pub(crate) fn add_arrivals(&mut self, mut arrivals: Vec<Arrival>) {
+        self.writer.arrivals.append(&mut arrivals);
+    }
+
+    /// Hands the records so far to the log thread, because the end of the turn may be far off.
+    /// Later records of other workers cannot be written before them.
+    pub(crate) fn publish(&mut self) {
+        self.queue_records();
+        if self.take_queued() {
+            self.replica.log.pass_on();
+        }
+    }
+
+    fn queue_records(&mut self) {
+        if !self.writer.log.is_empty() {
+            let classes = self.replica.settings.notify.load(Relaxed);
+            if event_classes::is_on(classes) {
+                self.notify_of_records(classes, None);
+            }
+            self.notified_len = 0;
+            let batch = self.writer.log.take(std::mem::take(&mut self.spare));
+            if self.replica.settings.memcache.persistence.load(Relaxed) {
+                self.spare = self.replica.log.put(batch);
+                self.has_queued = true;
+            } else if batch.bytes.capacity() <= UNPUBLISHED_MAX {
+                self.spare = batch;
+            }
+        }
+    }
+}

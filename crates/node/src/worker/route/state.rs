@@ -1,0 +1,132 @@
+//! The router's state, and the wake-ups that it arranges for commands that wait.
+
+use trefoil_clock::Lsn;
+use trefoil_replica::Replica;
+use trefoil_replica::follower_view::FollowerView;
+
+use crate::node::Node;
+use crate::session::Session;
+use crate::worker::{Executor, Worker};
+
+/// What a worker's router keeps between commands.
+#[derive(Default)]
+pub(in crate::worker) struct RoutingState {
+    /// The low bits of the role generation at the start of this turn.
+    role_generation: u16,
+    /// On a follower: the replication state against which this turn's reads are checked.
+    pub(super) follower: FollowerView,
+    /// Its applied position at the start of the turn. A command may refresh the view later.
+    applied_at_start: Lsn,
+    /// Since when commands have found no leader, in Unix milliseconds.
+    pub(super) unled_since_ms: Option<u64>,
+    /// The step-downs as shard primary for which blocked clients have been rerouted.
+    pub(super) step_downs: u64,
+    /// The current command's reply will be delivered after those of the forwarded commands in
+    /// flight.
+    pub(super) queues_reply: bool,
+    /// The value of [`trefoil_replica::replication::Replication::changes`] before a command decided
+    /// to wait for a change.
+    changes_seen: Option<u64>,
+    /// The same counter, read before this turn checked the role.
+    changes_before: u64,
+    /// A command of this turn must be retried after a short delay.
+    needs_timed_retry: bool,
+}
+
+/// Decides where and when commands run. It writes no reply and touches no data.
+pub struct Router<'w> {
+    pub(super) node: &'w Node,
+    pub(super) replica: &'w Replica,
+    /// It has the role and the slot table that hold while the worker is in the gate, and gets the
+    /// scope of the routed command.
+    pub(super) executor: &'w mut Executor,
+    pub(super) state: &'w mut RoutingState,
+}
+
+impl RoutingState {
+    /// Whether the session's history needs no check, because this leader has already made one.
+    #[inline]
+    pub(in crate::worker) fn has_checked(&self, session: &Session) -> bool {
+        session.history.checked_generation == self.role_generation
+    }
+
+    pub(in crate::worker) fn queues_reply(&self) -> bool {
+        self.queues_reply
+    }
+}
+
+impl Worker {
+    /// This worker's router.
+    #[inline]
+    pub fn router(&mut self) -> Router<'_> {
+        let Worker { node, replica, executor, routing, .. } = self;
+        Router { node, replica, executor, state: routing }
+    }
+
+    /// On a follower: the replication state against which this turn's reads are checked.
+    #[must_use]
+    pub fn follower(&self) -> &FollowerView {
+        &self.routing.follower
+    }
+}
+
+impl Router<'_> {
+    /// `changes` was read before the executor read the role.
+    pub(in crate::worker) fn begin_turn(&mut self, changes: u64) {
+        self.state.changes_before = changes;
+        self.state.role_generation = self.replica.replication.role_generation() as u16;
+        if self.executor.is_following() {
+            self.refresh_follower();
+            self.state.applied_at_start = self.state.follower.applied;
+        }
+        if self.state.unled_since_ms.is_some() {
+            self.notice_leader();
+        }
+    }
+
+    /// Rereads the state behind [`Worker::follower`].
+    pub fn refresh_follower(&mut self) {
+        self.state.follower.refresh(self.replica);
+    }
+
+    /// Whether the follower has applied more since this turn's reads were checked.
+    #[must_use]
+    pub fn has_seen_less_than_applied(&self) -> bool {
+        self.executor.is_following()
+            && self.replica.keyspace.sequencer().last_lsn() > self.state.applied_at_start
+    }
+
+    /// Registers a command as waiting for a replication change after the start of this turn.
+    pub fn expect_change(&mut self) {
+        self.expect_change_since(self.state.changes_before);
+    }
+
+    /// Registers a command as waiting until [`trefoil_replica::replication::Replication::changes`]
+    /// exceeds `seen`.
+    pub fn expect_change_since(&mut self, seen: u64) {
+        let others = self.state.changes_seen.unwrap_or(u64::MAX);
+        self.state.changes_seen = Some(seen.min(others));
+        self.replica.replication.expect_change();
+    }
+
+    /// Whether an awaited change happened after a command decided to wait.
+    pub fn has_missed_a_change(&mut self) -> bool {
+        let seen = self.state.changes_seen.take();
+        seen.is_some_and(|seen| seen != self.replica.replication.changes())
+    }
+
+    /// Has the current command retried after a short time.
+    pub(in crate::worker) fn retry_soon(&mut self) {
+        self.state.needs_timed_retry = true;
+    }
+
+    /// Has the current command retried after a change or a short time.
+    pub(in crate::worker) fn retry_later(&mut self) {
+        self.expect_change();
+        self.retry_soon();
+    }
+
+    pub(in crate::worker) fn take_timed_retry(&mut self) -> bool {
+        std::mem::take(&mut self.state.needs_timed_retry)
+    }
+}
