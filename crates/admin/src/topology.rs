@@ -67,10 +67,10 @@ pub(crate) struct Topology {
 impl Topology {
     /// Builds this node's view. `local` is the address that the client connected to.
     pub(crate) fn of(node: &Node, local: SocketAddr) -> Topology {
-        match node.control_plane.view() {
-            Some(view) if node.control_plane.is_managed() => {
-                let view = node.view_for_client(view, local);
-                agreed(node, &view, view.shard, &node.control_plane.membership.seen())
+        match node.replica.control_plane.view() {
+            Some(view) if node.replica.control_plane.is_managed() => {
+                let view = node.replica.view_for_client(view, local);
+                agreed(node, &view, view.shard, &node.replica.control_plane.membership.seen())
             }
             _ => from_replicaof_links(node, local),
         }
@@ -78,12 +78,15 @@ impl Topology {
 
     /// Builds the topology of every shard that has nodes.
     pub(crate) fn of_all_shards(node: &Node, local: SocketAddr) -> Vec<Topology> {
-        let view = node.control_plane.view().filter(|_| node.control_plane.is_managed());
+        let view =
+            node.replica.control_plane.view().filter(|_| node.replica.control_plane.is_managed());
         let Some(view) = view.filter(|view| view.state.sharding.is_enabled()) else {
             return vec![Topology::of(node, local)];
         };
-        let (view, seen) =
-            (node.view_for_client(view, local), node.control_plane.membership.seen());
+        let (view, seen) = (
+            node.replica.view_for_client(view, local),
+            node.replica.control_plane.membership.seen(),
+        );
         view.state.shards.keys().map(|shard| agreed(node, &view, *shard, &seen)).collect()
     }
 
@@ -121,7 +124,7 @@ impl Topology {
 /// Builds the topology from the cluster state.
 fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -> Topology {
     let (shard, sharding) = (view.state.shards.get(&id), &view.state.sharding);
-    let rows = node.replication.followers();
+    let rows = node.replica.replication.followers();
     let serves = |it: &&Member| {
         it.kind.has_data() && it.addresses.client_port != 0 && view.state.shard_of(it.node) == id
     };
@@ -160,7 +163,7 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
 /// Builds the topology from REPLICAOF links: a leader knows its followers, and a follower its
 /// leader.
 fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
-    let (replication, settings) = (&node.replication, &node.settings.replication);
+    let (replication, settings) = (&node.replica.replication, &node.replica.settings.replication);
     let own = replication.identity().node;
     let instance = |node: NodeId, host: String, port: u16, offset: Lsn| Instance {
         node,
@@ -198,12 +201,13 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
     }
     instances.sort_unstable_by_key(|instance| instance.node);
     let (epoch, is_granted) = (replication.epoch(), leader.is_some());
-    let (slots, failover_timeout_ms) = (SlotSet::ALL, node.control_plane.timers().timeout_ms);
+    let (slots, failover_timeout_ms) =
+        (SlotSet::ALL, node.replica.control_plane.timers().timeout_ms);
     Topology { own, slots, leader, epoch, is_granted, instances, voters: 1, failover_timeout_ms }
 }
 
 fn applied(node: &Node) -> Lsn {
-    node.keyspace.sequencer().last_lsn()
+    node.replica.keyspace.sequencer().last_lsn()
 }
 
 fn told(node: NodeId, rows: &[FollowerRow], gossiped: Option<&MemberStatus>) -> Lsn {
@@ -286,30 +290,30 @@ mod tests {
     #[test]
     fn links_that_were_made_by_hand_are_shown_from_both_ends() {
         let node = test_node(1);
-        node.node.replication.set_followers(vec![row(5)]);
+        node.node.replica.replication.set_followers(vec![row(5)]);
         let topology = Topology::of(&node.node, local());
         let ports: Vec<u16> = topology.followers().map(|instance| instance.port).collect();
         assert_eq!(ports, [7_005]);
-        node.node.replication.set_role(Role::Following);
+        node.node.replica.replication.set_role(Role::Following);
         let (host, end) = ("db.example".to_string(), Lsn(9));
         let state = LinkState::Streaming;
         let link = LeaderLink { host, port: 7, state, node: None, end, heard_ms: 0, trouble: None };
-        node.node.replication.set_leader(Some(link));
+        node.node.replica.replication.set_leader(Some(link));
         let topology = Topology::of(&node.node, local());
         assert_eq!(topology.leader().map(|instance| instance.port), Some(7));
         assert_eq!(topology.followers().map(|instance| instance.port).collect::<Vec<_>>(), [6_379]);
-        node.node.replication.set_leader(None);
-        node.node.replication.set_role(Role::Deposed);
+        node.node.replica.replication.set_leader(None);
+        node.node.replica.replication.set_role(Role::Deposed);
         assert!(Topology::of(&node.node, local()).leader().is_none());
     }
 
     #[test]
     fn members_of_a_cluster_stand_where_they_are_agreed_to() {
         let node = test_node(1);
-        node.node.control_plane.set_managed(true);
+        node.node.replica.control_plane.set_managed(true);
         let mut view = view_of_three();
         view.silent_ms.insert(NodeId(2), SILENT_MS);
-        node.node.control_plane.set_view(view.into());
+        node.node.replica.control_plane.set_view(view.into());
         let topology = Topology::of(&node.node, local());
         let leader = topology.leader().expect("the first one leads");
         assert_eq!((leader.node, leader.port, leader.is_down), (NodeId(1), 7_001, false));

@@ -61,7 +61,7 @@ pub fn authenticate(
     name: &[u8],
     password: &[u8],
 ) -> Result<(), CommandError> {
-    let (users, settings) = (call.worker.node.users(), &call.worker.node.settings);
+    let (users, settings) = (call.worker.node.users(), &call.worker.replica.settings);
     let Some(account) = users.get(name).filter(|it| it.effective(settings).accepts(password))
     else {
         record_failure(call, name);
@@ -80,11 +80,12 @@ pub fn authenticate_request(
     now_ms: u64,
 ) -> Option<Arc<Account>> {
     let users = node.users();
-    let account = users.get(name).filter(|it| it.effective(&node.settings).accepts(password));
+    let account =
+        users.get(name).filter(|it| it.effective(&node.replica.settings).accepts(password));
     if account.is_none() {
         let client = ClientRecord::new(Address { worker: 0, slot: 0, id: 0 }, peer, local, now_ms);
         let event = Event::new(Cause::Auth, "toplevel", b"HTTP", name);
-        event.record(&node.acl.log, &node.settings, &client, now_ms);
+        event.record(&node.acl.log, &node.replica.settings, &client, now_ms);
     }
     account.cloned()
 }
@@ -147,7 +148,7 @@ fn record_failure(call: &mut NodeCall<'_>, name: &[u8]) {
     let context = if call.worker.is_in_exec() { "multi" } else { "toplevel" };
     let event = Event::new(Cause::Auth, context, call.args.name(), name);
     let node = &call.worker.node;
-    event.record(&node.acl.log, &node.settings, &call.session.record, now_ms);
+    event.record(&node.acl.log, &node.replica.settings, &call.session.record, now_ms);
 }
 
 /// The hexadecimal digits of a proof under one secret.
@@ -157,7 +158,7 @@ const PROOF_BYTES: usize = 64;
 /// rotation, the proof under the alternate secret follows.
 fn proof(node: &Node, forwarding_key: &[u8]) -> Vec<u8> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, forwarding_key);
-    let mut secrets = node.settings.peer_secrets();
+    let mut secrets = node.replica.settings.peer_secrets();
     secrets.resize(secrets.len().max(1), Vec::new());
     secrets.iter().flat_map(|secret| hex(hmac::sign(&key, secret).as_ref())).collect()
 }
@@ -180,7 +181,7 @@ pub fn credential(node: &Node, login: &Login, trust: Trust) -> Credential {
         (_, Trust::SameNode) => Credential::Link,
         (_, Trust::Member) if !is_anonymous => Credential::Link,
         _ => {
-            let settings = &node.settings;
+            let settings = &node.replica.settings;
             let client = login.password.as_deref().unwrap_or_default().to_vec();
             let known =
                 [client, read(&settings.replication.masterauth), read(&settings.requirepass)];
@@ -196,7 +197,7 @@ pub fn can_log_in_as(node: &Node, name: &[u8], trust: Trust) -> bool {
     let Some(login) = Login::named(node, name) else { return false };
     match (&login.account, credential(node, &login, trust)) {
         (Some(account), Credential::Password(password)) if account.source == Source::File => {
-            account.effective(&node.settings).accepts(&password)
+            account.effective(&node.replica.settings).accepts(&password)
         }
         _ => true,
     }
@@ -215,7 +216,9 @@ pub fn authenticate_stream(
     let is_valid = |account: &&Arc<Account>| match credential {
         Credential::Link => trust != Trust::Unverified,
         Credential::Proof(offered) => is_proof_of(node, account, offered),
-        Credential::Password(password) => account.effective(&node.settings).accepts(password),
+        Credential::Password(password) => {
+            account.effective(&node.replica.settings).accepts(password)
+        }
     };
     let Some(account) = users.get(name).filter(is_valid) else {
         let error = match credential {
@@ -225,7 +228,7 @@ pub fn authenticate_stream(
             Credential::Link | Credential::Proof(_) => UNKNOWN_USER,
         };
         let event = Event::new(Cause::Auth, "toplevel", b"AUTH", name);
-        event.record(&node.acl.log, &node.settings, &session.record, worker.now_ms());
+        event.record(&node.acl.log, &node.replica.settings, &session.record, worker.now_ms());
         return Err(error);
     };
     log_in(session, account);
@@ -264,7 +267,7 @@ mod tests {
         crate::worker::install_commands(std::iter::empty(), &[]);
         let mut test = TestNode::with_workers(1);
         let mut client = test.client();
-        *test.node.settings.requirepass.write().expect("not poisoned") = b"secret".to_vec();
+        *test.node.replica.settings.requirepass.write().expect("not poisoned") = b"secret".to_vec();
         let mut accepts = |credential, trust| {
             authenticate_stream(
                 &test.workers[0],

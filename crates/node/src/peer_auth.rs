@@ -94,21 +94,26 @@ impl LocalAuth {
     /// The current state of a running node.
     #[must_use]
     pub fn of(node: &Node) -> LocalAuth {
-        let plane = &node.control_plane;
-        let mut clusters = vec![node.replication.identity().cluster];
+        let plane = &node.replica.control_plane;
+        let mut clusters = vec![node.replica.replication.identity().cluster];
         clusters.extend(plane.view().map(|view| view.state.cluster));
         clusters.extend(plane.live.view().map(|view| view.table.cluster));
-        clusters.extend(node.rejoin.predecessor.get().map(|former| former.cluster));
+        clusters.extend(node.replica.rejoin.predecessor.get().map(|former| former.cluster));
         clusters.dedup();
         let users = node.users();
-        let has_remote_writes = node.keyspace.standing().is_some_and(|progress| {
+        let has_remote_writes = node.replica.keyspace.standing().is_some_and(|progress| {
             progress.clock.ends().any(|dot| dot.origin.region() != progress.origin.region())
         });
         LocalAuth {
-            first_region: first_region(&node.settings)
+            first_region: first_region(&node.replica.settings)
                 .filter(|_| has_remote_writes || !users.stored.is_empty()),
-            merges: node.regions.is_some(),
-            ..LocalAuth::new(&node.settings, users, clusters, node.feature_level.required())
+            merges: node.replica.regions.is_some(),
+            ..LocalAuth::new(
+                &node.replica.settings,
+                users,
+                clusters,
+                node.replica.feature_level.required(),
+            )
         }
     }
 

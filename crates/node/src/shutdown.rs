@@ -25,7 +25,7 @@ impl Handover {
     /// completion.
     #[must_use]
     pub fn new(node: &Node, now_ms: u64) -> Handover {
-        if !node.control_plane.is_managed() || !node.replication.is_leading() {
+        if !node.replica.control_plane.is_managed() || !node.replica.replication.is_leading() {
             return Handover { request: None, give_up_at_ms: now_ms, poll_at_ms: now_ms };
         }
         Handover {
@@ -38,7 +38,7 @@ impl Handover {
     /// Returns true once the shutdown may continue.
     pub fn step(&mut self, node: &Node, now_ms: u64) -> bool {
         if now_ms >= self.give_up_at_ms
-            || !(node.replication.is_leading() || is_needed_to_vote(node))
+            || !(node.replica.replication.is_leading() || is_needed_to_vote(node))
         {
             return true;
         }
@@ -46,9 +46,10 @@ impl Handover {
             return false;
         }
         self.poll_at_ms = now_ms + POLL_INTERVAL_MS;
-        if let Some(Err(error)) = self.request.and_then(|id| node.control_plane.requests.fetch(id))
+        if let Some(Err(error)) =
+            self.request.and_then(|id| node.replica.control_plane.requests.fetch(id))
         {
-            if !node.replication.followers().iter().any(|row| row.state.is_online()) {
+            if !node.replica.replication.followers().iter().any(|row| row.state.is_online()) {
                 tracing::warn!("shutting down without handing over leadership: {error}");
                 return true;
             }
@@ -67,14 +68,14 @@ impl Handover {
 
 /// Whether this node has a vote in a pair, where the vote follows the leadership.
 fn is_needed_to_vote(node: &Node) -> bool {
-    node.control_plane.view().is_some_and(|view| {
+    node.replica.control_plane.view().is_some_and(|view| {
         view.voters.len() <= 2 && view.voters.contains(&view.own) && view.state.is_pair()
     })
 }
 
 fn request_failover(node: &Node) -> Option<u64> {
     let request = Request::Failover { to: None, force: Force::No, within_ms: None };
-    let id = node.control_plane.requests.ask(request);
+    let id = node.replica.control_plane.requests.ask(request);
     node.post.wake_control();
     id
 }
@@ -92,7 +93,7 @@ impl FollowerDrain {
     #[must_use]
     pub fn new(node: &Node, now_ms: u64) -> FollowerDrain {
         FollowerDrain {
-            end: node.keyspace.sequencer().last_lsn(),
+            end: node.replica.keyspace.sequencer().last_lsn(),
             give_up_at_ms: now_ms + DRAIN_TIMEOUT_MS,
             poll_at_ms: now_ms,
         }
@@ -101,7 +102,7 @@ impl FollowerDrain {
     /// Returns true once the shutdown may continue.
     pub fn step(&mut self, node: &Node, now_ms: u64) -> bool {
         self.poll_at_ms = now_ms + POLL_INTERVAL_MS;
-        now_ms >= self.give_up_at_ms || !node.is_awaited_by_followers(self.end)
+        now_ms >= self.give_up_at_ms || !node.replica.is_awaited_by_followers(self.end)
     }
 
     /// The time for the next step.

@@ -50,7 +50,7 @@ impl SqlLogin {
             let client =
                 ClientRecord::new(Address { worker: 0, slot: 0, id: 0 }, peer, local, now_ms);
             let event = Event::new(Cause::Auth, "toplevel", b"AUTH", name);
-            event.record(&node.acl.log, &node.settings, &client, now_ms);
+            event.record(&node.acl.log, &node.replica.settings, &client, now_ms);
             return None;
         };
         let (client, login) =
@@ -86,7 +86,7 @@ impl SqlLogin {
             return Ok(());
         }
         let event = Event::new(Cause::Command, "toplevel", b"replication|lag", self.name());
-        event.record(&node.acl.log, &node.settings, &self.client, now_ms);
+        event.record(&node.acl.log, &node.replica.settings, &self.client, now_ms);
         Err(AccessError::Forbidden)
     }
 }
@@ -96,5 +96,5 @@ impl SqlLogin {
 fn accepted(node: &Node, users: &Users, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
     let is_open = users.accounts.len() == 1 && !node.requires_auth();
     let account = if is_open { users.default_account() } else { users.get(name)? };
-    account.effective(&node.settings).accepts(password).then(|| Arc::clone(account))
+    account.effective(&node.replica.settings).accepts(password).then(|| Arc::clone(account))
 }

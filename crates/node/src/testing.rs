@@ -75,7 +75,7 @@ impl TestNode {
         let identity = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let place = (identity, EpochTable::default());
         let node = Node::new(keyspace, log, place, count, Settings::default(), post);
-        node.lead_alone();
+        node.replica.lead_alone();
         let node = Arc::new(node);
         let workers = (0..count).map(|index| Worker::new(Arc::clone(&node), index, 1)).collect();
         TestNode { node, workers, outbox, now_ms: START_MS, next_slot: 0 }
@@ -100,8 +100,9 @@ impl TestNode {
 
     /// Changes the role as if that happened just after each of the client's commands was admitted.
     pub fn set_role_after_admission(&self, client: &mut TestClient, role: Role) {
-        self.node.replication.set_role(role);
-        client.session.history.checked_generation = self.node.replication.role_generation() as u16;
+        self.node.replica.replication.set_role(role);
+        client.session.history.checked_generation =
+            self.node.replica.replication.role_generation() as u16;
     }
 
     /// Advances the simulated clock.

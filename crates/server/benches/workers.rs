@@ -134,7 +134,8 @@ impl Bench<'_> {
     /// Prints the median and range of each worker count's rate, and of its ratio to one worker in
     /// the same round.
     fn compare(&self, request: &Request) {
-        let counts: Vec<usize> = (0..=self.node.workers.ilog2()).map(|bits| 1 << bits).collect();
+        let counts: Vec<usize> =
+            (0..=self.node.replica.workers.ilog2()).map(|bits| 1 << bits).collect();
         let round = |_| counts.iter().map(|workers| self.sample(request, *workers)).collect();
         let rounds: Vec<Vec<f64>> = (0..ROUNDS).map(round).collect();
         for (at, workers) in counts.iter().enumerate() {

@@ -39,14 +39,14 @@ impl LevelThread {
         answer_level_links(node, connector);
         let (orders, queued) = mpsc::channel();
         let waker = orders.clone();
-        node.rejoin.on_change.set(move || _ = waker.send(Order::Step));
+        node.replica.rejoin.on_change.set(move || _ = waker.send(Order::Step));
         let (node, connector) = (Arc::clone(node), connector.clone());
         let (mut poller, (results, finished)) = (LevelPoller::default(), mpsc::channel());
         let mut turn = move || {
             for (poll, report) in finished.try_iter() {
-                poller.on_result(&node, &poll, report);
+                poller.on_result(&node.replica, &poll, report);
             }
-            for poll in poller.step(&node, uptime_ms(), link::leader_address(&connector)) {
+            for poll in poller.step(&node.replica, uptime_ms(), link::leader_address(&connector)) {
                 let (own, connector) = (Arc::clone(&node), connector.clone());
                 let (results, sent) = (results.clone(), poll.clone());
                 let run = move || {
@@ -54,7 +54,7 @@ impl LevelThread {
                     _ = results.send((sent, report));
                 };
                 if !polling::detach("level-poll", run) {
-                    poller.on_result(&node, &poll, None);
+                    poller.on_result(&node.replica, &poll, None);
                 }
             }
             Duration::from_millis(poller.deadline().saturating_sub(uptime_ms()))
@@ -77,8 +77,8 @@ impl LevelThread {
 /// Blocks while a new multi-leader or leaderless node is about to get its cluster's level. In those
 /// modes, the level also decides how ordinary writes expire and fail over.
 pub(crate) fn await_first_level(node: &Node) {
-    while node.regions.is_some()
-        && node.feature_level.outlook(uptime_ms()) == Outlook::Rising
+    while node.replica.regions.is_some()
+        && node.replica.feature_level.outlook(uptime_ms()) == Outlook::Rising
         && !crate::stop::is_requested()
     {
         std::thread::sleep(START_POLL);
@@ -112,7 +112,7 @@ fn answer_level_links(node: &Arc<Node>, connector: &Connector) {
         ANSWERING_MAX,
         move |mut stream| {
             if let Some(report) = receive_report(&mut stream) {
-                node.feature_level.on_report(uptime_ms(), None, report);
+                node.replica.feature_level.on_report(uptime_ms(), None, report);
                 send_report(&node, &mut stream);
             }
         },
@@ -120,7 +120,7 @@ fn answer_level_links(node: &Arc<Node>, connector: &Connector) {
 }
 
 fn send_report(node: &Node, stream: &mut PeerStream) -> Option<()> {
-    let report = node.feature_level.report().encode();
+    let report = node.replica.feature_level.report().encode();
     let bulk = [format!("${}\r\n", report.len()).as_bytes(), &report, b"\r\n"].concat();
     link::write(stream, &bulk).ok()
 }

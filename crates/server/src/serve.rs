@@ -167,14 +167,18 @@ fn load_and_run(
 
     let Started { node, disk, loaded, .. } = &started;
     // A new node also has a low feature level at first.
-    node.settings.limits.is_upgraded.fetch_and(node.keyspace.memory() > 0, Ordering::Relaxed);
+    node.replica
+        .settings
+        .limits
+        .is_upgraded
+        .fetch_and(node.replica.keyspace.memory() > 0, Ordering::Relaxed);
     crate::logging::identify(node);
-    crate::redis_links::warn_if_ignored(&node.settings, disk);
+    crate::redis_links::warn_if_ignored(&node.replica.settings, disk);
     peers.set_node(node);
     startup::reload_secrets_on_hangup(node);
     clock.attach(&node.replica);
     // Merging modes stamp records as soon as their threads run.
-    if node.regions.is_some() {
+    if node.replica.regions.is_some() {
         clock.await_first_check();
     }
     startup::report(node, &loaded.report, disk.dir(), took);
@@ -259,12 +263,12 @@ fn run(
 
 /// A node reaches its own part of a command that spans several nodes like any other part.
 fn set_own_home(node: &Node, clients: &[Listener]) {
-    let (Some(regions), Some(listener)) = (&node.regions, clients.first()) else { return };
+    let (Some(regions), Some(listener)) = (&node.replica.regions, clients.first()) else { return };
     let ip = match listener.address.ip() {
         ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
         ip => ip,
     };
-    let (node, port) = (node.replication.identity().node, listener.address.port());
+    let (node, port) = (node.replica.replication.identity().node, listener.address.port());
     regions.set_home(regions.map().own(), Home { node, host: ip.to_string(), port });
 }
 
@@ -300,16 +304,20 @@ fn open(
     crate::defrag::start(node)?;
     crate::limits::watch(node)?;
     let tls = match listeners.iter().any(|listener| listener.tls) {
-        true => Some(front::server_config(&node.settings)?),
+        true => Some(front::server_config(&node.replica.settings)?),
         false => None,
     };
     let memcache =
         listeners.iter().find(|listener| listener.kind == ListenerKind::Memcache).map(|listener| {
             let item_size_max =
-                node.settings.memcache.item_size_max.load(Ordering::Relaxed) as usize;
-            Arc::new(trefoil_memcache::Service::new(node.workers, listener.address, item_size_max))
+                node.replica.settings.memcache.item_size_max.load(Ordering::Relaxed) as usize;
+            Arc::new(trefoil_memcache::Service::new(
+                node.replica.workers,
+                listener.address,
+                item_size_max,
+            ))
         });
-    let backlog = i32::try_from(node.settings.tcp_backlog.load(Ordering::Relaxed))?;
+    let backlog = i32::try_from(node.replica.settings.tcp_backlog.load(Ordering::Relaxed))?;
     let mut ready = String::from("ready");
     let (mut bound, mut sql) = (Vec::new(), None);
     for listener in listeners {

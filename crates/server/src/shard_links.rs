@@ -45,14 +45,14 @@ pub(crate) fn start(
     let signal = Arc::new(Signal::default());
     let carrier = Carrier { node: Arc::clone(node), connector: connector.clone(), signal };
     let signal = Arc::clone(&carrier.signal);
-    node.sharding.on_change.set(move || signal.wake());
+    node.replica.sharding.on_change.set(move || signal.wake());
     let context = SlotContext::new(Arc::clone(&node.replica));
     accept_links(carrier.clone(), Arc::clone(&context));
     let (exporter, catalog) =
         (Exporter::new(Arc::clone(&context), disk), CatalogSender::new(Arc::clone(&context)));
     spawn("sharding".into(), move || {
         // An unsharded node has no use for a second thread or for timers.
-        carrier.signal.sleep(u64::MAX, || carrier.node.sharding.is_enabled());
+        carrier.signal.sleep(u64::MAX, || carrier.node.replica.sharding.is_enabled());
         let second = carrier.clone();
         let spawned = spawn("shard-catalog".into(), move || second.run(catalog, None));
         or_exit(spawned.map(drop).map_err(io::Error::other));

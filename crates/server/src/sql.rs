@@ -22,7 +22,7 @@ pub(crate) fn start(
     tls: Option<Reloadable<ServerConfig>>,
 ) -> Result<Server> {
     // Accepted sockets inherit keepalive, without which dead clients would keep their places.
-    front::tune(&listener.socket, &node.settings)?;
+    front::tune(&listener.socket, &node.replica.settings)?;
     let backend = NodeBackend { node: Arc::clone(node), address: listener.address, tls };
     Server::start(listener.socket.into(), Arc::new(backend))
         .context("cannot start the SQL endpoint")
@@ -51,7 +51,7 @@ impl Backend for NodeBackend {
         close: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Box<dyn Login>, Denied> {
         let node = Arc::clone(&self.node);
-        if front::is_denied(&node.settings, peer, || node.requires_auth()) {
+        if front::is_denied(&node.replica.settings, peer, || node.requires_auth()) {
             return Err(Denied::ProtectedMode);
         }
         let ends = (peer, self.address);
@@ -72,13 +72,13 @@ impl Login for NodeLogin {
     }
 
     fn time_limit(&self) -> Duration {
-        Duration::from_millis(self.node.settings.postgres.timeout_ms.load(Relaxed))
+        Duration::from_millis(self.node.replica.settings.postgres.timeout_ms.load(Relaxed))
     }
 
     fn status(&mut self) -> Result<Status, Denied> {
         let now_ms = wall_ms();
         match self.login.authorize(&self.node, now_ms) {
-            Ok(()) => Ok(trefoil_sql::sample(&self.node, now_ms)),
+            Ok(()) => Ok(trefoil_sql::sample(&self.node.replica, now_ms)),
             Err(AccessError::Deleted) => Err(Denied::Deleted),
             Err(AccessError::Forbidden) => Err(Denied::Permission),
         }

@@ -52,14 +52,14 @@ fn restrict_peer_port(settings: &Settings) -> Result<()> {
 
 /// Makes SIGHUP read the files of the peer secrets again.
 pub(crate) fn reload_secrets_on_hangup(node: &Arc<Node>) {
-    if !secrets::has_peer_secret_files(&node.settings) {
+    if !secrets::has_peer_secret_files(&node.replica.settings) {
         return;
     }
     let node = Arc::clone(node);
-    certificates::on_reload(move || match secrets::reload_peer_secrets(&node.settings) {
+    certificates::on_reload(move || match secrets::reload_peer_secrets(&node.replica.settings) {
         Ok(warnings) => {
             warnings.iter().for_each(|warning| warn!("{warning}"));
-            let has_alternate = node.settings.peer_secrets().len() > 1;
+            let has_alternate = node.replica.settings.peer_secrets().len() > 1;
             let alternate = if has_alternate { "with" } else { "without" };
             info!("reloaded peer-secret, {alternate} an alternate");
         }
@@ -69,7 +69,7 @@ pub(crate) fn reload_secrets_on_hangup(node: &Arc<Node>) {
 
 /// Logs what recovery found in the data directory.
 pub(crate) fn report(node: &Node, report: &Report, dir: &Path, took: Duration) {
-    let keys = (0..TABLES).map(|table| node.keyspace.sum(|tally| tally.keys(table))).sum();
+    let keys = (0..TABLES).map(|table| node.replica.keyspace.sum(|tally| tally.keys(table))).sum();
     info!("trefoil {} is using data directory {}", env!("CARGO_PKG_VERSION"), dir.display());
     if report.cause == EpochCause::FirstStart {
         if keys == 0 {

@@ -82,7 +82,7 @@ pub(crate) fn abandon_reload(node: &Arc<Node>) -> Result<()> {
     spawn("stop-watch".into(), move || {
         let mut was_loading = false;
         loop {
-            let is_loading = node.replication.role() == Role::Loading;
+            let is_loading = node.replica.replication.role() == Role::Loading;
             if is_loading && was_loading {
                 exit("stopped while loading");
             }

@@ -126,7 +126,8 @@ impl Threads {
         let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
         let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
         let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
-        let combiner = Combiner { queue: Arc::clone(&node.log), driver, links: thread.shared() };
+        let combiner =
+            Combiner { queue: Arc::clone(&node.replica.log), driver, links: thread.shared() };
         let snapshots = {
             let replica = Arc::clone(&node.replica);
             let driver =
@@ -191,11 +192,11 @@ impl Threads {
         for control in self.control {
             join(control)?;
         }
-        node.applier.stop();
+        node.replica.applier.stop();
         join(self.applier)?;
-        node.snapshots.stop();
+        node.replica.snapshots.stop();
         join(self.snapshots)?;
-        node.log.stop(node.replication.role().stop());
+        node.replica.log.stop(node.replica.replication.role().stop());
         join(self.log)?;
         join(self.sync)
     }

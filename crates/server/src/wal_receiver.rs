@@ -54,7 +54,7 @@ impl WalReceivers {
         client_port: u16,
     ) -> Result<WalReceivers> {
         let signal = Arc::new(Signal::default());
-        let Some(regions) = &node.regions else {
+        let Some(regions) = &node.replica.regions else {
             return Ok(WalReceivers { signal, supervisor: None });
         };
         let woken = Arc::clone(&signal);
@@ -79,11 +79,11 @@ impl WalReceivers {
 
 impl Carrier {
     fn supervise(&self) -> Result<()> {
-        let regions = self.node.regions.as_ref().expect("a node of several regions");
+        let regions = self.node.replica.regions.as_ref().expect("a node of several regions");
         let (mut set, mut threads) = (ReceiverSet::default(), Vec::new());
         while let Some(deadline_us) = set.deadline_us().filter(|_| !self.signal.is_stopped()) {
             self.signal.sleep(deadline_us, || false);
-            for peer in set.step(&self.node, now()) {
+            for peer in set.step(&self.node.replica, now()) {
                 let (name, carrier) = (format!("from-{}", regions.map().name(peer)), self.clone());
                 threads.push(spawn(name, move || carrier.receive(peer))?);
             }

@@ -154,7 +154,7 @@ impl Life {
         let place = (identity, epochs);
         trefoil_admin::install_commands();
         let node = Node::new(keyspace, Arc::clone(&queue), place, WORKERS, settings, post);
-        node.lead_alone();
+        node.replica.lead_alone();
         let clock = Arc::clone(now_ms);
         let driver = LogDriver::new(queue, writer, epoch, Box::new(|_| {}))
             .with_clock(Arc::new(move || Duration::from_millis(clock.load(Relaxed))));
@@ -175,7 +175,7 @@ impl Life {
     /// Returns the contents of all databases.
     pub(crate) fn contents(&self) -> State {
         let mut state = State::default();
-        let keyspace = &self.node.keyspace;
+        let keyspace = &self.node.replica.keyspace;
         // This writer's clock is at zero, so it treats nothing as expired.
         let reader = Writer::new(0, 1);
         for (db, held) in state.iter_mut().enumerate() {
@@ -189,19 +189,19 @@ impl Life {
 
     /// The last LSN that was assigned.
     pub(crate) fn last_lsn(&self) -> u64 {
-        self.node.keyspace.sequencer().last_lsn().0
+        self.node.replica.keyspace.sequencer().last_lsn().0
     }
 
     /// Whether writes are refused.
     pub(crate) fn refuses(&self) -> bool {
-        self.node.log.health() != LogHealth::Writing
+        self.node.replica.log.health() != LogHealth::Writing
     }
 
     /// Empties a database.
     pub(crate) fn flush(&mut self, now_ms: u64, db: u8) {
         let writer = &mut self.writers[0];
         writer.now_ms = now_ms;
-        let mut txn = Txn::exclusive(&self.node.keyspace, writer, db);
+        let mut txn = Txn::exclusive(&self.node.replica.keyspace, writer, db);
         txn.flush(db);
         txn.commit();
     }
@@ -210,7 +210,7 @@ impl Life {
     pub(crate) fn set_handler(&mut self, now_ms: u64, source: &[u8]) {
         let writer = &mut self.writers[0];
         writer.now_ms = now_ms;
-        set_handler(&self.node.keyspace, writer, (b"handler", source), None);
+        set_handler(&self.node.replica.keyspace, writer, (b"handler", source), None);
     }
 
     /// Runs commands in one transaction on a random worker. Returns its LSN if it wrote a record.
@@ -223,7 +223,7 @@ impl Life {
     ) -> Option<Lsn> {
         let writer = &mut self.writers[rng.below(WORKERS as u64) as usize];
         writer.now_ms = now_ms;
-        let keyspace = &self.node.keyspace;
+        let keyspace = &self.node.replica.keyspace;
         let keys = lines.iter().flat_map(Line::keys);
         let mut stripes =
             keys.map(|name| StripeId::of(keyspace, db, &keyspace.key(&name))).collect();
@@ -234,7 +234,7 @@ impl Life {
 
     /// The text of a document, or `None` if the key does not exist.
     pub(crate) fn text(&mut self, now_ms: u64, db: u8, name: &str) -> Option<String> {
-        let (keyspace, writer) = (&self.node.keyspace, &mut self.writers[0]);
+        let (keyspace, writer) = (&self.node.replica.keyspace, &mut self.writers[0]);
         writer.now_ms = now_ms;
         let mut txn = Txn::single(keyspace, writer, db, &keyspace.key(name.as_bytes()));
         let text = Line::new(format!("DOC.GET {name}")).read(&mut txn, db);
@@ -249,7 +249,7 @@ impl Life {
         if rng.one_in(40) {
             let writer = &mut self.writers[rng.below(WORKERS as u64) as usize];
             writer.now_ms = now_ms;
-            let mut txn = Txn::exclusive(&self.node.keyspace, writer, db);
+            let mut txn = Txn::exclusive(&self.node.replica.keyspace, writer, db);
             let change = if rng.one_in(2) {
                 txn.flush(db);
                 Change::Flush(db.into())
@@ -266,14 +266,14 @@ impl Life {
     }
 
     fn became(&self, db: u8, key: Vec<u8>) -> Change {
-        let shown = Shown::of(&self.node.keyspace, db, &key);
+        let shown = Shown::of(&self.node.replica.keyspace, db, &key);
         Change::Became(db.into(), key, shown)
     }
 
     /// Runs up to `steps` steps of active expiry, stopping at the first that deletes something.
     /// Returns one transaction per key, because each key gets its own record.
     pub(crate) fn expire(&mut self, now_ms: u64, steps: u64) -> Vec<Transaction> {
-        let (writer, keyspace) = (&mut self.writers[0], &self.node.keyspace);
+        let (writer, keyspace) = (&mut self.writers[0], &self.node.replica.keyspace);
         writer.now_ms = now_ms;
         let (from, before) = (writer.log.len(), keyspace.sequencer().last_lsn().0);
         for _ in 0..steps {
@@ -300,7 +300,7 @@ impl Life {
         }
         let batch = writer.log.take(LogBatch::default());
         let shown = LogBatch { runs: batch.runs.clone(), bytes: Vec::new() };
-        self.node.log.push(batch);
+        self.node.replica.log.push(batch);
         Some(shown)
     }
 
@@ -321,7 +321,7 @@ impl Life {
 
     /// The last record whose reply may have been sent.
     pub(crate) fn released(&self) -> u64 {
-        self.node.released().0.min(self.last_lsn())
+        self.node.replica.released().0.min(self.last_lsn())
     }
 
     /// Whether the log has failed, so that a real process would have exited.
@@ -357,7 +357,7 @@ impl Life {
         for worker in 0..WORKERS {
             self.publish(worker);
         }
-        self.node.log.stop(trefoil_replica::wal::Stop::Clean);
+        self.node.replica.log.stop(trefoil_replica::wal::Stop::Clean);
         for _ in 0..10 {
             match self.drive() {
                 Ok(Turn::Stopped) => return true,
@@ -370,7 +370,7 @@ impl Life {
 
     /// The last LSN written to the operating system, and the last durable LSN.
     pub(crate) fn progress(&self) -> (Lsn, Lsn) {
-        (self.node.log.appended(), self.node.log.durable())
+        (self.node.replica.log.appended(), self.node.replica.log.durable())
     }
 }
 

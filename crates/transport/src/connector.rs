@@ -88,7 +88,7 @@ impl Connector {
 
     /// The level below which peers are refused.
     pub fn required_level(&self) -> FeatureLevel {
-        self.0.node.get().map_or(self.0.stored_level, |node| node.feature_level.required())
+        self.0.node.get().map_or(self.0.stored_level, |node| node.replica.feature_level.required())
     }
 
     /// The protocol versions that a link of this kind may have now.
@@ -130,7 +130,7 @@ impl Connector {
     }
 
     fn secrets(&self) -> Vec<Vec<u8>> {
-        let current = self.0.node.get().map(|node| node.settings.peer_secrets());
+        let current = self.0.node.get().map(|node| node.replica.settings.peer_secrets());
         current.unwrap_or_else(|| self.0.first_secrets.clone())
     }
 

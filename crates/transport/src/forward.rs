@@ -43,12 +43,18 @@ fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, Soc
         return address.into_iter().flat_map(resolve).collect();
     }
     // A read replica's replication link may lead to a follower.
-    let view = node.control_plane.view().filter(|_| node.settings.replication.is_read_replica());
-    if view.is_none() && node.replication.leader().is_some_and(|leader| leader.node == Some(to)) {
+    let view = node
+        .replica
+        .control_plane
+        .view()
+        .filter(|_| node.replica.settings.replication.is_read_replica());
+    if view.is_none()
+        && node.replica.replication.leader().is_some_and(|leader| leader.node == Some(to))
+    {
         return connector.leader_address().into_iter().collect();
     }
-    let names = node.regions.iter().flat_map(|regions| regions.peer_addresses(to));
-    let table = node.sharding.table();
+    let names = node.replica.regions.iter().flat_map(|regions| regions.peer_addresses(to));
+    let table = node.replica.sharding.table();
     let leader = table.iter().flat_map(|it| it.leaders.values()).filter(|it| it.node == to);
     let member = view.as_ref().and_then(|view| view.state.members.get(&to));
     let known = member.map(|it| &it.addresses).into_iter().chain(leader.map(|it| &it.addresses));

@@ -39,9 +39,9 @@ pub(crate) struct Request<'r> {
 impl Policy {
     pub(crate) fn of(node: &Node) -> Policy {
         Policy {
-            secrets: node.settings.websocket.secrets(),
+            secrets: node.replica.settings.websocket.secrets(),
             requires_auth: node.requires_auth(),
-            is_protected: node.settings.protected_mode.load(Relaxed),
+            is_protected: node.replica.settings.protected_mode.load(Relaxed),
         }
     }
 

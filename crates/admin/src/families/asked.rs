@@ -31,12 +31,12 @@ const ALONE: CommandError = CommandError::Other(
 
 /// This node's copy of the replicated cluster state.
 pub(super) fn view(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError> {
-    call.worker.node.control_plane.view().ok_or(UNKNOWN_YET)
+    call.worker.replica.control_plane.view().ok_or(UNKNOWN_YET)
 }
 
 /// Like `view`, but fails unless the node is a cluster member.
 pub(super) fn view_of_cluster(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError> {
-    if !call.worker.node.control_plane.is_managed() {
+    if !call.worker.replica.control_plane.is_managed() {
         return Err(ALONE);
     }
     view(call)
@@ -50,7 +50,7 @@ pub(super) fn ask(
     let now_ms = call.worker.now_ms();
     let node = Arc::clone(&call.worker.node);
     // Register before checking, so that a later answer wakes this worker.
-    call.worker.router().expect_change_since(node.replication.changes());
+    call.worker.router().expect_change_since(node.replica.replication.changes());
     let Some(waiting) = &call.session.waiting else {
         let asked = Asked::Answer(give(call, request())?);
         let until_ms = now_ms.saturating_add(REQUEST_TIMEOUT_MS);
@@ -61,7 +61,7 @@ pub(super) fn ask(
     };
     let (until_ms, asked_ms) = (waiting.until_ms, waiting.asked_ms);
     let answer = match waiting.asked {
-        Asked::Answer(id) => node.control_plane.requests.fetch(id),
+        Asked::Answer(id) => node.replica.control_plane.requests.fetch(id),
         Asked::Again if now_ms >= asked_ms.saturating_add(AGAIN_MS) => {
             let id = give(call, request())?;
             note(call, Asked::Answer(id));
@@ -130,7 +130,7 @@ pub(super) fn commit(
         keep_waiting(call, waiting.map(|(_, until_ms)| until_ms));
     }
     // Register before checking, so that a later change wakes this worker.
-    let seen = call.worker.node.replication.changes();
+    let seen = call.worker.replica.replication.changes();
     call.worker.router().expect_change_since(seen);
     let is_over =
         call.session.waiting.as_ref().is_none_or(|it| it.until_ms <= call.worker.now_ms());
@@ -148,7 +148,7 @@ pub(super) fn give(call: &NodeCall<'_>, request: Request) -> Result<u64, Command
         return Err(IN_EXEC);
     }
     let node = &call.worker.node;
-    let id = node.control_plane.requests.ask(request).ok_or(BUSY)?;
+    let id = node.replica.control_plane.requests.ask(request).ok_or(BUSY)?;
     node.post.wake_control();
     Ok(id)
 }
@@ -160,6 +160,6 @@ pub(super) fn refusal(node: &Node, error: RequestError) -> CommandError {
         _ => "ERR",
     };
     let text = format!("{code} {error}");
-    let named = node.control_plane.view().map(|view| names::in_text(&view, &text));
+    let named = node.replica.control_plane.view().map(|view| names::in_text(&view, &text));
     CommandError::Detailed(named.unwrap_or(text))
 }

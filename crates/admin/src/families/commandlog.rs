@@ -123,7 +123,7 @@ pub(super) fn get(
     count: usize,
 ) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let log = node.timing.command_log(kind);
+    let log = node.replica.timing.command_log(kind);
     let mut reply = call.reply();
     reply.array(count.min(log.len()));
     for (id, command) in log.newest().take(count) {
@@ -142,13 +142,13 @@ pub(super) fn get(
 }
 
 pub(super) fn len(call: &mut NodeCall<'_>, kind: LogKind) -> Result<Flow, CommandError> {
-    let len = call.worker.node.timing.command_log(kind).len();
+    let len = call.worker.replica.timing.command_log(kind).len();
     call.reply().integer(len as i64);
     Ok(Flow::Continue)
 }
 
 pub(super) fn reset(call: &mut NodeCall<'_>, kind: LogKind) -> Result<Flow, CommandError> {
-    call.worker.node.timing.command_log(kind).clear();
+    call.worker.replica.timing.command_log(kind).clear();
     call.reply().ok();
     Ok(Flow::Continue)
 }

@@ -51,7 +51,7 @@ const GET: Command<NodeHandler> = Command::new(
 fn get(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let mut found: Vec<(&'static str, Vec<u8>)> = Vec::new();
     for pattern in call.args.skip(2) {
-        for (name, value) in trefoil_config::get(&call.worker.node.settings, pattern) {
+        for (name, value) in trefoil_config::get(&call.worker.replica.settings, pattern) {
             if found.iter().all(|(known, _)| *known != name) {
                 found.push((name, value));
             }
@@ -104,7 +104,7 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let pairs: Vec<(&[u8], &[u8])> =
         words.as_chunks::<2>().0.iter().map(|[name, value]| (*name, *value)).collect();
     let is_cluster_wide = |name: &[u8]| {
-        call.worker.node.control_plane.is_managed() && keyspace::is_cluster_wide(name)
+        call.worker.replica.control_plane.is_managed() && keyspace::is_cluster_wide(name)
     };
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_cluster_wide(name)) {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -137,8 +137,11 @@ const REWRITE: Command<NodeHandler> = Command::new(
 fn rewrite(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     // Otherwise the rewritten file would contradict the manifest at the next start.
-    trefoil_config::rewrite(&node.settings, &|| {
-        trefoil_replica::manifest::store_rewritten_policies(node.manifest.get(), &node.settings)
+    trefoil_config::rewrite(&node.replica.settings, &|| {
+        trefoil_replica::manifest::store_rewritten_policies(
+            node.replica.manifest.get(),
+            &node.replica.settings,
+        )
     })
     .map_err(|error| CommandError::Detailed(format!("ERR {error}")))?;
     call.reply().ok();
@@ -164,7 +167,7 @@ fn resetstat(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     for count in [&node.clients.evicted, &node.memory.defrag_hits, &node.memory.defrag_misses] {
         count.store(0, Relaxed);
     }
-    node.keyspace.sum(|tally| {
+    node.replica.keyspace.sum(|tally| {
         for count in
             [&tally.hits, &tally.misses, &tally.expired, &tally.expired_fields, &tally.evicted]
         {
@@ -172,7 +175,7 @@ fn resetstat(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
         &tally.evicted
     });
-    call.worker.node.keyspace.lazy_free().freed.store(0, Relaxed);
+    call.worker.replica.keyspace.lazy_free().freed.store(0, Relaxed);
     call.reply().ok();
     Ok(Flow::Continue)
 }
@@ -233,7 +236,7 @@ mod tests {
                 ("CONFIG REWRITE", "-ERR The server is running without a config file"),
             ],
         );
-        assert_eq!(node.node.log.fsync(), Fsync::Always);
+        assert_eq!(node.node.replica.log.fsync(), Fsync::Always);
         assert!(node.run(&mut client, "CONFIG HELP").starts_with("*11 +CONFIG"));
     }
 
@@ -258,10 +261,10 @@ mod tests {
             &mut client,
             &[("GET a", "$-1"), ("INCR a b", "-ERR wrong number of arguments for 'incr' command")],
         );
-        assert_eq!(node.node.keyspace.sum(|tally| &tally.misses), 1);
+        assert_eq!(node.node.replica.keyspace.sum(|tally| &tally.misses), 1);
         assert_eq!(node.node.counters.errors().len(), 1);
         node.check(&mut client, &[("CONFIG RESETSTAT", "+OK")]);
-        assert_eq!(node.node.keyspace.sum(|tally| &tally.misses), 0);
+        assert_eq!(node.node.replica.keyspace.sum(|tally| &tally.misses), 0);
         assert!(node.node.counters.errors().is_empty());
     }
 }

@@ -68,10 +68,10 @@ const LIST: Command<NodeHandler> = Command::new(
     |call| {
         let count = shown(call)?;
         let node = Arc::clone(&call.worker.node);
-        node.regions.as_ref().ok_or(ONE_REGION)?;
+        node.replica.regions.as_ref().ok_or(ONE_REGION)?;
         let mut keys = Vec::new();
         if count > 0 {
-            node.keyspace.contested(|db, key| {
+            node.replica.keyspace.contested(|db, key| {
                 keys.push((db, key.to_vec()));
                 keys.len() < count
             });
@@ -101,11 +101,11 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
     },
     |call| {
         let node = Arc::clone(&call.worker.node);
-        let map = node.regions.as_ref().ok_or(ONE_REGION)?.map();
-        let (key, db) = (node.keyspace.key(call.args.get(2)), call.session.db);
+        let map = node.replica.regions.as_ref().ok_or(ONE_REGION)?.map();
+        let (key, db) = (node.replica.keyspace.key(call.args.get(2)), call.session.db);
         let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
         let siblings = reader.key(db, &key).siblings(&key);
-        call.depend_on(node.keyspace.sequencer().last_lsn());
+        call.depend_on(node.replica.keyspace.sequencer().last_lsn());
         let of_place = |(name, writes): &(Box<[u8]>, Vec<Write>)| -> Vec<Fields> {
             let row = |Write { dot, value, .. }: &Write| {
                 let mut fields = Fields::default();
@@ -140,13 +140,13 @@ const RESOLVE: Command<NodeHandler> = Command::new(
 
 fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    node.regions.as_ref().ok_or(ONE_REGION)?;
+    node.replica.regions.as_ref().ok_or(ONE_REGION)?;
     let (name, value) = match call.args.len() {
         4 => (None, call.args.get(3)),
         5 => (Some(call.args.get(3)), call.args.get(4)),
         _ => return Err(CommandError::Syntax),
     };
-    let key = node.keyspace.key(call.args.get(2));
+    let key = node.replica.keyspace.key(call.args.get(2));
     call.write_key(&key, |txn, reply| {
         let is_json = txn.peek(&key).is_some_and(|it| it.kind == Kind::Other(Registered::Json));
         match name {
@@ -194,7 +194,7 @@ const HANDLER: Command<NodeHandler> = Command::new(
 
 fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let map = node.regions.as_ref().ok_or(ONE_REGION)?.map();
+    let map = node.replica.regions.as_ref().ok_or(ONE_REGION)?.map();
     if call.args.get(3) != b"default" {
         return Err(CommandError::Other("ERR the only keyspace is 'default'"));
     }
@@ -219,7 +219,7 @@ fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn reply_handler(call: &mut NodeCall<'_>, node: &Node, map: &RegionMap) {
-    let handler = node.keyspace.handler().filter(|handler| !handler.source.is_empty());
+    let handler = node.replica.keyspace.handler().filter(|handler| !handler.source.is_empty());
     let mut reply = call.reply();
     let Some((handler, dot)) = handler.and_then(|it| Some((it.clone(), it.set_by?))) else {
         return reply.null();
@@ -253,8 +253,8 @@ const LOG: Command<NodeHandler> = Command::new(
 fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let count = shown(call)?;
     let node = Arc::clone(&call.worker.node);
-    let regions = node.regions.as_ref().ok_or(ONE_REGION)?;
-    let conflicts = node.keyspace.conflicts().ok_or(ONE_REGION)?;
+    let regions = node.replica.regions.as_ref().ok_or(ONE_REGION)?;
+    let conflicts = node.replica.keyspace.conflicts().ok_or(ONE_REGION)?;
     let row = |conflict| of_conflict(&node, regions.map(), conflict);
     let rows: Vec<Fields> = conflicts.newest().take(count).map(row).collect();
     write_all(&mut call.reply(), &rows);
@@ -264,7 +264,7 @@ fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
     let Conflict { table, key, name, kept, lost, types } = conflict;
     let mut fields = Fields::default();
-    fields.number("db", node.keyspace.db_of(*table).into());
+    fields.number("db", node.replica.keyspace.db_of(*table).into());
     fields.text("key", &**key);
     fields.text("name", &**name);
     for ([what, region, ms], Write { dot, value, .. }) in
@@ -282,12 +282,14 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
 /// The newest entries of the conflict log, without their values and with long names cut.
 pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
     const NAME_BYTES_MAX: usize = 256;
-    let (Some(regions), Some(conflicts)) = (&node.regions, node.keyspace.conflicts()) else {
+    let (Some(regions), Some(conflicts)) =
+        (&node.replica.regions, node.replica.keyspace.conflicts())
+    else {
         return Vec::new();
     };
     let row = |Conflict { table, key, name, kept, lost, .. }: &Conflict| {
         let mut fields = Fields::default();
-        fields.number("db", node.keyspace.db_of(*table).into());
+        fields.number("db", node.replica.keyspace.db_of(*table).into());
         fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
         fields.text("name", &name[..name.len().min(NAME_BYTES_MAX)]);
         who(&mut fields, regions.map(), kept.dot, ["kept-region", "kept-ms"]);
@@ -305,7 +307,7 @@ const RESET: Command<NodeHandler> = Command::new(
         ..SUBCOMMAND
     },
     |call| {
-        call.worker.node.keyspace.conflicts().ok_or(ONE_REGION)?.clear();
+        call.worker.replica.keyspace.conflicts().ok_or(ONE_REGION)?.clear();
         call.reply().ok();
         Ok(Flow::Continue)
     },

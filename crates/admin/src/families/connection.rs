@@ -92,7 +92,7 @@ fn select(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             "ERR value is out of range, value must between -2147483648 and 2147483647",
         ));
     }
-    if !(0..call.worker.node.keyspace.databases.into()).contains(&db) {
+    if !(0..call.worker.replica.keyspace.databases.into()).contains(&db) {
         return Err(CommandError::DbOutOfRange);
     }
     call.session.select(db as u8);

@@ -147,7 +147,7 @@ const ROUTE: Command<NodeHandler> = Command::new(
 /// Picks a node for a user, preferring followers to offload the leader.
 fn route(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let user = call.args.get(2);
-    let rows = call.worker.node.replication.followers();
+    let rows = call.worker.replica.replication.followers();
     let mut rows: Vec<&FollowerRow> =
         rows.iter().filter(|row| row.state.is_online() && !row.is_lagging).collect();
     rows.sort_by_key(|row| std::cmp::Reverse(weight(row.node, user)));
@@ -235,7 +235,7 @@ fn shards(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn leader(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let replication = &call.worker.node.replication;
+    let replication = &call.worker.replica.replication;
     let own = replication.identity().node.to_string();
     if !call.args.get(2).eq_ignore_ascii_case(own.as_bytes()) {
         return Err(CommandError::Other("MASTERDOWN this node has a different ID"));

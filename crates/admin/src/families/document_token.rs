@@ -73,7 +73,7 @@ fn mint(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         user: (name != DEFAULT_USER).then(|| user.to_owned()),
         create,
     };
-    let token = claims.sign(node.settings.websocket.secrets().first().ok_or(NO_SECRET)?);
+    let token = claims.sign(node.replica.settings.websocket.secrets().first().ok_or(NO_SECRET)?);
     call.reply().bulk(token.as_bytes());
     Ok(Flow::Continue)
 }

@@ -164,7 +164,7 @@ fn introduce(call: &mut NodeCall<'_>) {
     let id = call.session.address.id as i64;
     let version = if call.session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let Presentation { mode, hides_role, .. } = call.session.presentation(&call.worker.node);
-    let is_master = hides_role || is_master(&call.worker.node.replication);
+    let is_master = hides_role || is_master(&call.worker.replica.replication);
     let has_role = mode != ServerMode::Sentinel;
     let mut reply = call.reply();
     reply.map(6 + usize::from(has_role));
@@ -197,7 +197,7 @@ mod tests {
 
     fn with_password() -> TestNode {
         let node = test_node(1);
-        *node.node.settings.requirepass.write().expect("no panic") = b"secret".to_vec();
+        *node.node.replica.settings.requirepass.write().expect("no panic") = b"secret".to_vec();
         node
     }
 
@@ -295,7 +295,7 @@ mod tests {
         let mut node = with_password();
         let mut client = node.client();
         node.check(&mut client, &[("GET k", NOAUTH)]);
-        node.node.settings.requirepass.write().expect("no panic").clear();
+        node.node.replica.settings.requirepass.write().expect("no panic").clear();
         node.check(&mut client, &[("GET k", "$-1")]);
     }
 }

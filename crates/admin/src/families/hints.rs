@@ -41,9 +41,8 @@ pub(super) fn rows(node: &Node) -> Vec<Fields> {
         fields.number("bytes", bytes);
         fields
     };
-    let rows = node
-        .regions
-        .iter()
-        .flat_map(|regions| regions.hints(node).into_iter().map(move |hint| row(regions, hint)));
+    let rows = node.replica.regions.iter().flat_map(|regions| {
+        regions.hints(&node.replica).into_iter().map(move |hint| row(regions, hint))
+    });
     rows.collect()
 }

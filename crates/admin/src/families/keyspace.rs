@@ -101,9 +101,9 @@ pub(super) fn describe(node: &Node) -> Fields {
     fields.text("mode", Mode::of(node).name());
     for option in OPTIONS {
         let parameter = trefoil_config::find(option.as_bytes()).expect("options are parameters");
-        match parameter.value(&node.settings) {
+        match parameter.value(&node.replica.settings) {
             Value::Number(_) if *option == "degrade-after" => {
-                fields.number(option, node.settings.policy().degrade_after_ms);
+                fields.number(option, node.replica.settings.policy().degrade_after_ms);
             }
             value => {
                 let text = parameter.shape.show(&value);
@@ -113,15 +113,17 @@ pub(super) fn describe(node: &Node) -> Fields {
     }
     policy::show(&policy::agreed(node), &mut fields);
     cluster_wide::show(node, &mut fields);
-    if node.regions.is_some() {
-        fields
-            .text("n", node.settings.replication.copies().map_or("all".into(), |n| n.to_string()));
+    if node.replica.regions.is_some() {
+        fields.text(
+            "n",
+            node.replica.settings.replication.copies().map_or("all".into(), |n| n.to_string()),
+        );
     }
     fields.text("databases", "0-15");
-    fields.number("keys", (0..16).map(|db| node.keyspace.len(db)).sum());
-    fields.number("memory", node.keyspace.memory());
-    fields.number("epoch", node.replication.epoch().0);
-    fields.number("lsn", node.keyspace.sequencer().last_lsn().0);
+    fields.number("keys", (0..16).map(|db| node.replica.keyspace.len(db)).sum());
+    fields.number("memory", node.replica.keyspace.memory());
+    fields.number("epoch", node.replica.replication.epoch().0);
+    fields.number("lsn", node.replica.keyspace.sequencer().last_lsn().0);
     fields
 }
 
@@ -135,11 +137,11 @@ pub(crate) enum Mode {
 
 impl Mode {
     pub(crate) fn of(node: &Node) -> Mode {
-        let Quorums { reads, writes } = node.quorums();
-        match node.regions {
+        let Quorums { reads, writes } = node.replica.quorums();
+        match node.replica.regions {
             None => Mode::SingleLeader,
             Some(_)
-                if node.control_plane.live.view().is_some_and(|view| {
+                if node.replica.control_plane.live.view().is_some_and(|view| {
                     view.table.mode == trefoil_membership::table::Mode::Leaderless
                 }) =>
             {
@@ -300,7 +302,7 @@ mod tests {
                 ("KEYSPACE INFO a b", "-ERR syntax error"),
             ],
         );
-        assert_eq!(node.node.log.fsync(), Fsync::Always);
+        assert_eq!(node.node.replica.log.fsync(), Fsync::Always);
         let info = node.run(&mut client, "KEYSPACE INFO");
         assert!(info.contains("$5 fsync $6 always"), "{info}");
     }
@@ -334,7 +336,7 @@ mod tests {
         let policies = "$4 acks $11 semi-sync:2 $9 ack-level $7 flushed $12 on-lost-acks $7 degrade \
                         $13 degrade-after :50";
         assert!(info.contains(policies), "{info}");
-        let mut asked = std::iter::from_fn(|| node.node.replication.orders.take());
+        let mut asked = std::iter::from_fn(|| node.node.replica.replication.orders.take());
         assert!(asked.any(|order| order == PeerCommand::Reconfigure));
     }
 
@@ -342,10 +344,10 @@ mod tests {
     fn a_policy_is_in_force_when_the_reply_comes() {
         let mut node = test_node(1);
         let mut client = node.client();
-        let replication = &node.node.replication;
+        let replication = &node.node.replica.replication;
         replication.set_configured(replication.configuration());
         node.check(&mut client, &[("KEYSPACE ALTER default acks sync", "")]);
-        let replication = &node.node.replication;
+        let replication = &node.node.replica.replication;
         replication.set_configured(replication.configuration());
         node.check(
             &mut client,

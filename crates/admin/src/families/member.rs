@@ -71,12 +71,12 @@ const LIST: Command<NodeHandler> = Command::new(
 
 /// The reply of MEMBER LIST. `None` without live membership.
 pub(super) fn describe(node: &Node) -> Option<Fields> {
-    let view = node.control_plane.live.view()?;
+    let view = node.replica.control_plane.live.view()?;
     let (table, mut fields) = (&view.table, Fields::default());
     fields.text("cluster", table.cluster.to_string());
     fields.text("mode", table.mode.name());
     fields.number("version", table.version.revision);
-    fields.text("own-state", table.state_of(node.replication.identity().node).name());
+    fields.text("own-state", table.state_of(node.replica.replication.identity().node).name());
     fields.text("raft-leader", view.leader.map(|node| node.to_string()).unwrap_or_default());
     fields.optional("n", table.placement.as_ref().map(|placement| placement.n.into()));
     fields.number("ids-left", (IDS_MAX - table.members.len()) as u64);
@@ -91,6 +91,7 @@ pub(super) fn describe(node: &Node) -> Option<Fields> {
 fn rows(node: &Node, view: &View, id: ReplicaId, member: &Member) -> Vec<Fields> {
     let assigned = view.table.placement.as_ref().map(|placement| placement.load(id) as u64);
     let served = node
+        .replica
         .regions
         .as_ref()
         .filter(|_| assigned.is_some())
@@ -147,7 +148,7 @@ const REMOVE: Command<NodeHandler> = Command::new(
 
 /// Whether a node of this region is drained for removal, and can no longer become its leader.
 fn is_released(own: &Node, node: NodeId) -> bool {
-    own.control_plane.view().is_some_and(|view| {
+    own.replica.control_plane.view().is_some_and(|view| {
         view.state.drain(node) == Some(Drain::Removal)
             && !view.state.shards.values().any(|shard| shard.electable.contains(&node))
     })
@@ -199,7 +200,7 @@ pub(super) fn set_n(call: &mut NodeCall<'_>, value: &[u8]) -> Result<Flow, Comma
 
 /// Refuses a change after which a numeric `r` or `w` could never be met.
 fn check_quorums(node: &Node, replicas: usize) -> Result<(), CommandError> {
-    let settings = &node.settings.replication;
+    let settings = &node.replica.settings.replication;
     let sizes = [&settings.read_quorum, &settings.write_quorum].map(|level| {
         Some(level.load(Relaxed)).filter(|level| *level < QUORUM).map(|it| usize::from(it) + 1)
     });
@@ -224,8 +225,8 @@ fn submit(
     request: impl FnOnce(&NodeCall<'_>, &Table) -> Result<Request, CommandError>,
 ) -> Result<Flow, CommandError> {
     let (node, now_ms) = (Arc::clone(&call.worker.node), call.worker.now_ms());
-    let live = &node.control_plane.live;
-    call.worker.router().expect_change_since(node.replication.changes());
+    let live = &node.replica.control_plane.live;
+    call.worker.router().expect_change_since(node.replica.replication.changes());
     let Some(&Waiting { asked: Asked::Answer(id), until_ms, .. }) = call.session.waiting.as_deref()
     else {
         if call.worker.is_in_exec() {

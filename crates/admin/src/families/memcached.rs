@@ -51,7 +51,7 @@ fn flush_at(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let expiry = parse_i64(call.args.get(1)).ok_or(CommandError::NotInteger)?;
     let value = deadline_ms(expiry, call.worker.now_ms()).map(|ms| ms.to_le_bytes().to_vec());
     let plan = |node: &Node| {
-        let stored = node.keyspace.catalog().get(Namespace::Policies, SCHEDULED_FLUSH);
+        let stored = node.replica.keyspace.catalog().get(Namespace::Policies, SCHEDULED_FLUSH);
         let differs = stored.as_deref() != value.as_deref();
         Ok(Vec::from_iter(differs.then(|| Change { name: SCHEDULED_FLUSH.to_vec(), value })))
     };

@@ -63,9 +63,9 @@ fn reply_text(call: &mut NodeCall<'_>, text: &str) -> Result<Flow, CommandError>
 }
 
 fn diagnose(node: &Node) -> String {
-    let (keyspace, stats) = (&node.keyspace, node.memory.allocator_stats());
+    let (keyspace, stats) = (&node.replica.keyspace, node.memory.allocator_stats());
     let data = keyspace.memory();
-    let defragmentation = match node.settings.active_defrag.load(Relaxed) {
+    let defragmentation = match node.replica.settings.active_defrag.load(Relaxed) {
         true => "Defragmentation reduces it in the background",
         false => "Run CONFIG SET activedefrag yes",
     };
@@ -81,18 +81,24 @@ fn diagnose(node: &Node) -> String {
         ),
         ("Decoded documents", keyspace.caches().memory(), "They are dropped when idle"),
         ("Cached scripts", node.scripting.cache.memory(), "Run SCRIPT FLUSH"),
-        ("Records that wait for the disk", node.log.bytes() as u64, "Check the disk's speed"),
+        (
+            "Records that wait for the disk",
+            node.replica.log.bytes() as u64,
+            "Check the disk's speed",
+        ),
         ("Data that waits for eviction", node.eviction_backlog(), "Check maxmemory-policy"),
     ];
     let notable = uses.into_iter().filter(|(_, bytes, _)| *bytes > NOTABLE_BYTES_MIN.max(data / 4));
     let mut findings: Vec<String> = notable
         .map(|(what, bytes, advice)| format!("{what}: {} MB. {advice}.", bytes / MB))
         .collect();
-    if keyspace.headroom() < node.settings.limits.ceiling.load(Relaxed) / 10 {
+    if keyspace.headroom() < node.replica.settings.limits.ceiling.load(Relaxed) / 10 {
         let left = keyspace.headroom() / MB;
         findings.push(format!("The memory limit leaves {left} MB. Raise it, or lower maxmemory."));
     }
-    if !node.settings.evicts() && (1..data).contains(&node.settings.maxmemory.load(Relaxed)) {
+    if !node.replica.settings.evicts()
+        && (1..data).contains(&node.replica.settings.maxmemory.load(Relaxed))
+    {
         findings.push("The data exceeds maxmemory. Delete keys, or raise it.".into());
     }
     if findings.is_empty() {

@@ -29,7 +29,7 @@ fn monitor(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     record.mark(Mark::MONITOR);
     let node = &call.worker.node;
     node.monitors.add(record.address);
-    node.decide_notice();
+    node.replica.decide_notice();
     call.reply().ok();
     Ok(Flow::Continue)
 }
@@ -76,7 +76,10 @@ mod tests {
         node.check(&mut monitor, &[("RESET", "+RESET")]);
         node.check(&mut there, &[("GET nothing", "$-1")]);
         assert_eq!(shown(&node), []);
-        assert!(node.node.timing.report_threshold_ns() > 0, "commands are not looked at any more");
+        assert!(
+            node.node.replica.timing.report_threshold_ns() > 0,
+            "commands are not looked at any more"
+        );
     }
 
     #[test]

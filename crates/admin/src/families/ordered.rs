@@ -29,13 +29,13 @@ pub(super) fn carry_out(
     let node = Arc::clone(&call.worker.node);
     let until_ms = call.session.waiting.as_ref().map(|waiting| waiting.until_ms);
     // Register before checking, so that a later change wakes this worker.
-    call.worker.router().expect_change_since(node.replication.changes());
+    call.worker.router().expect_change_since(node.replica.replication.changes());
     if until_ms.is_none() {
-        node.replication.orders.put(order());
+        node.replica.replication.orders.put(order());
         node.post.wake_peers();
     }
     let is_over = until_ms.is_some_and(|until_ms| now_ms >= until_ms);
-    if call.worker.is_in_exec() || is_done(&node.replication) {
+    if call.worker.is_in_exec() || is_done(&node.replica.replication) {
         call.session.waiting = None;
         call.reply().ok();
         return Ok(Flow::Continue);
@@ -61,8 +61,8 @@ pub(super) fn configure(
     if call.session.waiting.is_none() {
         let node = &call.worker.node;
         let before = rules(node);
-        node.set_config(pairs).map_err(refused)?;
-        if rules(node) == before || !node.replication.is_leading() {
+        node.replica.set_config(pairs).map_err(refused)?;
+        if rules(node) == before || !node.replica.replication.is_leading() {
             call.reply().ok();
             return Ok(Flow::Continue);
         }
@@ -71,7 +71,7 @@ pub(super) fn configure(
 }
 
 fn rules(node: &Node) -> (AckPolicy, [u64; 2]) {
-    let settings = &node.settings.replication;
+    let settings = &node.replica.settings.replication;
     let followers = [&settings.min_replicas_to_write, &settings.min_replicas_max_lag_seconds];
     (settings.policy(), followers.map(|number| number.load(Relaxed)))
 }

@@ -97,7 +97,7 @@ const SHUTDOWN: Command<NodeHandler> = Command::new(
 );
 
 pub(super) fn save(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    match call.worker.node.saves().result_for(call.session.address.id) {
+    match call.worker.replica.saves().result_for(call.session.address.id) {
         Err(Busy) => return Err(IN_PROGRESS),
         Ok(None) => return Ok(Flow::Retry),
         Ok(Some(true)) => call.reply().simple("OK"),
@@ -114,7 +114,7 @@ fn bgsave(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         2 if call.args.get(1).eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(CommandError::Syntax),
     };
-    let snapshots = call.worker.node.saves();
+    let snapshots = call.worker.replica.saves();
     let text = if schedule {
         if snapshots.ask_or_schedule() { "Background saving scheduled" } else { STARTED }
     } else {
@@ -128,13 +128,13 @@ fn bgsave(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 const STARTED: &str = "Background saving started";
 
 fn lastsave(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let at = call.worker.node.saves().last_success_s();
+    let at = call.worker.replica.saves().last_success_s();
     call.reply().integer(i64::try_from(at).unwrap_or(i64::MAX));
     Ok(Flow::Continue)
 }
 
 fn bgrewriteaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let scheduled = call.worker.node.snapshots.ask_or_schedule();
+    let scheduled = call.worker.replica.snapshots.ask_or_schedule();
     call.reply().simple(if scheduled {
         "Background append only file rewriting scheduled"
     } else {
@@ -180,7 +180,7 @@ impl ShutdownOptions {
 /// effect, and ABORT can only end the wait for SAVE.
 fn shutdown(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let options = ShutdownOptions::parse(call)?;
-    let snapshots = call.worker.node.saves();
+    let snapshots = call.worker.replica.saves();
     if options.abort {
         return Err(CommandError::Other("ERR No shutdown in progress."));
     }

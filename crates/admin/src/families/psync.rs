@@ -52,17 +52,17 @@ const PSYNC: Command<NodeHandler> = Command::new(
 
 fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
-    if node.regions.is_some() || node.sharding.is_enabled() {
+    if node.replica.regions.is_some() || node.replica.sharding.is_enabled() {
         return Err(CommandError::Other(
             "ERR SYNC and PSYNC need single-leader mode without shards; use trefoil export",
         ));
     }
-    if !node.replication.is_leading() {
+    if !node.replica.replication.is_leading() {
         return Err(CommandError::Other(
             "NOMASTERLINK only the leader serves SYNC and PSYNC; see ROLE",
         ));
     }
-    if node.is_loading_from_redis() {
+    if node.replica.is_loading_from_redis() {
         return Err(CommandError::Other("LOADING Redis is loading the dataset in memory"));
     }
     call.session.redis_handshake.get_or_insert_default().request = Some(request);

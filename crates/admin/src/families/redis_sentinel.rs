@@ -17,12 +17,12 @@ pub(super) fn is_sender(call: &NodeCall<'_>) -> bool {
 /// Whether a Sentinel sent the command to a node that has data of its own to protect.
 fn is_restricted(call: &NodeCall<'_>) -> bool {
     let node = &call.worker.node;
-    is_sender(call) && (node.replication.is_leading() || node.has_followed_redis())
+    is_sender(call) && (node.replica.replication.is_leading() || node.replica.has_followed_redis())
 }
 
 /// Checks REPLICAOF NO ONE.
 pub(super) fn check_promotion(call: &NodeCall<'_>) -> Result<(), CommandError> {
-    if is_sender(call) && call.worker.node.follows_redis() {
+    if is_sender(call) && call.worker.replica.follows_redis() {
         return Err(CommandError::Other("ERR a Redis Sentinel cannot start the cutover"));
     }
     Ok(())
@@ -35,14 +35,17 @@ pub(super) fn check_demotion(
     port: u16,
 ) -> Result<(), CommandError> {
     let (node, client) = (&call.worker.node, call.session.address.id);
-    if !is_restricted(call) || node.own_redis_source().is_some() || call.session.waiting.is_some() {
+    if !is_restricted(call)
+        || node.replica.own_redis_source().is_some()
+        || call.session.waiting.is_some()
+    {
         return Ok(());
     }
     // A transaction cannot wait for the probe, but the Sentinel repeats it.
-    let target = node.new_redis_source(host, port, call.worker.now_ms());
-    let kind = node.redis.probe(client, &target);
+    let target = node.replica.new_redis_source(host, port, call.worker.now_ms());
+    let kind = node.replica.redis.probe(client, &target);
     if kind.is_some() {
-        node.redis.end_probe(client);
+        node.replica.redis.end_probe(client);
     }
     if kind == Some(Ok(ServerKind::Trefoil)) {
         return Ok(());

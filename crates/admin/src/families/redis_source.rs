@@ -39,22 +39,23 @@ const NOT_REDIS: CommandError = CommandError::Other(
 /// REPLICAOF NO ONE. Returns `None` if the command is about Trefoil's own roles.
 pub(super) fn cut_over(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
     let node = &call.worker.node;
-    let is_promotion = !node.control_plane.is_managed() && !node.replication.is_leading();
+    let is_promotion =
+        !node.replica.control_plane.is_managed() && !node.replica.replication.is_leading();
     if call.session.waiting.is_some() {
         return Ok(None);
     }
-    if !node.follows_redis() {
+    if !node.replica.follows_redis() {
         return await_shards(call);
     }
-    let Some(source) = node.redis_source() else { return Ok(Some(Flow::Retry)) };
+    let Some(source) = node.replica.redis_source() else { return Ok(Some(Flow::Retry)) };
     if is_promotion {
         return Ok(None);
     }
     if source.is_cluster {
         return cut_over_from_cluster(call, &source);
     }
-    let is_partial = node.is_loading_from_redis();
-    if is_partial && node.redis.status().phase() == LinkPhase::Loading {
+    let is_partial = node.replica.is_loading_from_redis();
+    if is_partial && node.replica.redis.status().phase() == LinkPhase::Loading {
         return Err(LOADING);
     }
     if is_partial && !allows_incomplete(node) {
@@ -75,8 +76,8 @@ fn cut_over_from_cluster(
 ) -> Result<Option<Flow>, CommandError> {
     let node = &call.worker.node;
     check_leading(node)?;
-    let missing = node.slots_missing_from_redis(source.since_ms);
-    if !allows_incomplete(node) && (!missing.is_empty() || node.is_loading_from_redis()) {
+    let missing = node.replica.slots_missing_from_redis(source.since_ms);
+    if !allows_incomplete(node) && (!missing.is_empty() || node.replica.is_loading_from_redis()) {
         return Err(CommandError::Detailed(format!(
             "ERR the copy of slots {missing} is not current; see trefoil status, or set \
              cutover-allow-incomplete yes to stop following anyway"
@@ -93,11 +94,17 @@ fn cut_over_from_cluster(
 /// Replies to a cutover from a Redis Cluster once every shard has stopped its links.
 fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
     let node = &call.worker.node;
-    let cutover = node.redis_cutover().filter(|_| node.replication.is_leading());
+    let cutover = node.replica.redis_cutover().filter(|_| node.replica.replication.is_leading());
     let Some(Cutover { since_ms, at_ms }) = cutover else { return Ok(None) };
-    let shards = node.sharding.table().map_or(vec![node.sharding.shard()], |it| it.data_shards());
+    let shards = node
+        .replica
+        .sharding
+        .table()
+        .map_or(vec![node.replica.sharding.shard()], |it| it.data_shards());
     let late = shards.into_iter().find(|&shard| {
-        node.redis_coverage(shard).is_some_and(|it| it.since_ms == since_ms && it.is_following)
+        node.replica
+            .redis_coverage(shard)
+            .is_some_and(|it| it.since_ms == since_ms && it.is_following)
     });
     if let Some(shard) = late {
         let is_recent = call.worker.now_ms().abs_diff(at_ms) < CUTOVER_TIMEOUT_MS;
@@ -114,7 +121,7 @@ fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
         return Ok(Some(Flow::Retry));
     }
     let node = &call.worker.node;
-    let missing = node.slots_missing_from_redis(since_ms);
+    let missing = node.replica.slots_missing_from_redis(since_ms);
     if !missing.is_empty() {
         let text = format!("the cutover is done, but the copy of slots {missing} was not current");
         tracing::warn!("{text}");
@@ -127,7 +134,7 @@ fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
 }
 
 fn allows_incomplete(node: &Node) -> bool {
-    node.settings.migration.allows_incomplete_cutover.load(Relaxed)
+    node.replica.settings.migration.allows_incomplete_cutover.load(Relaxed)
 }
 
 /// REPLICAOF host port. Returns `None` if the command is about Trefoil's own roles.
@@ -137,30 +144,32 @@ pub(super) fn follow(
     port: u16,
 ) -> Result<Option<Flow>, CommandError> {
     let node = &call.worker.node;
-    let is_same = node.redis_source().is_some_and(|source| source.is_at(host, port));
+    let is_same = node.replica.redis_source().is_some_and(|source| source.is_at(host, port));
     if is_same && call.session.waiting.take().is_some() {
         call.reply().ok();
         return Ok(Some(Flow::Continue));
     }
-    let runs_link = node.own_redis_source().is_some();
+    let runs_link = node.replica.own_redis_source().is_some();
     // A Sentinel repeats its command, which must not restart a link that has stopped.
-    let is_settled = redis_sentinel::is_sender(call) || node.redis.status().error().is_none();
+    let is_settled =
+        redis_sentinel::is_sender(call) || node.replica.redis.status().error().is_none();
     if is_same && runs_link && is_settled {
         call.reply().simple("OK Already connected to specified master");
         return Ok(Some(Flow::Continue));
     }
-    let probes = runs_link || node.control_plane.is_managed() || node.regions.is_some();
+    let probes =
+        runs_link || node.replica.control_plane.is_managed() || node.replica.regions.is_some();
     if !probes || call.session.waiting.is_some() || (call.worker.is_in_exec() && !runs_link) {
         return Ok(None);
     }
     let (client, target) =
-        (call.session.address.id, node.new_redis_source(host, port, call.worker.now_ms()));
+        (call.session.address.id, node.replica.new_redis_source(host, port, call.worker.now_ms()));
     // A transaction, in which Sentinel sends the command, cannot wait for a probe. The link reports
     // a target that is of no use, and keeps the data.
     if call.worker.is_in_exec() {
         return start(call, &target).map(Some);
     }
-    let result = match node.redis.probe(client, &target) {
+    let result = match node.replica.redis.probe(client, &target) {
         None => Ok(Some(Flow::Retry)),
         Some(Ok(ServerKind::Redis)) => start(call, &target).map(Some),
         Some(Ok(ServerKind::RedisCluster)) => {
@@ -170,7 +179,7 @@ pub(super) fn follow(
         Some(Err(error)) if runs_link => {
             Err(CommandError::Detailed(format!("ERR cannot reach {target}: {error}")))
         }
-        Some(Err(error)) if node.control_plane.is_managed() => {
+        Some(Err(error)) if node.replica.control_plane.is_managed() => {
             Err(CommandError::Detailed(format!(
                 "{}. No Redis server answers at {target}: {error}",
                 super::role::MANAGED.text()
@@ -179,24 +188,27 @@ pub(super) fn follow(
         Some(_) => Ok(None),
     };
     if result != Ok(Some(Flow::Retry)) {
-        call.worker.node.redis.end_probe(client);
+        call.worker.replica.redis.end_probe(client);
     }
     result
 }
 
 fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
-    if node.keyspace.holdings().is_some() {
+    if node.replica.keyspace.holdings().is_some() {
         return Err(PARTITIONED);
     }
     if target.is_cluster {
-        let allowed = node.feature_level.check(FeatureLevel::V0_3, "following a Redis Cluster");
+        let allowed =
+            node.replica.feature_level.check(FeatureLevel::V0_3, "following a Redis Cluster");
         allowed.map_err(CommandError::Detailed)?;
-    } else if node.sharding.is_enabled() {
+    } else if node.replica.sharding.is_enabled() {
         return Err(SHARDED);
     }
     // Two links would apply the same commands twice until the change had replicated.
-    if let Some(current) = node.redis_source().filter(|current| current.region != target.region) {
+    if let Some(current) =
+        node.replica.redis_source().filter(|current| current.region != target.region)
+    {
         return Err(CommandError::Detailed(format!(
             "ERR \"{}\" already follows {current}; send REPLICAOF there, or run REPLICAOF NO ONE first",
             current.region
@@ -215,7 +227,7 @@ fn store(call: &mut NodeCall<'_>, source: Option<&Source>) -> Result<Flow, Comma
 }
 
 fn check_leading(node: &Node) -> Result<(), CommandError> {
-    match node.replication.leader().filter(|_| !node.replication.is_leading()) {
+    match node.replica.replication.leader().filter(|_| !node.replica.replication.is_leading()) {
         Some(leader) => Err(CommandError::Detailed(format!(
             "ERR the leader runs the link to a Redis server; send REPLICAOF to {}:{}",
             leader.host, leader.port
@@ -231,7 +243,7 @@ fn change_source(
     cutover: Option<Cutover>,
 ) -> Result<bool, CommandError> {
     let plan = |node: &Node| {
-        let mut changes = node.redis_source_changes(source);
+        let mut changes = node.replica.redis_source_changes(source);
         changes.extend(cutover.map(|it| Cutover::change(Some(it))));
         Ok(changes)
     };
@@ -239,8 +251,8 @@ fn change_source(
         return Ok(false);
     }
     let node = &call.worker.node;
-    node.notice_redis_source();
+    node.replica.notice_redis_source();
     // The catalog has the source, so CONFIG REWRITE must not keep an older one.
-    node.settings.replication.set_replicaof(None);
+    node.replica.settings.replication.set_replicaof(None);
     Ok(true)
 }

@@ -7,13 +7,13 @@ use trefoil_replication::single_leader::Shortage;
 
 /// Checks a step towards removing `removed` from the group of `node`.
 pub(super) fn check(node: &Node, removed: NodeId) -> Result<(), CommandError> {
-    let shortage = if node.control_plane.is_managed() {
-        node.control_plane.view().and_then(|view| view.state.shortage_without(removed, &[]))
+    let shortage = if node.replica.control_plane.is_managed() {
+        node.replica.control_plane.view().and_then(|view| view.state.shortage_without(removed, &[]))
     } else {
         // Forgetting its only follower is how a REPLICAOF leader becomes a standalone node.
-        let members = node.replication.members();
+        let members = node.replica.replication.members();
         let rest = (members.len() > 1 && members.contains(&removed)).then(|| members.len() - 1);
-        rest.and_then(|rest| Shortage::of_followers(node.settings.policy().acks, rest))
+        rest.and_then(|rest| Shortage::of_followers(node.replica.settings.policy().acks, rest))
     };
     shortage.map_or(Ok(()), |it| Err(CommandError::Detailed(format!("ERR {}", it.refusal()))))
 }

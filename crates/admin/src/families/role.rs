@@ -66,7 +66,7 @@ const LIVE_MEMBER: CommandError = CommandError::Other(
 );
 
 fn refuse_if_managed(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
-    if call.worker.node.control_plane.is_managed() {
+    if call.worker.replica.control_plane.is_managed() {
         call.session.waiting = None;
         return Err(MANAGED);
     }
@@ -89,7 +89,7 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(flow);
     }
     refuse_if_managed(call)?;
-    if call.worker.node.regions.as_ref().is_some_and(|regions| regions.map().is_live()) {
+    if call.worker.replica.regions.as_ref().is_some_and(|regions| regions.map().is_live()) {
         return Err(LIVE_MEMBER);
     }
     let link = |replication: &Replication| {
@@ -102,12 +102,12 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     let is_new = call.session.waiting.is_none();
     // Repeating the command for a leader that was refused permits discarding this node's history.
-    if is_new && link(&call.worker.node.replication).is_some_and(|it| it.trouble.is_none()) {
+    if is_new && link(&call.worker.replica.replication).is_some_and(|it| it.trouble.is_none()) {
         call.reply().simple("OK Already connected to specified master");
         return Ok(Flow::Continue);
     }
     if is_new {
-        call.worker.node.settings.replication.set_replicaof(Some((&host, port)));
+        call.worker.replica.settings.replication.set_replicaof(Some((&host, port)));
     }
     carry_out(call, || PeerCommand::Follow { host: host.clone(), port }, follows)
 }
@@ -116,11 +116,11 @@ fn lead(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     refuse_if_managed(call)?;
     let node = &call.worker.node;
     if call.session.waiting.is_none() {
-        if node.replication.is_leading() {
+        if node.replica.replication.is_leading() {
             call.reply().ok();
             return Ok(Flow::Continue);
         }
-        node.settings.replication.set_replicaof(None);
+        node.replica.settings.replication.set_replicaof(None);
     }
     carry_out(call, || PeerCommand::Lead, Replication::is_leading)
 }
@@ -146,7 +146,7 @@ const ROLE: Command<NodeHandler> = Command::new(
 
 fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.session.is_sentinel() {
-        let names = call.worker.node.settings.replication.sentinel_names();
+        let names = call.worker.replica.settings.replication.sentinel_names();
         let mut reply = call.reply();
         reply.array(2);
         reply.bulk(b"sentinel");
@@ -156,8 +156,8 @@ fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         slave_of_redis(call, &source);
     } else if call.session.presentation(&call.worker.node).hides_role {
         master(call, &[]);
-    } else if is_master(&call.worker.node.replication) {
-        let rows = call.worker.node.replication.followers();
+    } else if is_master(&call.worker.replica.replication) {
+        let rows = call.worker.replica.replication.followers();
         master(call, &rows);
     } else {
         slave(call);
@@ -168,11 +168,13 @@ fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// The Redis server whose replica this node reports to be. A cluster's leader stays `master`,
 /// because clients find it by that role.
 pub(super) fn shown_source(node: &Node) -> Option<Source> {
-    node.own_redis_source().filter(|_| !node.control_plane.is_managed() && node.regions.is_none())
+    node.replica
+        .own_redis_source()
+        .filter(|_| !node.replica.control_plane.is_managed() && node.replica.regions.is_none())
 }
 
 fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {
-    let status = call.worker.node.redis.status().clone();
+    let status = call.worker.replica.redis.status().clone();
     let (state, offset) = match status.phase() {
         LinkPhase::Connecting | LinkPhase::Stopped => ("connect", -1),
         LinkPhase::Downloading | LinkPhase::Loading => ("sync", -1),
@@ -190,7 +192,7 @@ fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {
 }
 
 fn master(call: &mut NodeCall<'_>, rows: &[FollowerRow]) {
-    let last = call.worker.node.keyspace.sequencer().last_lsn();
+    let last = call.worker.replica.keyspace.sequencer().last_lsn();
     let online = || rows.iter().filter(|row| row.state.is_online());
     let mut reply = call.reply();
     reply.array(3);
@@ -210,7 +212,7 @@ fn master(call: &mut NodeCall<'_>, rows: &[FollowerRow]) {
 
 fn slave(call: &mut NodeCall<'_>) {
     let node = &call.worker.node;
-    let link = node.replication.leader();
+    let link = node.replica.replication.leader();
     let state = link.as_ref().map_or(LinkState::Down, |link| link.state);
     let applied = match state {
         LinkState::Streaming => applied(node).0.cast_signed(),
@@ -247,7 +249,7 @@ pub(super) fn state_for_info(state: FollowerState) -> &'static str {
 
 /// The newest record visible to a follower's readers.
 pub(super) fn applied(node: &Node) -> Lsn {
-    node.applier.applied()
+    node.replica.applier.applied()
 }
 
 #[cfg(test)]
@@ -267,7 +269,7 @@ mod tests {
 
     /// The peer thread's commands, except those caused by configuration changes.
     fn orders(node: &TestNode) -> Vec<PeerCommand> {
-        let orders = &node.node.replication.orders;
+        let orders = &node.node.replica.replication.orders;
         std::iter::from_fn(|| orders.take())
             .filter(|order| *order != PeerCommand::Reconfigure)
             .collect()
@@ -279,7 +281,7 @@ mod tests {
         let mut client = node.client();
         node.check(&mut client, &[("ROLE", "*3 $6 master :0 *0"), ("SET k v", "+OK")]);
         let loading = FollowerState::Snapshot { sent: 1, bytes: 2 };
-        node.node.replication.set_followers(vec![
+        node.node.replica.replication.set_followers(vec![
             row(1),
             FollowerRow { state: loading, ..row(2) },
             FollowerRow { state: FollowerState::Detached, ..row(3) },
@@ -294,19 +296,19 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         node.run(&mut client, "SET k v");
-        node.node.replication.set_role(Role::Following);
+        node.node.replica.replication.set_role(Role::Following);
         for (state, shown) in [
             (LinkState::Down, "$7 connect :-1"),
             (LinkState::Connecting, "$10 connecting :-1"),
             (LinkState::Loading { received: 1, bytes: 2 }, "$4 sync :-1"),
             (LinkState::Streaming, "$9 connected :0"),
         ] {
-            node.node.replication.set_leader(link(state));
+            node.node.replica.replication.set_leader(link(state));
             let expected = format!("*5 $5 slave $10 db.example :6379 {shown}");
             node.check(&mut client, &[("ROLE", &expected)]);
         }
-        node.node.replication.set_role(Role::Deposed);
-        node.node.replication.set_leader(None);
+        node.node.replica.replication.set_role(Role::Deposed);
+        node.node.replica.replication.set_leader(None);
         node.check(&mut client, &[("ROLE", "*5 $5 slave $0  :0 $7 connect :-1")]);
     }
 
@@ -320,8 +322,8 @@ mod tests {
         assert_eq!(orders(&node), [PeerCommand::Follow { host, port }]);
         node.check(&mut client, &[("REPLICAOF DB.example 6379", "")]);
         assert_eq!(orders(&node), [], "the order is given once");
-        node.node.replication.set_leader(link(LinkState::Connecting));
-        node.node.replication.set_role(Role::Following);
+        node.node.replica.replication.set_leader(link(LinkState::Connecting));
+        node.node.replica.replication.set_role(Role::Following);
         node.check(
             &mut client,
             &[
@@ -332,7 +334,7 @@ mod tests {
             ],
         );
         assert_eq!(orders(&node), [PeerCommand::Lead]);
-        node.node.replication.set_role(Role::Leading);
+        node.node.replica.replication.set_role(Role::Leading);
         node.check(
             &mut client,
             &[
@@ -348,7 +350,7 @@ mod tests {
     fn a_member_of_a_cluster_is_given_no_orders() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.control_plane.set_managed(true);
+        node.node.replica.control_plane.set_managed(true);
         let refused = "-ERR roles are assigned by the cluster; use FAILOVER to change the leader";
         node.check(
             &mut client,

@@ -94,7 +94,7 @@ fn waitaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let timeout_ms = timeout(call, 3)?;
     let target = target(call);
-    let is_durable = call.worker.node.log.durable() >= target;
+    let is_durable = call.worker.replica.log.durable() >= target;
     let have = count(call, |row| row.flushed >= target);
     let is_met = have >= wanted && (local == 0 || is_durable);
     if !is_met && !is_over(call, timeout_ms) {
@@ -112,7 +112,7 @@ fn waitaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn refuse_on_follower(call: &mut NodeCall<'_>, text: &'static str) -> Result<(), CommandError> {
-    if is_master(&call.worker.node.replication) {
+    if is_master(&call.worker.replica.replication) {
         return Ok(());
     }
     // A client that began to wait before a role change must not get a count from another history.
@@ -124,7 +124,7 @@ fn refuse_on_follower(call: &mut NodeCall<'_>, text: &'static str) -> Result<(),
 /// meaningless.
 fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     let (worker, session) = (&mut *call.worker, &mut *call.session);
-    let role_generation = worker.node.replication.role_generation();
+    let role_generation = worker.replica.replication.role_generation();
     if session.waiting.as_ref().is_some_and(|waiting| waiting.role_generation != role_generation) {
         session.waiting = None;
         return Err(CommandError::Other(UNBLOCKED));
@@ -139,9 +139,9 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
 /// Counts the streaming followers that satisfy `has`. A read replica can never take over.
 fn count(call: &mut NodeCall<'_>, has: impl Fn(&FollowerRow) -> bool) -> i64 {
     // Read before the rows, so that a later change wakes this worker.
-    let changes = call.worker.node.replication.changes();
+    let changes = call.worker.replica.replication.changes();
     call.worker.router().expect_change_since(changes);
-    let rows = call.worker.node.replication.followers();
+    let rows = call.worker.replica.replication.followers();
     rows.iter().filter(|row| row.state.is_online() && !row.is_read_replica && has(row)).count()
         as i64
 }
@@ -161,7 +161,7 @@ fn timeout(call: &NodeCall<'_>, at: usize) -> Result<u64, CommandError> {
 fn target(call: &NodeCall<'_>) -> Lsn {
     match &call.session.waiting {
         Some(waiting) => waiting.target,
-        None => call.worker.node.keyspace.sequencer().last_lsn(),
+        None => call.worker.replica.keyspace.sequencer().last_lsn(),
     }
 }
 
@@ -174,7 +174,8 @@ fn is_over(call: &mut NodeCall<'_>, timeout_ms: u64) -> bool {
     let now_ms = call.worker.now_ms();
     let target = target(call);
     let node = &call.worker.node;
-    let (waiters, role_generation) = (&node.counters.waiting, node.replication.role_generation());
+    let (waiters, role_generation) =
+        (&node.counters.waiting, node.replica.replication.role_generation());
     let waiting = call.session.waiting.get_or_insert_with(|| {
         let until_ms = match timeout_ms {
             0 => u64::MAX,
@@ -213,7 +214,7 @@ mod tests {
             ..row(applied.into())
         };
         let gone = FollowerRow { state: FollowerState::Detached, ..at(9, 9) };
-        node.node.replication.set_followers(vec![at(0, 1), gone.clone()]);
+        node.node.replica.replication.set_followers(vec![at(0, 1), gone.clone()]);
         node.check(
             &mut client,
             &[
@@ -226,9 +227,9 @@ mod tests {
         );
         let mut other = node.client();
         node.check(&mut other, &[("SET k w", "+OK")]);
-        node.node.replication.set_followers(vec![at(1, 1), gone.clone()]);
+        node.node.replica.replication.set_followers(vec![at(1, 1), gone.clone()]);
         node.check(&mut client, &[("WAIT 1 0", ":1"), ("WAIT 1 0", "")]);
-        node.node.replication.set_followers(vec![at(2, 2), at(3, 1), gone]);
+        node.node.replica.replication.set_followers(vec![at(2, 2), at(3, 1), gone]);
         node.check(
             &mut client,
             &[
@@ -255,7 +256,7 @@ mod tests {
             let answer = node.run(&mut client, line);
             assert!(answer.starts_with(start), "{answer}");
         }
-        node.node.replication.set_role(Role::Leading);
+        node.node.replica.replication.set_role(Role::Leading);
         node.check(&mut client, &[("WAIT 1 0", "")]);
         node.set_role_after_admission(&mut client, Role::Following);
         let answer = node.run(&mut client, "WAIT 1 0");
@@ -327,7 +328,7 @@ mod tests {
         );
         let mut other = node.client();
         node.check(&mut other, &[("SET k w", "+OK")]);
-        node.node.log.set_progress(Lsn(1), Lsn(1));
+        node.node.replica.log.set_progress(Lsn(1), Lsn(1));
         node.check(&mut client, &[("WAITAOF 1 0 0", "*2 :1 :0")]);
         node.check(&mut client, &[("WAITAOF 1 1 50", "")]);
         node.pass_ms(50);

@@ -26,7 +26,8 @@ pub(super) const METRICS: &[Metric] = &[
         "0 while archiving is late, failing or forked, or waits for a base backup.",
         |seen, out| {
             report(seen, out, |status| {
-                let is_late = status.is_late(seen.node.settings.backup.lag_limit_ms(), seen.now_ms);
+                let is_late =
+                    status.is_late(seen.node.replica.settings.backup.lag_limit_ms(), seen.now_ms);
                 let is_failing = status.is_forked || status.error().is_some();
                 Some((status.is_restorable && !is_late && !is_failing).into())
             })
@@ -48,7 +49,7 @@ fn report(
     out: &mut Samples<'_>,
     number: impl Fn(&ArchiveStatus) -> Option<Number>,
 ) -> fmt::Result {
-    let status = seen.node.backup.archive();
-    let is_archiving = status.complete_ms.is_some() && seen.node.replication.is_leading();
+    let status = seen.node.replica.backup.archive();
+    let is_archiving = status.complete_ms.is_some() && seen.node.replica.replication.is_leading();
     number(&status).filter(|_| is_archiving).map_or(Ok(()), |number| out.put(number))
 }

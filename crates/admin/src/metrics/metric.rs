@@ -29,10 +29,10 @@ impl Seen<'_> {
             node,
             now_ms,
             totals: node.counters.totals(),
-            status: NodeStatus::of(node, now_ms),
-            positions: Positions::of(node),
-            changes_slots: node.change_slot_statuses(),
-            scrub: Scrub::of(node, now_ms),
+            status: NodeStatus::of(&node.replica, now_ms),
+            positions: Positions::of(&node.replica),
+            changes_slots: node.replica.change_slot_statuses(),
+            scrub: Scrub::of(&node.replica, now_ms),
         }
     }
 }

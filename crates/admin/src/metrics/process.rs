@@ -22,13 +22,13 @@ pub(super) const METRICS: &[Metric] = &[
         "trefoil_ready",
         "1 if the node is ready to serve clients, otherwise 0.",
         Kind::Gauge,
-        |seen, out| out.put(seen.is_some_and(|seen| readiness(seen.node).is_ok())),
+        |seen, out| out.put(seen.is_some_and(|seen| readiness(&seen.node.replica).is_ok())),
     ),
     gauge(
         "trefoil_problem",
         "1 while the node has a problem of this cause. docs/monitoring.md explains the causes.",
         |seen, out| {
-            let found = problems(seen.node, seen.now_ms);
+            let found = problems(&seen.node.replica, seen.now_ms);
             Cause::ALL.iter().try_for_each(|cause| {
                 let is_found = found.iter().any(|problem| problem.cause == *cause);
                 out.put_for(&[cause.name(), cause.severity().name()], is_found)

@@ -33,6 +33,10 @@ fn report(
     out: &mut Samples<'_>,
     number: impl Fn(&SourceStatus) -> Option<Number>,
 ) -> fmt::Result {
-    let number = seen.node.own_redis_source().and_then(|_| number(&seen.node.redis.status()));
+    let number = seen
+        .node
+        .replica
+        .own_redis_source()
+        .and_then(|_| number(&seen.node.replica.redis.status()));
     number.map_or(Ok(()), |number| out.put(number))
 }

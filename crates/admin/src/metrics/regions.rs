@@ -50,7 +50,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "trefoil_region_conflicts",
         "Values that lost a conflict with a concurrent write.",
-        |seen, out| match seen.node.keyspace.conflicts() {
+        |seen, out| match seen.node.replica.keyspace.conflicts() {
             Some(conflicts) => out.put(conflicts.total()),
             None => Ok(()),
         },
@@ -58,7 +58,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "trefoil_region_conflict_handler_failures",
         "Conflict handler runs that failed or exceeded a limit.",
-        |seen, out| match &seen.node.regions {
+        |seen, out| match &seen.node.replica.regions {
             Some(_) => out.put(trefoil_replica::regions::handler_failures()),
             None => Ok(()),
         },
@@ -66,16 +66,16 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_region_unsettled_keys",
         "Keys that currently carry CRDT metadata.",
-        |seen, out| match &seen.node.regions {
-            Some(_) => out.put(seen.node.keyspace.unsettled() as u64),
+        |seen, out| match &seen.node.replica.regions {
+            Some(_) => out.put(seen.node.replica.keyspace.unsettled() as u64),
             None => Ok(()),
         },
     ),
 ];
 
 fn sum_hints(seen: &Seen<'_>, out: &mut Samples<'_>, number: fn(&Hint) -> u64) -> fmt::Result {
-    let Some(regions) = &seen.node.regions else { return Ok(()) };
-    out.put(regions.hints(seen.node).iter().map(number).sum::<u64>())
+    let Some(regions) = &seen.node.replica.regions else { return Ok(()) };
+    out.put(regions.hints(&seen.node.replica).iter().map(number).sum::<u64>())
 }
 
 fn each(

@@ -22,14 +22,14 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_replication_lag_objective",
         "The max-lag-ms limit; absent if it is 0.",
-        |seen, out| match seen.node.settings.replication.lag_limits().millis {
+        |seen, out| match seen.node.replica.settings.replication.lag_limits().millis {
             0 => Ok(()),
             millis => out.put(seconds(millis)),
         },
     )
     .seconds(),
     gauge("trefoil_feature_level", "The feature level in force on this node.", |seen, out| {
-        out.put(u64::from(seen.node.feature_level.agreed().0))
+        out.put(u64::from(seen.node.replica.feature_level.agreed().0))
     }),
     gauge(
         "trefoil_feature_level_supported",
@@ -69,12 +69,12 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_replication_readable",
         "1 if this node's data is known to be committed and can be read.",
-        |seen, out| out.put(seen.node.replication.is_ready()),
+        |seen, out| out.put(seen.node.replica.replication.is_ready()),
     ),
     gauge(
         "trefoil_replication_members",
         "Nodes whose acknowledgements count, besides the leader.",
-        |seen, out| out.put(seen.node.replication.members().len()),
+        |seen, out| out.put(seen.node.replica.replication.members().len()),
     ),
     gauge("trefoil_replication_followers", "Known followers, connected or not.", |seen, out| {
         out.put(seen.status.followers.len())
@@ -82,60 +82,60 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_replication_blocked",
         "1 while writes are refused because too few followers are connected.",
-        |seen, out| out.put(seen.node.replication.is_blocked()),
+        |seen, out| out.put(seen.node.replica.replication.is_blocked()),
     ),
     gauge(
         "trefoil_replication_degraded",
         "1 while replication is degraded to asynchronous because too few followers are connected.",
-        |seen, out| out.put(seen.node.replication.is_degraded()),
+        |seen, out| out.put(seen.node.replica.replication.is_degraded()),
     ),
     counter(
         "trefoil_replication_degraded_acks",
         "Writes acknowledged without the required followers while degraded.",
-        |seen, out| out.put(seen.node.replication.degraded_acks.load(Relaxed)),
+        |seen, out| out.put(seen.node.replica.replication.degraded_acks.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_diverged_archives",
         "Log tails that were cut off and archived, and may hold acknowledged writes.",
-        |seen, out| out.put(seen.node.replication.lossy_archives.load(Relaxed)),
+        |seen, out| out.put(seen.node.replica.replication.lossy_archives.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_unknown_replies",
         "-UNKNOWN replies: writes that were not acknowledged in time and may or may not take \
          effect.",
-        |seen, out| out.put(seen.node.replication.unknown.load(Relaxed)),
+        |seen, out| out.put(seen.node.replica.replication.unknown.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_recovered_replies",
         "Replies to forwarded commands that were lost on the way and found in the leader's log.",
-        |seen, out| out.put(seen.node.replication.recovered.load(Relaxed)),
+        |seen, out| out.put(seen.node.replica.replication.recovered.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_full_syncs",
         "Full syncs, in which a follower loaded a snapshot.",
-        |seen, out| out.put(seen.node.replication.full_syncs.load(Relaxed)),
+        |seen, out| out.put(seen.node.replica.replication.full_syncs.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_partial_syncs",
         "Partial syncs, in which a follower resumed from its log position.",
-        |seen, out| out.put(seen.node.replication.partial_syncs.load(Relaxed)),
+        |seen, out| out.put(seen.node.replica.replication.partial_syncs.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_lag_alerts",
         "Times that a follower's lag went above max-lag-records, max-lag-bytes or max-lag-ms.",
-        |seen, out| out.put(seen.node.replication.lag_alerts.load(Relaxed)),
+        |seen, out| out.put(seen.node.replica.replication.lag_alerts.load(Relaxed)),
     ),
 ];
 
 fn has_leader(Seen { node, status, .. }: &Seen<'_>) -> bool {
     if status.is_witness {
         // A witness has no replication link, so it reports the control plane's decision.
-        let view = node.control_plane.view().filter(|view| view.raft_leader.is_some());
+        let view = node.replica.control_plane.view().filter(|view| view.raft_leader.is_some());
         let granted = view.and_then(|view| Some(view.state.shards.get(&view.shard)?.granted));
         return granted == Some(Granted::Yes);
     }
     match status.role {
-        Role::Leading => node.control_plane.lease.holds(),
+        Role::Leading => node.replica.control_plane.lease.holds(),
         _ => matches!(status.link_state(), LinkState::Streaming | LinkState::Loading { .. }),
     }
 }

@@ -15,15 +15,17 @@ pub(super) const METRICS: &[Metric] = &[
         out.put(seconds(seen.node.counters.started_ms()))
     })
     .seconds(),
-    gauge("trefoil_workers", "Threads that run commands.", |seen, out| out.put(seen.node.workers)),
+    gauge("trefoil_workers", "Threads that run commands.", |seen, out| {
+        out.put(seen.node.replica.workers)
+    }),
     gauge("trefoil_connected_clients", "Open client connections.", |seen, out| {
         out.put(seen.node.client_counts.open())
     }),
     gauge("trefoil_max_clients", "The maxclients limit.", |seen, out| {
-        out.put(seen.node.settings.maxclients.load(Relaxed))
+        out.put(seen.node.replica.settings.maxclients.load(Relaxed))
     }),
     gauge("trefoil_blocked_clients", "Clients waiting in a blocked command.", |seen, out| {
-        out.put(seen.node.counters.waiting.load(Relaxed) + seen.node.held_clients() as u64)
+        out.put(seen.node.counters.waiting.load(Relaxed) + seen.node.replica.held_clients() as u64)
     }),
     counter("trefoil_connections_received", "Connections accepted.", |seen, out| {
         out.put(seen.node.client_counts.accepted())

@@ -42,7 +42,8 @@ fn report(
     out: &mut Samples<'_>,
     value: impl Fn(&Sharding, ShardId) -> u64,
 ) -> fmt::Result {
-    let view = seen.node.control_plane.view().filter(|view| view.state.sharding.is_enabled());
+    let view =
+        seen.node.replica.control_plane.view().filter(|view| view.state.sharding.is_enabled());
     view.map_or(Ok(()), |view| out.put(value(&view.state.sharding, view.shard)))
 }
 

@@ -78,7 +78,7 @@ fn metrics_reflect_the_commands_that_ran() {
     }
     node.run(&mut client, "SET c 1");
     node.run(&mut client, "CLIENT SETNAME me");
-    node.node.log.set_progress(trefoil_clock::Lsn(3), trefoil_clock::Lsn::ZERO);
+    node.node.replica.log.set_progress(trefoil_clock::Lsn(3), trefoil_clock::Lsn::ZERO);
     let text = exposition(Some(&node.node), 1_700_000_000_000, Format::OpenMetrics);
     for (sample, expected) in [
         ("trefoil_ready", "1"),
@@ -99,7 +99,7 @@ fn metrics_reflect_the_commands_that_ran() {
     ] {
         assert_eq!(value(&text, sample), Some(expected), "{sample}");
     }
-    let used = node.node.keyspace.memory().to_string();
+    let used = node.node.replica.keyspace.memory().to_string();
     assert_eq!(value(&text, "trefoil_memory_used_bytes"), Some(used.as_str()));
     assert!(text.ends_with("# EOF\n"));
 }
@@ -125,7 +125,7 @@ fn every_sample_belongs_to_a_metric_that_was_announced() {
 #[test]
 fn links_are_reported_by_follower_and_by_state() {
     let node = test_node(1).node;
-    node.replication.set_followers(vec![FollowerRow {
+    node.replica.replication.set_followers(vec![FollowerRow {
         node: NodeId(7),
         ip: Some(IpAddr::from(Ipv4Addr::LOCALHOST)),
         port: 6380,
@@ -142,7 +142,7 @@ fn links_are_reported_by_follower_and_by_state() {
         is_lagging: false,
         silent_ms: 20,
     }]);
-    node.replication.set_leader(Some(LeaderLink {
+    node.replica.replication.set_leader(Some(LeaderLink {
         host: "h".into(),
         port: 1,
         state: LinkState::Loading { received: 5, bytes: 50 },

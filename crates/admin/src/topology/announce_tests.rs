@@ -29,19 +29,19 @@ fn another_leader_is_announced_once_and_by_each_name() {
     let mut client = node.client();
     node.run(&mut client, "SUBSCRIBE +switch-master");
     let view = view_of_three();
-    node.node.publish_view(view.clone().into());
+    node.node.replica.publish_view(view.clone().into());
     assert!(told(&node).is_empty(), "who led when this node began is no news");
     let mut later = view;
     let shard = later.state.shards.get_mut(&later.shard).expect("there is one");
     (shard.leader, shard.epoch) = (NodeId(2), Epoch(5));
-    node.node.publish_view(later.clone().into());
+    node.node.replica.publish_view(later.clone().into());
     let messages = told(&node);
     assert_eq!(messages.len(), 2, "{messages:?}");
     for (message, name) in messages.iter().zip(["mymaster", "default"]) {
         let text = format!("{name} 127.0.0.1 7001 127.0.0.1 7002");
         assert!(message.contains(&text), "{message}");
     }
-    node.node.publish_view(later.into());
+    node.node.replica.publish_view(later.into());
     assert!(told(&node).is_empty());
 }
 
@@ -54,7 +54,7 @@ fn alerts_are_counted_and_published() {
         &mut [FollowerRow { lag_records: 200, ..row(7) }],
         &LagLimits { records: 100, ..LagLimits::default() },
     );
-    node.node.announce_lag(&events);
+    node.node.replica.announce_lag(&events);
     let mail = node.mail();
     let [(0, Mail::Deliver(delivery))] = &mail[..] else { panic!("no message") };
     let mut out = ReplyBuf::new();
@@ -62,5 +62,5 @@ fn alerts_are_counted_and_published() {
     let sent = String::from_utf8_lossy(out.next_slice(out.position()));
     let expected = format!("raised follower={} kind=records lag=200 limit=100", NodeId(7));
     assert!(sent.contains(&expected), "{sent}");
-    assert_eq!(node.node.replication.lag_alerts.load(Relaxed), 1);
+    assert_eq!(node.node.replica.replication.lag_alerts.load(Relaxed), 1);
 }

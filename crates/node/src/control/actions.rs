@@ -21,7 +21,7 @@ const CHANNEL: &[u8] = b"__trefoil__:cluster";
 impl<N: ControlNetwork> ControlDriver<N> {
     pub(super) fn execute(&mut self, actions: Vec<Action>) -> Result<(), ControlError> {
         let interim = &self.control.state().placement.interim;
-        self.node.control_plane.set_interim(interim.contains(&self.control.shard()));
+        self.node.replica.control_plane.set_interim(interim.contains(&self.control.shard()));
         self.was_member |= self.control.is_start_agreed();
         self.publish_slot_map();
         actions.into_iter().try_for_each(|action| self.execute_one(action))
@@ -36,14 +36,14 @@ impl<N: ControlNetwork> ControlDriver<N> {
             return;
         }
         let skips = is_planted(Defect::StaleSlotMap)
-            && self.node.sharding.is_enabled()
-            && !self.node.replication.is_leading();
-        if !skips && self.node.sharding.set_state(state, shard) {
-            self.node.note_answer();
+            && self.node.replica.sharding.is_enabled()
+            && !self.node.replica.replication.is_leading();
+        if !skips && self.node.replica.sharding.set_state(state, shard) {
+            self.node.replica.note_answer();
         }
         let is_placed =
             state.sharding.is_enabled() && self.control.is_start_agreed() && state.is_managed();
-        let manifest = self.node.manifest.get().filter(|_| is_placed);
+        let manifest = self.node.replica.manifest.get().filter(|_| is_placed);
         if let Some(Err(error)) = manifest.map(|manifest| manifest.set_shard(shard)) {
             tracing::error!("cannot record this node's shard in the manifest: {error}");
         }
@@ -71,14 +71,16 @@ impl<N: ControlNetwork> ControlDriver<N> {
             Action::Answer { id, result } => {
                 self.record_request.take_if(|request| *request == id);
                 if let Some(request) = self.requests.remove(&id) {
-                    self.node.control_plane.requests.answer(request, result);
-                    self.node.note_answer();
+                    self.node.replica.control_plane.requests.answer(request, result);
+                    self.node.replica.note_answer();
                 }
             }
             Action::Published(view) => self.publish_view(view),
             Action::Event(event) => self.on_event(&event)?,
             // A node that is removed while it runs must not come straight back through a restart.
-            Action::Removed if self.node.settings.network.rejoins_after_removal.load(Relaxed) => {
+            Action::Removed
+                if self.node.replica.settings.network.rejoins_after_removal.load(Relaxed) =>
+            {
                 self.jobs.push(StorageJob::MarkRemoved { stops: !self.was_member });
             }
             Action::Removed => {}
@@ -89,10 +91,10 @@ impl<N: ControlNetwork> ControlDriver<N> {
     fn on_lease(&mut self, until_ms: u64) {
         // The lease shrinks when other nodes become voters, and when it is given up.
         if self.lease_until_ms.is_some_and(|before| until_ms < before) {
-            self.node.control_plane.lease.end();
+            self.node.replica.control_plane.lease.end();
         }
         self.lease_until_ms = Some(until_ms);
-        self.node.renew_lease(until_ms);
+        self.node.replica.renew_lease(until_ms);
     }
 
     fn on_directive(&mut self, directive: Directive) {
@@ -107,13 +109,15 @@ impl<N: ControlNetwork> ControlDriver<N> {
     fn on_event(&mut self, event: &Event) -> Result<(), ControlError> {
         match event {
             Event::Rejoining { .. } => {
-                self.node.reset_feature_level_to_rejoin()?;
+                self.node.replica.reset_feature_level_to_rejoin()?;
                 self.lease_until_ms = None;
-                self.on_directive(Directive::Fence { epoch: self.node.replication.epoch() });
+                self.on_directive(Directive::Fence {
+                    epoch: self.node.replica.replication.epoch(),
+                });
             }
-            Event::Replaced { node, .. } if self.node.replication.is_leading() => {
+            Event::Replaced { node, .. } if self.node.replica.replication.is_leading() => {
                 // A vote that moves to another zone leaves a working node behind.
-                let followers = self.node.replication.followers();
+                let followers = self.node.replica.replication.followers();
                 let is_linked =
                     followers.iter().any(|it| it.node == *node && it.silent_ms < u64::MAX);
                 if !is_linked && *node != self.own.node {
@@ -138,30 +142,30 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if is_managed {
             self.introduce_members(&view);
         }
-        let has_new_timers = view.state.timers != self.node.control_plane.timers();
-        self.node.publish_view(view);
+        let has_new_timers = view.state.timers != self.node.replica.control_plane.timers();
+        self.node.replica.publish_view(view);
         if has_new_timers {
             self.command_peers(PeerCommand::Reconfigure);
         }
         if is_managed {
             self.become_managed();
         }
-        self.node.note_answer();
+        self.node.replica.note_answer();
     }
 
     /// From now on the cluster chooses the leader, which needs a lease.
     fn become_managed(&self) {
-        if self.node.control_plane.is_managed() {
+        if self.node.replica.control_plane.is_managed() {
             return;
         }
-        self.node.control_plane.lease.require();
-        self.node.control_plane.set_managed(true);
+        self.node.replica.control_plane.lease.require();
+        self.node.replica.control_plane.set_managed(true);
         self.publish_lease();
     }
 
     /// Queues a command for the replication driver.
     pub(super) fn command_peers(&self, command: PeerCommand) {
-        self.node.replication.orders.put(command);
+        self.node.replica.replication.orders.put(command);
         self.node.post.wake_peers();
     }
 }

@@ -14,12 +14,13 @@ use crate::mail::Mail;
 
 impl<N: ControlNetwork> ControlDriver<N> {
     pub(super) fn check_decommission(&self) {
-        let (node, vitals) = (&self.node, &self.node.vitals);
+        let (node, vitals) = (&self.node, &self.node.replica.vitals);
         let is_prepared = vitals.has_removal_notice() || vitals.drain() == Some(Drain::Removal);
         if !is_prepared || vitals.is_decommissioned() {
             return;
         }
-        let participation = node.regions.as_ref().map(|regions| regions.map().participation());
+        let participation =
+            node.replica.regions.as_ref().map(|regions| regions.map().participation());
         if participation != Some(Participation::Removed)
             && self.control.refusal() != Some(JoinRefused::Removed)
         {

@@ -71,12 +71,17 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
         if self.gossip_refresh_at_ms <= self.now_ms {
             self.gossip_refresh_at_ms = self.now_ms + REFRESH_INTERVAL_MS;
-            let raft_leader = self.node.control_plane.view().and_then(|view| view.raft_leader);
+            let raft_leader =
+                self.node.replica.control_plane.view().and_then(|view| view.raft_leader);
             let metadata = self.node.about(&self.own, raft_leader);
             if let Err(error) = gossip.set_own(self.now_ms, metadata, &mut out) {
                 tracing::warn!("cannot update this node's gossip record: {error}");
             }
-            self.node.control_plane.membership.set_seen(gossip.members().map(Into::into).collect());
+            self.node
+                .replica
+                .control_plane
+                .membership
+                .set_seen(gossip.members().map(Into::into).collect());
         }
         self.execute_gossip(out);
     }

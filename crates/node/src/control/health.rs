@@ -27,9 +27,9 @@ impl<N: ControlNetwork> ControlDriver<N> {
         self.sample_at_ms = self.now_ms + SAMPLE_MS;
         self.check_decommission();
         let problems = self.membership_problem().into_iter().chain(self.control_log_problem());
-        self.watchdog.sample(&self.node, self.now_ms, problems.collect());
+        self.watchdog.sample(&self.node.replica, self.now_ms, problems.collect());
         if self.now_ms >= self.warn_at_ms
-            && let Some(problem) = slow_for_timers(&self.node)
+            && let Some(problem) = slow_for_timers(&self.node.replica)
         {
             self.warn_at_ms = self.now_ms + WARNING_MS;
             tracing::warn!("{problem}; {}", problem.cause.advice());
@@ -39,13 +39,13 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
     /// Whether this node's threads and its disk allow it to lead.
     pub(super) fn is_fit(&self) -> bool {
-        !self.node.vitals.is_stalled() && !self.watchdog.is_log_failing()
+        !self.node.replica.vitals.is_stalled() && !self.watchdog.is_log_failing()
     }
 
     /// Why this process takes no part in its cluster.
     fn membership_problem(&self) -> Option<Problem> {
         let has_no_leader = || {
-            let view = self.node.control_plane.view();
+            let view = self.node.replica.control_plane.view();
             view.is_some_and(|view| view.state.is_managed() && view.raft_leader.is_none())
         };
         match (&self.halted, self.control.refusal()) {
@@ -68,22 +68,22 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// Gives up the lease, if a follower can take over. That needs no help from the threads that
     /// may be stuck, because no reply leaves without the lease.
     fn resign_if_unfit(&mut self) -> Result<(), ControlError> {
-        let (node, status) = (&self.node, self.node.control_plane.proposals.standing());
+        let (node, status) = (&self.node, self.node.replica.control_plane.proposals.standing());
         let has_lease = self.lease_until_ms.is_some_and(|until_ms| until_ms > 0);
         let is_current = |epoch: &_| *epoch == self.committed_epoch();
         let Some(epoch) = status.led.filter(is_current) else { return Ok(()) };
         if self.is_fit() || !has_lease || !self.may_fail_over() {
             return Ok(());
         }
-        let Err(problem) = readiness(node) else { return Ok(()) };
+        let Err(problem) = readiness(&node.replica) else { return Ok(()) };
         tracing::warn!("stepping down as leader: {problem}");
         let reason = match problem.cause {
             // Release 0.2.0 would take `status.end` as final for the other reasons.
-            _ if !node.feature_level.allows(FeatureLevel::V0_3) => ResignReason::Unclean,
+            _ if !node.replica.feature_level.allows(FeatureLevel::V0_3) => ResignReason::Unclean,
             Cause::DiskStalled | Cause::LogFailed => ResignReason::SickDisk,
             _ => ResignReason::StalledLoop,
         };
-        node.control_plane.lease.end();
+        node.replica.control_plane.lease.end();
         let mut out = Vec::new();
         self.control.resign(self.now_ms, epoch, status.end, None, reason, &mut out);
         self.execute(out)
@@ -95,12 +95,13 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let state = self.control.state();
         let policy = state.keyspaces.get(DEFAULT_KEYSPACE);
         let Some(shard) = state.shards.get(&self.control.shard()) else { return false };
-        let followers = self.node.replication.followers();
+        let followers = self.node.replica.replication.followers();
         let online = followers.iter().filter(|row| row.state.is_online()).map(|row| row.node);
         let online: Vec<_> = online.filter(|node| shard.electable.contains(node)).collect();
         // A node whose threads run reports its own log too.
         let reports = |node| {
-            online.contains(&node) || node == self.own.node && !self.node.vitals.is_stalled()
+            online.contains(&node)
+                || node == self.own.node && !self.node.replica.vitals.is_stalled()
         };
         let has_reports = match shard.acks {
             Acks::Async => 2 * online.len() >= shard.electable.len() - 1,

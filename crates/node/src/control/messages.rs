@@ -51,10 +51,10 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// A node in a REPLICAOF group has no cluster that others could join.
     fn may_be_joined(&self) -> bool {
         let node = &self.node;
-        let led = || node.control_plane.proposals.standing().led;
-        node.control_plane.is_managed()
+        let led = || node.replica.control_plane.proposals.standing().led;
+        node.replica.control_plane.is_managed()
             || (led().is_some_and(|epoch| epoch <= self.committed_epoch())
-                && node.replication.members().is_empty())
+                && node.replica.replication.members().is_empty())
     }
 
     /// Fails if another process holds this node's membership.
@@ -73,10 +73,10 @@ impl<N: ControlNetwork> ControlDriver<N> {
             return Ok(());
         }
         // A new region shares its level with the other regions, which may be older.
-        if self.node.regions.is_none() {
+        if self.node.replica.regions.is_none() {
             let nodes = self.discovery.seed_nodes(&self.network);
             let level = Discovery::founding_level(self.own.node, &nodes, &self.network);
-            self.node.set_founding_level(level)?;
+            self.node.replica.set_founding_level(level)?;
         }
         let start = setup::founding_state(&self.node, self.own.clone());
         // This node has not led since it started, so it needs an epoch that it has never used.

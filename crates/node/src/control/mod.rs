@@ -129,8 +129,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let ControlSetup { own, seeds, raft, member_table, options, .. } = setup;
         let options = ControlOptions {
             seed,
-            created_ms: node.manifest.get().map_or(0, ManifestFile::created_ms),
-            region: node.regions.as_ref().map(|regions| Region {
+            created_ms: node.replica.manifest.get().map_or(0, ManifestFile::created_ms),
+            region: node.replica.regions.as_ref().map(|regions| Region {
                 id: regions.map().own().0,
                 replication_factor: regions.map().copies(),
                 member_table,
@@ -141,15 +141,17 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let mut out = Vec::new();
         let mut control =
             Control::new(options, start, now_ms, &mut out).map_err(ControlError::Start)?;
-        let name = own_name(&node.settings);
+        let name = own_name(&node.replica.settings);
         control.set_name(name.clone());
-        control.set_predecessor(node.rejoin.predecessor.get().map(|it| it.node));
+        control.set_predecessor(node.replica.rejoin.predecessor.get().map(|it| it.node));
         if is_joining {
-            control.set_memory(node.joining_memory());
+            control.set_memory(node.replica.joining_memory());
             control.join(now_ms, seeds.clone(), &mut out);
         }
         let discovery = match control.is_joining() {
-            true => Discovery::new(&node.settings, &seeds, own.node, setup::rank(&node), now_ms),
+            true => {
+                Discovery::new(&node.replica.settings, &seeds, own.node, setup::rank(&node), now_ms)
+            }
             false => Discovery::default(),
         };
         let mut driver = ControlDriver {
@@ -197,11 +199,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
         let is_joining = self.control.is_joining();
         self.control.set_memory(if is_joining {
-            self.node.joining_memory()
+            self.node.replica.joining_memory()
         } else {
-            self.node.memory()
+            self.node.replica.memory()
         });
-        self.control.set_unread_changes(self.node.has_unread_changes());
+        self.control.set_unread_changes(self.node.replica.has_unread_changes());
         for message in &input.messages {
             self.on_message(message)?;
         }
@@ -218,7 +220,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
         self.submit_proposals()?;
         self.check_health()?;
-        self.jobs.extend(lock(&self.node.control_plane.log_check).take().map(StorageJob::Scrub));
+        self.jobs
+            .extend(lock(&self.node.replica.control_plane.log_check).take().map(StorageJob::Scrub));
         if self.control.deadline().is_some_and(|at_ms| at_ms <= self.now_ms) {
             let mut out = Vec::new();
             self.control.on_timeout(self.now_ms, &mut out);
@@ -234,8 +237,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// The latest time for the next step.
     #[must_use]
     pub fn deadline(&self) -> u64 {
-        let tick_ms =
-            if self.node.control_plane.is_managed() { TICK_MS } else { Watchdog::INTERVAL_MS };
+        let tick_ms = if self.node.replica.control_plane.is_managed() {
+            TICK_MS
+        } else {
+            Watchdog::INTERVAL_MS
+        };
         let lease_end = self.lease_until_ms.filter(|&until_ms| until_ms > self.now_ms);
         let deadlines = [self.control.deadline(), self.gossip_deadline(), lease_end];
         deadlines.into_iter().flatten().fold(self.now_ms + tick_ms, u64::min)
@@ -261,9 +267,9 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// Shows the granted lease to the workers, or that it has expired.
     fn publish_lease(&self) {
         if let Some(until_ms) = self.lease_until_ms {
-            self.node.renew_lease(until_ms);
+            self.node.replica.renew_lease(until_ms);
         }
-        if self.node.check_lease_expiry() {
+        if self.node.replica.check_lease_expiry() {
             tracing::warn!(
                 "leader lease expired: not serving until a majority of the cluster is reachable"
             );

@@ -26,7 +26,7 @@ pub(super) fn founding_policy(settings: &Settings) -> KeyspacePolicy {
 
 impl<N: ControlNetwork> ControlDriver<N> {
     fn is_member(&self) -> bool {
-        self.node.control_plane.is_managed() || self.control.state().is_managed()
+        self.node.replica.control_plane.is_managed() || self.control.state().is_managed()
     }
 
     /// Puts the committed policy in force on a cluster member.
@@ -37,21 +37,23 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if !self.control.is_start_agreed() || !self.is_member() {
             return;
         }
-        if let Some(Err(error)) = self.node.manifest.get().map(ManifestFile::set_member) {
+        if let Some(Err(error)) = self.node.replica.manifest.get().map(ManifestFile::set_member) {
             tracing::error!("cannot record cluster membership in the manifest: {error}");
         }
         if self.policy.replace(policy) == Some(policy) {
             return;
         }
         let pairs = ack_values(policy.acks);
-        for ((name, value), (_, own)) in pairs.iter().zip(ack_values(self.node.settings.policy())) {
+        for ((name, value), (_, own)) in
+            pairs.iter().zip(ack_values(self.node.replica.settings.policy()))
+        {
             if *value != own {
                 tracing::info!("the cluster's policy changes {name} from {own} to {value}");
             }
         }
         let pairs: Vec<(&[u8], &[u8])> =
             pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
-        if let Err(error) = self.node.set_config(&pairs) {
+        if let Err(error) = self.node.replica.set_config(&pairs) {
             tracing::error!("cannot apply the cluster's policy: {error:?}");
         }
     }
@@ -70,16 +72,16 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// it.
     pub(super) fn propose_own_record(&mut self, out: &mut Vec<Action>) {
         if self.record_request.is_some()
-            || !self.node.feature_level.allows(trefoil_clock::FeatureLevel::V0_3)
+            || !self.node.replica.feature_level.allows(trefoil_clock::FeatureLevel::V0_3)
             || !self.control.is_start_agreed()
         {
             return;
         }
         let (state, node) = (self.control.state(), self.own.node);
-        let priority = match (self.node.vitals.drain(), self.own.kind) {
+        let priority = match (self.node.replica.vitals.drain(), self.own.kind) {
             (Some(drain), _) => drain.as_priority(),
             (None, MemberKind::Data) => {
-                self.node.settings.replication.replica_priority.load(Relaxed)
+                self.node.replica.settings.replication.replica_priority.load(Relaxed)
             }
             (None, MemberKind::Witness | MemberKind::ReadReplica) => PRIORITY,
         };
@@ -99,7 +101,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
     /// Proposes a lone node's configuration, if it differs from the committed policy.
     pub(super) fn propose_own_policy(&mut self, out: &mut Vec<Action>) {
-        let acks = self.node.settings.policy();
+        let acks = self.node.replica.settings.policy();
         let state = self.control.state();
         let Some(&agreed) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
         if self.is_member()

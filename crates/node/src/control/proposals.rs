@@ -12,17 +12,17 @@ impl<N: ControlNetwork> ControlDriver<N> {
     pub(super) fn submit_proposals(&mut self) -> Result<(), ControlError> {
         let now_ms = self.now_ms;
         let mut out = Vec::new();
-        let free = self.node.settings.replication.failovers_free();
-        self.control.set_feature_level(self.node.feature_level.agreed());
+        let free = self.node.replica.settings.replication.failovers_free();
+        self.control.set_feature_level(self.node.replica.feature_level.agreed());
         self.control.limit_failovers(now_ms, free, &mut out);
         // This precedes the report, which shows that the node no longer leads, but not why.
-        if let Some(resigned) = self.node.control_plane.proposals.take_resigned() {
+        if let Some(resigned) = self.node.replica.control_plane.proposals.take_resigned() {
             self.lease_until_ms = None;
             let Resigned { epoch, end, to, reason } = resigned;
             self.control.resign(now_ms, epoch, end, to, reason, &mut out);
         }
-        let status = self.node.control_plane.proposals.standing();
-        if self.node.control_plane.is_managed() {
+        let status = self.node.replica.control_plane.proposals.standing();
+        if self.node.replica.control_plane.is_managed() {
             let report = self.local_report();
             self.control.on_local(now_ms, report, &mut out);
         } else if let Some(epoch) = status.led
@@ -30,14 +30,14 @@ impl<N: ControlNetwork> ControlDriver<N> {
         {
             self.control.advance(now_ms, epoch, &mut out);
         }
-        if let Some(wanted) = self.node.control_plane.proposals.take_electable() {
+        if let Some(wanted) = self.node.replica.control_plane.proposals.take_electable() {
             let Electable { epoch, nodes, acks } = wanted;
             self.control.propose_electable(now_ms, epoch, nodes, acks, &mut out);
         }
-        if self.node.control_plane.proposals.take_handover_aborted() {
+        if self.node.replica.control_plane.proposals.take_handover_aborted() {
             self.control.keep_leading(now_ms, &mut out);
         }
-        while let Some(queued) = self.node.control_plane.requests.take() {
+        while let Some(queued) = self.node.replica.control_plane.requests.take() {
             self.note_requested_policy(&queued.request);
             let id = self.control.request(now_ms, queued.request, &mut out);
             self.requests.insert(id, queued.id);
@@ -54,15 +54,15 @@ impl<N: ControlNetwork> ControlDriver<N> {
     }
 
     fn local_report(&self) -> LocalReport {
-        let status = self.node.control_plane.proposals.standing();
-        let followers = self.node.replication.followers();
+        let status = self.node.replica.control_plane.proposals.standing();
+        let followers = self.node.replica.replication.followers();
         let caught_up =
             followers.iter().filter(|row| row.is_member && row.state == FollowerState::Streaming);
         LocalReport {
             led: status.led,
             fenced: status.fenced,
             end: status.end,
-            applied: self.node.keyspace.sequencer().last_lsn(),
+            applied: self.node.replica.keyspace.sequencer().last_lsn(),
             whole: status.whole,
             intact: status.intact,
             healthy: self.is_fit(),

@@ -21,14 +21,15 @@ pub(super) struct Place {
 
 impl<N: ControlNetwork> ControlDriver<N> {
     pub(super) fn on_rejoin_message(&mut self, message: &Received) {
-        if let Some(reply) = rejoin::answer(&self.node, &message.body) {
+        if let Some(reply) = rejoin::answer(&self.node.replica, &message.body) {
             self.network.reply(message, &reply);
         }
     }
 
     /// Has the file rewritten, on a thread that may wait for the disk.
     pub(super) fn note_place(&mut self) {
-        let (replication, live) = (&self.node.replication, &self.node.control_plane.live);
+        let (replication, live) =
+            (&self.node.replica.replication, &self.node.replica.control_plane.live);
         let place = Place {
             is_registered: self.control.is_start_agreed() && !self.control.is_joining(),
             applied: self.control.applied(),
@@ -38,7 +39,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             is_ready: replication.is_ready(),
         };
         if self.place.replace(place) != Some(place) {
-            self.node.rejoin.note_change(place.is_registered);
+            self.node.replica.rejoin.note_change(place.is_registered);
         }
     }
 }

@@ -74,10 +74,10 @@ pub(super) fn founding_state(node: &Node, own: Member) -> ControlStart {
     ControlStart {
         own,
         raft: None,
-        cluster: node.replication.identity().cluster,
+        cluster: node.replica.replication.identity().cluster,
         shard: SHARD,
-        epoch: node.replication.epoch(),
-        policy: founding_policy(&node.settings),
+        epoch: node.replica.replication.epoch(),
+        policy: founding_policy(&node.replica.settings),
     }
 }
 
@@ -93,10 +93,10 @@ pub fn can_found(settings: &Settings) -> bool {
 
 /// This node's claim to be the founder.
 pub(super) fn rank(node: &Node) -> Rank {
-    let has_keys = !(0..TABLES).all(|db| node.keyspace.is_empty(db));
-    let has_history = node.keyspace.sequencer().last_lsn() > Lsn::ZERO;
-    match node.settings.backup.restores() {
-        _ if !can_found(&node.settings) => Rank::Witness,
+    let has_keys = !(0..TABLES).all(|db| node.replica.keyspace.is_empty(db));
+    let has_history = node.replica.keyspace.sequencer().last_lsn() > Lsn::ZERO;
+    match node.replica.settings.backup.restores() {
+        _ if !can_found(&node.replica.settings) => Rank::Witness,
         // A backup without keys can still have users and functions.
         true if has_history => Rank::HasData,
         // It would found an empty cluster in place of the restored one.

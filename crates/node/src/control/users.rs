@@ -61,24 +61,27 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let shard = state.shards.iter().find(|(shard, _)| is_source(**shard));
         let leader = shard.and_then(|(_, shard)| state.members.get(&shard.leader));
         if let Some(leader) = leader.filter(|leader| leader.node != self.own.node) {
-            let poll = [&[POLL], self.users.digest(self.node.keyspace.catalog())].concat();
+            let poll = [&[POLL], self.users.digest(self.node.replica.keyspace.catalog())].concat();
             self.network.send(USERS_CHANNEL, Some(leader.node), &leader.addresses.peers, &poll);
         }
     }
 
     pub(super) fn on_users_message(&mut self, message: &Received) {
         let Some(sender) = self.control.state().members.get(&message.node) else { return };
-        let (node, catalog) = (&self.node, self.node.keyspace.catalog());
+        let (node, catalog) = (&self.node, self.node.replica.keyspace.catalog());
         match (message.body.split_first(), sender.kind, self.own.kind) {
             (Some((&POLL, theirs)), MemberKind::Witness, MemberKind::Data) => {
-                let generation = node.replication.role_generation();
-                let leads = || node.replication.is_leading() && node.control_plane.lease.holds();
+                let generation = node.replica.replication.role_generation();
+                let leads = || {
+                    node.replica.replication.is_leading()
+                        && node.replica.control_plane.lease.holds()
+                };
                 if !leads() || self.users.digest(catalog) == theirs {
                     return;
                 }
                 let reply = [&[USERS], &encode(catalog)[..]].concat();
                 // A node that has stopped leading may have emptied its catalog for a full sync.
-                if leads() && node.replication.role_generation() == generation {
+                if leads() && node.replica.replication.role_generation() == generation {
                     self.network.reply(message, &reply);
                 }
             }
@@ -95,8 +98,9 @@ impl<N: ControlNetwork> ControlDriver<N> {
     }
 
     fn save_users(&mut self) {
-        let users = encode(self.node.keyspace.catalog());
-        let result = self.node.manifest.get().map_or(Ok(()), |it| it.save_witness_users(&users));
+        let users = encode(self.node.replica.keyspace.catalog());
+        let result =
+            self.node.replica.manifest.get().map_or(Ok(()), |it| it.save_witness_users(&users));
         let was_unsaved = std::mem::replace(&mut self.users.is_unsaved, result.is_err());
         if let (Err(error), false) = (result, was_unsaved) {
             tracing::error!("cannot store the cluster's ACL users, retrying: {error}");

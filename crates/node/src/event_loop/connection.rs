@@ -110,8 +110,8 @@ impl<'n> Released<'n> {
     pub(super) fn of(node: &'n Node, role_generation: u64, usual: Lsn) -> Released<'n> {
         // In this order: a node that has stopped leading needs no lease.
         let has_lease = usual > Lsn::ZERO
-            || (node.control_plane.lease.holds()
-                && node.replication.role_generation() == role_generation);
+            || (node.replica.control_plane.lease.holds()
+                && node.replica.replication.role_generation() == role_generation);
         Released { usual, has_lease, node: Some((node, role_generation)), by_shard: None }
     }
 
@@ -123,7 +123,8 @@ impl<'n> Released<'n> {
 
     /// Whether more replies can be released than when this value was computed.
     pub(super) fn is_outdated(self, node: &Node) -> bool {
-        node.released() > self.usual || (!self.has_lease && node.control_plane.lease.holds())
+        node.replica.released() > self.usual
+            || (!self.has_lease && node.replica.control_plane.lease.holds())
     }
 
     fn covers(self, wait: &Wait) -> bool {
@@ -135,7 +136,8 @@ impl<'n> Released<'n> {
         match (holders, self.node) {
             // After a role change, nothing is sent until the loop has handled that change.
             (Some(quorum), Some((node, role_generation))) => {
-                let read = || node.released_in(role_generation, holders).unwrap_or(Lsn::ZERO);
+                let read =
+                    || node.replica.released_in(role_generation, holders).unwrap_or(Lsn::ZERO);
                 let cached = self.by_shard.and_then(|positions| positions.of(quorum));
                 cached.map_or_else(read, |position| *position.get_or_init(read))
             }
@@ -171,7 +173,7 @@ const UNWRITTEN: &str = "UNKNOWN the reply depends on a write that cannot be log
 /// lease alone.
 #[inline]
 pub(super) fn awaited_record(lsn: Lsn, node: &Node) -> Lsn {
-    if lsn == Lsn(1) { lsn.min(node.keyspace.sequencer().last_lsn()) } else { lsn }
+    if lsn == Lsn(1) { lsn.min(node.replica.keyspace.sequencer().last_lsn()) } else { lsn }
 }
 
 /// The outcome of writing a connection's output.
@@ -288,11 +290,15 @@ impl Connection {
         }
         self.forget_released(released);
         let is_deposed = |wait: &Wait| {
-            released.node.zip(wait.holders).is_some_and(|((node, _), it)| node.is_deposed(it))
+            released
+                .node
+                .zip(wait.holders)
+                .is_some_and(|((node, _), it)| node.replica.is_deposed(it))
         };
         let is_unwritten = |wait: &Wait| {
             released.node.is_some_and(|(node, _)| {
-                node.log.health() == LogHealth::Stalled && wait.lsn > node.log.appended()
+                node.replica.log.health() == LogHealth::Stalled
+                    && wait.lsn > node.replica.log.appended()
             })
         };
         let is_late = |wait: &Wait| {

@@ -31,7 +31,7 @@ impl EventLoop {
     /// Closes the largest connections of all workers until the rest fit into `maxmemory-clients`.
     pub(super) fn evict_for_memory(&self) {
         let node = &self.worker.node;
-        let Some(limit) = node.settings.clients_memory_max() else { return };
+        let Some(limit) = node.replica.settings.clients_memory_max() else { return };
         let all = node.clients.all().into_iter();
         let exempt = [Mark::NO_EVICT, Mark::DETACHED];
         let evictable = all.filter(|record| !exempt.iter().any(|mark| record.is_marked(*mark)));

@@ -122,7 +122,7 @@ impl EventLoop {
         mailboxes: Arc<Mailboxes>,
         environment: Box<dyn Environment>,
     ) -> EventLoop {
-        assert!(worker.index < worker.node.workers, "the worker belongs to its node");
+        assert!(worker.index < worker.replica.workers, "the worker belongs to its node");
         EventLoop {
             timers: Timers::new(),
             links: Links::default(),
@@ -195,7 +195,7 @@ impl EventLoop {
     /// Takes one turn.
     pub fn step(&mut self) {
         assert!(self.scripts.running.is_none(), "turns do not nest");
-        self.worker.node.vitals.on_worker_turn(self.worker.index);
+        self.worker.replica.vitals.on_worker_turn(self.worker.index);
         self.wake_up();
         self.read_links();
         if matches!(self.phase, Phase::Draining { .. }) {
@@ -254,13 +254,13 @@ impl EventLoop {
     }
 
     fn run_turn(&mut self) {
-        let begun = self.worker.node.timing.is_on().then(Instant::now);
+        let begun = self.worker.replica.timing.is_on().then(Instant::now);
         let now_ms = self.environment.wall_ms();
         self.worker.begin_turn(now_ms);
         self.check_role_generation();
         self.close_revoked();
         self.leave_moved_channels();
-        self.turn.begin(&self.worker.node.settings, self.timers.now_s(now_ms));
+        self.turn.begin(&self.worker.replica.settings, self.timers.now_s(now_ms));
         self.relay();
         self.retry_timed_out(now_ms);
         self.run_parked();
@@ -269,10 +269,10 @@ impl EventLoop {
         self.run_timers(now_ms);
         match self.worker.end_turn() {
             Wake::None => {}
-            Wake::One(seat) if seat < self.worker.node.workers => self.mailboxes.of(seat).wake(),
-            Wake::One(seat) => self.worker.node.wake(Wake::One(seat)),
+            Wake::One(seat) if seat < self.worker.replica.workers => self.mailboxes.of(seat).wake(),
+            Wake::One(seat) => self.worker.replica.wake(Wake::One(seat)),
             Wake::All => {
-                self.worker.node.applier.wake();
+                self.worker.replica.applier.wake();
                 self.worker.node.post.wake_peers();
                 self.mailboxes.wake_all_but(self.worker.index);
                 // Connections that were parked while another held the exclusive gate can continue
@@ -287,7 +287,7 @@ impl EventLoop {
         self.needs_turn |= self.can_relay();
         self.mark_ready();
         if let Some(begun) = begun {
-            self.worker.node.timing.on_event(Slow::EventLoop, begun.elapsed());
+            self.worker.replica.timing.on_event(Slow::EventLoop, begun.elapsed());
         }
     }
 
@@ -362,17 +362,17 @@ impl EventLoop {
 
     /// After a role change, answers the writes that were not committed with -UNKNOWN.
     fn check_role_generation(&mut self) {
-        let role_generation = self.worker.node.replication.role_generation();
+        let role_generation = self.worker.replica.replication.role_generation();
         if role_generation == self.role_generation {
             return;
         }
-        let final_commit = self.worker.node.replication.final_commit(self.role_generation);
+        let final_commit = self.worker.replica.replication.final_commit(self.role_generation);
         self.role_generation = role_generation;
         self.retry_all_blocked();
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let unknown = connection.fail_uncommitted_replies(final_commit);
-            self.worker.node.replication.unknown.fetch_add(unknown, Relaxed);
+            self.worker.replica.replication.unknown.fetch_add(unknown, Relaxed);
             connection.enlist(key, &mut self.flush);
         }
     }

@@ -20,7 +20,7 @@ impl EventLoop {
     /// The newest record whose dependent replies may be sent.
     pub(super) fn released(&mut self) -> Lsn {
         loop {
-            match self.worker.node.released_in(self.role_generation, None) {
+            match self.worker.replica.released_in(self.role_generation, None) {
                 Some(released) => return released,
                 None => self.check_role_generation(),
             }
@@ -34,8 +34,8 @@ impl EventLoop {
             return;
         }
         let node = &self.worker.node;
-        if !(self.environment.can_write_log() && node.releases_on_write()) {
-            return node.log.pass_on();
+        if !(self.environment.can_write_log() && node.replica.releases_on_write()) {
+            return node.replica.log.pass_on();
         }
         if self.parked.is_empty() {
             // The flush looks at all waiting replies anyway, so the write need not wake this
@@ -47,10 +47,10 @@ impl EventLoop {
     }
 
     pub(super) fn flush(&mut self) {
-        let (node, releases) = (Arc::clone(&self.worker.node), self.worker.node.releases());
+        let (node, releases) = (Arc::clone(&self.worker.node), self.worker.replica.releases());
         let usual = self.released();
-        let logged = node.acknowledged();
-        let by_shard = node.regions.as_ref().map(|_| ShardPositions::default());
+        let logged = node.replica.acknowledged();
+        let by_shard = node.replica.regions.as_ref().map(|_| ShardPositions::default());
         let released = Released::of(&node, self.role_generation, usual);
         let released = by_shard.as_ref().map_or(released, |positions| released.cached(positions));
         let mut flush = std::mem::take(&mut self.flush);
@@ -88,8 +88,8 @@ impl EventLoop {
             let mailbox = self.mailboxes.of(self.worker.index);
             mailbox.expect_durable();
             if released.is_outdated(&node)
-                || node.releases() != releases
-                || (by_shard.is_some() && node.acknowledged() != logged)
+                || node.replica.releases() != releases
+                || (by_shard.is_some() && node.replica.acknowledged() != logged)
                 || self.worker.router().has_seen_less_than_applied()
                 || self.worker.router().has_missed_a_change()
             {
@@ -125,7 +125,7 @@ impl EventLoop {
     /// Updates the backpressure of a connection that has unsent output, or had some until now.
     pub(super) fn on_pending(&mut self, key: usize) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let limits = OutputLimits::of(&connection.session, &self.worker.node.settings);
+        let limits = OutputLimits::of(&connection.session, &self.worker.replica.settings);
         let was_slow = connection.backlog.is_some();
         if let Some(overrun) = connection.on_pending(&limits, self.timers.now_s) {
             tracing::warn!(
@@ -148,10 +148,10 @@ impl EventLoop {
 
     /// Appends a message to the output of its recipients that are still connected and subscribed.
     pub(super) fn deliver(&mut self, delivery: &Delivery) {
-        let gate = delivery.depends_on.filter(|_| self.worker.node.is_gated());
+        let gate = delivery.depends_on.filter(|_| self.worker.replica.is_gated());
         // A lease is checked when the message leaves.
         let is_released = gate.is_some_and(|lsn| {
-            !self.worker.node.control_plane.lease.is_required() && lsn <= self.released()
+            !self.worker.replica.control_plane.lease.is_required() && lsn <= self.released()
         });
         for address in delivery.to.iter() {
             let key = address.slot as usize;

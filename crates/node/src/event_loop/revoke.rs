@@ -28,7 +28,7 @@ impl EventLoop {
             return;
         }
         let node = &self.worker.node;
-        let Some(table) = node.sharding.table() else { return };
+        let Some(table) = node.replica.sharding.table() else { return };
         for (key, connection) in &mut self.connections {
             let (session, out) = (&mut connection.session, &mut connection.out);
             if session.leave_moved_channels(&node.hub, &table.owned, out) {

@@ -62,7 +62,7 @@ impl EventLoop {
         if self.timers.is_due() {
             self.worker.on_tick();
             if self.worker.index == 0 {
-                self.worker.node.tracking.on_tick(&self.worker.node);
+                self.worker.node.tracking.on_tick(&self.worker.replica);
                 self.evict_for_memory();
             }
             self.sweep(now_ms);
@@ -81,8 +81,8 @@ impl EventLoop {
     /// Checks this tick's share of the connections. Idle ones free their buffers, or time out.
     fn sweep(&mut self, now_ms: u64) {
         let mut idle_upstreams = Vec::new();
-        let timeout_s = self.worker.node.settings.timeout_seconds.load(Relaxed);
-        let state_bytes_max = self.worker.node.settings.client_query_buffer_limit.load(Relaxed);
+        let timeout_s = self.worker.replica.settings.timeout_seconds.load(Relaxed);
+        let state_bytes_max = self.worker.replica.settings.client_query_buffer_limit.load(Relaxed);
         for key in (self.timers.phase..self.connections.capacity()).step_by(PHASES) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let idle_s = self.timers.now_s.saturating_sub(connection.active_s);
@@ -106,7 +106,7 @@ impl EventLoop {
 
     /// Replaces replies that have waited too long for acknowledgements with -UNKNOWN.
     fn fail_overdue_replies(&mut self, now_ms: u64) {
-        let timeout_ms = self.worker.node.settings.freshness.ack_timeout_ms.load(Relaxed);
+        let timeout_ms = self.worker.replica.settings.freshness.ack_timeout_ms.load(Relaxed);
         // Even without a timeout, replies are given up on a deposed shard primary or a stalled log.
         let timeout_ms = if timeout_ms == 0 { u64::MAX } else { timeout_ms };
         if self.waiting.is_empty() {
@@ -119,7 +119,7 @@ impl EventLoop {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let unknown = connection.fail_overdue_replies(released, now_ms, timeout_ms);
             if unknown > 0 {
-                node.replication.unknown.fetch_add(unknown, Relaxed);
+                node.replica.replication.unknown.fetch_add(unknown, Relaxed);
             }
             connection.enlist(key, &mut self.flush);
         }

@@ -279,7 +279,7 @@ impl Turn {
         // A reply does not wait for a record that is already released. A lease must be checked
         // after the command has run, so under a lease every reply waits.
         let asks = worker.executor.is_gated() && !worker.executor.is_leased();
-        let released = if asks { worker.node.released() } else { Lsn::ZERO };
+        let released = if asks { worker.replica.released() } else { Lsn::ZERO };
         let mut start = 0;
         while start < self.commands.len() {
             let end = self.commands.len().min(start + PREFETCH);
@@ -304,7 +304,7 @@ impl Turn {
                     bytes_of(command, source, &self.scratch, &self.lines, &connection.input);
                 let args = args_of(command, bytes, &self.spans);
                 let position = connection.out.position();
-                let is_queued = connection.is_forwarding() && worker.node.regions.is_some();
+                let is_queued = connection.is_forwarding() && worker.replica.regions.is_some();
                 let Connection { session, out, upstream, .. } = connection;
                 let ran = match upstream {
                     _ if is_tracking => worker.run_tracked(session, args, prepared, out),

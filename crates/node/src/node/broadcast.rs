@@ -30,23 +30,23 @@ impl Node {
         payload: &[u8],
         relay: Option<Relay>,
     ) -> usize {
-        let after = self.keyspace.sequencer().last_lsn();
+        let after = self.replica.keyspace.sequencer().last_lsn();
         let origin = match relay {
             Some(Relay::Follower(node)) => Some(node),
             Some(Relay::Peer) | None => None,
         };
         let posted = || Posted { kind, channel: channel.into(), payload: payload.into(), after };
-        if self.outbox.is_wanted() {
-            self.outbox.put_from(posted(), origin);
+        if self.replica.outbox.is_wanted() {
+            self.replica.outbox.put_from(posted(), origin);
             self.post.wake_peers();
         }
-        if relay != Some(Relay::Peer) || self.regions.is_some() {
+        if relay != Some(Relay::Peer) || self.replica.regions.is_some() {
             self.taps.put(posted, origin);
         }
-        let travels_on = match self.replication.is_leading() {
+        let travels_on = match self.replica.replication.is_leading() {
             true => {
-                let crosses_shards = kind == Kind::Plain && self.sharding.is_enabled();
-                let crosses_regions = self.regions.is_some() && is_presence(channel);
+                let crosses_shards = kind == Kind::Plain && self.replica.sharding.is_enabled();
+                let crosses_regions = self.replica.regions.is_some() && is_presence(channel);
                 relay != Some(Relay::Peer)
                     && (crosses_shards || crosses_regions || self.publishes_to_peers())
             }
@@ -62,25 +62,25 @@ impl Node {
     /// The leaders of other shards or regions, or the leaderless nodes, that this leader sends
     /// messages to.
     pub(crate) fn message_peers(&self) -> Vec<NodeId> {
-        if !self.replication.is_leading() {
+        if !self.replica.replication.is_leading() {
             return Vec::new();
         }
-        let regions = self.regions.iter().filter(|_| self.publishes_to_peers());
+        let regions = self.replica.regions.iter().filter(|_| self.publishes_to_peers());
         let peers = regions.flat_map(|regions| regions.reachable_peers());
         peers.chain(self.other_shard_leaders()).map(|home| home.node).collect()
     }
 
     /// The leaders of the regions that receive only editors' presence from this leader.
     pub(crate) fn presence_peers(&self) -> Vec<NodeId> {
-        let is_needed = self.replication.is_leading() && !self.publishes_to_peers();
-        let regions = self.regions.iter().filter(|_| is_needed);
+        let is_needed = self.replica.replication.is_leading() && !self.publishes_to_peers();
+        let regions = self.replica.regions.iter().filter(|_| is_needed);
         regions.flat_map(|regions| regions.reachable_peers()).map(|home| home.node).collect()
     }
 
     /// The leaders of the other shards.
     #[must_use]
     pub fn other_shard_leaders(&self) -> Vec<Arc<Home>> {
-        let Some(table) = self.sharding.table() else { return Vec::new() };
+        let Some(table) = self.replica.sharding.table() else { return Vec::new() };
         let others =
             table.leaders.iter().filter(|(id, it)| **id != table.own && it.epoch.is_some());
         others.map(|(_, leader)| Arc::new(Home::from(leader))).collect()
@@ -90,14 +90,14 @@ impl Node {
     /// with `publish-across-regions`.
     #[must_use]
     pub fn publishes_to_peers(&self) -> bool {
-        let crosses_regions = self.settings.network.publish_across_regions.load(Relaxed);
-        self.is_leaderless() || (self.regions.is_some() && crosses_regions)
+        let crosses_regions = self.replica.settings.network.publish_across_regions.load(Relaxed);
+        self.is_leaderless() || (self.replica.regions.is_some() && crosses_regions)
     }
 
     /// Whether commands use quorums or a placement, so that no single node has all writes.
     pub fn is_leaderless(&self) -> bool {
-        self.regions.as_ref().is_some_and(|regions| {
-            let quorums = self.quorums();
+        self.replica.regions.as_ref().is_some_and(|regions| {
+            let quorums = self.replica.quorums();
             quorums.reads.max(quorums.writes) > 1 || regions.map().copies().is_some()
         })
     }
@@ -105,8 +105,8 @@ impl Node {
     /// The number of regions or leaderless nodes that store each key. `None` with a single leader.
     #[must_use]
     pub fn replica_count(&self) -> Option<usize> {
-        let Some(regions) = &self.regions else { return self.proxy.get()?.view().replicas };
-        if self.replication.is_leading() {
+        let Some(regions) = &self.replica.regions else { return self.proxy.get()?.view().replicas };
+        if self.replica.replication.is_leading() {
             return Some(regions.quorum.replicas());
         }
         // A follower does not see new members connect.

@@ -24,12 +24,12 @@ impl Node {
     /// outcome is set, unless it is set on return.
     pub(crate) fn start_census(&self, query: Query, scope: Scope, worker: u32) -> Outcome {
         let tally = self.hub.tally(&query);
-        let has_followers = self.outbox.is_wanted() || self.taps.is_tapped();
+        let has_followers = self.replica.outbox.is_wanted() || self.taps.is_tapped();
         // Followers' streams can be on any worker. The first worker opens all others.
         let workers = match scope {
             Scope::Node => 0,
-            _ if !self.feature_level.allows(FeatureLevel::V0_3) => 0,
-            _ if self.replication.is_leading() && has_followers => self.workers,
+            _ if !self.replica.feature_level.allows(FeatureLevel::V0_3) => 0,
+            _ if self.replica.replication.is_leading() && has_followers => self.replica.workers,
             Scope::Followers => 0,
             Scope::Cluster { .. } => {
                 usize::from(self.census_leader().is_some() || !self.message_peers().is_empty())
@@ -48,10 +48,12 @@ impl Node {
     /// The leader that this follower receives messages from, if it can take part in a census.
     pub(crate) fn census_leader(&self) -> Option<NodeId> {
         // A new follower requires its leader's level before it learns that the level is in force.
-        if self.replication.is_leading() || self.feature_level.required() < FeatureLevel::V0_3 {
+        if self.replica.replication.is_leading()
+            || self.replica.feature_level.required() < FeatureLevel::V0_3
+        {
             return None;
         }
-        self.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node
+        self.replica.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node
     }
 
     /// Prepares for a subscription. Returns false while a follower opens its first census stream,

@@ -13,8 +13,8 @@ use super::Node;
 impl Node {
     fn load(&self) -> Load {
         let at_most = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
-        let percent =
-            (self.keyspace.used_memory() * 100).checked_div(self.settings.maxmemory.load(Relaxed));
+        let percent = (self.replica.keyspace.used_memory() * 100)
+            .checked_div(self.replica.settings.maxmemory.load(Relaxed));
         Load {
             commands_per_second: at_most(self.counters.rates().commands),
             connections: at_most(self.client_counts.open()),
@@ -25,11 +25,11 @@ impl Node {
     /// The metadata that this node gossips about itself.
     #[must_use]
     pub fn about(&self, own: &Member, raft_leader: Option<NodeId>) -> Metadata {
-        let standing = self.control_plane.proposals.standing();
+        let standing = self.replica.control_plane.proposals.standing();
         let seat = if standing.led.is_some() { ShardRole::Leader } else { ShardRole::Follower };
         let shard = ShardClock {
             keyspace: DEFAULT_KEYSPACE.to_owned(),
-            shard: self.sharding.shard(),
+            shard: self.replica.sharding.shard(),
             role: seat,
             epoch: standing.end.epoch,
             lsn: standing.end.lsn,
@@ -41,8 +41,10 @@ impl Node {
         };
         Metadata {
             client: client(own.addresses.client_port),
-            client_tls: u16::try_from(self.settings.tls_port.load(Relaxed)).ok().and_then(client),
-            sentinel_port: Some(self.settings.process.sentinel_port.load(Relaxed) as u16)
+            client_tls: u16::try_from(self.replica.settings.tls_port.load(Relaxed))
+                .ok()
+                .and_then(client),
+            sentinel_port: Some(self.replica.settings.process.sentinel_port.load(Relaxed) as u16)
                 .filter(|&port| port != 0),
             region: own.location.region.clone(),
             zone: own.location.zone.clone(),
@@ -53,7 +55,7 @@ impl Node {
             },
             shards: if own.kind.has_data() { vec![shard] } else { Vec::new() },
             load: self.load(),
-            disk: match self.log.health() {
+            disk: match self.replica.log.health() {
                 LogHealth::Writing => DiskHealth::Healthy,
                 LogHealth::Refusing | LogHealth::Stalled => DiskHealth::Failing,
             },

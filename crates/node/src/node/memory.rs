@@ -74,8 +74,10 @@ impl Node {
     /// The bytes of data above the limit that eviction has yet to free.
     #[must_use]
     pub fn eviction_backlog(&self) -> u64 {
-        match self.settings.evicts() {
-            true => self.keyspace.memory().saturating_sub(self.settings.data_limit()),
+        match self.replica.settings.evicts() {
+            true => {
+                self.replica.keyspace.memory().saturating_sub(self.replica.settings.data_limit())
+            }
             false => 0,
         }
     }

@@ -41,7 +41,7 @@ pub use slot_errors::SlotErrors;
 pub use taps::{Tap, Taps};
 pub use users::load_users;
 
-/// A replica that serves clients. It dereferences to its [`Replica`].
+/// A replica that serves clients.
 pub struct Node {
     /// The store, the log and the replication state.
     pub replica: Arc<Replica>,
@@ -92,20 +92,14 @@ pub struct Node {
     pub http: std::sync::OnceLock<std::net::SocketAddr>,
 }
 
-impl std::ops::Deref for Node {
-    type Target = Replica;
-
-    #[inline]
-    fn deref(&self) -> &Replica {
-        &self.replica
-    }
-}
-
 impl Node {
     /// A session token for a position in this node's log, without a version vector.
     #[must_use]
     pub fn token_for(&self, position: Position) -> Token {
-        Token { shard: self.sharding.shard(), ..Token::new(self.replication.cluster(), position) }
+        Token {
+            shard: self.replica.sharding.shard(),
+            ..Token::new(self.replica.replication.cluster(), position)
+        }
     }
 
     /// Takes a connection out of the registry, before `Mail::Kill` has its worker close it. Returns

@@ -52,12 +52,12 @@ impl Proxy {
 impl Node {
     /// Whether this node is a follower that a proxy may read from.
     pub(crate) fn serves_proxy_reads(&self) -> bool {
-        let replication = &self.replication;
+        let replication = &self.replica.replication;
         replication.role() == Role::Following
             && replication.is_ready()
             && replication.leader().is_some_and(|link| link.state == LinkState::Streaming)
-            && !self.settings.replication.is_witness()
-            && !self.sharding.is_enabled()
+            && !self.replica.settings.replication.is_witness()
+            && !self.replica.sharding.is_enabled()
             && !self.is_leaderless()
     }
 

@@ -28,7 +28,7 @@ impl Node {
         let users = self.users();
         let account = users.default_account();
         account.user.passwords.is_some()
-            || (account.uses_requirepass && has_requirepass(&self.settings))
+            || (account.uses_requirepass && has_requirepass(&self.replica.settings))
     }
 
     /// Whether the default user comes from `aclfile`. Unauthenticated links then need the client's
@@ -40,18 +40,18 @@ impl Node {
 
     #[inline]
     pub(crate) fn users_version(&self) -> u64 {
-        self.keyspace.catalog().version(Namespace::Users)
+        self.replica.keyspace.catalog().version(Namespace::Users)
     }
 
     /// Returns the current users, rebuilding them if the catalog has changed.
     pub fn users(&self) -> Arc<Users> {
         let mut users = self.acl.lock();
         while users.version != self.users_version() && self.has_complete_catalog() {
-            let rebuilt = users.rebuilt(self.keyspace.catalog());
+            let rebuilt = users.rebuilt(self.replica.keyspace.catalog());
             if self.has_complete_catalog() && rebuilt.version == self.users_version() {
                 *users = Arc::new(rebuilt);
                 // Each worker closes its connections that have lost access.
-                self.wake(Wake::All);
+                self.replica.wake(Wake::All);
             }
         }
         Arc::clone(&users)
@@ -60,10 +60,10 @@ impl Node {
     /// A full sync empties the catalog for a while. The previous users stay in force meanwhile,
     /// because an empty catalog would bring back the unrestricted default user.
     fn has_complete_catalog(&self) -> bool {
-        match self.replication.role() {
-            _ if self.settings.replication.is_witness() => true,
+        match self.replica.replication.role() {
+            _ if self.replica.settings.replication.is_witness() => true,
             Role::Loading => false,
-            Role::Following => self.replication.is_ready(),
+            Role::Following => self.replica.replication.is_ready(),
             Role::Leading | Role::Recovering | Role::Deposed => true,
         }
     }
@@ -89,7 +89,7 @@ impl Node {
     /// later.
     pub(crate) fn await_users_on_proxy(&self) {
         if self.proxy.get().is_some() {
-            self.await_users_at(self.control_plane.lease.now_ms() + 1);
+            self.await_users_at(self.replica.control_plane.lease.now_ms() + 1);
         }
     }
 
@@ -99,7 +99,9 @@ impl Node {
         } else {
             self.acl.awaited_mark.store(mark, Relaxed);
         }
-        self.acl.awaited_until_ms.store(self.control_plane.lease.now_ms() + AWAIT_MS_MAX, Relaxed);
+        self.acl
+            .awaited_until_ms
+            .store(self.replica.control_plane.lease.now_ms() + AWAIT_MS_MAX, Relaxed);
     }
 
     /// Returns whether such a change has yet to be applied here.
@@ -107,11 +109,11 @@ impl Node {
         let until_ms = self.acl.awaited_until_ms.load(Relaxed);
         let applied = || match self.proxy.get() {
             Some(proxy) => proxy.users_asked_ms.load(Relaxed),
-            None => self.keyspace.sequencer().last_lsn().0,
+            None => self.replica.keyspace.sequencer().last_lsn().0,
         };
         until_ms != 0
             && applied() < self.acl.awaited_mark.load(Relaxed)
-            && self.control_plane.lease.now_ms() < until_ms
+            && self.replica.control_plane.lease.now_ms() < until_ms
     }
 }
 
@@ -121,9 +123,9 @@ impl Node {
 /// # Errors
 /// The file cannot be read or has an invalid line.
 pub fn load_users(node: &Node) -> Result<(), String> {
-    let settings = &node.settings;
+    let settings = &node.replica.settings;
     let from_file = file::configured(settings)?.into_iter().map(Arc::new).collect();
-    let users = Users::from_file(from_file, node.keyspace.catalog());
+    let users = Users::from_file(from_file, node.replica.keyspace.catalog());
     let (source, remedy) = match file::path(settings) {
         Some(_) => ("aclfile", "ACL LOAD"),
         None => ("the configuration", "ACL SETUSER"),

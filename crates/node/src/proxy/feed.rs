@@ -13,7 +13,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Encodes the next messages whose preceding writes are committed.
 #[must_use]
 pub fn take_batch(node: &Node, tap: &Tap) -> Vec<u8> {
-    let committed = if node.is_gated() { node.released() } else { Lsn(u64::MAX) };
+    let committed = if node.replica.is_gated() { node.replica.released() } else { Lsn(u64::MAX) };
     let mut batch = Vec::new();
     while batch.len() < BATCH_BYTES
         && let Some(posted) = tap.queue.take(committed)

@@ -90,17 +90,21 @@ pub(super) struct Reporter {
 impl Reporter {
     /// Encodes the next report. The proxy adopts its levels, so they are capped at `link_level`.
     pub(super) fn report(&mut self, node: &Node, link_level: FeatureLevel) -> Vec<u8> {
-        let Levels { required, agreed } = node.feature_level.report().levels;
+        let Levels { required, agreed } = node.replica.feature_level.report().levels;
         let report = Report {
             node: node.id,
-            cluster: node.replication.cluster(),
-            control_cluster: node.control_plane.view().map(|view| view.state.cluster),
-            region: node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own()),
-            zone: read(&node.settings.replication.zone),
+            cluster: node.replica.replication.cluster(),
+            control_cluster: node.replica.control_plane.view().map(|view| view.state.cluster),
+            region: node
+                .replica
+                .regions
+                .as_ref()
+                .map_or(RegionId(0), |regions| regions.map().own()),
+            zone: read(&node.replica.settings.replication.zone),
             levels: Levels { required: required.min(link_level), agreed: agreed.min(link_level) },
             is_leaderless: node.is_leaderless(),
             has_renames: TABLE.has_renames(),
-            databases: node.keyspace.databases,
+            databases: node.replica.keyspace.databases,
             serves_reads: node.serves_proxy_reads(),
             control: self.control(node),
             leading: self.leading(node),
@@ -111,7 +115,7 @@ impl Reporter {
     }
 
     fn control(&mut self, node: &Node) -> Option<ControlUpdate> {
-        let view = node.control_plane.view().filter(|view| view.state.is_managed())?;
+        let view = node.replica.control_plane.view().filter(|view| view.state.is_managed())?;
         let version = (view.state.incarnation.count, view.index.0);
         (self.control.replace(version) != Some(version)).then(|| ControlUpdate {
             version,
@@ -121,16 +125,16 @@ impl Reporter {
     }
 
     fn leading(&mut self, node: &Node) -> Option<Leading> {
-        let (sent, replication) = (self.history.take(), &node.replication);
+        let (sent, replication) = (self.history.take(), &node.replica.replication);
         let generation = replication.role_generation();
-        if !replication.is_leading() || !node.control_plane.lease.holds() {
+        if !replication.is_leading() || !node.replica.control_plane.lease.holds() {
             return None;
         }
-        let (epoch, last) = (replication.epoch(), node.keyspace.sequencer().last_lsn());
+        let (epoch, last) = (replication.epoch(), node.replica.keyspace.sequencer().last_lsn());
         let version = (generation, epoch, node.users_version(), requirepass_hash(node));
         let history = (sent.as_ref() != Some(&version)).then(|| {
             let mut users = Vec::new();
-            let catalog = node.keyspace.catalog();
+            let catalog = node.replica.keyspace.catalog();
             catalog.encode_some(|namespace, _| namespace == Namespace::Users, &mut users);
             let describe = |it: &Arc<Account>| (it.name.to_vec(), it.user.describe());
             let file_users = node.users().from_file.iter().map(describe).collect();
@@ -144,6 +148,6 @@ impl Reporter {
 }
 
 pub(super) fn requirepass_hash(node: &Node) -> Option<Vec<u8>> {
-    let password = read(&node.settings.requirepass);
+    let password = read(&node.replica.settings.requirepass);
     (!password.is_empty()).then(|| password_hash(&password))
 }

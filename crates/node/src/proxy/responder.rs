@@ -55,7 +55,7 @@ impl Responder {
         if self.unsent.is_empty() {
             let batch = feed::take_batch(&self.node, &self.tap);
             // Checked afterwards: a later role's commit position says nothing about the batch.
-            let replication = &self.node.replication;
+            let replication = &self.node.replica.replication;
             if !replication.is_leading() || replication.role_generation() != generation {
                 return Action::Close;
             }
@@ -78,7 +78,7 @@ impl LinkEnd for Responder {
             }
             Some(MESSAGES) => {
                 self.node.taps.add(&self.tap);
-                self.feed_generation = Some(self.node.replication.role_generation());
+                self.feed_generation = Some(self.node.replica.replication.role_generation());
             }
             Some(_) => return Err("its request is unknown".into()),
             None => {}

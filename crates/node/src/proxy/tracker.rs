@@ -114,9 +114,9 @@ impl Tracker {
     pub(super) fn new(node: &Node, seeds: Vec<Contact>) -> Tracker {
         node.proxy.get_or_init(Default::default);
         // Forwarding waits for a new leader only in a managed cluster.
-        node.control_plane.set_managed(true);
-        node.replication.set_role(Role::Following);
-        node.update_write_admission();
+        node.replica.control_plane.set_managed(true);
+        node.replica.replication.set_role(Role::Following);
+        node.replica.update_write_admission();
         Tracker {
             seeds,
             links: BTreeMap::new(),
@@ -200,15 +200,15 @@ impl Tracker {
         }
         if is_sharded {
             // Each shard has its own log, so no single epoch table can judge a session.
-            node.replication.set_epochs(EpochTable::default());
+            node.replica.replication.set_epochs(EpochTable::default());
         }
-        node.sharding.set_state(&state, if is_sharded { NO_SHARD } else { FIRST_SHARD });
+        node.replica.sharding.set_state(&state, if is_sharded { NO_SHARD } else { FIRST_SHARD });
         if let Some(leader) = leader {
             let addresses = &leader.addresses;
             self.follow(node, leader.node, (addresses.client_host.clone(), addresses.client_port));
         }
         self.control = Some(Control { version, voters, state });
-        node.note_answer();
+        node.replica.note_answer();
     }
 
     /// Without a control plane, the leader is the node that claims the newest epoch.
@@ -230,7 +230,7 @@ impl Tracker {
         }
         if leads {
             self.follow(node, report.node, (address.host(), address.port()));
-            node.note_answer();
+            node.replica.note_answer();
         }
     }
 
@@ -246,7 +246,7 @@ impl Tracker {
         }
         tracing::info!("forwarding to the leader {leader} at {host}:{port}");
         self.position = None;
-        node.replication.set_leader(Some(LeaderLink {
+        node.replica.replication.set_leader(Some(LeaderLink {
             host,
             port,
             state: LinkState::Streaming,
@@ -265,8 +265,8 @@ impl Tracker {
         if position < self.position {
             return;
         }
-        node.replication.set_identity(Identity { node: node.id, cluster: report.cluster });
-        node.feature_level.set(report.levels);
+        node.replica.replication.set_identity(Identity { node: node.id, cluster: report.cluster });
+        node.replica.feature_level.set(report.levels);
         proxy.view().region = report.region;
         if self.history.as_ref() != Some(history) {
             let own = self.own_users.get_or_insert_with(|| node.users().from_file.clone());
@@ -274,8 +274,8 @@ impl Tracker {
                 return tracing::error!("node {} has sent malformed ACL users", report.node);
             }
             let epochs = EpochTable::from_entries(history.epochs.clone());
-            let epochs = epochs.filter(|_| !node.sharding.is_enabled());
-            node.replication.set_epochs(epochs.unwrap_or_default());
+            let epochs = epochs.filter(|_| !node.replica.sharding.is_enabled());
+            node.replica.replication.set_epochs(epochs.unwrap_or_default());
             self.history = Some(history.clone());
         }
         proxy.users_asked_ms.fetch_max(*at_ms, Relaxed);
@@ -327,7 +327,7 @@ impl Tracker {
 
     /// Publishes which shards have a reachable leader. Returns the problem of one that has none.
     pub(super) fn check_leaders(&self, node: &Node, now_ms: u64) -> Option<Problem> {
-        let leaders = match node.sharding.table() {
+        let leaders = match node.replica.sharding.table() {
             Some(table) => {
                 let with_leader = |shard| (shard, table.leaders.get(&shard).map(|it| it.node));
                 table.data_shards().into_iter().map(with_leader).collect()
@@ -378,10 +378,10 @@ impl Tracker {
 
     /// Prefers the proxy's zone, then the current choice, then the shortest round trip.
     fn choose_replica(&self, node: &Node, current: Option<NodeId>, now_ms: u64) -> Option<NodeId> {
-        if !node.settings.proxy.reads_from_replica() || node.sharding.is_enabled() {
+        if !node.replica.settings.proxy.reads_from_replica() || node.replica.sharding.is_enabled() {
             return None;
         }
-        let zone = read(&node.settings.replication.zone);
+        let zone = read(&node.replica.settings.replication.zone);
         let is_leader = |it: &Poll| self.leader == Some(it.report.node);
         let polls = self.links.keys().filter_map(|contact| self.recent_poll(contact, now_ms));
         let best = polls.filter(|it| it.report.serves_reads || is_leader(it)).min_by_key(|it| {
@@ -425,7 +425,7 @@ impl Tracker {
             return Ok(Some(format!("cannot reach the cluster's leader ({outcomes})")));
         };
         check_settings(node, leader)?;
-        let level = node.feature_level.agreed();
+        let level = node.replica.feature_level.agreed();
         if level < FeatureLevel::V0_3 {
             return Ok(Some(format!(
                 "a proxy needs feature level {}, but the cluster is at level {level}; upgrade all \
@@ -445,11 +445,11 @@ fn check_settings(node: &Node, leader: &Report) -> Result<(), String> {
                     original names; give it the nodes' rename-command directives with --config"
             .into());
     }
-    if leader.databases != node.keyspace.databases {
+    if leader.databases != node.replica.keyspace.databases {
         let count = leader.databases;
         return Err(format!("the cluster has {count} databases; add --databases {count}"));
     }
-    if node.settings.proxy.reads_from_replica() && node.sharding.is_enabled() {
+    if node.replica.settings.proxy.reads_from_replica() && node.replica.sharding.is_enabled() {
         return Err("--read-from replica does not work in a sharded cluster; remove it".into());
     }
     Ok(())

@@ -19,11 +19,11 @@ pub(super) fn adopt(node: &Node, own: &[Arc<Account>], leader: &History) -> Opti
     }
     let leader_password =
         leader.password.clone().filter(|_| leader.password != requirepass_hash(node));
-    let (mut users, catalog) = (node.acl.lock(), node.keyspace.catalog());
+    let (mut users, catalog) = (node.acl.lock(), node.replica.keyspace.catalog());
     catalog.replace(Namespace::Users, &leader.users).then_some(())?;
     *users = Arc::new(Users { from_file, leader_password, ..Users::default() }.rebuilt(catalog));
     drop(users);
     // Each worker closes its connections that have lost access.
-    node.wake(Wake::All);
+    node.replica.wake(Wake::All);
     Some(())
 }

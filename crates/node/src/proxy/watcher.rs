@@ -42,7 +42,7 @@ impl Watcher {
         let due = tracker.step(&self.node, now_ms);
         let problem = tracker.check_leaders(&self.node, now_ms);
         drop(tracker);
-        self.watchdog.sample(&self.node, now_ms, problem.into_iter().collect());
+        self.watchdog.sample(&self.node.replica, now_ms, problem.into_iter().collect());
         due.into_iter().map(|contact| Requester::new(&self.node, &self.tracker, contact)).collect()
     }
 
@@ -52,7 +52,7 @@ impl Watcher {
     /// The cluster is unsuitable, or its leader has not answered within `leader-wait`.
     pub fn try_start(&self, now_ms: u64) -> Result<Option<String>, String> {
         let waited_ms = now_ms - self.started_ms;
-        let timeout_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let timeout_ms = self.node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         match lock(&self.tracker).try_start(&self.node, waited_ms < SEEDS_WAIT_MS)? {
             Some(reason) if waited_ms >= timeout_ms.max(2 * SEEDS_WAIT_MS) => Err(reason),
             reason => Ok(reason),

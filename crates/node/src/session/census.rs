@@ -44,20 +44,24 @@ impl Session {
     /// each master in the slot map counts itself and its followers, and a follower counts nothing
     /// (`None`).
     fn census_scope(&self, node: &Node) -> Option<Scope> {
-        if !node.feature_level.allows(FeatureLevel::V0_3) {
+        if !node.replica.feature_level.allows(FeatureLevel::V0_3) {
             return Some(Scope::Node);
         }
         let presentation = self.presentation(node);
         let is_redirected = presentation.mode == ServerMode::Cluster
-            || node.settings.freshness.follower_writes() == FollowerWrites::Moved;
+            || node.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;
         let is_cluster_client =
             presentation.emulates_cluster && (is_redirected || self.is_readonly());
-        let has_other_masters = node.sharding.is_enabled()
-            || node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some());
+        let has_other_masters = node.replica.sharding.is_enabled()
+            || node
+                .replica
+                .regions
+                .as_ref()
+                .is_some_and(|regions| regions.map().copies().is_some());
         // GLIDE also adds up in its standalone mode, in which it needs exactly one master.
         let is_glide = self.record.labels().lib_name.starts_with(b"Glide");
         let adds_up = is_cluster_client || is_glide && !presentation.hides_role;
-        if adds_up && !node.replication.is_leading() {
+        if adds_up && !node.replica.replication.is_leading() {
             None
         } else if is_cluster_client && has_other_masters {
             Some(Scope::Followers)

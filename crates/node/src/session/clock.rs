@@ -56,16 +56,17 @@ impl Session {
     /// Accounts for the reloads of the data, or a change of shard, since the connection's last
     /// command.
     pub(crate) fn notice_reloads(&mut self, node: &Node) {
-        if self.claim().is_some() && self.clock().claim_shard != Some(node.sharding.shard()) {
+        if self.claim().is_some() && self.clock().claim_shard != Some(node.replica.sharding.shard())
+        {
             self.drop_claim();
             self.probe_again();
         }
-        let reloads = node.sessions.reloads();
+        let reloads = node.replica.sessions.reloads();
         let known = std::mem::replace(&mut self.history.reloads, reloads);
         if known == reloads {
             return;
         }
-        match node.sessions.reload_after(known) {
+        match node.replica.sessions.reload_after(known) {
             Some(Reload::SameCluster(shown)) if self.history.has_used_data => {
                 self.clock().own.raise(shown);
             }
@@ -90,9 +91,9 @@ impl Session {
     /// unverified token.
     pub(crate) fn observed(&mut self, node: &Node, view: &FollowerView) -> Position {
         self.notice_reloads(node);
-        if !view.is_ready && self.history.has_used_data && !node.replication.is_leading() {
+        if !view.is_ready && self.history.has_used_data && !node.replica.replication.is_leading() {
             // The hidden data may be about to be discarded, and the leader answers reads meanwhile.
-            self.clock().own.raise(view.epochs.position(node.replication.shown()));
+            self.clock().own.raise(view.epochs.position(node.replica.replication.shown()));
         }
         let own = self.clock().own.check(&view.epochs);
         let shared = self.shared_clock(node, view).observed().check(&view.epochs);
@@ -107,10 +108,12 @@ impl Session {
     }
 
     fn shared_clock(&mut self, node: &Node, view: &FollowerView) -> &Clock {
-        let key = if self.clock().shared.is_none() { self.key(&node.settings) } else { None };
+        let key =
+            if self.clock().shared.is_none() { self.key(&node.replica.settings) } else { None };
         let ConnectionClock { shared, former, own, .. } = self.clock();
         shared.get_or_insert_with(|| {
-            let clock = key.map_or_else(Arc::default, |key| node.sessions.clock(key, &view.epochs));
+            let clock =
+                key.map_or_else(Arc::default, |key| node.replica.sessions.clock(key, &view.epochs));
             let mut before = former.take().map(|it| it.observed().clone()).unwrap_or_default();
             if view.has_lost(before.check(&view.epochs)) {
                 before.positions().for_each(|position| own.raise(position));
@@ -171,7 +174,7 @@ impl Session {
 
     /// Continues from a position that is known to exist.
     pub fn resume(&mut self, node: &Node, view: &FollowerView, at: Position) {
-        if node.replication.is_leading() {
+        if node.replica.replication.is_leading() {
             // A leader's replies reflect the position for as long as it keeps its data.
             self.history.has_used_data = true;
         } else {
@@ -239,7 +242,7 @@ impl Session {
         }
         let mut view = FollowerView::default();
         if self.clock().shared.is_none() {
-            view.refresh(node);
+            view.refresh(&node.replica);
         }
         self.notice_reloads(node);
         self.shared_clock(node, &view).observed().raise(at);

@@ -147,8 +147,8 @@ impl Session {
 
     /// The session's read and write quorums.
     pub fn quorums(&self, node: &Node) -> Quorums {
-        let Quorums { reads, writes } = node.quorums();
-        let (Some(freshness), Some(regions)) = (&self.freshness, &node.regions) else {
+        let Quorums { reads, writes } = node.replica.quorums();
+        let (Some(freshness), Some(regions)) = (&self.freshness, &node.replica.regions) else {
             return Quorums { reads, writes };
         };
         let [r, w] = freshness.quorums.map(|word| Some(regions.quorum.size(word?)));
@@ -164,7 +164,7 @@ impl Session {
     #[must_use]
     pub fn quorum_levels(&self, node: &Node) -> [u8; 2] {
         let [r, w] = self.freshness.as_ref().map(|it| it.quorums).unwrap_or_default();
-        let policy = node.regions.as_ref().map(|_| &node.settings.replication);
+        let policy = node.replica.regions.as_ref().map(|_| &node.replica.settings.replication);
         [
             r.or_else(|| Some(policy?.read_quorum.load(Relaxed))).unwrap_or(0),
             w.or_else(|| Some(policy?.write_quorum.load(Relaxed))).unwrap_or(0),
@@ -246,16 +246,16 @@ impl Session {
 
     /// Starts a backoff after node `by` did not execute a command. Returns whether to retry.
     pub fn try_back_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
-        let is_placed = node.regions.as_ref().is_some_and(|it| {
-            it.map().copies().is_some() || it.serializes(node, self.quorums(node))
+        let is_placed = node.replica.regions.as_ref().is_some_and(|it| {
+            it.map().copies().is_some() || it.serializes(&node.replica, self.quorums(node))
         });
-        (node.control_plane.is_managed() || is_placed) && self.back_off(node, by, now_ms)
+        (node.replica.control_plane.is_managed() || is_placed) && self.back_off(node, by, now_ms)
     }
 
     /// Like [`Session::try_back_off`], also without automatic failover, for when a leader is known
     /// to be there.
     pub(crate) fn back_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
-        let timeout_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let timeout_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         let freshness = self.freshness.get_or_insert_default();
         freshness.stays_until_ms = now_ms + STAYS_MS;
         freshness.backoff = RetryBackoff::once_more(freshness.backoff, by, now_ms, timeout_ms);

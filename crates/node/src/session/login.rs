@@ -223,7 +223,7 @@ impl Caller {
                 Denial::Channel(_) => Cause::Channel,
             };
             let event = Event::new(cause, context, denial.object(entry, args), &self.account.name);
-            event.record(&node.acl.log, &node.settings, &self.client, now_ms);
+            event.record(&node.acl.log, &node.replica.settings, &self.client, now_ms);
         })
     }
 }

@@ -238,7 +238,7 @@ impl Session {
         if self.record.is_marked(Mark::MONITOR) {
             self.record.unmark(Mark::MONITOR);
             node.monitors.remove(self.address);
-            node.decide_notice();
+            node.replica.decide_notice();
         }
     }
 

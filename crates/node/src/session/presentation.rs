@@ -51,7 +51,7 @@ impl Session {
                 emulates_sentinel: true,
             };
         }
-        let (settings, labels) = (&node.settings.presentation, self.record.labels());
+        let (settings, labels) = (&node.replica.settings.presentation, self.record.labels());
         let (emulates_cluster, emulates_sentinel) = match settings.emulates_topology() {
             Some(emulates) => (emulates, emulates),
             None => match probes_of(&labels.lib_name, &labels.name) {
@@ -59,7 +59,8 @@ impl Session {
                 _ => (true, true),
             },
         };
-        let redirects = node.sharding.is_enabled() && !self.forwards_to_shards(&node.settings);
+        let redirects =
+            node.replica.sharding.is_enabled() && !self.forwards_to_shards(&node.replica.settings);
         Presentation {
             mode: if redirects { ServerMode::Cluster } else { ServerMode::Standalone },
             hides_role: settings.hides_role_from(&labels.lib_name),
@@ -94,12 +95,15 @@ fn probes_of(library: &[u8], name: &[u8]) -> Option<Probes> {
 /// Whether discovery could not lead to another node. Members that are down count, so that an outage
 /// does not change a client's mode.
 fn is_lone(node: &Node) -> bool {
-    let replication = &node.replication;
-    let has_members = match node.control_plane.view() {
-        Some(view) if node.control_plane.is_managed() => view.state.members.len() != 1,
-        _ => node.control_plane.is_managed() || !replication.members().is_empty(),
+    let replication = &node.replica.replication;
+    let has_members = match node.replica.control_plane.view() {
+        Some(view) if node.replica.control_plane.is_managed() => view.state.members.len() != 1,
+        _ => node.replica.control_plane.is_managed() || !replication.members().is_empty(),
     };
     let is_linked = replication.leader().is_some() && !replication.is_leading()
         || replication.followers().iter().any(|row| row.state.is_attached());
-    !has_members && !is_linked && node.regions.is_none() && !node.sharding.is_enabled()
+    !has_members
+        && !is_linked
+        && node.replica.regions.is_none()
+        && !node.replica.sharding.is_enabled()
 }

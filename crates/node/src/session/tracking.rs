@@ -116,7 +116,7 @@ impl ClientTracking {
         if !self.is_broadcast() {
             let table = &node.tracking.table;
             reads.iter().for_each(|key| table.register(key, &self.inbox, Source::Forwarded));
-            table.trim(&node.settings);
+            table.trim(&node.replica.settings);
         }
         let covered = runs_script.then(|| reads.iter().cloned().collect());
         self.outstanding.push_back(Outstanding { reads, overtaken: Vec::new() });
@@ -205,7 +205,7 @@ impl ReadTracker {
                 Sink::Recording(recorded) => lock(recorded).insert(&key.into()),
             }
         }
-        node.tracking.table.trim(&node.settings);
+        node.tracking.table.trim(&node.replica.settings);
     }
 }
 
@@ -222,7 +222,7 @@ impl Session {
         let is_feed = self.is_peer();
         let tracking = self.tracking.get_or_insert_with(|| {
             let inbox = Arc::new(Inbox::new(self.address, is_feed, Arc::clone(&node.post)));
-            node.tracking.add_client(node, &inbox);
+            node.tracking.add_client(&node.replica, &inbox);
             let (options, outstanding) = Default::default();
             Box::new(ClientTracking {
                 options,
@@ -252,7 +252,7 @@ impl Session {
     /// Turns tracking off and discards queued invalidations.
     pub fn stop_tracking(&mut self, node: &Node) {
         let Some(tracking) = self.tracking.take() else { return };
-        node.tracking.remove_client(node, &tracking.inbox, &tracking.options.prefixes);
+        node.tracking.remove_client(&node.replica, &tracking.inbox, &tracking.options.prefixes);
         self.record.redirect.store(-1, Relaxed);
         for mark in [Mark::TRACKING, Mark::REDIRECT_BROKEN, Mark::BROADCAST] {
             self.record.unmark(mark);

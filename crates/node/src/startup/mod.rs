@@ -266,27 +266,27 @@ impl<D: Disk + 'static> Recovered<D> {
         let history = (options.identity, loaded.report.epochs.clone());
         let workers = environment.workers;
         let node = Node::new(self.keyspace, Arc::new(log), history, workers, settings, post);
-        node.manifest.get_or_init(|| self.manifest);
-        node.load_feature_level()?;
+        node.replica.manifest.get_or_init(|| self.manifest);
+        node.replica.load_feature_level()?;
         // A node that is about to join a cluster takes that cluster's feature level.
         if control.is_joining() {
-            node.reset_feature_level().map_err(StartupError::SaveManifest)?;
+            node.replica.reset_feature_level().map_err(StartupError::SaveManifest)?;
         } else if self.is_new {
-            node.feature_level.mark_new();
+            node.replica.feature_level.mark_new();
         }
-        if node.settings.replication.is_witness() {
-            trefoil_replica::witness_users::load(&self.disk, node.keyspace.catalog())?;
+        if node.replica.settings.replication.is_witness() {
+            trefoil_replica::witness_users::load(&self.disk, node.replica.keyspace.catalog())?;
         }
         load_users(&node).map_err(StartupError::Users)?;
-        node.control_plane.lease.set_clock(environment.uptime_ms);
-        node.control_plane.set_managed(control.is_managed());
-        policy::apply(&node).map_err(StartupError::SaveManifest)?;
+        node.replica.control_plane.lease.set_clock(environment.uptime_ms);
+        node.replica.control_plane.set_managed(control.is_managed());
+        policy::apply(&node.replica).map_err(StartupError::SaveManifest)?;
         metadata::protect(&self.disk);
         if let Some(succession) = &self.succession {
-            node.rejoin.predecessor.get_or_init(|| succession.predecessor());
+            node.replica.rejoin.predecessor.get_or_init(|| succession.predecessor());
         }
         let is_empty = self.is_new && loaded.report.cause == EpochCause::FirstStart;
-        rejoin::attach(&node, self.disk.clone(), is_empty && !control.is_managed())?;
+        rejoin::attach(&node.replica, self.disk.clone(), is_empty && !control.is_managed())?;
         let client_port = control.own.addresses.client_port;
         Ok(Started {
             peers: peers_options(environment, &loaded.report, client_port),

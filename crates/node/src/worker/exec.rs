@@ -53,7 +53,7 @@ impl Worker {
             let text = format!("ERR Command '{name}' not allowed inside a transaction");
             return self.reject(session, &text, out);
         }
-        if let Err(text) = self.node.feature_level.check(entry.spec.level, &entry.full_name) {
+        if let Err(text) = self.replica.feature_level.check(entry.spec.level, &entry.full_name) {
             return self.reject(session, &text, out);
         }
         // Queueing takes memory, even for a command that does not write.
@@ -61,9 +61,9 @@ impl Worker {
         if let Err(refusal) = log.and_then(|()| self.executor.check_memory()) {
             return self.reject(session, &self.executor.error(refusal).text(), out);
         }
-        let bytes_max = self.node.settings.client_query_buffer_limit.load(Relaxed);
+        let bytes_max = self.replica.settings.client_query_buffer_limit.load(Relaxed);
         if let Some(queue) = session.queue_mut() {
-            queue.push(entry, args, self.node.keyspace.databases);
+            queue.push(entry, args, self.replica.keyspace.databases);
             if queue.memory() as u64 > bytes_max {
                 session.reset_transaction();
                 Reply::new(out, session.protocol).error(TOO_LONG);
@@ -198,7 +198,7 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Result<Flow, CommandError> {
         let command @ Command { entry, args } = Command { entry: call.entry, args: call.args };
-        let allowed = self.node.feature_level.check(entry.spec.level, &entry.full_name);
+        let allowed = self.replica.feature_level.check(entry.spec.level, &entry.full_name);
         allowed.map_err(CommandError::Detailed)?;
         session.history.has_used_data = true;
         match entry.run {

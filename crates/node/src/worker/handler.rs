@@ -79,7 +79,7 @@ impl Worker {
         let Run::Node(index) = entry.run else {
             unreachable!("data commands run in a transaction")
         };
-        let allows_debug = match self.node.settings.process.enable_debug_command.load(Relaxed) {
+        let allows_debug = match self.replica.settings.process.enable_debug_command.load(Relaxed) {
             0 => true,
             1 => session.record.peer.ip().to_canonical().is_loopback(),
             _ => false,

@@ -49,8 +49,8 @@ impl Worker {
             request,
             report: Arc::default(),
             attempts: 0,
-            role_generation: self.node.replication.role_generation(),
-            table: self.node.keyspace.table_of(session.db),
+            role_generation: self.replica.replication.role_generation(),
+            table: self.replica.keyspace.table_of(session.db),
             depends_on: Lsn::ZERO,
         };
         self.stats.on_ran(entry, session, args, self.stats.last_lap());

@@ -19,7 +19,7 @@ use crate::table::Entry;
 
 impl Node {
     pub(crate) fn slot_map_version(&self) -> u64 {
-        self.control_plane.view().map_or(0, |view| view.state.sharding.version)
+        self.replica.control_plane.view().map_or(0, |view| view.state.sharding.version)
     }
 
     /// Whether a change of the catalog, or a resolved conflict, has not happened unless the
@@ -27,29 +27,29 @@ impl Node {
     /// catalog to the other shards without waiting for the commit.
     pub(super) fn can_repeat_admin_write(&self, entry: &Entry) -> bool {
         (entry.spec.flags.has(Flags::CATALOG) || entry.has(Traits::LOGS_REPLY))
-            && self.feature_level.required() >= FeatureLevel::V0_4
-            && !self.sharding.is_enabled()
+            && self.replica.feature_level.required() >= FeatureLevel::V0_4
+            && !self.replica.sharding.is_enabled()
     }
 
     /// Whether a write that is missing from this leader's log is gone for good. An earlier leader
     /// that did not wait for its followers may have passed it to another region, or to another
     /// shard together with its slot.
     fn has_all_surviving_writes(&self, since: Position, slot_map: u64) -> bool {
-        (self.regions.is_none() && slot_map == self.slot_map_version())
-            || since.epoch == self.replication.epoch()
-            || (self.replication.gates()
-                && self.settings.replication.policy().on_lost == OnLost::Block)
+        (self.replica.regions.is_none() && slot_map == self.slot_map_version())
+            || since.epoch == self.replica.replication.epoch()
+            || (self.replica.replication.gates()
+                && self.replica.settings.replication.policy().on_lost == OnLost::Block)
     }
 
     /// Whether an operator may yet promote a node with more of the log from `since`. A REPLICAOF
     /// leader that restarts before it has had a follower releases its log without any
     /// acknowledgement, unless its promotion has left the file `log.uncommitted`.
     fn may_be_superseded(&self, since: Position, end: Lsn) -> bool {
-        !self.control_plane.is_managed()
-            && since.epoch != self.replication.epoch()
-            && self.replication.is_blocked()
-            && self.replication.members().is_empty()
-            && self.released() >= end
+        !self.replica.control_plane.is_managed()
+            && since.epoch != self.replica.replication.epoch()
+            && self.replica.replication.is_blocked()
+            && self.replica.replication.members().is_empty()
+            && self.replica.released() >= end
     }
 }
 
@@ -79,11 +79,12 @@ impl NodeCall<'_> {
             node.post.post(address.worker, Mail::Kill(vec![address]));
         } else {
             let lookup = self.session.routes().lookup.get_or_insert_with(|| {
-                let (after, end) = (since.position.lsn, node.keyspace.sequencer().last_lsn());
+                let (after, end) =
+                    (since.position.lsn, node.replica.keyspace.sequencer().last_lsn());
                 let lookup =
                     Arc::new(Lookup { stream, first, after, end, result: OnceLock::new() });
-                node.lookups.request(&lookup);
-                node.host.wake_peers();
+                node.replica.lookups.request(&lookup);
+                node.replica.host.wake_peers();
                 lookup
             });
             if lookup.result.get().is_some() {
@@ -99,7 +100,7 @@ impl NodeCall<'_> {
         let outcome = lookup.result.get().expect("the caller has found it").as_ref();
         let outcome = outcome.map_err(|cause| CommandError::Detailed(format!("ERR {cause}")))?;
         let node = &self.worker.node;
-        let token = node.token_for(node.replication.epochs().position(lookup.end)).encode();
+        let token = node.token_for(node.replica.replication.epochs().position(lookup.end)).encode();
         let is_complete = node.has_all_surviving_writes(since, slot_map)
             && !node.may_be_superseded(since, lookup.end);
         self.depend_on(lookup.end);

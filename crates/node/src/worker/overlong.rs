@@ -19,7 +19,7 @@ impl Worker {
     /// maximum string length.
     #[inline]
     pub(super) fn reply_len_max(&self, session: &Session) -> u64 {
-        let settings = &self.node.settings;
+        let settings = &self.replica.settings;
         match settings.output_hard_bytes[session.output_class()].load(Relaxed) {
             0 => settings.proto_max_bulk_len.load(Relaxed),
             hard_bytes => hard_bytes,

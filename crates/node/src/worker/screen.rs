@@ -67,10 +67,10 @@ impl Worker {
         if let Some(flow) = self.refuse_if_busy(session, entry, out) {
             return Some(flow);
         }
-        if let Some(held) = self.node.held(self.now_ms())
+        if let Some(held) = self.replica.held(self.now_ms())
             && is_paused(held, entry)
         {
-            self.node.note_held(session.address.id);
+            self.replica.note_held(session.address.id);
             return Some(Flow::Retry);
         }
         if restrictions.has(Restrictions::SUBSCRIBED)
@@ -113,7 +113,7 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
         let regions = self.replica.regions.as_ref().filter(|_| !self.is_in_exec())?;
-        let term = session.term().filter(|_| self.node.feature_level.allows(FeatureLevel::V0_4));
+        let term = session.term().filter(|_| self.replica.feature_level.allows(FeatureLevel::V0_4));
         self.executor.set_terms(term.map(|_| regions.quorum_core().primaries.won()));
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => None,
@@ -125,10 +125,10 @@ impl Worker {
     /// A decommissioned node receives no more writes or messages. One that has left with its shard
     /// holds no slots, so it can still redirect or forward commands.
     fn refusal_after_removal(&self, entry: &Entry) -> Option<&'static str> {
-        if !self.node.vitals.is_decommissioned() {
+        if !self.replica.vitals.is_decommissioned() {
             return None;
         }
-        let has_no_slots = self.node.control_plane.view().is_some_and(|view| {
+        let has_no_slots = self.replica.control_plane.view().is_some_and(|view| {
             view.state.sharding.is_enabled()
                 && !view.state.sharding.shards.contains_key(&view.shard)
         });
@@ -140,9 +140,9 @@ impl Worker {
     /// Why this region or leaderless node cannot run a command. A script counts as a read, because
     /// each of its calls is checked again.
     pub(super) fn refusal_in_region(&self, entry: &Entry) -> Option<&'static str> {
-        let regions = self.node.regions.as_ref()?;
+        let regions = self.replica.regions.as_ref()?;
         let flags = if entry.runs_script() { Flags::READONLY } else { entry.spec.flags };
-        multi_leader::refusal(&self.node, regions, &Spec { flags, ..entry.spec })
+        multi_leader::refusal(&self.replica, regions, &Spec { flags, ..entry.spec })
     }
 
     /// Whether the session has yet to authenticate. It no longer has to once the password is

@@ -42,10 +42,10 @@ pub(super) fn begin_to_wait(
         waiter.journal.clone_from(&session.journal);
     }
     let waiter = Arc::new(waiter);
-    node.keyspace.begin_to_wait();
+    node.replica.keyspace.begin_to_wait();
     node.waiters.add(&waiter);
     let mut waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);
-    waiting.role_generation = node.replication.role_generation();
+    waiting.role_generation = node.replica.replication.role_generation();
     waiting.waiter = Some(waiter);
     session.waiting = Some(Box::new(waiting));
     session.restrictions.set(Restrictions::WAITS);
@@ -62,7 +62,7 @@ impl Session {
         self.record.unmark(Mark::BLOCKED);
         waiter.claim(State::Withdrawn);
         node.waiters.remove(&waiter);
-        node.keyspace.end_waiting();
+        node.replica.keyspace.end_waiting();
         Some(waiter)
     }
 }
@@ -146,7 +146,7 @@ impl Worker {
 
     /// Delivers a reply from another worker, unless its record may have been lost in a role change.
     fn pass_on(&mut self, session: &Session, answer: &Answer, out: &mut ReplyBuf) -> Flow {
-        let replication = &self.node.replication;
+        let replication = &self.replica.replication;
         let is_of_now = answer.role_generation == replication.role_generation();
         if !is_of_now && answer.depends_on > replication.final_commit(answer.role_generation) {
             return match session.journal {

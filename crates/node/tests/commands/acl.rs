@@ -65,7 +65,7 @@ fn a_full_sync_does_not_unlock_the_default_user() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(&mut client, &[("ACL SETUSER default off", "+OK")]);
-    node.node.replication.set_role(Role::Loading);
-    node.node.keyspace.reset();
+    node.node.replica.replication.set_role(Role::Loading);
+    node.node.replica.keyspace.reset();
     assert!(node.node.requires_auth());
 }

@@ -38,7 +38,7 @@ impl Leader {
             let reply = self.node.run(&mut self.client, line);
             assert!(!reply.starts_with('-'), "{line}: {reply}");
         }
-        received(self.node.node.log.take().batches)
+        received(self.node.node.replica.log.take().batches)
     }
 }
 
@@ -81,7 +81,7 @@ impl Follower {
     }
 
     fn queue(&self) -> &ApplyQueue {
-        &self.node.node.applier
+        &self.node.node.replica.applier
     }
 
     fn apply_all(&mut self, received: &Arc<Received>) {
@@ -116,7 +116,7 @@ fn records_are_applied_up_to_the_watermark_and_not_further() {
     assert_eq!(follower.applier.step(), Ok(Step::Idle));
     follower.check(&[("GET c", "$-1"), ("GET b", "$1 1"), ("DBSIZE", ":2")]);
     assert_eq!((follower.queue().applied(), follower.queue().bytes()), (Lsn(4), 0));
-    assert_eq!(follower.node.node.keyspace.sequencer().last_lsn(), Lsn(4));
+    assert_eq!(follower.node.node.replica.keyspace.sequencer().last_lsn(), Lsn(4));
     assert!(!follower.node.workers[0].executor.has_unpublished_records());
 }
 
@@ -131,7 +131,10 @@ fn many_slices_of_many_runs_end_where_the_leader_is() {
     follower.apply_all(&received);
     follower.check(&[("DBSIZE", ":1000"), ("STRLEN key:999", ":500")]);
     assert!(follower.told.load(Ordering::Relaxed) < 10, "not after every slice");
-    assert_eq!(follower.node.node.keyspace.memory(), leader.node.node.keyspace.memory());
+    assert_eq!(
+        follower.node.node.replica.keyspace.memory(),
+        leader.node.node.replica.keyspace.memory()
+    );
 
     // The records arrive again, as after a reconnection, and must not be applied twice.
     let more = leader.run(&["APPEND key:0 !"]);
@@ -152,7 +155,7 @@ fn shifted(message: &Received, by: usize) -> ReceivedRun {
 fn a_watched_key_that_the_leader_changed_aborts_exec() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     // A follower would forward transactions, so this one pretends to be the leader.
-    follower.node.node.replication.set_role(Role::Leading);
+    follower.node.node.replica.replication.set_role(Role::Leading);
     follower.apply_all(&leader.run(&["SET a 1", "SET b 1"]));
     follower.check(&[("WATCH a", "+OK"), ("MULTI", "+OK"), ("GET b", "+QUEUED")]);
     follower.check(&[("EXEC", "*1 $1 1"), ("WATCH a", "+OK"), ("MULTI", "+OK")]);
@@ -167,11 +170,11 @@ fn a_watched_key_that_the_leader_changed_aborts_exec() {
 fn keys_expire_by_the_streams_time_and_go_when_the_leader_says() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     follower.apply_all(&leader.run(&["SET k v PX 1000", "SET kept v"]));
-    assert_eq!(follower.node.node.replication.stream_ms(), START_MS);
+    assert_eq!(follower.node.node.replica.replication.stream_ms(), START_MS);
     // The follower's own clock does not expire keys.
     follower.node.pass_ms(60_000);
     follower.check(&[("GET k", "$1 v"), ("PTTL k", ":1000"), ("OBJECT IDLETIME k", ":0")]);
-    follower.node.node.replication.observe_stream_ms(START_MS + 1_000);
+    follower.node.node.replica.replication.observe_stream_ms(START_MS + 1_000);
     follower.check(&[("GET k", "$-1"), ("EXISTS k", ":0"), ("DBSIZE", ":2")]);
     follower.check(&[("RANDOMKEY", "$4 kept"), ("SCAN 0 COUNT 100000", "*2 $1 0 *1 $4 kept")]);
     let worker = &mut follower.node.workers[0];
@@ -183,7 +186,7 @@ fn keys_expire_by_the_streams_time_and_go_when_the_leader_says() {
     leader.node.pass_ms(2_000);
     follower.apply_all(&leader.run(&["GET k", "SET kept w"]));
     follower.check(&[("DBSIZE", ":1")]);
-    assert_eq!(follower.node.node.replication.stream_ms(), START_MS + 2_000);
+    assert_eq!(follower.node.node.replica.replication.stream_ms(), START_MS + 2_000);
 }
 
 #[test]
@@ -219,33 +222,39 @@ fn a_claim_is_given_up_when_the_queue_is_paused_and_a_cleared_queue_starts_anew(
     let node = Arc::clone(&follower.node.node);
     let mut applier = follower.applier;
     let thread = thread::spawn(move || applier.run());
-    while node.applier.applied() < Lsn(1) {
+    while node.replica.applier.applied() < Lsn(1) {
         thread::yield_now();
     }
     // The applier is waiting for the exclusive gate, or soon will be, because worker 1 is inside
     // it.
-    node.applier.pause();
+    node.replica.applier.pause();
     let _wake = follower.node.workers[1].end_turn();
     for worker in &mut follower.node.workers {
         worker.begin_turn(START_MS);
         assert!(worker.executor.may_touch_data(), "nobody claims the gate");
         let _wake = worker.end_turn();
     }
-    assert_eq!((node.applier.applied(), node.applier.bytes()), (Lsn(1), received.bytes.len()));
+    assert_eq!(
+        (node.replica.applier.applied(), node.replica.applier.bytes()),
+        (Lsn(1), received.bytes.len())
+    );
 
-    node.applier.clear(Lsn(0));
-    node.keyspace.reset();
-    assert_eq!((node.applier.applied(), node.applier.bytes()), (Lsn(0), 0));
-    node.applier.push(received);
-    node.applier.set_commit(Lsn(3));
-    assert_eq!(node.applier.applied(), Lsn(0), "still paused");
-    node.applier.resume();
-    while node.applier.applied() < Lsn(3) {
+    node.replica.applier.clear(Lsn(0));
+    node.replica.keyspace.reset();
+    assert_eq!((node.replica.applier.applied(), node.replica.applier.bytes()), (Lsn(0), 0));
+    node.replica.applier.push(received);
+    node.replica.applier.set_commit(Lsn(3));
+    assert_eq!(node.replica.applier.applied(), Lsn(0), "still paused");
+    node.replica.applier.resume();
+    while node.replica.applier.applied() < Lsn(3) {
         thread::yield_now();
     }
-    node.applier.stop();
+    node.replica.applier.stop();
     assert_eq!(thread.join().expect("it did not panic"), Ok(()));
-    assert_eq!((node.keyspace.len(0), node.keyspace.sequencer().last_lsn()), (1, Lsn(3)));
+    assert_eq!(
+        (node.replica.keyspace.len(0), node.replica.keyspace.sequencer().last_lsn()),
+        (1, Lsn(3))
+    );
 }
 
 #[test]
@@ -336,9 +345,9 @@ fn a_write_that_slips_through_on_a_follower_changes_nothing() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     follower.apply_all(&leader.run(&["SET a 1"]));
     // Bypass admission, so that nothing refuses the write before it runs.
-    follower.node.node.special.store(0, Ordering::Relaxed);
+    follower.node.node.replica.special.store(0, Ordering::Relaxed);
     let reply = follower.node.run(&mut follower.client, "SET a 2");
     assert!(reply.starts_with("-ERR internal error; any changes"), "{reply}");
     follower.check(&[("GET a", "$1 1")]);
-    assert_eq!(follower.node.node.keyspace.sequencer().last_lsn(), Lsn(1));
+    assert_eq!(follower.node.node.replica.keyspace.sequencer().last_lsn(), Lsn(1));
 }

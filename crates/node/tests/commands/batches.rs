@@ -32,19 +32,19 @@ fn a_turn_that_writes_much_hands_it_over_before_it_ends() {
     let worker = &mut node.workers[0];
     worker.begin_turn(START_MS);
     for queued in [0, 0, 1] {
-        run(worker, &mut client, &[b"SET", b"k", &value]);
-        assert_eq!(worker.node.log.bytes() > 1 << 20, queued == 1);
+        _ = run(worker, &mut client, &[b"SET", b"k", &value]);
+        assert_eq!(worker.replica.log.bytes() > 1 << 20, queued == 1);
     }
     for command in [&b"MULTI"[..], b"EXEC", b"MULTI"] {
-        run(worker, &mut client, &[command]);
+        _ = run(worker, &mut client, &[command]);
     }
-    run(worker, &mut client, &[b"SET", b"k", &value]);
-    run(worker, &mut client, &[b"EXEC"]);
-    let before = worker.node.log.bytes();
-    run(worker, &mut client, &[b"MULTI"]);
-    run(worker, &mut client, &[b"DEL", b"k"]);
-    run(worker, &mut client, &[b"EXEC"]);
-    assert!(worker.node.log.bytes() > before);
+    _ = run(worker, &mut client, &[b"SET", b"k", &value]);
+    _ = run(worker, &mut client, &[b"EXEC"]);
+    let before = worker.replica.log.bytes();
+    _ = run(worker, &mut client, &[b"MULTI"]);
+    _ = run(worker, &mut client, &[b"DEL", b"k"]);
+    _ = run(worker, &mut client, &[b"EXEC"]);
+    assert!(worker.replica.log.bytes() > before);
     let _wake = worker.end_turn();
 }
 
@@ -92,15 +92,15 @@ fn replies_wait_for_the_log_under_every_fsync_policy() {
     let worker = &mut node.workers[0];
     for policy in ["no", "everysec", "always"] {
         worker.begin_turn(START_MS);
-        run(worker, &mut client, &[b"CONFIG", b"SET", b"appendfsync", policy.as_bytes()]);
+        _ = run(worker, &mut client, &[b"CONFIG", b"SET", b"appendfsync", policy.as_bytes()]);
         assert!(worker.executor.is_gated());
         let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on();
         assert!(written > Lsn::ZERO);
         assert_eq!(run(worker, &mut client, &[b"GET", b"k"]).depends_on(), written);
         let _wake = worker.end_turn();
-        assert!(worker.executor.take_queued() && worker.node.released() < written, "{policy}");
-        worker.node.log.set_progress(written, Lsn::ZERO);
-        assert_eq!(worker.node.released() == written, policy != "always", "{policy}");
+        assert!(worker.executor.take_queued() && worker.replica.released() < written, "{policy}");
+        worker.replica.log.set_progress(written, Lsn::ZERO);
+        assert_eq!(worker.replica.released() == written, policy != "always", "{policy}");
     }
 }
 
@@ -108,13 +108,13 @@ fn replies_wait_for_the_log_under_every_fsync_policy() {
 fn replies_wait_for_nothing_without_a_log() {
     let mut node = test_node(1);
     let mut client = node.client();
-    node.node.settings.memcache.persistence.store(false, Ordering::Relaxed);
+    node.node.replica.settings.memcache.persistence.store(false, Ordering::Relaxed);
     let worker = &mut node.workers[0];
     worker.begin_turn(START_MS);
     assert!(!worker.executor.is_gated());
     let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on();
     let _wake = worker.end_turn();
-    assert!(!worker.executor.take_queued() && worker.node.released() >= written);
+    assert!(!worker.executor.take_queued() && worker.replica.released() >= written);
 }
 
 #[test]

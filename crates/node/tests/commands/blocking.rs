@@ -73,9 +73,13 @@ fn a_value_goes_on_to_those_who_wait_where_it_is_moved() {
         wait(&mut node, client, line);
     }
     let mut pusher = node.client();
-    let before = node.node.keyspace.sequencer().last_lsn();
+    let before = node.node.replica.keyspace.sequencer().last_lsn();
     node.check(&mut pusher, &[("RPUSH a x", ":1"), ("EXISTS a b c", ":0")]);
-    assert_eq!(node.node.keyspace.sequencer().last_lsn().0, before.0 + 1, "it is one record");
+    assert_eq!(
+        node.node.replica.keyspace.sequencer().last_lsn().0,
+        before.0 + 1,
+        "it is one record"
+    );
     for ((client, line), answer) in
         clients.iter_mut().zip(lines).zip(["$1 x", "$1 x", "*2 $1 c *1 $1 x"])
     {
@@ -196,11 +200,11 @@ fn a_blocked_client_moves_to_the_next_leader_after_a_role_change() {
     let mut node = test_node(1);
     let mut client = node.client();
     wait(&mut node, &mut client, "BLPOP q 0");
-    node.node.replication.set_role(Role::Following);
+    node.node.replica.replication.set_role(Role::Following);
     let answer = node.run(&mut client, "BLPOP q 0");
     assert!(answer.starts_with("-MASTERDOWN "), "it knows no leader: {answer}");
     assert!(client.session.waiting.is_none());
-    node.node.replication.set_role(Role::Leading);
+    node.node.replica.replication.set_role(Role::Leading);
     let mut pusher = node.client();
     node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
     node.check(&mut client, &[("BLPOP q 0", "*2 $1 q $1 x")]);

@@ -97,7 +97,7 @@ impl Fixture {
         let history = (Identity { node: NodeId(1), cluster: ClusterId(2) }, EpochTable::default());
         let post = Arc::clone(&mailboxes);
         let node = Arc::new(Node::new(keyspace, log, history, 1, Settings::default(), post));
-        node.replication.set_role(Role::Leading);
+        node.replica.replication.set_role(Role::Leading);
 
         let (pipe, address) = (Arc::default(), ([127, 0, 0, 1], 1).into());
         let endpoints = Endpoints { kind: ListenerKind::Resp, peer: address, local: address };

@@ -16,17 +16,17 @@ const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 fn configure(node: &TestNode, pairs: &[(&str, &str)]) {
     let pairs: Vec<_> =
         pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
-    node.node.set_config(&pairs).expect("good values");
+    node.node.replica.set_config(&pairs).expect("good values");
 }
 
 /// Sets `maxmemory` to the current usage.
 fn fill_up(node: &TestNode, policy: &str) {
-    let limit = node.node.keyspace.memory().to_string();
+    let limit = node.node.replica.keyspace.memory().to_string();
     configure(node, &[("maxmemory", &limit), ("maxmemory-policy", policy)]);
 }
 
 fn evicted(node: &TestNode) -> i64 {
-    node.node.keyspace.sum(|tally| &tally.evicted)
+    node.node.replica.keyspace.sum(|tally| &tally.evicted)
 }
 
 fn write(node: &mut TestNode, client: &mut TestClient, names: impl Iterator<Item = String>) {
@@ -80,10 +80,10 @@ fn nothing_is_evicted_while_the_log_takes_no_writes() {
     write(&mut node, &mut client, (0..100).map(|i| format!("k{i}")));
     fill_up(&node, "allkeys-lru");
     configure(&node, &[("maxmemory", "1")]);
-    node.node.log.set_health(LogHealth::Refusing);
+    node.node.replica.log.set_health(LogHealth::Refusing);
     node.check(&mut client, &[("GET k1", "$10 0123456789"), ("GET k2", "$10 0123456789")]);
     assert_eq!(evicted(&node), 0);
-    node.node.log.set_health(LogHealth::Writing);
+    node.node.replica.log.set_health(LogHealth::Writing);
     node.run(&mut client, "GET k1");
     assert!(evicted(&node) > 0);
 }
@@ -124,8 +124,8 @@ fn lru_prefers_keys_that_were_not_used_for_long() {
     let (idle, fresh) =
         (count(&mut node, &mut client, "idle", 200), count(&mut node, &mut client, "fresh", 200));
     assert!(200 - idle > 3 * (200 - fresh), "of 200 each, {idle} idle and {fresh} fresh stay");
-    let used = node.node.keyspace.memory();
-    let limit = node.node.settings.maxmemory.load(Relaxed);
+    let used = node.node.replica.keyspace.memory();
+    let limit = node.node.replica.settings.maxmemory.load(Relaxed);
     assert!(used <= limit + 128, "{used} used of {limit}");
 }
 
@@ -201,14 +201,16 @@ fn large_values_cannot_outrun_the_eviction_of_small_ones() {
     let mut client = node.client();
     write(&mut node, &mut client, (0..50_000).map(|i| format!("small{i}")));
     fill_up(&node, "allkeys-lru");
-    let (limit, value, mut written) = (node.node.keyspace.memory(), vec![b'v'; 100_000], 0);
+    let (limit, value, mut written) = (node.node.replica.keyspace.memory(), vec![b'v'; 100_000], 0);
     node.pass_ms(5_000);
     for _ in 0..300 {
         let before = evicted(&node);
         let reply = node.run_words(&mut client, &[b"SET", written.to_string().as_bytes(), &value]);
         assert!(reply == b"+OK\r\n" || client.flow == Flow::Retry);
         written += usize::from(client.flow != Flow::Retry);
-        assert!(node.node.keyspace.memory() < limit + 400_000 && evicted(&node) - before < 250);
+        assert!(
+            node.node.replica.keyspace.memory() < limit + 400_000 && evicted(&node) - before < 250
+        );
     }
     assert!(written > 20, "{written}");
 }
@@ -224,7 +226,7 @@ fn a_lowered_limit_is_reached_in_the_background_and_delays_no_write() {
         write(&mut node, &mut client, (0..writes).map(|i| format!("new{i}")));
         assert!(node.node.eviction_backlog() > 200_000);
         tick(&mut node);
-        assert!((limit - 100..=limit).contains(&node.node.keyspace.memory()));
+        assert!((limit - 100..=limit).contains(&node.node.replica.keyspace.memory()));
     }
 }
 
@@ -234,12 +236,12 @@ fn memory_pressure_evicts_only_where_maxmemory_is_set() {
     let mut client = node.client();
     write(&mut node, &mut client, (0..1_000).map(|i| format!("k{i}")));
     configure(&node, &[("maxmemory-policy", "allkeys-lru")]);
-    node.node.settings.limits.data_cap.store(10_000, Relaxed);
+    node.node.replica.settings.limits.data_cap.store(10_000, Relaxed);
     tick(&mut node);
     assert!(node.run(&mut client, "SET a 1").starts_with(OOM) && evicted(&node) == 0);
     configure(&node, &[("maxmemory", "1gb")]);
     tick(&mut node);
-    assert!(node.node.keyspace.memory() <= 10_000);
+    assert!(node.node.replica.keyspace.memory() <= 10_000);
     node.check(&mut client, &[("SET a 1", "+OK")]);
 }
 
@@ -252,10 +254,10 @@ fn background_eviction_spares_loaded_data_and_waits_while_writes_are_refused() {
     configure(&node, &[("maxmemory", "20000"), ("maxmemory-policy", "allkeys-lru")]);
     (0..3).for_each(|_| tick(&mut node));
     configure(&node, &[("maxmemory", "10000")]);
-    node.node.replication.set_admission(true, false);
+    node.node.replica.replication.set_admission(true, false);
     (0..3).for_each(|_| tick(&mut node));
     assert_eq!(evicted(&node), 0);
-    node.node.replication.set_admission(false, false);
+    node.node.replica.replication.set_admission(false, false);
     tick(&mut node);
     assert_eq!(node.node.eviction_backlog(), 0);
 }
@@ -263,7 +265,8 @@ fn background_eviction_spares_loaded_data_and_waits_while_writes_are_refused() {
 #[test]
 fn defragmentation_and_snapshots_each_keep_the_gate_shared() {
     let node = test_node(1);
-    let (gate, mut defrag) = (&node.node.exclusive, GateHandle::new(node.node.defrag_seat()));
+    let (gate, mut defrag) =
+        (&node.node.replica.exclusive, GateHandle::new(node.node.replica.defrag_seat()));
     defrag.begin(gate);
     let _snapshot = gate.visit(|| ());
     assert!(!GateHandle::new(0).try_exclusive(gate));

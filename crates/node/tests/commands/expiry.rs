@@ -28,11 +28,11 @@ fn expired_keys_vanish_though_nobody_reads_them() {
         node.run_words(&mut client, &[b"set", key.as_bytes(), b"value", b"px", b"1000"]);
     }
     node.run_words(&mut client, &[b"set", b"lasting", b"value", b"ex", b"1000"]);
-    assert_eq!(node.node.keyspace.sum(|tally| tally.keys(0)), KEYS as i64 + 1);
+    assert_eq!(node.node.replica.keyspace.sum(|tally| tally.keys(0)), KEYS as i64 + 1);
     node.run_words(&mut client, &[b"del", b"lasting"]);
     node.pass_ms(2_000);
     (0..10).for_each(|_| tick(&mut node));
-    assert_eq!(node.node.keyspace.len(0), 0);
+    assert_eq!(node.node.replica.keyspace.len(0), 0);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn expiry_keeps_up_wherever_the_short_lived_keys_are() {
             node.pass_ms(100);
             tick(&mut node);
         }
-        let backlog = 25 * per_tick - node.node.keyspace.sum(|tally| &tally.expired);
+        let backlog = 25 * per_tick - node.node.replica.keyspace.sum(|tally| &tally.expired);
         assert!(backlog < 5 * per_tick, "{backlog} keys {short} beside {lasting}");
     }
 }

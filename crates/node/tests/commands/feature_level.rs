@@ -23,12 +23,12 @@ const SCRIPT: &str = "EVAL \"return redis.call('test.new')\" 0";
 fn mixed_cluster() -> (TestNode, TestClient, String) {
     let mut test = test_node(1);
     let (node, old, absent) = (&test.node, NodeId(7), NodeId(8));
-    node.feature_level.set(Levels::default());
-    node.replication.set_members(vec![old, absent]);
-    node.replication.set_followers(vec![row(7)]);
-    node.update_feature_level(0).expect("there is no disk");
+    node.replica.feature_level.set(Levels::default());
+    node.replica.replication.set_members(vec![old, absent]);
+    node.replica.replication.set_followers(vec![row(7)]);
+    node.replica.update_feature_level(0).expect("there is no disk");
     let report = Report::of_base_release(old, String::new(), false, std::iter::empty());
-    node.feature_level.on_report(0, None, report);
+    node.replica.feature_level.on_report(0, None, report);
     let error = format!(
         "-ERR 'test.new' needs feature level {}, but the cluster is at level 2: node {old} \
          (127.0.0.1:7007) runs release 0.2.0; node {absent} has not reported its release. \
@@ -58,9 +58,9 @@ fn a_transaction_with_the_command_runs_none_of_its_commands() {
 #[test]
 fn the_command_runs_once_the_old_nodes_are_removed() {
     let (mut test, mut client, _) = mixed_cluster();
-    test.node.replication.set_members(Vec::new());
-    test.node.replication.set_followers(Vec::new());
-    test.node.update_feature_level(1).expect("there is no disk");
+    test.node.replica.replication.set_members(Vec::new());
+    test.node.replica.replication.set_followers(Vec::new());
+    test.node.replica.update_feature_level(1).expect("there is no disk");
     let transaction = [("MULTI", "+OK"), ("TEST.NEW", "+QUEUED"), ("EXEC", "*1 +RAN")];
     test.check(&mut client, &[("TEST.NEW", "+RAN"), (SCRIPT, "+RAN")]);
     test.check(&mut client, &transaction);

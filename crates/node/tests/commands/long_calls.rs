@@ -87,13 +87,13 @@ fn no_command_holds_its_keys_while_it_goes_through_a_large_collection() {
         ("PERSIST h", ":1"),
         ("DEL l s h z", ":4"),
     ] {
-        node.node.keyspace.take_most_rows();
+        node.node.replica.keyspace.take_most_rows();
         let reply = node.run(&mut client, line);
         assert!(reply.starts_with(begin), "{line}: {reply:.100}");
-        let rows = node.node.keyspace.take_most_rows();
+        let rows = node.node.replica.keyspace.take_most_rows();
         assert!(rows <= ROWS_MAX, "{line} touches {rows} rows while it holds its keys");
     }
-    let steps = (1..10_000).take_while(|_| node.node.keyspace.free_lazily(10)).count();
+    let steps = (1..10_000).take_while(|_| node.node.replica.keyspace.free_lazily(10)).count();
     assert!(steps > 300, "what was deleted is not freed by the one who deletes: {steps}");
 }
 
@@ -102,13 +102,13 @@ fn what_is_dumped_is_restored_without_holding_anything() {
     let mut node = test_node(1);
     let mut client = filled(&mut node);
     for key in [&b"l"[..], b"s", b"h", b"z"] {
-        node.node.keyspace.take_most_rows();
+        node.node.replica.keyspace.take_most_rows();
         let reply = node.run_words(&mut client, &[b"DUMP", key]);
         let start = reply.iter().position(|&byte| byte == b'\n').expect("a bulk") + 1;
         let payload = &reply[start..reply.len() - 2];
         let words = [&b"RESTORE"[..], b"copy", b"0", payload, b"REPLACE"];
         assert_eq!(node.run_words(&mut client, &words), b"+OK\r\n");
-        let rows = node.node.keyspace.take_most_rows();
+        let rows = node.node.replica.keyspace.take_most_rows();
         assert!(rows <= ROWS_MAX, "{rows} rows");
         assert_eq!(node.run_words(&mut client, &[b"DUMP", b"copy"]).len(), reply.len());
     }

@@ -11,7 +11,7 @@ const REFUSED: &str = "-ERR the reply exceeds client-output-buffer-limit";
 #[test]
 fn a_long_reply_made_of_little_ends_the_connection() {
     let mut node = test_node(1);
-    node.node.settings.output_hard_bytes[0].store(10_000, Relaxed);
+    node.node.replica.settings.output_hard_bytes[0].store(10_000, Relaxed);
     let value = "v".repeat(1_000);
     let mut client = node.client();
     for line in ["SADD s a", "HSET h a 1", "ZADD z 1 a", "RPUSH l a", &format!("HSET g f {value}")]
@@ -42,7 +42,7 @@ fn a_long_reply_made_of_little_ends_the_connection() {
 #[test]
 fn without_a_limit_a_reply_is_no_longer_than_a_string_may_be() {
     let mut node = test_node(1);
-    node.node.settings.proto_max_bulk_len.store(1 << 20, Relaxed);
+    node.node.replica.settings.proto_max_bulk_len.store(1 << 20, Relaxed);
     let mut client = node.client();
     node.check(&mut client, &[("SADD s a", ":1"), ("SRANDMEMBER s -999999999999", REFUSED)]);
     assert_eq!(client.flow, Flow::Close);
@@ -51,7 +51,7 @@ fn without_a_limit_a_reply_is_no_longer_than_a_string_may_be() {
 #[test]
 fn a_transaction_whose_replies_are_too_long_is_done_as_a_whole() {
     let mut node = test_node(1);
-    node.node.settings.output_hard_bytes[0].store(10_000, Relaxed);
+    node.node.replica.settings.output_hard_bytes[0].store(10_000, Relaxed);
     let mut client = node.client();
     node.check(&mut client, &[(&format!("SET k {}", "v".repeat(1_000)), "+OK"), ("MULTI", "+OK")]);
     for _ in 0..15 {

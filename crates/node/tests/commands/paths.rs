@@ -60,7 +60,10 @@ impl Condition {
                 }
             }
             Condition::OutOfMemory => {
-                node.node.set_config(&[(&b"maxmemory"[..], &b"1"[..])]).expect("a valid limit");
+                node.node
+                    .replica
+                    .set_config(&[(&b"maxmemory"[..], &b"1"[..])])
+                    .expect("a valid limit");
             }
             Condition::Pause => replica.pause(Held::Writes, START_MS + 1_000),
             Condition::RoleChange => become_one(node, Role::Following),

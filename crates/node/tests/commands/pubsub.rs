@@ -125,7 +125,7 @@ fn what_a_transaction_publishes_waits_for_its_record() {
     for line in ["MULTI", "PUBLISH x hi", "SET k 1"] {
         node.run(&mut publisher, line);
     }
-    let before = node.node.keyspace.sequencer().last_lsn();
+    let before = node.node.replica.keyspace.sequencer().last_lsn();
     node.check(&mut publisher, &[("EXEC", "*2 :1 +OK")]);
     let mail = node.mail();
     let Some((0, Mail::Deliver(delivery))) = mail.first() else { panic!("a message") };

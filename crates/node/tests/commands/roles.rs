@@ -17,7 +17,7 @@ pub(crate) fn follower() -> TestNode {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(&mut client, &[("SET k here", "+OK")]);
-    node.node.replication.set_epochs(epochs(&[(1, 1)]));
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1)]));
     become_one(&node, Role::Following);
     node
 }
@@ -29,11 +29,11 @@ pub(crate) fn epochs(entries: &[(u64, u64)]) -> EpochTable {
 }
 
 pub(crate) fn become_one(node: &TestNode, role: Role) {
-    let replication = &node.node.replication;
+    let replication = &node.node.replica.replication;
     replication.set_role(role);
     replication.set_leader(if role == Role::Following { leader_at(1) } else { None });
     let special = if role == Role::Leading { 0 } else { Replica::WRITES_RESTRICTED };
-    node.node.special.store(special, std::sync::atomic::Ordering::SeqCst);
+    node.node.replica.special.store(special, std::sync::atomic::Ordering::SeqCst);
 }
 
 fn leader_at(end: u64) -> Option<LeaderLink> {
@@ -49,13 +49,13 @@ fn leader_at(end: u64) -> Option<LeaderLink> {
 }
 
 fn configure(node: &TestNode, name: &str, value: &str) {
-    node.node.set_config(&[(name.as_bytes(), value.as_bytes())]).expect("a good value");
+    node.node.replica.set_config(&[(name.as_bytes(), value.as_bytes())]).expect("a good value");
 }
 
 /// Answers the pending probe: the leader had acknowledged the records up to `acknowledged`.
 pub(crate) fn answer_probe(node: &TestNode, acknowledged: u64) {
-    node.node.sessions.probes.on_sent(1);
-    node.node.sessions.probes.on_answered(1, Lsn(acknowledged));
+    node.node.replica.sessions.probes.on_sent(1);
+    node.node.replica.sessions.probes.on_answered(1, Lsn(acknowledged));
 }
 
 /// Stands in for the event loop: takes the forwarded command, and reports the leader's position
@@ -82,7 +82,7 @@ fn writes_go_to_the_leader_and_the_rest_is_answered_here() {
     }
     node.check(&mut client, &[("PING", "+PONG"), ("GET k", "$4 here"), ("DBSIZE", ":1")]);
     node.check(&mut client, &[("SET k", "-ERR wrong number of arguments for 'set' command")]);
-    assert_eq!(node.node.keyspace.sequencer().last_lsn(), Lsn(1));
+    assert_eq!(node.node.replica.keyspace.sequencer().last_lsn(), Lsn(1));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_follower_answers_long_reads() {
     for _ in 0..30 {
         node.run(&mut client, &format!("RPUSH l{}", " v".repeat(1_000)));
     }
-    node.node.replication.set_epochs(epochs(&[(1, 1)]));
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1)]));
     become_one(&node, Role::Following);
     let mut client = node.client();
     node.check(&mut client, &[("CONSISTENCY eventual", "+OK")]);
@@ -132,15 +132,15 @@ fn a_new_session_asks_where_the_leader_stands_before_it_reads() {
     let mut node = follower();
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
-    node.node.sessions.probes.on_sent(1);
+    node.node.replica.sessions.probes.on_sent(1);
     // A client that arrives while the probe is in flight needs another probe.
     let mut late = node.client();
     assert_eq!(flow(&mut node, &mut late, "GET k"), Flow::Retry);
-    node.node.sessions.probes.on_answered(1, Lsn(1));
+    node.node.replica.sessions.probes.on_answered(1, Lsn(1));
     node.check(&mut client, &[("GET k", "$4 here")]);
     assert_eq!(flow(&mut node, &mut late, "GET k"), Flow::Retry);
     assert_eq!(
-        node.node.sessions.probes.state(node.node.sessions.probes.draw()),
+        node.node.replica.sessions.probes.state(node.node.replica.sessions.probes.draw()),
         ProbeState::Wanted
     );
     answer_probe(&node, 1);
@@ -191,7 +191,7 @@ fn lost_writes_are_reported_until_the_session_is_reset() {
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
     deliver(&node, &mut client, 1, 5);
-    node.node.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
     for line in ["SESSION TOKEN", "GET k", "GET k"] {
         assert!(node.run(&mut client, line).starts_with("-LOSTBRANCH"), "{line}");
     }
@@ -219,12 +219,12 @@ fn data_that_was_replaced_must_not_show_less_to_those_who_saw_more() {
     answer_probe(&node, 1);
     node.check(&mut client, &[("GET k", "$4 here")]);
     let seen = Position { epoch: Epoch(1), lsn: Lsn(9) };
-    node.node.sessions.on_data_replaced(seen);
+    node.node.replica.sessions.on_data_replaced(seen);
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
-    node.node.replication.set_epochs(epochs(&[(1, 1), (2, 5)]));
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1), (2, 5)]));
     assert!(node.run(&mut client, "GET k").starts_with("-LOSTBRANCH"));
     // After a move to another cluster, the positions observed so far no longer count.
-    node.node.sessions.reset_all();
+    node.node.replica.sessions.reset_all();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     answer_probe(&node, 1);
     node.check(&mut client, &[("GET k", "$4 here")]);
@@ -237,7 +237,7 @@ fn a_token_covers_the_data_read_before_it_was_hidden() {
     // At the default level, the first token would wait for a probe of the leader.
     node.run(&mut client, "CONSISTENCY eventual");
     let token = node.run(&mut client, "SESSION TOKEN");
-    node.node.hide();
+    node.node.replica.hide();
     node.check(&mut client, &[("SESSION TOKEN", &token)]);
 }
 
@@ -249,16 +249,16 @@ fn other_levels_of_consistency() {
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward);
     node.run(&mut client, "CONSISTENCY bounded 1000");
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
-    node.node.replication.set_fresh_at_ms(trefoil_node::testing::START_MS - 1_000);
+    node.node.replica.replication.set_fresh_at_ms(trefoil_node::testing::START_MS - 1_000);
     node.check(&mut client, &[("GET k", "$4 here")]);
     configure(&node, "max-lag-ms", "500");
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry, "it may be taken out");
     configure(&node, "max-lag-ms", "0");
     configure(&node, "max-lag-records", "3");
-    node.node.replication.set_leader(leader_at(5));
+    node.node.replica.replication.set_leader(leader_at(5));
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "it is taken out");
     configure(&node, "max-lag-records", "0");
-    node.node.replication.set_ready(false);
+    node.node.replica.replication.set_ready(false);
     for level in ["eventual", "session", "bounded 9999"] {
         node.run(&mut client, &format!("CONSISTENCY {level}"));
         assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "{level}");
@@ -347,11 +347,11 @@ fn a_watch_on_a_lost_leader_aborts_exec() {
 fn a_transaction_that_nobody_can_take_is_not_done_command_by_command() {
     let mut node = follower();
     let mut client = node.client();
-    node.node.replication.set_leader(None);
+    node.node.replica.replication.set_leader(None);
     assert!(node.run(&mut client, "SET k v").starts_with("-MASTERDOWN"));
     node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
     assert!(node.run(&mut client, "EXEC").starts_with("-EXECABORT"));
-    node.node.replication.set_leader(leader_at(1));
+    node.node.replica.replication.set_leader(leader_at(1));
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
 }
 
@@ -371,7 +371,7 @@ fn a_watch_from_before_the_node_became_a_follower_aborts_exec() {
     become_one(&node, Role::Following);
     become_one(&node, Role::Leading);
     node.check(&mut client, &[("EXEC", "*-1")]);
-    assert_eq!(node.node.keyspace.sequencer().last_lsn(), Lsn::ZERO);
+    assert_eq!(node.node.replica.keyspace.sequencer().last_lsn(), Lsn::ZERO);
 }
 
 #[test]
@@ -422,8 +422,11 @@ fn a_leader_with_too_few_followers_refuses_writes() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
-    node.node.replication.set_admission(true, false);
-    node.node.special.store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
+    node.node.replica.replication.set_admission(true, false);
+    node.node
+        .replica
+        .special
+        .store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
     let noreplicas = "-NOREPLICAS Not enough good replicas to write.";
     assert_eq!(
         node.run(&mut client, "EXEC"),
@@ -438,7 +441,7 @@ fn a_leader_with_too_few_followers_refuses_writes() {
 fn a_node_that_forwards_is_not_forwarded() {
     let mut node = test_node(1);
     let mut client = node.client();
-    let own = format!("SESSION LEADER {}", node.node.replication.identity().node);
+    let own = format!("SESSION LEADER {}", node.node.replica.replication.identity().node);
     let other = format!("SESSION LEADER {LEADER}");
     assert!(node.run(&mut client, &other).starts_with("-MASTERDOWN"));
     node.check(&mut client, &[(&own, "+OK"), ("SET k v", "+OK")]);
@@ -475,29 +478,32 @@ fn replies_that_are_not_wanted_are_not_wanted_from_the_leader_either() {
 
 /// Makes the node a member of a cluster that elects its leader.
 fn managed(node: &TestNode) {
-    node.node.control_plane.set_managed(true);
+    node.node.replica.control_plane.set_managed(true);
 }
 
 #[test]
 fn a_refused_forwarded_command_gets_the_final_commit_position() {
     let mut node = test_node(1);
     managed(&node);
-    node.node.replication.set_epochs(epochs(&[(1, 1)]));
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1)]));
     let (mut peer, mut late) = (node.client(), node.client());
-    let own = format!("SESSION LEADER {}", node.node.replication.identity().node);
+    let own = format!("SESSION LEADER {}", node.node.replica.replication.identity().node);
     node.check(&mut peer, &[(&own, "+OK"), ("SET k v", "+OK")]);
-    node.node.replication.set_final_commit(Lsn(1));
+    node.node.replica.replication.set_final_commit(Lsn(1));
     become_one(&node, Role::Deposed);
     // A handover's pause delays clients' writes, but not the refusal that another node gets.
-    node.node.pause(trefoil_replica::Held::Writes, trefoil_node::testing::START_MS + 9_000);
+    node.node.replica.pause(trefoil_replica::Held::Writes, trefoil_node::testing::START_MS + 9_000);
     let position = Position { epoch: Epoch(1), lsn: Lsn(1) };
-    let token = Token::new(node.node.replication.cluster(), position);
+    let token = Token::new(node.node.replica.replication.cluster(), position);
     let expected = format!("-NOTDONE {}", token.encode());
     node.check(&mut peer, &[("SET k w", &expected)]);
-    node.node.unpause();
+    node.node.replica.unpause();
     // A node that becomes the leader again has a new role generation.
     become_one(&node, Role::Leading);
-    node.node.special.store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
+    node.node
+        .replica
+        .special
+        .store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
     node.check(&mut peer, &[("GET k", &expected)]);
     node.check(&mut late, &[(&own, "+OK"), ("GET k", "$1 v")]);
 }
@@ -547,12 +553,13 @@ fn the_leader_that_put_a_command_off_is_asked_after_a_pause() {
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
     assert!(client.session.try_back_off(&node.node, LEADER, START_MS + 50));
     node.node
+        .replica
         .replication
         .set_leader(leader_at(1).map(|link| LeaderLink { node: Some(NodeId(8)), ..link }));
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward, "another one leads");
     // Commands in flight must be answered or returned first.
     client.session.set_in_flight(1, 0);
-    node.node.replication.set_leader(leader_at(1));
+    node.node.replica.replication.set_leader(leader_at(1));
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);
 }
 
@@ -566,7 +573,11 @@ fn waiting_for_followers_goes_on_at_the_next_leader_if_nothing_can_be_lost() {
         node.check(&mut client, &[("SET k v", "+OK"), ("WAIT 1 0", "")]);
         assert_eq!(client.flow, Flow::Retry);
         let target = client.session.waiting.as_ref().map(|it| it.target).expect("it waits");
-        node.node.replication.set_final_commit(if final_commit == 0 { Lsn::ZERO } else { target });
+        node.node.replica.replication.set_final_commit(if final_commit == 0 {
+            Lsn::ZERO
+        } else {
+            target
+        });
         become_one(&node, Role::Following);
         let answer = node.run(&mut client, "WAIT 1 0");
         assert_eq!(client.flow, expected, "{answer}");
@@ -580,15 +591,18 @@ fn the_writes_of_one_that_has_just_begun_to_lead_wait_for_its_followers() {
     let mut node = test_node(1);
     managed(&node);
     let mut client = node.client();
-    node.node.replication.set_admission(true, false);
-    node.node.special.store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
+    node.node.replica.replication.set_admission(true, false);
+    node.node
+        .replica
+        .special
+        .store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);
     node.check(&mut client, &[("GET k", "$-1")]);
     node.pass_ms(5_000);
     assert!(node.run(&mut client, "SET k v").starts_with("-NOREPLICAS"));
-    node.node.replication.set_admission(false, false);
+    node.node.replica.replication.set_admission(false, false);
     node.check(&mut client, &[("SET k v", "+OK")]);
-    node.node.replication.set_admission(true, false);
+    node.node.replica.replication.set_admission(true, false);
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry, "the timeout restarts");
 }
 
@@ -596,11 +610,11 @@ fn the_writes_of_one_that_has_just_begun_to_lead_wait_for_its_followers() {
 fn a_leader_found_during_the_turn_wakes_the_commands_that_wait_for_one() {
     let mut node = follower();
     managed(&node);
-    node.node.replication.set_leader(None);
+    node.node.replica.replication.set_leader(None);
     let mut client = node.client();
     let worker = &mut node.workers[0];
     worker.begin_turn(START_MS);
-    node.node.replication.set_leader(leader_at(1));
+    node.node.replica.replication.set_leader(leader_at(1));
     client.run_within_turn(worker, &[b"SET", b"k", b"v"]);
     let _wake = worker.end_turn();
     assert_eq!(client.flow, Flow::Retry);

@@ -22,7 +22,7 @@ fn a_script_that_finds_a_stripe_locked_is_rolled_back_and_waits_for_it() {
     let node = Arc::clone(&test.node);
     let (locked, is_locked) = channel();
     let holder = std::thread::spawn(move || {
-        let (keyspace, mut writer) = (&node.keyspace, Writer::new(1, 1));
+        let (keyspace, mut writer) = (&node.replica.keyspace, Writer::new(1, 1));
         writer.now_ms = START_MS;
         let key = keyspace.key(b"held");
         let mut txn = Txn::single(keyspace, &mut writer, 0, &key);
@@ -44,7 +44,11 @@ fn a_script_that_finds_a_stripe_locked_is_rolled_back_and_waits_for_it() {
     let scripting = &test.node.scripting;
     let counts = [&scripting.conflict_restarts, &*scripting.exclusive_runs];
     assert_eq!(counts.map(|count| count.load(Relaxed)), [1, 0]);
-    assert_eq!(test.node.keyspace.sequencer().last_lsn().0, 2, "the first run has logged nothing");
+    assert_eq!(
+        test.node.replica.keyspace.sequencer().last_lsn().0,
+        2,
+        "the first run has logged nothing"
+    );
 }
 
 /// Stops the script when it has been called this many times.
@@ -65,7 +69,7 @@ impl Supervisor for Countdown {
 fn a_busy_script_calls_its_supervisor_until_it_is_stopped() {
     let mut test = test_node(1);
     let mut client = test.client();
-    test.node.settings.busy_reply_threshold_ms.store(1, Relaxed);
+    test.node.replica.settings.busy_reply_threshold_ms.store(1, Relaxed);
     // A script with this many keys runs exclusively.
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     for word in ["EVAL", "while true do end", "100"].into_iter().chain(["key"; 100]) {

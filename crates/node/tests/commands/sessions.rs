@@ -48,7 +48,7 @@ fn a_lost_session_runs_no_data_command_in_either_role() {
         // The reply of the next leader arrives before its epoch table.
         assert_eq!(flow(&mut node, &mut client, "SET j v"), Flow::Forward);
         deliver(&node, &mut client, 2, 3);
-        node.node.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
+        node.node.replica.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
         become_one(&node, role);
         assert_lost(&mut node, &mut client);
         node.check(&mut client, &[(&resume(1, 1), "+OK"), ("GET k", "$4 here")]);
@@ -62,7 +62,7 @@ fn a_client_that_does_not_know_sessions_gets_the_error_once() {
         let mut client = node.client();
         assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
         deliver(&node, &mut client, 1, 5);
-        node.node.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
+        node.node.replica.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
         become_one(&node, Role::Leading);
         assert_eq!(code(&mut node, &mut client, line), "-LOSTBRANCH");
         node.check(&mut client, &[("GET k", "$4 here")]);
@@ -73,11 +73,11 @@ fn a_client_that_does_not_know_sessions_gets_the_error_once() {
 fn an_unverified_token_binds_only_its_own_connection() {
     let mut node = follower();
     let (mut other, mut client) = (reader(&mut node), node.client());
-    node.node.replication.set_leader(None);
+    node.node.replica.replication.set_leader(None);
     node.check(&mut client, &[(&resume(1, 5), "+OK")]);
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     node.check(&mut other, &[("GET k", "$4 here")]);
-    node.node.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
     assert_eq!(code(&mut node, &mut client, "GET k"), "-TRYAGAIN", "the table may be outdated");
     become_one(&node, Role::Leading);
     assert_lost(&mut node, &mut client);
@@ -114,8 +114,8 @@ fn a_token_that_is_disproved_late_fails_one_command() {
 fn a_reload_concerns_only_the_connections_that_used_the_old_data() {
     let mut node = follower();
     let (mut old, mut idle) = (reader(&mut node), node.client());
-    node.node.sessions.on_data_replaced(at(1, 9));
-    node.node.replication.set_epochs(epochs(&[(1, 1), (2, 5)]));
+    node.node.replica.sessions.on_data_replaced(at(1, 9));
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1), (2, 5)]));
     assert_lost(&mut node, &mut old);
     node.check(&mut old, &[("CLIENT SETNAME shop", "+OK")]);
     assert_lost(&mut node, &mut old);

@@ -161,11 +161,11 @@ fn a_transaction_over_many_stripes_or_over_all_keys_runs_alone() {
 fn a_transaction_is_one_record() {
     let mut node = test_node(1);
     let mut client = node.client();
-    let before = node.node.keyspace.sequencer().last_lsn();
+    let before = node.node.replica.keyspace.sequencer().last_lsn();
     for line in ["MULTI", "SET a 1", "PING", "SET b 2", "SELECT 1", "SET c 3", "DEL c", "EXEC"] {
         node.run(&mut client, line);
     }
-    assert_eq!(node.node.keyspace.sequencer().last_lsn(), before.next());
+    assert_eq!(node.node.replica.keyspace.sequencer().last_lsn(), before.next());
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn write_log(disk: &FaultDisk, commands: &[&[&str]]) {
         Settings::default(),
         post,
     ));
-    node.lead_alone();
+    node.replica.lead_alone();
     let mut worker = Worker::new(Arc::clone(&node), 0, 1);
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
     let record = node.clients.register((0, 0), address, address, START_MS);
@@ -234,7 +234,7 @@ fn write_log(disk: &FaultDisk, commands: &[&[&str]]) {
         }
         let args = Args::new(&bytes, &spans);
         let prepared = worker.prepare(&session, args);
-        worker.run(&mut session, args, &prepared, &mut out);
+        _ = worker.run(&mut session, args, &prepared, &mut out);
     }
     let _wake = worker.end_turn();
     queue.stop(Stop::Clean);

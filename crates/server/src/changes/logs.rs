@@ -34,7 +34,7 @@ const ORDINARY_BATCH_BYTES: u64 = 4 << 20;
 
 /// The largest batch of which this many copies fit below the memory limit.
 pub(super) fn batch_bytes_max(node: &Node, copies: u64) -> usize {
-    let bytes = (node.keyspace.headroom() / copies).max(ORDINARY_BATCH_BYTES);
+    let bytes = (node.replica.keyspace.headroom() / copies).max(ORDINARY_BATCH_BYTES);
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
@@ -50,7 +50,7 @@ pub(super) struct ClusterLogs {
 
 impl ClusterLogs {
     pub(super) fn new(node: &Arc<Node>) -> Result<ClusterLogs, FeedError> {
-        let disk = trefoil_replica::diverged::disk(&node.settings);
+        let disk = trefoil_replica::diverged::disk(&node.replica.settings);
         let disk =
             disk.map_err(|error| FeedError::Unavailable(format!("cannot open the log: {error}")))?;
         let (login, links, failures) = Default::default();
@@ -84,7 +84,7 @@ impl ClusterLogs {
         };
         let may_read = &self.login.readable_by("changes|read");
         let reading = &mut Reading { may_read, wait, is_late, now_ms: wall_ms() };
-        self.local.fetch(&self.node, request, reading)
+        self.local.fetch(&self.node.replica, request, reading)
     }
 
     fn call(&mut self, to: NodeId, request: &Request) -> io::Result<Value> {

@@ -58,7 +58,7 @@ impl Reader {
     fn start(&mut self, start: Start) -> Result<Cursor, FeedError> {
         let begun = Instant::now();
         loop {
-            match feed::start(&self.node, &mut self.logs, start) {
+            match feed::start(&self.node.replica, &mut self.logs, start) {
                 Err(error) if error.is_transient() && begun.elapsed() < RETRY_TIMEOUT => {
                     thread::sleep(POLL_MAX);
                 }
@@ -84,7 +84,7 @@ impl Reader {
                     return Err(FeedError::Denied);
                 }
                 let mut next = cursor.clone();
-                feed::read(&node, logs, &mut next, query).map(|batch| (next, batch))
+                feed::read(&node.replica, logs, &mut next, query).map(|batch| (next, batch))
             });
             match round {
                 Ok((next, batch)) => {

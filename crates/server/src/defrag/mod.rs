@@ -37,7 +37,7 @@ fn run(node: &Node) -> ! {
         free_retired();
         decay();
         let fragmentation = measure(node);
-        if !node.settings.active_defrag.load(Relaxed) {
+        if !node.replica.settings.active_defrag.load(Relaxed) {
             pass = None;
         } else if pass.is_none() && schedule.is_due(fragmentation, uptime_ms()) {
             pass = Some(DefragPass::default());
@@ -57,21 +57,21 @@ fn measure(node: &Node) -> Fragmentation {
     Fragmentation {
         bytes: stats.fragmentation_bytes(),
         allocated: stats.allocated,
-        headroom: node.keyspace.headroom(),
+        headroom: node.replica.keyspace.headroom(),
     }
 }
 
 /// Works for `percent` of one interval. Returns whether the pass continues.
 fn work(node: &Node, pass: &mut DefragPass, slabs: &Slabs, percent: u32) -> bool {
     let (end, mut mover, mut continues) = (Instant::now() + INTERVAL, Mover::new(slabs), true);
-    let mut gate = GateHandle::new(node.defrag_seat());
+    let mut gate = GateHandle::new(node.replica.defrag_seat());
     while continues && Instant::now() < end {
         let begun = Instant::now();
-        gate.begin(&node.exclusive);
+        gate.begin(&node.replica.exclusive);
         while gate.is_inside() && continues && begun.elapsed() < SLICE {
-            continues = pass.step(&node.keyspace, &mut mover);
+            continues = pass.step(&node.replica.keyspace, &mut mover);
         }
-        node.wake(gate.end(&node.exclusive));
+        node.replica.wake(gate.end(&node.replica.exclusive));
         sleep(SLICE * (100 - percent) / percent);
     }
     node.memory.defrag_hits.fetch_add(mover.moved, Relaxed);

@@ -173,7 +173,7 @@ fn admit(
     mut stream: TcpStream,
     ends: Endpoints,
 ) {
-    let (settings, peer) = (&node.settings, ends.peer);
+    let (settings, peer) = (&node.replica.settings, ends.peer);
     let is_editor = ends.kind == ListenerKind::WebSocket;
     let needs_token = || is_editor && !settings.websocket.secrets().is_empty();
     if is_denied(settings, peer, || node.requires_auth() || needs_token()) {
@@ -186,7 +186,7 @@ fn admit(
         return refuse(&mut stream, &line, layers);
     }
     let Some(worker) = find_room(node, evictor, &stream) else {
-        node.vitals.on_client_refused();
+        node.replica.vitals.on_client_refused();
         tracing::debug!(client = %peer, "rejected a connection: maxclients reached");
         let line = match ends.kind {
             ListenerKind::WebSocket => refusal("503 Service Unavailable", "Too many clients."),
@@ -219,7 +219,7 @@ fn admit(
 
 /// Chooses the worker for a connection. If the node is full, an unused connection is closed for it.
 fn find_room(node: &Node, evictor: &mut Evictor, stream: &TcpStream) -> Option<usize> {
-    let mut max = node.settings.maxclients.load(Relaxed);
+    let mut max = node.replica.settings.maxclients.load(Relaxed);
     let is_scarce = is_reserved(stream);
     if (is_scarce || (max..max + CLOSING_MAX).contains(&node.client_counts.open()))
         && let Some(victim) = evictor.next(&node.clients, wall_ms())
@@ -228,7 +228,8 @@ fn find_room(node: &Node, evictor: &mut Evictor, stream: &TcpStream) -> Option<u
         node.post.post(victim.worker, Mail::Evict(victim));
         max += CLOSING_MAX;
     }
-    node.client_counts.admit(if is_scarce { 0 } else { max }, |it| node.vitals.is_worker_stuck(it))
+    node.client_counts
+        .admit(if is_scarce { 0 } else { max }, |it| node.replica.vitals.is_worker_stuck(it))
 }
 
 /// Sends an error message, except over TLS. A new connection's send buffer normally has room for

@@ -86,9 +86,9 @@ impl Access {
         command: &'static str,
     ) -> Result<(), Denial> {
         // This port has no TLS, so only a password can stand in for a client certificate.
-        let needs_password = node.settings.requires_certificates();
+        let needs_password = node.replica.settings.requires_certificates();
         let is_open = !node.requires_auth() && !needs_password;
-        if is_open && node.settings.protected_mode.load(Relaxed) && !is_local(request) {
+        if is_open && node.replica.settings.protected_mode.load(Relaxed) && !is_local(request) {
             return Err(Denial::Protected);
         }
         if !request.head.headers.contains_key(AUTHORIZATION) {
@@ -96,7 +96,7 @@ impl Access {
             return is_allowed.then_some(()).ok_or(Denial::NoLogin);
         }
         let account = self.log_in(node, request)?;
-        if needs_password && account.effective(&node.settings).passwords.is_none() {
+        if needs_password && account.effective(&node.replica.settings).passwords.is_none() {
             return Err(Denial::NoPassword);
         }
         may_run(&account, command).then_some(()).ok_or(Denial::NoPermission(command))

@@ -84,9 +84,8 @@ impl Answers {
         match &*self.stage.read().unwrap_or_else(PoisonError::into_inner) {
             Stage::Loading => Phase::Loading,
             Stage::Waiting(reason) => Phase::Waiting(reason.clone()),
-            Stage::Serving(node) => {
-                readiness(node).map_or_else(|why| Phase::Unready(why.to_string()), |_| Phase::Ready)
-            }
+            Stage::Serving(node) => readiness(&node.replica)
+                .map_or_else(|why| Phase::Unready(why.to_string()), |_| Phase::Ready),
             Stage::Stopping => Phase::Stopping,
         }
     }
@@ -186,11 +185,11 @@ impl Answers {
     /// The node's role if it does its job, otherwise the reason why it doesn't.
     fn health(&self) -> Result<&'static str, String> {
         let node = self.node()?;
-        let role = match readiness(&node) {
-            Err(problem) if problem.cause == Cause::Draining => node.replication.role(),
+        let role = match readiness(&node.replica) {
+            Err(problem) if problem.cause == Cause::Draining => node.replica.replication.role(),
             other => other.map_err(|reason| reason.to_string())?,
         };
-        if !node.settings.replication.is_witness() {
+        if !node.replica.settings.replication.is_witness() {
             self.probe.check(&node)?;
         }
         Ok(if node.proxy.get().is_some() { "proxy" } else { role.name() })
@@ -199,16 +198,16 @@ impl Answers {
     /// Like [`Answers::health`], but also fails if the node deliberately serves no commands.
     fn readiness(&self, now_ms: u64) -> Result<&'static str, String> {
         let node = self.node()?;
-        if node.settings.replication.is_witness() {
+        if node.replica.settings.replication.is_witness() {
             return Err(WITNESS.into());
         }
-        if node.pause_left(now_ms).is_some() {
+        if node.replica.pause_left(now_ms).is_some() {
             return Err("clients are paused".into());
         }
-        draining(&node).map_or(Ok(()), |problem| Err(problem.to_string()))?;
+        draining(&node.replica).map_or(Ok(()), |problem| Err(problem.to_string()))?;
         let role = self.health()?;
         // A rolling replacement must not stop the next voter before this node has its vote.
-        if node.control_plane.view().is_some_and(|view| view.awaits_vote) {
+        if node.replica.control_plane.view().is_some_and(|view| view.awaits_vote) {
             return Err(
                 "joining: this node may still have to take over a vote or become electable".into(),
             );

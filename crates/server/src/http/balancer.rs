@@ -15,7 +15,7 @@ const PROBE_POLL: Duration = Duration::from_millis(2);
 
 /// Succeeds on a ready node that runs writes itself.
 pub(super) fn primary(node: &Node) -> Result<&'static str, String> {
-    match node.replication.is_leading() {
+    match node.replica.replication.is_leading() {
         true if trefoil_admin::is_leaderless(node) => Ok("replica"),
         true => Ok("leader"),
         false => Err("this node is a follower".into()),
@@ -24,8 +24,8 @@ pub(super) fn primary(node: &Node) -> Result<&'static str, String> {
 
 /// Succeeds on a ready follower or leaderless node whose lag is within the limit.
 pub(super) fn replica(node: &Node, max_lag_ms: Option<u64>) -> Result<&'static str, String> {
-    let (role, lag_ms) = match (&node.regions, max_lag_ms) {
-        _ if !node.replication.is_leading() => {
+    let (role, lag_ms) = match (&node.replica.regions, max_lag_ms) {
+        _ if !node.replica.replication.is_leading() => {
             ("follower", max_lag_ms.and_then(|limit| follower_lag_ms(node, limit)))
         }
         (Some(regions), _) if trefoil_admin::is_leaderless(node) => {
@@ -59,13 +59,13 @@ pub(super) fn max_lag_ms(request: &Request) -> Result<Option<u64>, &'static str>
 fn follower_lag_ms(node: &Node, limit_ms: u64) -> Option<u64> {
     let begun_ms = wall_ms();
     loop {
-        let fresh_at_ms = Some(node.replication.fresh_at_ms()).filter(|at| *at > 0);
+        let fresh_at_ms = Some(node.replica.replication.fresh_at_ms()).filter(|at| *at > 0);
         let lag_ms = fresh_at_ms.map(|at| begun_ms.saturating_sub(at));
         let is_late = wall_ms().abs_diff(begun_ms) >= PROBE_TIMEOUT_MS;
         if is_late || lag_ms.is_some_and(|lag_ms| lag_ms <= limit_ms) {
             return lag_ms;
         }
-        node.replication.orders.put(PeerCommand::Probe);
+        node.replica.replication.orders.put(PeerCommand::Probe);
         node.post.wake_peers();
         // The pause doubles, so that a slow leader gets only a few probes.
         thread::sleep(PROBE_POLL.max(Duration::from_millis(wall_ms().abs_diff(begun_ms).min(100))));

@@ -42,7 +42,7 @@ impl ForwardingProbe {
     pub(super) fn check(&self, node: &Node) -> Result<(), String> {
         self.probe(node).map_err(|fault| match fault {
             Fault::Link(why) => {
-                node.vitals.suspect_forwarding();
+                node.replica.vitals.suspect_forwarding();
                 why
             }
             Fault::Leader(why) => why,
@@ -55,21 +55,21 @@ impl ForwardingProbe {
         let mut has_failed = false;
         loop {
             std::thread::sleep(WATCH_INTERVAL);
-            let is_suspect = node.vitals.take_forwarding_suspicion() || has_failed;
+            let is_suspect = node.replica.vitals.take_forwarding_suspicion() || has_failed;
             let probe = || self.probe(node).and_then(|()| probe_shards(node));
-            let error = match (is_suspect && readiness(node).is_ok()).then(probe) {
+            let error = match (is_suspect && readiness(&node.replica).is_ok()).then(probe) {
                 Some(Err(Fault::Link(why))) => Some(why),
                 _ => None,
             };
             let is_repeated = std::mem::replace(&mut has_failed, error.is_some());
-            node.vitals.set_forwarding_error(error.filter(|_| is_repeated));
+            node.replica.vitals.set_forwarding_error(error.filter(|_| is_repeated));
         }
     }
 
     fn probe(&self, node: &Node) -> Result<(), Fault> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= REUSE) {
-            let is_leading = node.replication.is_leading();
+            let is_leading = node.replica.replication.is_leading();
             let result = if is_leading { probe_replicas(node) } else { probe_leader(node) };
             *last = Some((Instant::now(), unless_for_credentials(node, result)));
         }
@@ -78,15 +78,15 @@ impl ForwardingProbe {
 }
 
 fn probe_leader(node: &Node) -> Result<(), Fault> {
-    if works_without_leader(node) {
+    if works_without_leader(&node.replica) {
         return Ok(());
     }
     // A proxy has no shard of its own, and needs them all.
-    if let Some(table) = node.proxy.get().and_then(|_| node.sharding.table()) {
+    if let Some(table) = node.proxy.get().and_then(|_| node.replica.sharding.table()) {
         let mut leaders = table.data_shards().into_iter().filter_map(|it| table.leaders.get(&it));
         return leaders.try_for_each(|leader| probe_writes(node, &Home::from(leader)));
     }
-    let link = node.replication.leader();
+    let link = node.replica.replication.leader();
     let leader = link.and_then(|it| Some(Home { node: it.node?, host: it.host, port: it.port }));
     probe_writes(node, &leader.ok_or_else(|| Fault::Leader(no_leader().to_string()))?)
 }
@@ -94,7 +94,7 @@ fn probe_leader(node: &Node) -> Result<(), Fault> {
 fn probe_writes(node: &Node, leader: &Home) -> Result<(), Fault> {
     let failed = |error| failure(leader, &error);
     let mut client = NodeClient::connect(node, leader.node, TIMEOUT).map_err(failed)?;
-    if node.settings.freshness.follower_writes() != FollowerWrites::Forward {
+    if node.replica.settings.freshness.follower_writes() != FollowerWrites::Forward {
         return Ok(());
     }
     let promise = client.call(&[b"REPLICATION", b"PROMISE"]).map_err(failed)?;
@@ -113,7 +113,7 @@ fn probe_writes(node: &Node, leader: &Home) -> Result<(), Fault> {
 /// are up is already known from the replication links.
 fn probe_replicas(node: &Node) -> Result<(), Fault> {
     let mut result = Ok(());
-    for home in node.regions.iter().flat_map(Regions::forwarding_targets).take(3) {
+    for home in node.replica.regions.iter().flat_map(Regions::forwarding_targets).take(3) {
         match NodeClient::connect(node, home.node, TIMEOUT) {
             Ok(_) => return Ok(()),
             Err(error) => result = Err(failure(&home, &error)),
@@ -124,7 +124,7 @@ fn probe_replicas(node: &Node) -> Result<(), Fault> {
 
 /// Checks the leaders of the other slot shards. Readiness does not depend on them.
 fn probe_shards(node: &Node) -> Result<(), Fault> {
-    let Some(view) = node.control_plane.view() else { return Ok(()) };
+    let Some(view) = node.replica.control_plane.view() else { return Ok(()) };
     let state = &view.state;
     let others = state.shards.iter().filter(|(id, _)| **id != view.shard);
     others.filter_map(|(_, shard)| state.members.get(&shard.leader)).try_for_each(|leader| {
@@ -139,7 +139,8 @@ fn probe_shards(node: &Node) -> Result<(), Fault> {
 /// default user. With `masteruser`, `masterauth` is another user's password.
 fn unless_for_credentials(node: &Node, result: Result<(), Fault>) -> Result<(), Fault> {
     let Err(Fault::Link(why)) = &result else { return result };
-    let user = node.settings.replication.masteruser.read().unwrap_or_else(PoisonError::into_inner);
+    let user =
+        node.replica.settings.replication.masteruser.read().unwrap_or_else(PoisonError::into_inner);
     let is_other_user = !user.is_empty() && *user != b"default";
     let has_none = why.contains("NOAUTH") || is_other_user && why.contains("WRONGPASS");
     if has_none && node.forwards_client_passwords() { Ok(()) } else { result }

@@ -44,7 +44,7 @@ pub(crate) fn cpu_quota(settings: &Settings) -> Option<f64> {
 
 /// Applies the limits now, and then once a second until the process ends.
 pub(crate) fn watch(node: &Arc<Node>) -> Result<()> {
-    if node.settings.limits.ignores_cgroup() {
+    if node.replica.settings.limits.ignores_cgroup() {
         return Ok(());
     }
     let mut watch = Watch { cgroup: Cgroup::find(Path::new("/")), ..Watch::default() };
@@ -52,7 +52,7 @@ pub(crate) fn watch(node: &Arc<Node>) -> Result<()> {
     let node = Arc::clone(node);
     let run = move || {
         loop {
-            let is_limited = node.settings.limits.ceiling.load(Relaxed) > 0;
+            let is_limited = node.replica.settings.limits.ceiling.load(Relaxed) > 0;
             let measurements = if is_limited { MEASUREMENTS } else { 1 };
             for _ in 0..measurements {
                 std::thread::sleep(INTERVAL / measurements);
@@ -94,13 +94,13 @@ impl Watch {
         for problem in problems.iter().filter(|it| !self.problems.contains(it)) {
             tracing::warn!("{problem}: {}", problem.cause.advice());
         }
-        node.vitals.set_limit_problems(problems.clone());
+        node.replica.vitals.set_limit_problems(problems.clone());
         self.problems = problems;
     }
 
     /// Publishes how much the node may still allocate. Near the limit, it first frees what it can.
     fn relieve_pressure(&mut self, node: &Node) {
-        let (settings, keyspace) = (&node.settings, &node.keyspace);
+        let (settings, keyspace) = (&node.replica.settings, &node.replica.keyspace);
         let ceiling = settings.limits.ceiling.load(Relaxed);
         if ceiling == 0 {
             settings.limits.is_exhausted.store(false, Relaxed);
@@ -133,7 +133,7 @@ impl Watch {
 
     fn check_pressure(&mut self, node: &Node) -> Option<Problem> {
         self.alert_intervals = self.alert_intervals.checked_sub(1)?;
-        let ceiling_mb = node.settings.limits.ceiling.load(Relaxed) >> 20;
+        let ceiling_mb = node.replica.settings.limits.ceiling.load(Relaxed) >> 20;
         (ceiling_mb > 0).then(|| {
             Cause::MemoryPressure.because(format!(
                 "resident memory is near the {ceiling_mb}mb that the process may use, so the node \
@@ -143,14 +143,14 @@ impl Watch {
     }
 
     fn check_memory(&mut self, node: &Node) -> Option<Problem> {
-        let settings = &node.settings;
+        let settings = &node.replica.settings;
         let Some((limit, ceiling)) = store_limit(&self.cgroup, settings) else {
             if self.derived.take().is_some() && settings.derive_maxmemory(0) {
                 tracing::info!("the memory limit is gone, so maxmemory is 0");
             }
             return None;
         };
-        let budget = Budget { limit, ceiling, is_merging: node.regions.is_some() };
+        let budget = Budget { limit, ceiling, is_merging: node.replica.regions.is_some() };
         let resident = process::resident_bytes();
         if node.proxy.get().is_some() {
             return None;
@@ -164,15 +164,15 @@ impl Watch {
 
     /// Sets `maxmemory`. Returns a description if the operator has to act.
     fn derive(&mut self, node: &Node, budget: Budget, resident: u64) -> Option<String> {
-        let (settings, keyspace) = (&node.settings, &node.keyspace);
+        let (settings, keyspace) = (&node.replica.settings, &node.replica.keyspace);
         let (limit_mb, safe_mb) = (budget.limit >> 20, budget.safe() >> 20);
         let is_changed =
             self.derived.take_if(|it| it.budget != budget).is_some() || self.derived.is_none();
         let is_upgraded = settings.limits.is_upgraded.load(Relaxed);
         let derived = self.derived.get_or_insert_with(|| Derived::new(budget, is_upgraded));
-        let source = if node.follows_redis() {
+        let source = if node.replica.follows_redis() {
             Source::Load
-        } else if node.replication.is_leading() && !budget.is_merging {
+        } else if node.replica.replication.is_leading() && !budget.is_merging {
             Source::Clients
         } else {
             Source::Peers
@@ -206,8 +206,9 @@ impl Watch {
 
     fn check_cpu(&mut self, node: &Node) -> Option<Problem> {
         let is_heavy = self.throttling.sample(uptime_ms(), self.cgroup.throttling());
-        let is_managed = node.control_plane.view().is_some_and(|view| view.state.is_managed());
-        (is_heavy && (is_managed || node.regions.is_some())).then(|| {
+        let is_managed =
+            node.replica.control_plane.view().is_some_and(|view| view.state.is_managed());
+        (is_heavy && (is_managed || node.replica.regions.is_some())).then(|| {
             Cause::CpuThrottled
                 .because("the CPU limit pauses the process so much that leases can expire")
         })

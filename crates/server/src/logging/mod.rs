@@ -141,8 +141,8 @@ impl<S: Subscriber> Layer<S> for &'static Logger {
         crate::crash_log::record_mismatch(&line.message);
         if let Some(node) = self.node.get().and_then(Weak::upgrade) {
             // These take the replication state's private lock, which is never held while logging.
-            line.node = Some(node.replication.identity().node.to_string());
-            line.epoch = Some(node.replication.epoch().0);
+            line.node = Some(node.replica.replication.identity().node.to_string());
+            line.epoch = Some(node.replica.replication.epoch().0);
         }
         self.sink.write(&line.render(self.format));
     }

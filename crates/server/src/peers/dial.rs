@@ -56,7 +56,7 @@ impl Dialler {
     fn connect(&self, leader: &LeaderAddress) -> Result<TcpStream, String> {
         let LeaderAddress { host, port, door } = leader;
         // The lookup would send masterauth in plaintext. The Redis link probes the target over TLS.
-        if *door == PortKind::Clients && self.node.settings.migration.tls.load(Relaxed) {
+        if *door == PortKind::Clients && self.node.replica.settings.migration.tls.load(Relaxed) {
             return Err(ONLY_REDIS_OVER_TLS.into());
         }
         let port = match door {
@@ -76,10 +76,10 @@ pub(crate) fn look_up_peer_port(node: &Node, host: &str, port: u16) -> Result<u1
 }
 
 fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
-    let settings = &node.settings.replication;
+    let settings = &node.replica.settings.replication;
     let (user, mut password) = (bytes(&settings.masteruser), bytes(&settings.masterauth));
     if password.is_empty() && node.proxy.get().is_some() {
-        password = bytes(&node.settings.requirepass);
+        password = bytes(&node.replica.settings.requirepass);
     }
     // Without masterauth, a follower that holds the stored users can still log in.
     let login = auth::node_login(node).filter(|_| password.is_empty());

@@ -64,7 +64,7 @@ impl PeersParts {
     fn links(self, registry: Registry, connector: Connector, mailbox: Arc<PeersMailbox>) -> Links {
         let PeersParts { node, disk, options, role, members } = self;
         if let Some(address) = connector.address() {
-            node.replication.peer_port.store(address.port(), Relaxed);
+            node.replica.replication.peer_port.store(address.port(), Relaxed);
         }
         let arrivals = Arc::clone(&mailbox);
         connector.on_replication(move |arrival| arrivals.put_arrival(arrival));

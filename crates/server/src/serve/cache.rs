@@ -20,10 +20,10 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let first = EpochEntry { epoch: Epoch(1), leader: identity.node, first_lsn: Lsn(1) };
     let epochs = EpochTable::from_entries(vec![first]).expect("a single epoch is in order");
     let process = Diskless::new(settings, (identity, epochs))?;
-    process.node.lead_alone();
+    process.node.replica.lead_alone();
     tracing::info!("trefoil {} is a cache: nothing is written to disk", env!("CARGO_PKG_VERSION"));
     let level = Some(FeatureLevel::SUPPORTED);
-    let connector = Connector::new(&process.node.settings, identity, level, None, None);
+    let connector = Connector::new(&process.node.replica.settings, identity, level, None, None);
     let clock = ClockThread::start(None, &connector, Vec::new())?;
     clock.attach(&process.node.replica);
     process.run(listeners, &connector)

@@ -35,7 +35,7 @@ impl Diskless {
         let node =
             diskless_node(settings, history, workers, rand::random(), post).map_err(Error::msg)?;
         crate::logging::identify(&node);
-        node.control_plane.lease.set_clock(uptime_ms);
+        node.replica.control_plane.lease.set_clock(uptime_ms);
         Ok(Diskless { node, http, wiring })
     }
 
@@ -43,7 +43,7 @@ impl Diskless {
     pub(super) fn run(self, listeners: Vec<Listener>, connector: &Connector) -> Result<()> {
         let Diskless { node, http, wiring } = self;
         systemd::report_phases(&http)?;
-        let _pidfile = crate::supervision::pidfile(&node.settings.process);
+        let _pidfile = crate::supervision::pidfile(&node.replica.settings.process);
         let shared = Arc::clone(&node);
         let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
         let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, connector, None)?;
@@ -71,7 +71,7 @@ impl Diskless {
 fn watch(node: &Node) {
     let mut watchdog = Watchdog::default();
     loop {
-        watchdog.sample(node, uptime_ms(), Vec::new());
+        watchdog.sample(&node.replica, uptime_ms(), Vec::new());
         std::thread::sleep(Duration::from_millis(Watchdog::INTERVAL_MS));
     }
 }

@@ -27,7 +27,8 @@ pub fn serve_proxy(settings: Settings) -> Result<()> {
     let identity = Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) };
     let process = Diskless::new(settings, (identity, EpochTable::default()))?;
     let node = Arc::clone(&process.node);
-    let connector = Connector::new(&node.settings, identity, Some(FeatureLevel::V0_3), None, tls);
+    let connector =
+        Connector::new(&node.replica.settings, identity, Some(FeatureLevel::V0_3), None, tls);
     connector.set_node(&node);
     startup::reload_secrets_on_hangup(&node);
     watch_cluster(&node, &connector, seeds, |reason| process.http.on_waiting(Some(reason)))?;

@@ -62,7 +62,7 @@ impl Recorder {
         }
         let (deadline, mut merged) = (Instant::now() + WAIT, Merged::new(wall_ms()));
         let arrivals = self.fetch_all(peers, deadline);
-        merged.add(node.replication.identity().node, &lock(&self.own));
+        merged.add(node.replica.replication.identity().node, &lock(&self.own));
         let left = || deadline.saturating_duration_since(Instant::now());
         while let Ok((recorder, history)) = arrivals.recv_timeout(left()) {
             merged.add(recorder, &history);
@@ -106,7 +106,7 @@ fn record(node: &Node, history: &Mutex<History>) {
         let into_interval_ms = (wall_ms() + SAMPLE_MS / 2) % SAMPLE_MS;
         thread::sleep(Duration::from_millis(SAMPLE_MS + 1 - into_interval_ms));
         let now_ms = wall_ms();
-        let samples = sampler.sample(&Observation::of(node, now_ms));
+        let samples = sampler.sample(&Observation::of(&node.replica, now_ms));
         lock(history).record(now_ms, &samples);
     }
 }

@@ -117,7 +117,11 @@ impl Collector {
 
     /// A leader that was set with REPLICAOF is in no member list.
     fn manual_leader(&self, node: &Node) -> Option<Contact> {
-        let leader = node.replication.leader().filter(|_| !node.control_plane.is_managed())?;
+        let leader = node
+            .replica
+            .replication
+            .leader()
+            .filter(|_| !node.replica.control_plane.is_managed())?;
         Some(Contact {
             node: leader.node.map(|id| id.to_string()).unwrap_or_default(),
             group: String::new(),
@@ -128,11 +132,11 @@ impl Collector {
 }
 
 fn own_answer(node: &Node) -> Answer {
-    let view = node.control_plane.view();
+    let view = node.replica.control_plane.view();
     let own = view.as_ref().and_then(|view| view.state.members.get(&view.own));
     let address = match own {
         Some(own) => address(&own.addresses.client_host, own.addresses.client_port),
-        None => address("127.0.0.1", node.settings.port.load(Relaxed) as u16),
+        None => address("127.0.0.1", node.replica.settings.port.load(Relaxed) as u16),
     };
     let report = decode(&status_report(node, wall_ms())).ok().flatten();
     let report = report.map_or(Value::Null, |(report, _)| report);

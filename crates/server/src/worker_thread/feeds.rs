@@ -40,12 +40,12 @@ impl Feeds {
             return;
         }
         let mut missing: Vec<_> =
-            node.regions.iter().flat_map(Regions::forwarding_targets).collect();
-        if node.sharding.tracks_other_shards.load(Relaxed) {
+            node.replica.regions.iter().flat_map(Regions::forwarding_targets).collect();
+        if node.replica.sharding.tracks_other_shards.load(Relaxed) {
             missing.extend(node.other_shard_leaders());
         }
         if node.proxy.get().is_some() {
-            missing.extend(node.replication.leader().and_then(|leader| {
+            missing.extend(node.replica.replication.leader().and_then(|leader| {
                 Some(Arc::new(Home { node: leader.node?, host: leader.host, port: leader.port }))
             }));
         }

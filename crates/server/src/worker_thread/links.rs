@@ -29,7 +29,8 @@ pub(crate) fn accept_links(
     mailboxes: &Arc<Mailboxes>,
     client_port: u16,
 ) {
-    let (mailboxes, workers, trust) = (Arc::clone(mailboxes), node.workers, connector.trust());
+    let (mailboxes, workers, trust) =
+        (Arc::clone(mailboxes), node.replica.workers, connector.trust());
     let accepted = AtomicUsize::new(0);
     connector.on_accept(LinkKind::Forward, move |mut stream| {
         let tcp = stream.transport.stream_mut();

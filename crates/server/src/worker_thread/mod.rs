@@ -148,7 +148,7 @@ impl Environment for SystemEnvironment {
     }
 
     fn exit(&mut self) -> ! {
-        let (log, started) = (&self.thread.node.log, Instant::now());
+        let (log, started) = (&self.thread.node.replica.log, Instant::now());
         while log.durable() < log.appended() && started.elapsed() < SYNC_TIMEOUT {
             log.want_sync();
             thread::sleep(Duration::from_millis(1));

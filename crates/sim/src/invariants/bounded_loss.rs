@@ -17,13 +17,13 @@ impl Checker {
         };
         if self
             .agreed
-            .shard(node.sharding.shard())
-            .is_none_or(|it| it.epoch != node.replication.epoch())
+            .shard(node.replica.sharding.shard())
+            .is_none_or(|it| it.epoch != node.replica.replication.epoch())
         {
             // Another node has been elected since. This one gets no lease.
             return;
         }
-        let end = node.keyspace.sequencer().last_lsn();
+        let end = node.replica.keyspace.sequencer().last_lsn();
         let kept: BTreeMap<_, _> = ends(&self.nodes[host].epochs, end).collect();
         let mut count = 0;
         for write in self.history.writes.iter_mut().filter(|write| !write.is_written_off) {

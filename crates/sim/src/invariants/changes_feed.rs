@@ -135,7 +135,7 @@ impl Checker {
         node: &Node,
     ) {
         let mut stored = KeyCopy::default();
-        if let (_, Some(value)) = copy_key(&node.keyspace, 0, key.as_bytes()) {
+        if let (_, Some(value)) = copy_key(&node.replica.keyspace, 0, key.as_bytes()) {
             let mut bytes = Vec::new();
             value.encode(0, key.as_bytes(), &mut bytes);
             let effect = Effect::decode(&mut &bytes[..]).expect("a copy is an effect");
@@ -156,13 +156,14 @@ impl Checker {
             self.feed.reported_loss.get_or_insert_with(|| format!("n{host} said GAP {cause}"));
             return;
         }
-        let Some(written) = node.log.written_end() else { return };
+        let Some(written) = node.replica.log.written_end() else { return };
         // The log publishes its new floor only after it has removed the segments.
-        let (disk, identity) = (world.machines[host].disk.clone(), node.replication.identity());
+        let (disk, identity) =
+            (world.machines[host].disk.clone(), node.replica.replication.identity());
         let first = Lsn(written.floor.lsn.0.saturating_sub(1));
         let floor = match TailReader::new(disk, identity, stream()).seek(&written, first) {
             Ok(()) => written.floor.lsn,
-            Err(_) => written.floor.lsn.max(node.snapshots.covered().next()),
+            Err(_) => written.floor.lsn.max(node.replica.snapshots.covered().next()),
         };
         // A place in another log can need any record of this one.
         let is_own = |place: &&Place| place.log == group_of(node).0;
@@ -171,8 +172,8 @@ impl Checker {
         let is_trimmed = floor > oldest.filter(|_| !may_switch).unwrap_or_default().next();
         // A replica has no log of what it got by state transfer, or of the time when it did not
         // store a key.
-        let was_never_logged =
-            may_switch && (cause.contains("state transfer") || node.keyspace.holdings().is_some());
+        let was_never_logged = may_switch
+            && (cause.contains("state transfer") || node.replica.keyspace.holdings().is_some());
         let may_lack_segment = self.damaged_files(host).any(|name| name.starts_with("wal-"));
         if !is_trimmed && !was_never_logged && !may_lack_segment {
             self.fail("P22: gap", format!("n{host} has its log from {floor}, but says: {cause}"));

@@ -21,11 +21,11 @@ impl Checker {
     pub(super) fn observe_commit(&mut self, host: Host, machine: &Machine, node: &Node) {
         let core = machine.peers().and_then(|peers| peers.leader());
         let Some(leading) = &mut self.nodes[host].leading else { return };
-        let (before, replication) = (*leading, &node.replication);
+        let (before, replication) = (*leading, &node.replica.replication);
         let core = core.filter(|core| replication.is_leading() && core.epoch() == before.epoch.0);
         let is_gated = core.map_or(before.is_gated, |_| replication.gates());
         // Without gating, replies leave before the state machine learns of their records.
-        let commit = if is_gated { replication.commit() } else { node.acknowledged() };
+        let commit = if is_gated { replication.commit() } else { node.replica.acknowledged() };
         let strict = core.and_then(strict_policy);
         *leading = Leading { commit: commit.max(before.commit), is_gated, strict, ..before };
         if commit <= before.commit {
@@ -80,12 +80,15 @@ impl Checker {
             true => core.members(),
             false => load_members(&machine.disk).unwrap_or_default().nodes,
         };
-        let view = node.control_plane.view().filter(|_| core.policy().acks == Acks::CrossZone);
+        let view =
+            node.replica.control_plane.view().filter(|_| core.policy().acks == Acks::CrossZone);
         let counts = |member: &&NodeId| {
             view.as_ref().is_none_or(|it| it.state.location(**member) != it.state.location(it.own))
         };
         let holders = members.iter().filter(has_it).filter(counts).count();
-        if core.needed_acks().is_some_and(|needed| holders < needed) && node.replication.gates() {
+        if core.needed_acks().is_some_and(|needed| holders < needed)
+            && node.replica.replication.gates()
+        {
             let text =
                 format!("n{host} commits {commit}, which only {holders} members have {level:?}");
             self.fail("P3/P4: quorum", text);
@@ -95,7 +98,7 @@ impl Checker {
     /// Safety rule 10: an election under the agreed electable set could not miss this commit.
     fn check_election_rule(&mut self, host: Host, node: &Node, core: &Leader) {
         let Some(agreed) =
-            self.agreed.shard(node.sharding.shard()).filter(|_| !self.promises.is_merging)
+            self.agreed.shard(node.replica.sharding.shard()).filter(|_| !self.promises.is_merging)
         else {
             return;
         };
@@ -105,7 +108,7 @@ impl Checker {
         let members = core.members();
         let outside = members.iter().filter(|node| !agreed.electable.contains(node)).count();
         // In the worst case, the acknowledgements come from the members that are not electable.
-        let is_electable = agreed.electable.contains(&node.replication.identity().node);
+        let is_electable = agreed.electable.contains(&node.replica.replication.identity().node);
         let holders = usize::from(is_electable) + needed.saturating_sub(outside);
         if agreed.electable.len().saturating_sub(holders) >= agreed.reports_needed() {
             let text = format!(

@@ -79,7 +79,9 @@ impl Checker {
     }
 
     pub(super) fn check_ledger(&mut self, nodes: &[&Node]) {
-        for ledger in nodes.iter().filter_map(|it| Shown::of(&it.keyspace, 0, LEDGER.as_bytes())) {
+        for ledger in
+            nodes.iter().filter_map(|it| Shown::of(&it.replica.keyspace, 0, LEDGER.as_bytes()))
+        {
             let mut ids = BTreeSet::new();
             if let Some(id) = ledger.names().into_iter().find(|id| !ids.insert(id.clone())) {
                 self.fail("P17", format!("ONCE {} has run twice", id.escape_ascii()));

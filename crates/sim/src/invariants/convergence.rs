@@ -9,8 +9,8 @@ use crate::data::Shown;
 
 /// Whether a node is one of a key's replicas, as far as the merging modes decide that.
 fn stores(node: &Node, name: &str) -> bool {
-    let shard = node.keyspace.shard_of(node.keyspace.key(name.as_bytes()).stripe());
-    node.regions.as_ref().is_none_or(|regions| regions.shards().includes(shard.into()))
+    let shard = node.replica.keyspace.shard_of(node.replica.keyspace.key(name.as_bytes()).stripe());
+    node.replica.regions.as_ref().is_none_or(|regions| regions.shards().includes(shard.into()))
 }
 
 /// A key whose replicas differ, if there is one.
@@ -19,7 +19,7 @@ pub(crate) fn diverged_key(leaders: &[&Node]) -> Option<String> {
     names.find(|name| {
         let replicas = leaders.iter().filter(|node| stores(node, name));
         let values: Vec<_> = replicas
-            .map(|node| Shown::of(&node.keyspace, 0, name.as_bytes()).map(Shown::unmarked))
+            .map(|node| Shown::of(&node.replica.keyspace, 0, name.as_bytes()).map(Shown::unmarked))
             .collect();
         values.is_empty() || values.windows(2).any(|pair| pair[0] != pair[1])
     })
@@ -28,5 +28,5 @@ pub(crate) fn diverged_key(leaders: &[&Node]) -> Option<String> {
 /// The final elements of a list. In a sharded cluster, only its owner has any.
 pub(super) fn final_list(leaders: &[&Node], key: usize) -> Vec<WriteId> {
     let replicas = leaders.iter().filter(|node| stores(node, &key_name(key)));
-    replicas.map(|node| list(&node.keyspace, key)).max_by_key(Vec::len).unwrap_or_default()
+    replicas.map(|node| list(&node.replica.keyspace, key)).max_by_key(Vec::len).unwrap_or_default()
 }

@@ -37,7 +37,7 @@ impl LogEnds {
         if self.0.back().is_some_and(|last| now < last.at + SAMPLE_INTERVAL) {
             return;
         }
-        let Some(extent) = node.log.extent() else { return };
+        let Some(extent) = node.replica.log.extent() else { return };
         let kept = extent.end.floor.oldest..=extent.end.lsn;
         if self.0.back().is_some_and(|last| !kept.contains(&last.lsn)) {
             self.0.clear();
@@ -49,9 +49,9 @@ impl LogEnds {
     /// Whether the node has logged a record so recently that no snapshot may have trimmed it.
     fn must_keep(&self, now: Micros, node: &Node, lsn: Lsn) -> bool {
         let before = self.0.iter().rfind(|end| end.lsn < lsn && now <= end.at + LOG_HELD);
-        let bytes_max = node.settings.replication.max_retained_log.load(Relaxed);
+        let bytes_max = node.replica.settings.replication.max_retained_log.load(Relaxed);
         self.0.back().is_some_and(|last| last.lsn >= lsn)
-            && (before.zip(node.log.extent()))
+            && (before.zip(node.replica.log.extent()))
                 .is_some_and(|(before, extent)| extent.end_bytes <= before.bytes + bytes_max)
     }
 }
@@ -121,7 +121,7 @@ fn missing_record(error: &str) -> Option<Lsn> {
 
 fn log_starts_after(machine: &Machine, lsn: Lsn) -> bool {
     // The log gives up a segment before the sync thread removes its file.
-    let written = machine.node().and_then(|node| node.log.written_end());
+    let written = machine.node().and_then(|node| node.replica.log.written_end());
     written.is_some_and(|written| written.floor.oldest > lsn)
         || verify(&machine.disk, None).is_ok_and(|report| {
             let mut ranges = report.tally.segments.iter().filter_map(|it| it.range(stream()));

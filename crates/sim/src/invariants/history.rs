@@ -128,11 +128,12 @@ pub(super) fn list(keyspace: &Keyspace, key: usize) -> Vec<WriteId> {
 
 /// Whether a node still has a list whose slot belongs to another shard.
 pub(crate) fn has_foreign_keys(node: &Node) -> bool {
-    let Some(view) = node.control_plane.view().filter(|view| view.state.sharding.is_enabled())
+    let Some(view) =
+        node.replica.control_plane.view().filter(|view| view.state.sharding.is_enabled())
     else {
         return false;
     };
     let owned = view.state.sharding.slots_of(view.shard);
     let is_foreign = |key: &usize| !owned.has_slot(slot_of(key_name(*key).as_bytes()));
-    (0..KEYS).filter(is_foreign).any(|key| !list(&node.keyspace, key).is_empty())
+    (0..KEYS).filter(is_foreign).any(|key| !list(&node.replica.keyspace, key).is_empty())
 }

@@ -85,9 +85,9 @@ impl Checker {
             let is_paused = Thread::ALL.iter().all(|thread| machine.is_stalled(*thread, world.now));
             let is_ready = machine.is_serving()
                 && !is_paused
-                && machine.node().is_some_and(|it| readiness(it).is_ok());
+                && machine.node().is_some_and(|it| readiness(&it.replica).is_ok());
             let is_ready = proxy.map_or(is_ready, |it| it.complaint(world.now).is_none());
-            let grace = machine.node().map(|it| it.control_plane.timers().scale(GRACE));
+            let grace = machine.node().map(|it| it.replica.control_plane.timers().scale(GRACE));
             outage.grace = outage.grace.max(grace.unwrap_or(GRACE));
             let is_healthy = || alerts(world, host).iter().all(|it| it.health == Health::Healthy);
             is_ready && (world.now < outage.since + GRACE / 2 || is_healthy())

@@ -26,13 +26,13 @@ pub(super) struct Promotion {
 
 impl Checker {
     pub(super) fn on_promotion(&mut self, at: Micros, node: &Node, epoch: EpochId) {
-        let (shard, end) = (group_of(node), node.keyspace.sequencer().last_lsn());
-        let inherited = ends(&node.replication.epochs(), end).collect();
+        let (shard, end) = (group_of(node), node.replica.keyspace.sequencer().last_lsn());
+        let inherited = ends(&node.replica.replication.epochs(), end).collect();
         let mut lost_imports = Vec::new();
-        if let Some(table) = node.sharding.table().filter(|_| self.promises.is_forced) {
+        if let Some(table) = node.replica.sharding.table().filter(|_| self.promises.is_forced) {
             let is_owned = |key: &usize| table.owned.has_slot(slot_of(key_name(*key).as_bytes()));
             for key in (0..KEYS).filter(is_owned) {
-                let (kept, writes) = (list(&node.keyspace, key), &self.history.writes);
+                let (kept, writes) = (list(&node.replica.keyspace, key), &self.history.writes);
                 let is_lost = |id: &WriteId| {
                     writes[*id].record.is_some()
                         && writes[*id].keys.contains(&key)

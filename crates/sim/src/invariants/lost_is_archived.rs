@@ -18,8 +18,9 @@ impl Checker {
                 continue;
             }
             let mut machines = world.machines.iter();
-            let leader = machines
-                .find(|it| it.node().is_some_and(|it| it.replication.identity().node == epoch.1));
+            let leader = machines.find(|it| {
+                it.node().is_some_and(|it| it.replica.replication.identity().node == epoch.1)
+            });
             let rejoined = self.injected.iter().find(|(_, it)| it.rejoined.contains(&epoch.1));
             let leader = leader.or(rejoined.map(|(host, _)| &world.machines[*host]));
             if leader.is_some_and(|machine| !is_archived(&machine.disk, id)) {

@@ -132,11 +132,16 @@ impl Checker {
     /// The checks that need hindsight. The nodes have converged.
     pub(crate) fn finish(&mut self, world: &mut World) {
         let nodes = world.machines.iter().filter_map(|machine| machine.node());
-        let leaders: Vec<_> =
-            nodes.map(|node| &**node).filter(|node| node.replication.is_leading()).collect();
+        let leaders: Vec<_> = nodes
+            .map(|node| &**node)
+            .filter(|node| node.replica.replication.is_leading())
+            .collect();
         let survivors: Vec<_> = leaders
             .iter()
-            .map(|node| Survivor { epochs: node.replication.epochs(), end: node.log.appended() })
+            .map(|node| Survivor {
+                epochs: node.replica.replication.epochs(),
+                end: node.replica.log.appended(),
+            })
             .collect();
         let lists: Vec<_> = (0..KEYS).map(|key| convergence::final_list(&leaders, key)).collect();
         self.check_errors(&lists, &survivors);

@@ -92,7 +92,10 @@ pub(super) fn ends(epochs: &EpochTable, end: Lsn) -> impl Iterator<Item = (Epoch
 
 /// A node's group of one leader and its followers: its shard, or else its region.
 pub(crate) fn group_of(node: &Node) -> ShardId {
-    node.regions.as_ref().map_or(node.sharding.shard(), |regions| ShardId(regions.map().own().0))
+    node.replica
+        .regions
+        .as_ref()
+        .map_or(node.replica.sharding.shard(), |regions| ShardId(regions.map().own().0))
 }
 
 impl Checker {
@@ -105,13 +108,13 @@ impl Checker {
             self.observe_rejoin(host, &node);
             self.check_recovered(host, &node);
             let Observed { group, led_at, .. } = self.nodes[host];
-            let (starts, node) = (machine.starts, Some(node.replication.identity().node));
+            let (starts, node) = (machine.starts, Some(node.replica.replication.identity().node));
             self.nodes[host] = Observed { starts, node, group, led_at, ..Observed::default() };
         }
         if thread == Thread::Snapshots {
             self.check_scrub(world.now, host, &node);
         }
-        if !node.feature_level.allows(FeatureLevel::SUPPORTED) {
+        if !node.replica.feature_level.allows(FeatureLevel::SUPPORTED) {
             self.promises.below_level_at = world.now;
         }
         if thread == Thread::Control {
@@ -123,7 +126,7 @@ impl Checker {
         self.observe_commit(host, &world.machines[host], &node);
         if peers.is_in_transition() {
             self.nodes[host].compared = None;
-            self.nodes[host].leading.take_if(|_| !node.replication.is_leading());
+            self.nodes[host].leading.take_if(|_| !node.replica.replication.is_leading());
             // A leader that starts a newer epoch still logs and acknowledges its earlier writes.
             if self.nodes[host].leading.is_some() {
                 self.observe_log(host, &node);
@@ -143,7 +146,7 @@ impl Checker {
     }
 
     fn observe_role(&mut self, world: &mut World, host: Host, node: &Node) {
-        let (observed, replication) = (&mut self.nodes[host], &node.replication);
+        let (observed, replication) = (&mut self.nodes[host], &node.replica.replication);
         if observed.version.replace(replication.version()) != Some(replication.version()) {
             observed.epochs = replication.epochs();
             observed.logged = Default::default();
@@ -176,7 +179,7 @@ impl Checker {
     /// Notes the records of the elements that a leader has appended since its last step.
     fn observe_writes(&mut self, host: Host, node: &Node, thread: Thread) {
         let Some(leading) = &mut self.nodes[host].leading else { return };
-        let (epoch, last) = (leading.epoch, node.keyspace.sequencer().last_lsn());
+        let (epoch, last) = (leading.epoch, node.replica.keyspace.sequencer().last_lsn());
         let before = std::mem::replace(&mut leading.written, last);
         if before == last {
             return;
@@ -185,7 +188,7 @@ impl Checker {
             let tail = leading.tails[key].take();
             // A forwarded write runs again if its first record was lost.
             let mut has_just_run = before > Lsn::ZERO && Thread::WORKERS.contains(&thread);
-            walk_back(&node.keyspace, key, |id| {
+            walk_back(&node.replica.keyspace, key, |id| {
                 leading.tails[key].get_or_insert(id);
                 has_just_run &= Some(id) != tail;
                 let write = &mut self.history.writes[id];
@@ -209,12 +212,12 @@ impl Checker {
     }
 
     fn observe_log(&mut self, host: Host, node: &Node) {
-        let (appended, durable) = (node.log.appended(), node.log.durable());
+        let (appended, durable) = (node.replica.log.appended(), node.replica.log.durable());
         let observed = &mut self.nodes[host];
         if std::mem::replace(&mut observed.logged, (appended, durable)) == (appended, durable) {
             return;
         }
-        let own = node.replication.identity().node;
+        let own = node.replica.replication.identity().node;
         for (epoch, last) in ends(&observed.epochs, appended) {
             let progress = self.epochs.entry(epoch).or_default();
             // An epoch that begins and ends during a change of role has no observed leader.

@@ -35,7 +35,7 @@ impl Checker {
     pub(super) fn check_new_leader(&mut self, world: &World, host: Host, (epoch, leader): EpochId) {
         let Some(node) = world.machines[host].node() else { return };
         let (shard, led) = (group_of(node), &mut self.leaders.led);
-        let history = node.replication.epochs();
+        let history = node.replica.replication.epochs();
         let previous = led.iter().rfind(|it| it.0 == shard && it.1.0 < epoch);
         let skips = previous.is_some_and(|(_, (previous, _))| {
             history.entries().iter().all(|entry| entry.epoch != *previous)
@@ -51,7 +51,8 @@ impl Checker {
         let is_shared = led.iter().any(|it| it.0 == shard && it.1.0 == epoch && it.1.1 != leader);
         self.leaders.has_shared_epoch |= is_shared && !self.promises.is_managed;
         let is_granted = self.agreed.granted.get(&(shard, epoch)) == Some(&leader);
-        let is_member = node.control_plane.view().is_some_and(|view| view.state.is_managed());
+        let is_member =
+            node.replica.control_plane.view().is_some_and(|view| view.state.is_managed());
         if is_new && is_member && !is_granted {
             self.fail(
                 "P9: epoch",
@@ -77,11 +78,12 @@ impl Checker {
         let steady = std::mem::take(&mut self.leaders.steady_since);
         let unleased = std::mem::take(&mut self.leaders.unleased_since);
         for (host, machine) in world.machines.iter().enumerate() {
-            let Some(node) = machine.node().filter(|node| node.replication.is_leading()) else {
+            let Some(node) = machine.node().filter(|node| node.replica.replication.is_leading())
+            else {
                 continue;
             };
-            let (shard, epoch) = (group_of(node), node.replication.epoch());
-            let own = (shard, (epoch, node.replication.identity().node));
+            let (shard, epoch) = (group_of(node), node.replica.replication.epoch());
+            let own = (shard, (epoch, node.replica.replication.identity().node));
             if self
                 .leaders
                 .led
@@ -90,8 +92,9 @@ impl Checker {
             {
                 self.leaders.stale_at = Some(NEVER);
             }
-            let (lease, now_ms) = (&node.control_plane.lease, machine.clock.uptime_ms(world.now));
-            let fresh_ms = node.control_plane.timers().scale_longest(LEASE_MS) - MISSED_MS;
+            let (lease, now_ms) =
+                (&node.replica.control_plane.lease, machine.clock.uptime_ms(world.now));
+            let fresh_ms = node.replica.control_plane.timers().scale_longest(LEASE_MS) - MISSED_MS;
             if lease.is_valid_at(now_ms + fresh_ms) {
                 let since = steady.get(&shard).filter(|(known, _)| *known == epoch);
                 self.leaders

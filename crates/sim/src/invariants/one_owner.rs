@@ -14,7 +14,7 @@ impl Checker {
     /// read there must show all earlier writes, because a follower reads a slot only once it has
     /// the slot's data.
     pub(crate) fn last_import_at(&self, world: &World, host: Host) -> Option<Micros> {
-        let view = world.node_at(host)?.control_plane.view()?;
+        let view = world.node_at(host)?.replica.control_plane.view()?;
         let last_import = view.state.sharding.shards.get(&view.shard)?.last_import;
         self.agreed.migrations.get(&last_import).copied()
     }
@@ -22,17 +22,20 @@ impl Checker {
     /// Whether a node's keys in a slot are from a migration that has not committed. The source may
     /// have changed them since.
     pub(crate) fn is_uncommitted_import(&self, node: &Node, slot: u16) -> bool {
-        let id = stored_holdings(&node.keyspace).map_or(0, |holdings| holdings.last_import);
+        let id = stored_holdings(&node.replica.keyspace).map_or(0, |holdings| holdings.last_import);
         let slots = self.agreed.moved_slots.get(&id).filter(|_| !self.agreed.imports.contains(&id));
         slots.is_some_and(|slots| slots.has_slot(slot))
     }
 
     pub(super) fn check_owner(&mut self, world: &World, host: Host, node: &Node) {
         let now_ms = world.machines[host].clock.uptime_ms(world.now);
-        if !node.replication.is_leading() || !node.control_plane.lease.is_valid_at(now_ms) {
+        if !node.replica.replication.is_leading()
+            || !node.replica.control_plane.lease.is_valid_at(now_ms)
+        {
             return;
         }
-        let (Some(table), Some(agreed)) = (node.sharding.table(), self.agreed.newest()) else {
+        let (Some(table), Some(agreed)) = (node.replica.sharding.table(), self.agreed.newest())
+        else {
             return;
         };
         let foreign = table.served().without(agreed.state.sharding.slots_of(table.own));

@@ -11,7 +11,7 @@ use crate::world::{Host, Thread, World};
 impl Checker {
     /// Ends a process, and notes what its next start must recover.
     pub(crate) fn kill(&mut self, world: &mut World, host: Host) {
-        self.note_owed(world, host, |node| node.log.appended());
+        self.note_owed(world, host, |node| node.replica.log.appended());
         world.kill(host);
     }
 
@@ -19,9 +19,10 @@ impl Checker {
     pub(crate) fn power_off(&mut self, world: &mut World, host: Host) {
         let machine = &world.machines[host];
         let Some(node) = machine.node().cloned() else { return };
-        let own = node.replication.identity().node;
-        let durable = node.log.durable();
-        for (epoch, last) in ends(&node.replication.epochs(), node.keyspace.sequencer().last_lsn())
+        let own = node.replica.replication.identity().node;
+        let durable = node.replica.log.durable();
+        for (epoch, last) in
+            ends(&node.replica.replication.epochs(), node.replica.keyspace.sequencer().last_lsn())
         {
             if epoch.1 == own && last > durable {
                 self.epochs.entry(epoch).or_default().lost_after = Some(durable);
@@ -31,7 +32,7 @@ impl Checker {
         let has_failed = machine.is_cut_off() || machine.disk_faults.fail_sync.is_some();
         let votes = |world: &World| storage::read(&world.machines[host].disk, own).ok();
         let before = votes(world);
-        self.note_owed(world, host, |node| node.log.durable());
+        self.note_owed(world, host, |node| node.replica.log.durable());
         world.power_off(host);
         if votes(world) != before && !has_failed {
             self.fail("control log", format!("n{host} has lost Raft state with its power"));
@@ -54,7 +55,7 @@ impl Checker {
     }
 
     pub(super) fn check_recovered(&mut self, host: Host, node: &Node) {
-        let end = node.log.appended();
+        let end = node.replica.log.appended();
         if let Some(owed) = self.nodes[host].owed.filter(|owed| *owed > end) {
             self.fail(
                 "P1/P2",
@@ -65,7 +66,7 @@ impl Checker {
 
     /// Safety rule 13: a snapshot is valid only when the log is durable up to it.
     pub(super) fn check_snapshot(&mut self, host: Host, node: &Node, thread: Thread) {
-        let (covered, durable) = (node.snapshots.covered(), node.log.durable());
+        let (covered, durable) = (node.replica.snapshots.covered(), node.replica.log.durable());
         if thread == Thread::Snapshots && covered > durable {
             self.fail(
                 "rule 13",

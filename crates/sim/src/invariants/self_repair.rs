@@ -56,7 +56,8 @@ impl Checker {
 
     /// Notes a damaged node that starts under a new id. Only then may it have forgotten records.
     pub(super) fn observe_rejoin(&mut self, host: Host, node: &Node) {
-        let former = self.last_node(host).filter(|it| *it != node.replication.identity().node);
+        let former =
+            self.last_node(host).filter(|it| *it != node.replica.replication.identity().node);
         if let (Some(former), Some(injected)) = (former, self.injected.get_mut(&host)) {
             injected.rejoined.insert(former);
             self.nodes[host].owed = None;
@@ -80,7 +81,7 @@ impl Checker {
     /// Checks the findings of a node's scrub, and counts its passes.
     pub(super) fn check_scrub(&mut self, now: Micros, host: Host, node: &Node) {
         for check in Check::ALL {
-            let status = node.scrub.get(check);
+            let status = node.replica.scrub.get(check);
             let (invariant, counter) = match check {
                 Check::Files => ("damaged file", "scrub: files verified"),
                 Check::Followers => ("data mismatch", "scrub: followers compared"),

@@ -42,17 +42,17 @@ pub(crate) fn digest(keyspace: &Keyspace) -> u64 {
 
 impl Checker {
     pub(super) fn check_state(&mut self, host: Host, node: &Node) {
-        let (observed, lsn) = (&mut self.nodes[host], node.keyspace.sequencer().last_lsn());
+        let (observed, lsn) = (&mut self.nodes[host], node.replica.keyspace.sequencer().last_lsn());
         // Until a follower is ready, its data may come from a snapshot that replay has yet to make
         // consistent.
-        if !node.replication.is_ready() || observed.compared.replace(lsn) == Some(lsn) {
+        if !node.replica.replication.is_ready() || observed.compared.replace(lsn) == Some(lsn) {
             return;
         }
         let Some(entry) = observed.epochs.entry_of(lsn) else { return };
-        if !node.replication.is_leading() {
+        if !node.replica.replication.is_leading() {
             self.check_visible(host, (entry.epoch, entry.leader), lsn);
         }
-        let own = digest(&node.keyspace);
+        let own = digest(&node.replica.keyspace);
         let (first, other) =
             *self.digests.entry(((entry.epoch, entry.leader), lsn)).or_insert((own, host));
         if own != first {

@@ -68,7 +68,7 @@ impl Ledger {
             0 => What::Counted,
             1 => What::Added(name),
             _ => {
-                let keyspace = &life.node.keyspace;
+                let keyspace = &life.node.replica.keyspace;
                 let origin = keyspace.standing().expect("a region").origin;
                 What::Wrote(Dot { stamp: keyspace.sequencer().last().hlc, origin }, name)
             }
@@ -95,7 +95,7 @@ impl Ledger {
         let lines: Vec<Line> = lines.into_iter().map(Line::new).collect();
         let lsn = region.life().run(now_ms, DB, &lines, rng);
         // A renewal that comes too late deletes the key instead.
-        let exists = Shown::of(&region.node().keyspace, DB, key.as_bytes()).is_some();
+        let exists = Shown::of(&region.node().replica.keyspace, DB, key.as_bytes()).is_some();
         if lsn.is_some() && exists && !creates {
             let what = What::Renewed(key);
             self.writes.push(Write { region: at, lsn, is_unknown: false, what });
@@ -114,7 +114,7 @@ impl Ledger {
         for key in (0..=self.sessions).map(session) {
             let region =
                 up(regions).find(|region| region.has(&key)).expect("some region stores it");
-            let shown = Shown::of(&region.node().keyspace, DB, key.as_bytes());
+            let shown = Shown::of(&region.node().replica.keyspace, DB, key.as_bytes());
             let is_its = |write: &&Write| matches!(&write.what, What::Renewed(it) if *it == key);
             let is_renewed = self.writes.iter().filter(is_its).map(|write| !write.is_unknown).max();
             let lasts =
@@ -147,7 +147,8 @@ impl Ledger {
 
     /// Whether it is all there, in every region.
     pub(super) fn check(&self, regions: &[Region]) -> Result<(), String> {
-        let handler = up(regions).next().and_then(|region| region.node().keyspace.handler());
+        let handler =
+            up(regions).next().and_then(|region| region.node().replica.keyspace.handler());
         let has_handler = handler.is_some_and(|handler| !handler.source.is_empty());
         let shown = |key: &str| {
             let region = up(regions).find(|region| region.has(key)).expect("it lies somewhere");

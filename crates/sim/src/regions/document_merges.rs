@@ -85,7 +85,7 @@ impl World {
     }
 
     fn names(&self) -> Vec<Vec<u8>> {
-        Shown::of(&self.regions[0].node().keyspace, 0, b"d").expect("a key").names()
+        Shown::of(&self.regions[0].node().replica.keyspace, 0, b"d").expect("a key").names()
     }
 
     fn bases(&self) -> usize {

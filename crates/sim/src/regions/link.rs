@@ -110,17 +110,18 @@ impl Link {
             to.regions().set_link(id, Some(LinkError::Closed), own_ms);
             return Ok(None);
         }
-        let wanted = to.regions().subscription(node, id, own_ms).ok_or("it does not lead")?;
+        let wanted =
+            to.regions().subscription(&node.replica, id, own_ms).ok_or("it does not lead")?;
         if self.talk.as_ref().is_some_and(|talk| !talk.asked.includes(wanted)) {
             self.cut();
         }
         let Some(talk) = &mut self.talk else {
-            to.regions().on_disconnect(node, id);
+            to.regions().on_disconnect(&node.replica, id);
             self.talk = Some(self.connect(to, from, wanted)?);
             to.regions().set_link(id, None, own_ms);
             return Ok(Some(Delivery::More));
         };
-        if to.regions().is_stalled(node, &mut talk.delivery, own_ms) {
+        if to.regions().is_stalled(&node.replica, &mut talk.delivery, own_ms) {
             self.get_stuck(to);
             return Ok(Some(Delivery::Blocked));
         }
@@ -134,13 +135,18 @@ impl Link {
             return Ok(is_told.then_some(Delivery::More));
         };
         if std::mem::take(&mut message.is_new) {
-            to.regions().on_message(node, id, &message.tell(), own_ms);
+            to.regions().on_message(&node.replica, id, &message.tell(), own_ms);
             if defect == Defect::HoldsUnheard {
-                to.regions().on_delivered(node, &talk.delivery, message.epoch, &message.tell());
+                to.regions().on_delivered(
+                    &node.replica,
+                    &talk.delivery,
+                    message.epoch,
+                    &message.tell(),
+                );
             }
         }
         let mut rest = &message.effects[..];
-        let heard = to.regions().deliver(node, &mut talk.delivery, &mut rest, own_ms);
+        let heard = to.regions().deliver(&node.replica, &mut talk.delivery, &mut rest, own_ms);
         let heard = heard.map_err(|error| error.to_string())?;
         if defect == Defect::MergedUnowed {
             for shard in Shards::ALL.iter() {
@@ -152,7 +158,12 @@ impl Link {
         if message.effects.is_empty()
             && let Some(message) = talk.messages.pop_front()
         {
-            to.regions().on_delivered(node, &talk.delivery, message.epoch, &message.tell());
+            to.regions().on_delivered(
+                &node.replica,
+                &talk.delivery,
+                message.epoch,
+                &message.tell(),
+            );
         }
         if heard != Delivery::Blocked || taken > 0 {
             talk.waits_since_ms = None;
@@ -169,7 +180,7 @@ impl Link {
     fn get_stuck(&mut self, to: &Region) {
         self.stuck += 1;
         self.cut();
-        to.regions().on_disconnect(to.node(), RegionId(self.from));
+        to.regions().on_disconnect(&to.node().replica, RegionId(self.from));
     }
 
     fn connect(&mut self, to: &Region, from: &Region, asked: Subscription) -> Result<Talk, String> {
@@ -189,7 +200,7 @@ impl Link {
         if listen.wants_state {
             self.stuck = 0;
         }
-        let sender = WalSender::new(from.node(), from.disk.clone(), &listen)
+        let sender = WalSender::new(&from.node().replica, from.disk.clone(), &listen)
             .map_err(|error| error.to_string())?;
         let sender = sender.in_steps_of(STATE_BATCH_LEN);
         let (delivery, messages) =
@@ -202,7 +213,7 @@ impl Link {
 impl Talk {
     /// Tells what is next, if there is room. Whether that was anything.
     fn speak(&mut self, from: &Region, to: &Region, defect: Defect) -> Result<bool, String> {
-        let log = &from.node().log;
+        let log = &from.node().replica.log;
         // No snapshot frees what is still to be told after a state.
         log.set_needed_after(self.sender.needed());
         let Some(written) = log.written_end().filter(|_| self.messages.len() < MESSAGES_MAX) else {
@@ -210,7 +221,9 @@ impl Talk {
         };
         let (durable, mut effects) = (log.durable(), Vec::new());
         let ends = LogBounds { written: &written, up_to: log.appended(), durable };
-        self.sender.poll(from.node(), ends, &mut effects).map_err(|error| error.to_string())?;
+        self.sender
+            .poll(&from.node().replica, ends, &mut effects)
+            .map_err(|error| error.to_string())?;
         self.sender.validate();
         self.delivery.validate();
         if self.sender.has_pending_report() {
@@ -221,7 +234,7 @@ impl Talk {
         let told = if defect == Defect::AnswersUnasked { Lsn(u64::MAX) } else { end };
         let acknowledged = match defect {
             Defect::HoldsInMemory => Lsn(u64::MAX),
-            _ => from.node().acknowledged(),
+            _ => from.node().replica.acknowledged(),
         };
         let says = quorum.respond(RegionId(to.number()), told, acknowledged);
         let (asks, wants_leases) = quorum.next_barrier(steady_ms());
@@ -236,7 +249,7 @@ impl Talk {
         }
         self.sender.flush_dots(&mut effects);
         let effects = spoil(defect, effects, &mut self.told, (from, to));
-        let epoch = from.node().replication.epoch();
+        let epoch = from.node().replica.replication.epoch();
         self.messages.push_back(Message { epoch, end, says, effects, is_new: true });
         Ok(true)
     }

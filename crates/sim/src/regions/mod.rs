@@ -542,7 +542,7 @@ impl World {
             Some(quorums) if !quorums.is_done() => format!("clients wait for ever: {quorums:?}"),
             _ => {
                 let moves = checks::up(&self.regions).map(|region| {
-                    let (regions, keyspace) = (region.regions(), &region.node().keyspace);
+                    let (regions, keyspace) = (region.regions(), &region.node().replica.keyspace);
                     let unsettled = keyspace.unsettled();
                     (region.is_arranged(), regions.import(), unsettled, keyspace.holdings())
                 });

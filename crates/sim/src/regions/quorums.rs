@@ -135,7 +135,7 @@ impl Quorums {
         let shards = region.shard_of(REGISTER);
         let held = match self.defect {
             Defect::CountsOneSet => region.regions().quorum.held(self.needed(region), shards),
-            _ => region.node().released_by(Some(WriteQuorum {
+            _ => region.node().replica.released_by(Some(WriteQuorum {
                 word: None,
                 shards: Some(shards),
                 term: None,
@@ -157,7 +157,7 @@ impl Quorums {
         region.regions().quorum.on_write(region.shard_of(REGISTER), steady_ms());
         let line = Line::new(format!("SET {REGISTER} {name}"));
         let Some(lsn) = region.life().run(now_ms, DB, &[line], rng) else { return Ok(()) };
-        let keyspace = &region.node().keyspace;
+        let keyspace = &region.node().replica.keyspace;
         let origin = keyspace.standing().expect("a region").origin;
         let dot = Dot { stamp: keyspace.sequencer().last().hlc, origin };
         self.dots.insert(name.into_bytes(), dot);
@@ -169,12 +169,12 @@ impl Quorums {
     }
 
     fn read(&mut self, waiting: &Waiting, region: &Region) -> Result<(), String> {
-        let shown = Shown::of(&region.node().keyspace, DB, REGISTER.as_bytes());
+        let shown = Shown::of(&region.node().replica.keyspace, DB, REGISTER.as_bytes());
         let seen = shown.and_then(|shown| self.dots.get(&shown.names()[0]).copied());
         self.reads += u64::from(waiting.least.is_some());
         if let Some(dot) = seen {
             // Once the reply has left everybody is to see that, or something later.
-            let lsn = region.node().keyspace.sequencer().last_lsn();
+            let lsn = region.node().replica.keyspace.sequencer().last_lsn();
             self.written.push(Written { region: waiting.region, lsn, dot });
         }
         match seen < waiting.least {

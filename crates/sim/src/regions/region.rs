@@ -72,9 +72,9 @@ impl Region {
         let setting =
             Setting { boot: None, fsync, now_ms, region: Some(self.place), forgets_epochs };
         let (life, report) = Life::begin(&self.disk, setting, rng)?;
-        life.node.control_plane.lease.set_clock(steady_ms);
+        life.node.replica.control_plane.lease.set_clock(steady_ms);
         self.life = Some(life);
-        self.regions().begin_epoch(self.node(), self.now_ms());
+        self.regions().begin_epoch(&self.node().replica, self.now_ms());
         Ok(report.snapshot_lsn.0 > 0)
     }
 
@@ -108,7 +108,7 @@ impl Region {
     }
 
     pub(super) fn regions(&self) -> &Regions {
-        self.node().regions.as_ref().expect("a node of several regions")
+        self.node().replica.regions.as_ref().expect("a node of several regions")
     }
 
     /// Which one it is.
@@ -124,7 +124,7 @@ impl Region {
 
     /// What a key is about to quorums.
     pub(super) fn shard_of(&self, key: &str) -> Shards {
-        let keyspace = &self.node().keyspace;
+        let keyspace = &self.node().replica.keyspace;
         keyspace.shard_of(keyspace.key(key.as_bytes()).stripe()).into()
     }
 
@@ -138,7 +138,7 @@ impl Region {
     pub(super) fn is_arranged(&self) -> bool {
         let map = self.regions().map();
         let is_all = self.regions().shards() == map.shards_of(map.own());
-        is_all && self.node().keyspace.holdings().is_none_or(|it| it.takes.is_empty())
+        is_all && self.node().replica.keyspace.holdings().is_none_or(|it| it.takes.is_empty())
     }
 
     /// Whether a key lies there.
@@ -200,7 +200,7 @@ impl Region {
     }
 
     pub(super) fn tick(&mut self) {
-        self.regions().tick(self.node(), self.now_ms());
+        self.regions().tick(&self.node().replica, self.now_ms());
         self.regions().validate();
     }
 
@@ -218,14 +218,14 @@ impl Region {
     }
 
     pub(super) fn clock(&self) -> VersionVector {
-        self.node().keyspace.clock()
+        self.node().replica.keyspace.clock()
     }
 
     /// Whether nothing more is remembered of who wrote what than has to be, and nothing is left
     /// that was to expire by then.
     pub(super) fn is_settled(&self, now_ms: u64) -> bool {
         // Values that compete are remembered until somebody writes over them.
-        let (keyspace, mut contested) = (&self.node().keyspace, 0);
+        let (keyspace, mut contested) = (&self.node().replica.keyspace, 0);
         keyspace.contested(|_, _| {
             contested += 1;
             true

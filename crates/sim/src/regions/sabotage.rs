@@ -160,7 +160,7 @@ fn tell(
     };
     match defect {
         Defect::SeesNothing => {
-            tell(dot, with(to.node().keyspace.held_by_all(Shards::ALL)), effects);
+            tell(dot, with(to.node().replica.keyspace.held_by_all(Shards::ALL)), effects);
         }
         Defect::SeesAll => {
             let mut clock = to.clock();

@@ -113,7 +113,7 @@ impl Cluster {
     pub(super) fn has_lease(&self, host: Host) -> bool {
         let machine = &self.world.machines[host];
         let now_ms = machine.clock.uptime_ms(self.world.now);
-        machine.node().is_some_and(|node| node.control_plane.lease.is_valid_at(now_ms))
+        machine.node().is_some_and(|node| node.replica.control_plane.lease.is_valid_at(now_ms))
     }
 
     /// The id in a machine's data directory.
@@ -132,8 +132,8 @@ impl Cluster {
     pub(super) fn leader_of(&self, shard: ShardId) -> Option<Host> {
         let hosts = self.world.hosts().filter(|host| self.shard_of[*host] == shard);
         let nodes = hosts.filter_map(|host| Some((host, self.world.machines[host].node()?)));
-        let leaders = nodes.filter(|(_, node)| node.replication.is_leading());
-        leaders.max_by_key(|(_, node)| node.replication.epoch()).map(|(host, _)| host)
+        let leaders = nodes.filter(|(_, node)| node.replica.replication.is_leading());
+        leaders.max_by_key(|(_, node)| node.replica.replication.epoch()).map(|(host, _)| host)
     }
 
     /// The leader of a node's shard, or else the node.

@@ -24,13 +24,13 @@ pub(super) fn note_entry_point(
     };
     let Some(Some(node)) = world.machines.get(host).map(|machine| machine.node()) else { return };
     let slot = slot_of(key.as_bytes());
-    let is_in_other_shard = node.control_plane.view().is_some_and(|view| {
+    let is_in_other_shard = node.replica.control_plane.view().is_some_and(|view| {
         view.state.sharding.is_enabled() && !view.state.sharding.slots_of(view.shard).has_slot(slot)
     });
-    let is_no_replica = node.regions.as_ref().is_some_and(|regions| {
+    let is_no_replica = node.replica.regions.as_ref().is_some_and(|regions| {
         regions.map().copies().is_some() && !regions.quorum.served().has(shard_of_slot(slot))
     });
-    let name = match node.replication.is_leading() {
+    let name = match node.replica.replication.is_leading() {
         _ if node.proxy.get().is_some() => return,
         _ if is_in_other_shard => "requests through other shards",
         _ if is_no_replica => "requests through nodes that are not replicas",

@@ -258,7 +258,7 @@ impl Run {
         let change = self.unfinished_change().filter(|_| self.cluster.plan.is_merging());
         let cluster = &mut self.cluster;
         let mut nodes = cluster.world.machines.iter().filter_map(|machine| machine.node());
-        let is_configured = nodes.all(|node| node.settings.policy() == cluster.plan.policy)
+        let is_configured = nodes.all(|node| node.replica.settings.policy() == cluster.plan.policy)
             && (!cluster.plan.is_managed()
                 || cluster.plan.is_merging()
                 || Operator::is_configured(cluster))

@@ -34,14 +34,14 @@ impl Cluster {
             return Some(machine.rejoin_problem().unwrap_or_else(|| "down".to_owned()));
         };
         machine.clock.enter(self.world.now);
-        if let Err(reason) = readiness(node) {
-            let trouble = node.replication.leader().and_then(|link| link.trouble);
-            let import = node.regions.as_ref().and_then(|regions| regions.import());
+        if let Err(reason) = readiness(&node.replica) {
+            let trouble = node.replica.replication.leader().and_then(|link| link.trouble);
+            let import = node.replica.regions.as_ref().and_then(|regions| regions.import());
             return Some(format!("{reason} (link: {trouble:?}, import: {import:?})"));
         }
-        let own = node.replication.identity().node;
+        let own = node.replica.replication.identity().node;
         if self.plan.is_managed() && !self.plan.is_merging() {
-            let view = node.control_plane.view().filter(|view| view.raft_leader.is_some());
+            let view = node.replica.control_plane.view().filter(|view| view.raft_leader.is_some());
             let Some(view) = view.filter(|view| view.state.members.contains_key(&own)) else {
                 return Some("not part of a control plane with a leader".to_owned());
             };
@@ -63,7 +63,7 @@ impl Cluster {
             return Some("no leader".to_owned());
         };
         let streams = |node: &Node| {
-            let followers = node.replication.followers();
+            let followers = node.replica.replication.followers();
             followers.iter().any(|row| row.node == own && row.state == FollowerState::Streaming)
         };
         let is_streaming = match self.relay_of(host, leader) {
@@ -86,7 +86,7 @@ impl Cluster {
     /// The machines of which one must relay the log to `host`, so that its zone gets one stream.
     fn relay_of(&self, host: Host, leader: Host) -> Option<Vec<Host>> {
         let node = self.world.machines[host].node().filter(|_| self.plan.is_read_replica(host))?;
-        let view = node.control_plane.view()?;
+        let view = node.replica.control_plane.view()?;
         let has_source = !view.state.sources_of(view.own, self.node_id(leader)?).is_empty();
         has_source.then(|| self.plan.hosts_in(self.plan.zones[host]))
     }
@@ -95,7 +95,7 @@ impl Cluster {
     pub(super) fn diverged_key(&self) -> Option<String> {
         let nodes =
             self.world.machines.iter().filter_map(|machine| machine.node().map(|node| &**node));
-        let leaders: Vec<_> = nodes.filter(|node| node.replication.is_leading()).collect();
+        let leaders: Vec<_> = nodes.filter(|node| node.replica.replication.is_leading()).collect();
         diverged_key(&leaders).filter(|_| self.plan.is_merging())
     }
 
@@ -103,9 +103,10 @@ impl Cluster {
     pub(super) fn laggard(&self) -> Option<Host> {
         let state = |host: Host| {
             let node = self.world.machines[host].node()?;
-            let last = node.keyspace.sequencer().last_lsn();
-            (node.log.appended() == last && !has_foreign_keys(node))
-                .then(|| (node.replication.epochs().position(last), digest(&node.keyspace)))
+            let last = node.replica.keyspace.sequencer().last_lsn();
+            (node.replica.log.appended() == last && !has_foreign_keys(node)).then(|| {
+                (node.replica.replication.epochs().position(last), digest(&node.replica.keyspace))
+            })
         };
         let mut hosts = self.active_hosts().filter(|host| self.plan.witness != Some(*host));
         hosts.find(|&host| state(host).is_none() || state(host) != state(self.leader_near(host)))

@@ -57,7 +57,7 @@ pub fn measure(shards: usize, seconds: u32) -> Load {
 }
 
 fn is_balanced(cluster: &Cluster) -> bool {
-    let view = cluster.world.machines[0].node().and_then(|node| node.control_plane.view());
+    let view = cluster.world.machines[0].node().and_then(|node| node.replica.control_plane.view());
     view.is_some_and(|view| view.state.sharding.rebalance.is_none())
 }
 

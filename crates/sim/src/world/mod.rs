@@ -150,7 +150,7 @@ impl World {
         let (now, machine) = (self.now, &mut self.machines[host]);
         let Some(process) = &mut machine.process else { return self.boot(host) };
         let syncs = match thread {
-            Thread::Log => process.node.log.needs_blocking_sync(),
+            Thread::Log => process.node.replica.log.needs_blocking_sync(),
             thread => Thread::WRITERS.contains(&thread),
         };
         if syncs && machine.syncs_hang_until > now {
@@ -200,16 +200,16 @@ impl World {
             let machine =
                 to.and_then(|to| self.machines.get(to)).filter(|machine| machine.is_serving());
             let report = machine.and_then(|machine| {
-                let level = &machine.node()?.feature_level;
+                let level = &machine.node()?.replica.feature_level;
                 level.on_report(
                     machine.clock.uptime_ms(self.now),
                     None,
-                    node.feature_level.report(),
+                    node.replica.feature_level.report(),
                 );
                 Some(level.report())
             });
             if let Some(process) = &mut self.machines[host].process {
-                process.level_poller.on_result(&node, &poll, report);
+                process.level_poller.on_result(&node.replica, &poll, report);
             }
         }
     }
@@ -218,7 +218,9 @@ impl World {
     fn delay(&mut self, host: Host, thread: Thread) -> Micros {
         let machine = &self.machines[host];
         let syncs = match thread {
-            Thread::Log => machine.node().is_some_and(|node| node.log.fsync() == Fsync::Always),
+            Thread::Log => {
+                machine.node().is_some_and(|node| node.replica.log.fsync() == Fsync::Always)
+            }
             thread => matches!(thread, Thread::Sync | Thread::ControlLog),
         };
         let sync_time =
@@ -332,7 +334,7 @@ impl World {
             return Ok(Some(next_ms));
         }
         let process = process::start(*booting, &machine.config, &mut self.rng)?;
-        let node = process.node.replication.identity().node;
+        let node = process.node.replica.replication.identity().node;
         for thread in
             [Thread::Log, Thread::Control, Thread::Snapshots, Thread::Slots, Thread::Peers]
         {

@@ -152,12 +152,12 @@ impl Process {
             return Err(self.exit.take().unwrap_or_else(|| failed("it stopped without SIGTERM")));
         }
         let wake_if = |is_due: bool, thread| is_due.then(|| self.wakeups.wake(thread));
-        wake_if(self.node.log.has_work(), Thread::Log);
+        wake_if(self.node.replica.log.has_work(), Thread::Log);
         wake_if(ran == Thread::Log && log.driver.has_background_job(), Thread::Sync);
         wake_if(self.applier.take_wakeup(), Thread::Applier);
         let is_idle = self.snapshot_pace == Pace::Idle;
-        wake_if(is_idle && self.node.snapshots.is_requested(), Thread::Snapshots);
-        wake_if(self.node.snapshots.take_wakeup(), Thread::Snapshots);
+        wake_if(is_idle && self.node.replica.snapshots.is_requested(), Thread::Snapshots);
+        wake_if(self.node.replica.snapshots.take_wakeup(), Thread::Snapshots);
         Ok(())
     }
 
@@ -232,19 +232,20 @@ impl Process {
 
     fn run_level_poller(&mut self, now_ms: u64) -> u64 {
         let leader =
-            self.node.replication.leader().map(|link| format!("{}:{PEER_PORT}", link.host));
-        self.level_polls = self.level_poller.step(&self.node, now_ms, leader);
+            self.node.replica.replication.leader().map(|link| format!("{}:{PEER_PORT}", link.host));
+        self.level_polls = self.level_poller.step(&self.node.replica, now_ms, leader);
         self.level_poller.deadline()
     }
 
     fn run_slots(&mut self) -> Option<u64> {
         // As in the server, these drivers sleep until the cluster is sharded.
-        if !self.node.sharding.is_enabled() {
+        if !self.node.replica.sharding.is_enabled() {
             return None;
         }
         Carrier::step_all(&mut self.slot_links, |target| {
             let Dial::Shard(to) = target else { return None };
-            let service = Service::Shard { from: self.node.replication.identity().node, to };
+            let service =
+                Service::Shard { from: self.node.replica.replication.identity().node, to };
             Some(self.network.connect(self.host, host_of_node(&self.node, to)?, service))
         })
     }
@@ -278,7 +279,7 @@ impl Process {
                 self.links = None;
                 self.control.stop(now_ms);
                 self.queue_control_jobs();
-                node.snapshots.stop();
+                node.replica.snapshots.stop();
                 Phase::StoppingSnapshots
             }
             Phase::StoppingSnapshots => {
@@ -286,7 +287,7 @@ impl Process {
                 if self.snapshot_pace != Pace::Idle {
                     return Some(next_ms);
                 }
-                node.log.stop(node.replication.role().stop());
+                node.replica.log.stop(node.replica.replication.role().stop());
                 Phase::StoppingLog
             }
             Phase::StoppingLog => return None,
@@ -311,7 +312,7 @@ impl Process {
                 }
             }
             Service::Forward { to, .. } | Service::Shard { to, .. }
-                if to != self.node.replication.identity().node => {}
+                if to != self.node.replica.replication.identity().node => {}
             Service::Shard { from, .. } => {
                 let importer = Importer::accept(Arc::clone(&self.slots), from);
                 self.slot_links.push(Carrier::new(importer, Thread::Slots, Some(socket)));

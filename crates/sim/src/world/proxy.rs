@@ -61,7 +61,7 @@ impl ProxyHost {
         else {
             return Some("the proxy is down".to_owned());
         };
-        self.clock.during(now, || readiness(node).err().map(|problem| problem.to_string()))
+        self.clock.during(now, || readiness(&node.replica).err().map(|problem| problem.to_string()))
     }
 
     pub(crate) fn pause(&mut self, until: Micros) {
@@ -95,7 +95,7 @@ impl ProxyProcess {
         let post = Arc::clone(&mailboxes);
         let node = diskless_node(settings, history, workers, rng.roll(), post);
         let node = node.expect("it has no ACL file");
-        node.control_plane.lease.set_clock(uptime_ms);
+        node.replica.control_plane.lease.set_clock(uptime_ms);
         let watcher = Watcher::new(&node, seeds, uptime_ms());
         ProxyProcess { node, mailboxes, wakeups, watcher, links: Vec::new(), workers: Vec::new() }
     }
@@ -139,13 +139,15 @@ impl ProxyProcess {
         let socket = network.connect(
             host,
             to,
-            Service::Proxy { from: self.node.replication.identity().node },
+            Service::Proxy { from: self.node.replica.replication.identity().node },
         );
         self.links.push(ProxyLink::new(requester, socket));
     }
 
     fn start_workers(&mut self, network: &Network, host: Host) {
-        for (index, thread) in Thread::WORKERS.into_iter().enumerate().take(self.node.workers) {
+        for (index, thread) in
+            Thread::WORKERS.into_iter().enumerate().take(self.node.replica.workers)
+        {
             let surroundings = Surroundings {
                 node: Arc::clone(&self.node),
                 mailboxes: Arc::clone(&self.mailboxes),

@@ -60,7 +60,7 @@ impl Environment for Surroundings {
     }
 
     fn dial(&mut self, to: NodeId, link: LinkId) {
-        let service = Service::Forward { from: self.node.replication.identity().node, to };
+        let service = Service::Forward { from: self.node.replica.replication.identity().node, to };
         let socket =
             host_of_node(&self.node, to).map(|host| self.network.connect(self.host, host, service));
         let socket =
@@ -78,7 +78,7 @@ impl Environment for Surroundings {
         if self.writes_log.get() {
             log.borrow_mut().write_inline();
         }
-        self.node.log.pass_on();
+        self.node.replica.log.pass_on();
     }
 }
 
@@ -89,9 +89,9 @@ pub(super) fn accept_client(
     (from, to): (Host, Host),
     socket: Socket,
 ) {
-    let clients_max = node.settings.maxclients.load(Relaxed);
+    let clients_max = node.replica.settings.maxclients.load(Relaxed);
     if let Some(worker) =
-        node.client_counts.admit(clients_max, |it| node.vitals.is_worker_stuck(it))
+        node.client_counts.admit(clients_max, |it| node.replica.vitals.is_worker_stuck(it))
     {
         let (peer, local) = (peer_address(from), client_address(to));
         let endpoints = Box::new(Endpoints { kind: ListenerKind::Resp, peer, local });

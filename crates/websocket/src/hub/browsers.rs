@@ -26,8 +26,8 @@ const NO_PRESENCE: &[u8] = &[0];
 impl Hub {
     /// Keeps connections without a document to a quarter of `maxclients`, by dropping the oldest.
     pub(super) fn limit_unadmitted(&mut self, new: usize) {
-        let maxclients = self.node.settings.maxclients.load(Relaxed) as usize;
-        let count_max = (maxclients / 4 / self.node.workers).max(1);
+        let maxclients = self.node.replica.settings.maxclients.load(Relaxed) as usize;
+        let count_max = (maxclients / 4 / self.node.replica.workers).max(1);
         self.unadmitted
             .retain(|id| *id != new && self.browsers.get(*id).is_some_and(|it| !it.is_admitted));
         while self.unadmitted.len() >= count_max
@@ -92,7 +92,10 @@ impl Hub {
     /// Returns whether there was progress.
     fn handle_handshake(&mut self, id: usize, event_loop: &mut EventLoop) -> Result<bool, Close> {
         let browser = &mut self.browsers[id];
-        match handshake::read(browser.reader.unread(), &self.node.settings.websocket.origins()) {
+        match handshake::read(
+            browser.reader.unread(),
+            &self.node.replica.settings.websocket.origins(),
+        ) {
             Ok(None) => return Ok(false),
             Ok(Some(upgrade)) => {
                 browser.reader.consume(upgrade.len);

@@ -149,7 +149,7 @@ impl Hub {
 
     /// Handles the loop's replies and the browsers' messages, and writes to the browsers.
     pub fn run(&mut self, event_loop: &mut EventLoop, now: Now) {
-        let settings = &self.node.settings.websocket;
+        let settings = &self.node.replica.settings.websocket;
         self.now = now;
         self.limits = Limits {
             message_bytes: settings.message_bytes_max.load(Relaxed) as usize,

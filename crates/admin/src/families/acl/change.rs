@@ -30,7 +30,7 @@ fn change_users(
     let checked = |node: &Node| {
         let changes = plan(node)?;
         if let Some((level, name)) = changes.iter().filter_map(Account::newest_name).max() {
-            let allowed = node.feature_level.check(level, &format!("ACL rule for {name}"));
+            let allowed = node.replica.feature_level.check(level, &format!("ACL rule for {name}"));
             allowed.map_err(CommandError::Detailed)?;
         }
         Ok(changes)
@@ -68,7 +68,7 @@ fn set_user(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     check_name(name).map_err(error)?;
     let rules: Vec<&[u8]> = call.args.skip(3).iter().collect();
     let plan = |node: &Node| {
-        let (users, settings) = (node.users(), &node.settings);
+        let (users, settings) = (node.users(), &node.replica.settings);
         let new = Account::local(name, User::new(NewChannels::configured(settings)));
         let old = users.get(name);
         let changed = old.map_or(&new, |old| old).with_rules(&rules, settings).map_err(error)?;
@@ -114,7 +114,7 @@ pub(super) const LOAD: Command<NodeHandler> = Command::new(
 );
 
 fn load(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let settings = &call.worker.node.settings;
+    let settings = &call.worker.replica.settings;
     let loaded = file::read(&file::path(settings).ok_or(NO_FILE)?, settings).map_err(|why| {
         error(format_args!(
             "{why}. WARNING: ACL errors detected, no change to the previously active ACL rules \
@@ -144,10 +144,10 @@ pub(super) const SAVE: Command<NodeHandler> = Command::new(
 
 fn save(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
-    let path = file::path(&node.settings).ok_or(NO_FILE)?;
+    let path = file::path(&node.replica.settings).ok_or(NO_FILE)?;
     let mut text = Vec::new();
     for account in node.users().accounts.values() {
-        text.extend(account.line(&node.settings));
+        text.extend(account.line(&node.replica.settings));
         text.push(b'\n');
     }
     file::write(&path, &text).map_err(|why| {

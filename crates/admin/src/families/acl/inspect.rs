@@ -31,7 +31,7 @@ pub(super) const USERS: Command<NodeHandler> =
 pub(super) const LIST: Command<NodeHandler> = Command::new(
     Spec { name: "list", summary: "Lists the users and their rules.", ..ADMIN },
     |call| {
-        let (users, settings) = (call.worker.node.users(), &call.worker.node.settings);
+        let (users, settings) = (call.worker.node.users(), &call.worker.replica.settings);
         let lines = users.accounts.values().map(|account| account.line(settings));
         reply_list(&mut Reply::new(call.out, call.session.protocol), lines);
         Ok(Flow::Continue)
@@ -57,7 +57,7 @@ fn get_user(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.reply().null();
         return Ok(Flow::Continue);
     };
-    let user = account.effective(&call.worker.node.settings);
+    let user = account.effective(&call.worker.replica.settings);
     let (flags, mut reply) = (user.flags(), call.reply());
     reply.map(6);
     reply.bulk(b"flags");

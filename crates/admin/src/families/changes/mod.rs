@@ -63,6 +63,7 @@ fn parse_cursor(text: &[u8]) -> Result<Cursor, CommandError> {
 }
 
 fn find_slot(node: &Node, name: &[u8]) -> Result<Slot, CommandError> {
-    let found = node.change_slots().iter().find(|slot| slot.name.as_bytes() == name).cloned();
+    let found =
+        node.replica.change_slots().iter().find(|slot| slot.name.as_bytes() == name).cloned();
     found.ok_or(CommandError::Other("NOSLOT no such slot; see CHANGES SLOT LIST"))
 }

@@ -107,7 +107,7 @@ fn target(call: &NodeCall<'_>, key: &[u8], len_max: Option<&[u8]>) -> Result<Tar
             "ERR the key after INTO has at most {PATTERN_LEN_MAX} bytes, and cannot be an internal key"
         )));
     }
-    let (login, regions) = (&call.session.login, call.worker.node.regions.as_ref());
+    let (login, regions) = (&call.session.login, call.worker.replica.regions.as_ref());
     // A call that is resumed has been checked, and must not fail while its job is pending.
     if !call.session.restrictions.has(Restrictions::WAITS) && !login.may_feed_stream(key) {
         return Err(CommandError::Other(
@@ -119,7 +119,7 @@ fn target(call: &NodeCall<'_>, key: &[u8], len_max: Option<&[u8]>) -> Result<Tar
 }
 
 fn check_room(node: &Node, name: &str) -> Result<(), CommandError> {
-    let slots = node.change_slots();
+    let slots = node.replica.change_slots();
     if slots.iter().any(|slot| slot.name == name) {
         return Err(CommandError::Other("BUSYSLOT a slot of this name already exists"));
     }
@@ -140,7 +140,8 @@ fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 "ERR a slot with INTO acknowledges itself; use XACK on its stream",
             ));
         }
-        check_cluster(node, &cursor).map_err(|error| CommandError::Detailed(error.to_string()))?;
+        check_cluster(&node.replica, &cursor)
+            .map_err(|error| CommandError::Detailed(error.to_string()))?;
         // A late or repeated acknowledgement must not move the slot back.
         let is_new = !cursor.is_covered_by(&slot.cursor);
         Ok(is_new.then(|| slot.acknowledgement(&cursor)).into_iter().collect())
@@ -169,7 +170,8 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         fields.text("error", call.worker.node.slot_errors.get(slot.id).unwrap_or_default());
         fields
     };
-    let slots: Vec<_> = call.worker.node.change_slot_statuses().into_iter().map(describe).collect();
+    let slots: Vec<_> =
+        call.worker.replica.change_slot_statuses().into_iter().map(describe).collect();
     write_all(&mut call.reply(), &slots);
     Ok(Flow::Continue)
 }

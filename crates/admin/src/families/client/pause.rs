@@ -67,7 +67,7 @@ pub(super) const UNPAUSE: Command<NodeHandler> = Command::new(
         ..SUBCOMMAND
     },
     |call| {
-        call.worker.node.unpause();
+        call.worker.replica.unpause();
         call.reply().ok();
         Ok(Flow::Continue)
     },
@@ -143,7 +143,7 @@ mod tests {
         node.check(&mut there, &[("SET k b", "")]);
         node.pass_ms(1);
         node.check(&mut there, &[("SET k b", "+OK")]);
-        assert!(!node.node.is_special(), "the pause is over for all");
+        assert!(!node.node.replica.is_special(), "the pause is over for all");
     }
 
     #[test]
@@ -209,13 +209,17 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("SET k a PX 50", "+OK"), ("CLIENT PAUSE 100 WRITE", "+OK")]);
-        let before = node.node.keyspace.sequencer().last_lsn();
+        let before = node.node.replica.keyspace.sequencer().last_lsn();
         node.pass_ms(60);
         node.check(&mut client, &[("GET k", "$-1"), ("EXISTS k", ":0"), ("TTL k", ":-2")]);
-        assert_eq!(node.node.keyspace.sequencer().last_lsn(), before, "hidden, not deleted");
+        assert_eq!(
+            node.node.replica.keyspace.sequencer().last_lsn(),
+            before,
+            "hidden, not deleted"
+        );
         node.pass_ms(40);
         node.check(&mut client, &[("GET k", "$-1")]);
-        assert!(node.node.keyspace.sequencer().last_lsn() > before);
+        assert!(node.node.replica.keyspace.sequencer().last_lsn() > before);
     }
 
     #[test]

@@ -26,8 +26,8 @@ pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
 
 fn members(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let view = asked::view(call)?;
-    let view = call.worker.node.view_for_client(view, call.session.record.local);
-    let seen = call.worker.node.control_plane.membership.seen();
+    let view = call.worker.replica.view_for_client(view, call.session.record.local);
+    let seen = call.worker.replica.control_plane.membership.seen();
     write_all(&mut call.reply(), &rows(&view, &seen));
     Ok(Flow::Continue)
 }

@@ -28,8 +28,10 @@ impl Placement {
     /// ports are unknown; this node then claims all slots and forwards.
     pub(super) fn of(call: &NodeCall<'_>) -> Option<Placement> {
         let node = &call.worker.node;
-        let regions = node.regions.as_ref().filter(|it| it.map().copies().is_some())?;
-        if node.is_tls_client(call.session.record.local) || !node.replication.is_leading() {
+        let regions = node.replica.regions.as_ref().filter(|it| it.map().copies().is_some())?;
+        if node.replica.is_tls_client(call.session.record.local)
+            || !node.replica.replication.is_leading()
+        {
             return None;
         }
         let topology = Topology::of(node, call.session.record.local);

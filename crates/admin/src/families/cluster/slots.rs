@@ -78,7 +78,7 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
             placed_shards(&mut call.reply(), &placement);
             return Ok(Flow::Continue);
         }
-        let is_tls = call.worker.node.is_tls_client(call.session.record.local);
+        let is_tls = call.worker.replica.is_tls_client(call.session.record.local);
         let shards = topologies(call);
         let mut reply = call.reply();
         reply.array(shards.len());

@@ -78,7 +78,7 @@ pub(super) const MYID: Command<NodeHandler> = Command::new(
         ..TELLS
     },
     |call| {
-        let id = long_id(call.worker.node.replication.identity().node);
+        let id = long_id(call.worker.replica.replication.identity().node);
         call.reply().bulk(id.as_bytes());
         Ok(Flow::Continue)
     },
@@ -95,7 +95,11 @@ pub(super) const MYSHARDID: Command<NodeHandler> = Command::new(
     },
     |call| {
         let node = &call.worker.node;
-        let id = format!("{}{:08x}", node.replication.cluster(), node.sharding.shard().0);
+        let id = format!(
+            "{}{:08x}",
+            node.replica.replication.cluster(),
+            node.replica.sharding.shard().0
+        );
         call.reply().bulk(id.as_bytes());
         Ok(Flow::Continue)
     },

@@ -55,7 +55,7 @@ fn an_unreachable_follower_is_not_listed_as_a_replica() {
     let (mut node, mut client) = node_of_three();
     let mut view = view_of_three();
     view.silent_ms.insert(NodeId(2), 60_000);
-    node.node.control_plane.set_view(view.clone().into());
+    node.node.replica.control_plane.set_view(view.clone().into());
     let (one, two) = (long_id(NodeId(1)), long_id(NodeId(2)));
     let slots = format!("*1 *3 :0 :16383 *4 $9 127.0.0.1 :7001 $40 {one} *0");
     let down = format!("CLUSTER COUNT-FAILURE-REPORTS {two}");
@@ -64,7 +64,7 @@ fn an_unreachable_follower_is_not_listed_as_a_replica() {
     assert!(nodes.contains(" slave,fail ") && nodes.contains(" disconnected"), "{nodes}");
     view.own = NodeId(2);
     view.silent_ms = [(NodeId(1), 60_000)].into();
-    node.node.control_plane.set_view(view.into());
+    node.node.replica.control_plane.set_view(view.into());
     let info = node.run(&mut client, "CLUSTER INFO");
     assert!(info.contains("cluster_state:fail"), "{info}");
 }
@@ -76,7 +76,7 @@ fn a_node_without_a_cluster_is_one_of_its_own() {
     let id = long_id(NodeId(1));
     let leader = format!("*4 $9 127.0.0.1 :6379 $40 {id} *0");
     node.check(&mut client, &[("CLUSTER SLOTS", &format!("*1 *3 :0 :16383 {leader}"))]);
-    node.node.replication.set_followers(vec![row(5)]);
+    node.node.replica.replication.set_followers(vec![row(5)]);
     let slots = node.run(&mut client, "CLUSTER SLOTS");
     assert!(slots.starts_with(&format!("*1 *4 :0 :16383 {leader} ")), "{slots}");
     assert!(node.run(&mut client, "CLUSTER INFO").contains("cluster_state:ok"));
@@ -131,20 +131,20 @@ fn members_are_asked_to_vote_and_taken_out() {
         (format!("CLUSTER FORGET {}", long_id(two)), Request::RemoveMember(two), &plain, &gone),
         ("CLUSTER VOTERS 5".into(), Request::SetVoters(5), &plain, &five),
     ] {
-        node.node.control_plane.set_view(before.clone().into());
+        node.node.replica.control_plane.set_view(before.clone().into());
         assert_eq!(node.run(&mut client, &line), "");
         assert_eq!(client.flow, Flow::Retry);
-        let asked = node.node.control_plane.requests.take().expect("it was asked");
+        let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
         assert_eq!(asked.request, request);
-        node.node.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
+        node.node.replica.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
         // The reply waits until this node has applied the change.
         node.check(&mut client, &[(&line, "")]);
-        node.node.control_plane.set_view(after.clone().into());
+        node.node.replica.control_plane.set_view(after.clone().into());
         node.check(&mut client, &[(&line, "+OK")]);
-        node.node.control_plane.set_view(before.clone().into());
+        node.node.replica.control_plane.set_view(before.clone().into());
         node.check(&mut client, &[(&line, "")]);
-        let asked = node.node.control_plane.requests.take().expect("it was asked anew");
-        node.node.control_plane.requests.answer(asked.id, Err(RequestError::Quorum(two)));
+        let asked = node.node.replica.control_plane.requests.take().expect("it was asked anew");
+        node.node.replica.control_plane.requests.answer(asked.id, Err(RequestError::Quorum(two)));
         let refused =
             format!("-ERR without node {two} the reachable voters would not form a majority");
         node.check(&mut client, &[(&line, &refused)]);
@@ -172,9 +172,9 @@ fn a_follower_is_made_leader() {
     );
     let mut view = view_of_three();
     view.own = NodeId(2);
-    node.node.control_plane.set_view(view.into());
+    node.node.replica.control_plane.set_view(view.into());
     node.check(&mut client, &[("CLUSTER FAILOVER", "")]);
-    let asked = node.node.control_plane.requests.take().expect("it was asked");
+    let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
     assert!(matches!(asked.request, Request::Failover { to: Some(NodeId(2)), .. }));
     node.pass_ms(100);
     node.check(&mut client, &[("CLUSTER FAILOVER", "+OK")]);

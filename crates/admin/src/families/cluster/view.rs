@@ -29,14 +29,14 @@ pub(super) const VIEW: Command<NodeHandler> = Command::new(
 
 fn view(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let view = asked::view(call)?;
-    let view = call.worker.node.view_for_client(view, call.session.record.local);
+    let view = call.worker.replica.view_for_client(view, call.session.record.local);
     describe(&call.worker.node, &view).write(&mut call.reply());
     Ok(Flow::Continue)
 }
 
 /// The reply of CLUSTER VIEW.
 pub(in crate::families) fn describe(node: &Node, view: &ControlView) -> Fields {
-    let control_plane = &node.control_plane;
+    let control_plane = &node.replica.control_plane;
     let now_ms = control_plane.lease.now_ms();
     let since = |shard: &Shard| control_plane.epoch_age_ms(shard.epoch);
     let seen = control_plane.membership.seen();
@@ -157,7 +157,7 @@ mod tests {
         let mut client = node.client();
         let answer = node.run(&mut client, "CLUSTER VIEW");
         assert!(answer.starts_with("-LOADING"), "{answer}");
-        node.node.control_plane.set_view(view_of_three().into());
+        node.node.replica.control_plane.set_view(view_of_three().into());
         let answer = node.run(&mut client, "CLUSTER VIEW");
         assert!(answer.contains("$7 managed :0"), "{answer}");
         let witness = "$4 kind $7 witness $4 vote $5 voter $5 leads :0 $9 electable :0 $7 address $0  \

@@ -61,7 +61,7 @@ fn change_member(
     };
     let request = || request(named.expect("only the first run sends the request"));
     asked::commit(call, request, |own| {
-        let view = own.control_plane.view();
+        let view = own.replica.control_plane.view();
         view.is_none_or(|view| member(&view, &name).ok().is_none_or(|it| is_applied(&view, it)))
     })
 }
@@ -80,7 +80,7 @@ pub(super) const VOTERS: Command<NodeHandler> = Command::new(
             .filter(|count| VOTERS_ALLOWED.contains(count))
             .ok_or(CommandError::Other("ERR the number of voters must be 1, 3, 5 or 7"))?;
         let is_applied =
-            |own: &Node| own.control_plane.view().is_none_or(|it| it.state.voters == count);
+            |own: &Node| own.replica.control_plane.view().is_none_or(|it| it.state.voters == count);
         asked::commit(call, || Request::SetVoters(count), is_applied)
     },
 );

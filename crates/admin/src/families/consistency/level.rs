@@ -66,7 +66,7 @@ fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is_default = call.args.len() == 2 && call.args.get(1).eq_ignore_ascii_case(b"default");
     let said = if is_default { None } else { Some(read(node, call.args)?) };
     if let (Some(writes), Some(regions)) =
-        (said.as_ref().and_then(|said| said.writes), &node.regions)
+        (said.as_ref().and_then(|said| said.writes), &node.replica.regions)
     {
         regions.quorum.require_acks(writes);
     }
@@ -149,7 +149,7 @@ fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
 /// The number of replicas that a level needs. A proxy does not know it for `local_quorum`.
 fn quorum_size(node: &Node, level: u8, replicas: usize) -> Option<usize> {
     match quorum(level, replicas) {
-        LOCAL => Some(node.regions.as_ref()?.quorum.need(LOCAL).needed),
+        LOCAL => Some(node.replica.regions.as_ref()?.quorum.need(LOCAL).needed),
         size => Some(size.into()),
     }
 }
@@ -158,7 +158,7 @@ fn tell(call: &mut NodeCall<'_>) {
     let node = &call.worker.node;
     let freshness = call.session.freshness.as_ref();
     let chosen = freshness.is_some_and(|it| it.consistency.is_some() || it.quorums != [None; 2]);
-    let (name, bound_ms) = match call.session.consistency(&node.settings) {
+    let (name, bound_ms) = match call.session.consistency(&node.replica.settings) {
         Consistency::Eventual => ("eventual", None),
         Consistency::Session => ("session", None),
         Consistency::Bounded(millis) => ("bounded", Some(millis)),
@@ -168,7 +168,7 @@ fn tell(call: &mut NodeCall<'_>) {
     fields.text("consistency", name);
     fields.optional("bound-ms", bound_ms);
     fields.text("said-by", if chosen { "connection" } else { "configuration" });
-    fields.text("role", node.replication.role().name());
+    fields.text("role", node.replica.replication.role().name());
     if let Some(replicas) = node.replica_count() {
         let [reads, writes] = call.session.quorum_levels(node);
         let count = |level| quorum_size(node, level, replicas).map(|size| size as u64);

@@ -53,10 +53,10 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     session.on_token_command();
     worker.router().check_session(session).map_err(CommandError::Other)?;
     let node = Arc::clone(&worker.node);
-    let replication = &node.replication;
+    let replication = &node.replica.replication;
     let position = if replication.is_leading() {
-        let last = node.keyspace.sequencer().last_lsn();
-        if node.regions.is_some() && session.names.is_stream() {
+        let last = node.replica.keyspace.sequencer().last_lsn();
+        if node.replica.regions.is_some() && session.names.is_stream() {
             // The follower holds earlier replies back until it has this one, even -NOQUORUM.
             session.waive_write_quorum();
         }
@@ -73,13 +73,13 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let shown = if view.is_ready { view.applied } else { replication.shown() };
         // A token for other regions is built from this node's data, which must include the
         // session's writes.
-        if node.regions.is_some() && seen.lsn > shown {
+        if node.replica.regions.is_some() && seen.lsn > shown {
             return wait_for_region(worker, session);
         }
         seen.max(view.epochs.position(shown))
     };
     // The current version vector covers everything that the session has read.
-    let (region, clock) = (own_region(&node), node.keyspace.clock());
+    let (region, clock) = (own_region(&node), node.replica.keyspace.clock());
     let token = Token { region, clock, ..node.token_for(position) }.encode();
     call.reply().bulk(token.as_bytes());
     Ok(Flow::Continue)
@@ -117,7 +117,7 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
     result?;
     session.on_token_command();
-    if worker.node.sharding.is_enabled() || token.shard != worker.node.sharding.shard() {
+    if worker.replica.sharding.is_enabled() || token.shard != worker.replica.sharding.shard() {
         // The session may have written to this shard through any other. A probe covers those
         // writes.
         session.probe_again();
@@ -133,7 +133,8 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 fn decode(node: &Node, text: &[u8]) -> Result<Token, CommandError> {
     if text.len() > TOKEN_BYTES_MAX
-        && text.len() > TOKEN_BYTES_MAX + BYTES_PER_ORIGIN * node.keyspace.clock().ends().len()
+        && text.len()
+            > TOKEN_BYTES_MAX + BYTES_PER_ORIGIN * node.replica.keyspace.clock().ends().len()
     {
         return Err(CommandError::Other("ERR invalid session token: it is too long"));
     }
@@ -153,7 +154,9 @@ fn check_for_follower(
     token: &Token,
 ) -> Result<Flow, CommandError> {
     let node = &worker.node;
-    if (token.cluster, token.shard) != (node.replication.cluster(), node.sharding.shard()) {
+    if (token.cluster, token.shard)
+        != (node.replica.replication.cluster(), node.replica.sharding.shard())
+    {
         // The follower is joining this log, which resets its sessions.
         return Ok(Flow::Continue);
     }
@@ -169,9 +172,9 @@ fn resume_from(
     token: &Token,
 ) -> Result<Flow, CommandError> {
     let node = Arc::clone(&worker.node);
-    let replication = &node.replication;
-    let has_vector = node.regions.is_some() && token.clock.ends().len() > 0;
-    let timeout_ms = node.settings.freshness.session_wait_ms.load(Relaxed);
+    let replication = &node.replica.replication;
+    let has_vector = node.replica.regions.is_some() && token.clock.ends().len() > 0;
+    let timeout_ms = node.replica.settings.freshness.session_wait_ms.load(Relaxed);
     if (token.cluster, token.region) != (replication.cluster(), own_region(&node)) {
         return if has_vector && resume_from_vector(worker, session, token) {
             Ok(Flow::Continue)
@@ -190,7 +193,7 @@ fn resume_from(
             wait(worker, session, timeout_ms).ok_or(BEHIND)
         };
     }
-    if token.shard != node.sharding.shard() {
+    if token.shard != node.replica.sharding.shard() {
         // The position is in another shard's log.
         worker.router().refresh_follower();
         session.restart(&node, worker.follower());
@@ -227,7 +230,7 @@ fn resume_from(
 }
 
 fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {
-    let replication = &node.replication;
+    let replication = &node.replica.replication;
     match verdict {
         Verdict::Lost => CommandError::Other(LOST),
         Verdict::BeyondLog => CommandError::Other(BEYOND_LOG),
@@ -240,15 +243,15 @@ fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {
 
 /// Whether other regions or replicas hold all the writes of a token that this node lacks.
 fn is_stored_elsewhere(node: &Node, token: &Token) -> bool {
-    let (region, clock) = (own_region(node), node.keyspace.clock());
-    node.regions.as_ref().is_some_and(|regions| regions.quorum.waits_for_acks())
+    let (region, clock) = (own_region(node), node.replica.keyspace.clock());
+    node.replica.regions.as_ref().is_some_and(|regions| regions.quorum.waits_for_acks())
         || token.clock.ends().all(|end| end.origin.region() != region || clock.covers(end))
 }
 
 fn own_region(node: &Node) -> RegionId {
     match node.proxy.get() {
         Some(proxy) => proxy.view().region,
-        None => node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own()),
+        None => node.replica.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own()),
     }
 }
 
@@ -257,26 +260,26 @@ fn own_region(node: &Node) -> RegionId {
 fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token) -> bool {
     let node = &Arc::clone(&worker.node);
     // Shards that this node does not store are read on their replicas.
-    let here = node.regions.as_ref().map_or(Shards::ALL, |regions| regions.shards());
-    if !node.keyspace.clock_within(here).includes_within(&token.clock, here) {
+    let here = node.replica.regions.as_ref().map_or(Shards::ALL, |regions| regions.shards());
+    if !node.replica.keyspace.clock_within(here).includes_within(&token.clock, here) {
         return false;
     }
     worker.router().refresh_follower();
     let view = worker.follower();
     session.restart(node, view);
     let position = view.epochs.position(view.applied);
-    if view.is_ready || node.replication.is_leading() {
+    if view.is_ready || node.replica.replication.is_leading() {
         session.resume(node, view, position);
     } else {
         // Hidden records may still be discarded.
-        session.resume_unverified(node.sharding.shard(), position);
+        session.resume_unverified(node.replica.sharding.shard(), position);
     }
     true
 }
 
 /// Waits a limited time for the writes that the session has observed.
 fn wait_for_region(worker: &mut Worker, session: &mut Session) -> Result<Flow, CommandError> {
-    let timeout_ms = worker.node.settings.freshness.region_wait_ms.load(Relaxed);
+    let timeout_ms = worker.replica.settings.freshness.region_wait_ms.load(Relaxed);
     wait(worker, session, timeout_ms).ok_or(BEHIND)
 }
 

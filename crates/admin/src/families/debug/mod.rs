@@ -71,7 +71,7 @@ fn set_active_expire(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         b"1" => true,
         _ => return Err(CommandError::OutOfRange),
     };
-    call.worker.node.settings.active_expire.store(is_active, Relaxed);
+    call.worker.replica.settings.active_expire.store(is_active, Relaxed);
     call.reply().ok();
     Ok(Flow::Continue)
 }

@@ -25,9 +25,9 @@ pub(in crate::families) fn begin(
 ) -> Result<Flow, CommandError> {
     let view = asked::view_of_cluster(call)?;
     let node = Arc::clone(&call.worker.node);
-    let (control_plane, now_ms) = (&node.control_plane, call.worker.now_ms());
+    let (control_plane, now_ms) = (&node.replica.control_plane, call.worker.now_ms());
     // Register before checking, so that a later answer wakes this worker.
-    call.worker.router().expect_change_since(node.replication.changes());
+    call.worker.router().expect_change_since(node.replica.replication.changes());
     let epoch = epoch(&view);
     let is_under_way = control_plane.failovers.is_under_way(&control_plane.requests, epoch);
     let Some(waiting) = &call.session.waiting else {
@@ -63,7 +63,7 @@ pub(in crate::families) fn begin(
 fn give(call: &mut NodeCall<'_>, request: Request, epoch: Epoch) -> Result<(), CommandError> {
     let request = asked::give(call, request)?;
     let (node, now_ms) = (&call.worker.node, call.worker.now_ms());
-    node.control_plane.failovers.begin(request, epoch);
+    node.replica.control_plane.failovers.begin(request, epoch);
     let waiting = call.session.waiting.get_or_insert_with(|| {
         let until_ms = now_ms.saturating_add(asked::EARLY_MS);
         Box::new(Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting))
@@ -81,7 +81,7 @@ fn refusal(node: &Node, error: RequestError) -> CommandError {
 
 /// Aborts a failover while the leader is still waiting for its successor.
 pub(super) fn abort(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.node.control_plane.is_managed() {
+    if !call.worker.replica.control_plane.is_managed() {
         return Err(CommandError::Other("ERR No failover in progress."));
     }
     if asked::ask(call, || Request::AbortFailover)?.is_none() {

@@ -18,7 +18,7 @@ pub(super) fn plan(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let Done::Plan(plan) = done else {
         return Err(CommandError::Other("ERR unexpected control plane reply to FAILOVER PLAN"));
     };
-    let now_ms = call.worker.node.control_plane.lease.now_ms();
+    let now_ms = call.worker.replica.control_plane.lease.now_ms();
     described(&plan, &view, now_ms).write(&mut call.reply());
     Ok(Flow::Continue)
 }

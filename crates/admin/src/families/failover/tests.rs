@@ -16,9 +16,9 @@ fn answered(node: &mut TestNode, client: &mut TestClient, line: &str, answer: An
     assert_eq!(node.run(client, line), "", "{line}");
     assert_eq!(client.flow, Flow::Retry);
     assert_eq!(node.run(client, line), "", "{line}: it is asked once");
-    let asked = node.node.control_plane.requests.take().expect("it was asked");
-    assert!(node.node.control_plane.requests.take().is_none());
-    node.node.control_plane.requests.answer(asked.id, answer);
+    let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
+    assert!(node.node.replica.control_plane.requests.take().is_none());
+    node.node.replica.control_plane.requests.answer(asked.id, answer);
     node.run(client, line)
 }
 
@@ -29,7 +29,7 @@ fn a_failover_is_asked_for_and_answered_when_it_has_begun() {
     let (mut node, mut client) = node_of_three();
     assert_eq!(answered(&mut node, &mut client, "FAILOVER", LEADS), "+OK");
     node.check(&mut client, &[("FAILOVER TO 127.0.0.1 7002 TIMEOUT 5000 FORCE", "")]);
-    let asked = node.node.control_plane.requests.take().expect("it was asked");
+    let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
     let expected =
         Request::Failover { to: Some(NodeId(2)), force: Force::Yes, within_ms: Some(5_000) };
     assert_eq!(asked.request, expected);
@@ -39,7 +39,11 @@ fn a_failover_is_asked_for_and_answered_when_it_has_begun() {
     assert!(info.contains("master_failover_state:waiting-for-sync"), "{info}");
     node.pass_ms(100);
     node.check(&mut client, &[("FAILOVER TO 127.0.0.1 7002 TIMEOUT 5000 FORCE", "+OK")]);
-    node.node.control_plane.requests.answer(asked.id, Err(RequestError::HandoverUndone(NodeId(2))));
+    node.node
+        .replica
+        .control_plane
+        .requests
+        .answer(asked.id, Err(RequestError::HandoverUndone(NodeId(2))));
     let info = node.run(&mut other, "INFO replication");
     assert!(info.contains("master_failover_state:no-failover"), "{info}");
     assert!(info.contains("last_failover_result:node "), "{info}");
@@ -98,7 +102,7 @@ fn refusals_come_with_their_reasons() {
             ("EXEC", "*1 -ERR this command waits for the cluster and is not allowed within MULTI"),
         ],
     );
-    assert!(node.node.control_plane.requests.take().is_none());
+    assert!(node.node.replica.control_plane.requests.take().is_none());
 }
 
 #[test]
@@ -108,7 +112,7 @@ fn a_request_is_retried_until_the_raft_leader_has_member_reports() {
         let early = || Err(RequestError::NotFit(ElectionBlocker::NoCandidate));
         assert_eq!(answered(&mut node, &mut client, line, early()), "");
         node.check(&mut client, &[(line, "")]);
-        assert!(node.node.control_plane.requests.take().is_none(), "{line}: not at once");
+        assert!(node.node.replica.control_plane.requests.take().is_none(), "{line}: not at once");
         node.pass_ms(100);
         let answer = answered(&mut node, &mut client, line, LEADS);
         assert!(answer == "+OK" || answer.starts_with("*8 $4 node "), "{answer}");
@@ -118,8 +122,8 @@ fn a_request_is_retried_until_the_raft_leader_has_member_reports() {
         }
         let refused = "-ERR cannot fail over: no electable node is reachable";
         let mut last = node.run(&mut client, line);
-        if let Some(asked) = node.node.control_plane.requests.take() {
-            node.node.control_plane.requests.answer(asked.id, early());
+        if let Some(asked) = node.node.replica.control_plane.requests.take() {
+            node.node.replica.control_plane.requests.answer(asked.id, early());
             last = node.run(&mut client, line);
         }
         assert_eq!(last, refused);

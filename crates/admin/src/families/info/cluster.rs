@@ -16,10 +16,10 @@ use crate::families::failover::said;
 use crate::topology::client_address;
 
 pub(super) fn cluster(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let control_plane = &seen.node.control_plane;
+    let control_plane = &seen.node.replica.control_plane;
     lines.field("cluster_enabled", u8::from(seen.mode == ServerMode::Cluster));
     lines.field("cluster_managed", u8::from(control_plane.is_managed()));
-    if let Some(table) = seen.node.sharding.table() {
+    if let Some(table) = seen.node.replica.sharding.table() {
         lines.field("cluster_shard", table.own.0);
         lines.field("cluster_shard_slots", table.owned.slot_count());
         lines.field("cluster_shard_migrating", u8::from(table.migration.is_some()));
@@ -67,7 +67,7 @@ fn lease(control_plane: &ControlPlane, view: &ControlView, lines: &mut Lines) {
 
 /// The failover's progress, and the result of the last one requested through this node.
 pub(super) fn failover(node: &Node, lines: &mut Lines) {
-    let control_plane = &node.control_plane;
+    let control_plane = &node.replica.control_plane;
     let view = control_plane.view().filter(|_| control_plane.is_managed());
     let shard = view.as_ref().and_then(|view| view.state.shards.get(&view.shard));
     let present = shard.map(|shard| shard.epoch).unwrap_or_default();
@@ -100,11 +100,11 @@ mod tests {
         let mut client = node.client();
         let alone = node.run(&mut client, "INFO cluster");
         assert!(alone.ends_with("# Cluster cluster_enabled:0 cluster_managed:0"), "{alone}");
-        node.node.control_plane.set_managed(true);
+        node.node.replica.control_plane.set_managed(true);
         let mut view = view_of_three();
         let shard = view.state.shards.get_mut(&view.shard).expect("there is one");
         shard.granted = Granted::Revoked;
-        node.node.control_plane.set_view(view.into());
+        node.node.replica.control_plane.set_view(view.into());
         let info = node.run(&mut client, "INFO cluster replication");
         for line in [
             "cluster_managed:1",

@@ -36,7 +36,7 @@ pub(super) fn errorstats(seen: &InfoContext<'_>, lines: &mut Lines) {
 
 /// Writes each command's latency percentiles, in microseconds.
 pub(super) fn latencystats(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let percentiles = seen.node.settings.timing.percentiles();
+    let percentiles = seen.node.replica.settings.timing.percentiles();
     if percentiles.is_empty() || !seen.tracks_latency {
         return;
     }

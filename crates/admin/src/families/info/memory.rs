@@ -42,8 +42,9 @@ struct Usage {
 
 impl Usage {
     fn measure(node: &Node) -> Usage {
-        let (data, metadata) = (node.keyspace.memory(), node.keyspace.metadata_memory());
-        let used = data + metadata + node.keyspace.caches().memory();
+        let (data, metadata) =
+            (node.replica.keyspace.memory(), node.replica.keyspace.metadata_memory());
+        let used = data + metadata + node.replica.keyspace.caches().memory();
         let clients = node.clients.all().iter().map(|client| client.memory()).sum();
         let (peak, resident) = (node.counters.memory_peak().max(used), process::resident_bytes());
         Usage { data, metadata, used, peak, resident, clients }
@@ -91,7 +92,7 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     // Followers are fed from the log on disk.
     lines.field("mem_replication_backlog", 0);
     lines.field("mem_clients_normal", usage.clients);
-    lines.field("mem_client_sessions", seen.node.sessions.memory());
+    lines.field("mem_client_sessions", seen.node.replica.sessions.memory());
     lines.field("mem_tracking_table", seen.node.tracking.table.memory());
     lines.field("mem_log_buffer", log.bytes());
     lines.field("mem_aof_buffer", log.bytes());
@@ -116,7 +117,8 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
 fn stats(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &*call.worker.node;
     let usage = Usage::measure(node);
-    let databases = (0..TABLES).map(|db| (db, node.keyspace.len(db), node.keyspace.deadlines(db)));
+    let databases = (0..TABLES)
+        .map(|db| (db, node.replica.keyspace.len(db), node.replica.keyspace.deadlines(db)));
     let databases: Vec<_> = databases.filter(|&(_, keys, _)| keys > 0).collect();
     let keys: u64 = databases.iter().map(|(_, keys, _)| keys).sum();
     let allocator = node.memory.allocator_stats();
@@ -126,7 +128,7 @@ fn stats(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         ("startup.allocated", 0),
         ("replication.backlog", 0),
         ("clients.normal", usage.clients as i64),
-        ("aof.buffer", node.log.bytes() as i64),
+        ("aof.buffer", node.replica.log.bytes() as i64),
         ("lua.caches", node.scripting.heap_bytes() as i64),
         ("overhead.total", usage.metadata as i64),
         ("keys.count", keys as i64),

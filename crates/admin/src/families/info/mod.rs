@@ -64,7 +64,7 @@ pub(super) fn status_sections(node: &Node, now_ms: u64) -> String {
 }
 
 fn context(node: &Node, now_ms: u64) -> InfoContext<'_> {
-    let tracks_latency = node.settings.timing.tracks_latency.load(Relaxed);
+    let tracks_latency = node.replica.settings.timing.tracks_latency.load(Relaxed);
     let counters = node.counters.totals();
     let (mode, hides_role, is_for_sentinel) = (ServerMode::Standalone, false, false);
     InfoContext { node, mode, hides_role, now_ms, counters, tracks_latency, is_for_sentinel }
@@ -163,7 +163,7 @@ mod tests {
         );
         let latency = field(&info, "latency_percentiles_usec_get").expect("it ran");
         assert!(latency.starts_with("p50=") && latency.contains(",p99.9="), "{latency}");
-        let used = node.node.keyspace.memory().to_string();
+        let used = node.node.replica.keyspace.memory().to_string();
         assert_eq!(field(&info, "used_memory_dataset"), Some(used.as_str()));
         assert_eq!(field(&info, "run_id").map(str::len), Some(40));
     }

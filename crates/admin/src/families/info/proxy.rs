@@ -22,7 +22,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Section> {
 
 fn proxy(seen: &InfoContext<'_>, lines: &mut Lines) {
     let Some(proxy) = seen.node.proxy.get() else { return };
-    let leader = seen.node.replication.leader().and_then(|leader| leader.node);
+    let leader = seen.node.replica.replication.leader().and_then(|leader| leader.node);
     let view = proxy.view();
     for (name, node) in [("proxy_leader", leader), ("proxy_read_replica", view.replica)] {
         let address = node.and_then(|node| view.addresses.get(&node));

@@ -7,7 +7,7 @@ use super::text::Lines;
 
 /// The fields that a Redis replica has.
 pub(super) fn as_slave(seen: &InfoContext<'_>, source: &Source, lines: &mut Lines) {
-    let status = seen.node.redis.status().clone();
+    let status = seen.node.replica.redis.status().clone();
     let is_up = status.phase() == LinkPhase::Streaming;
     let received_ms = status.links.iter().map(|link| link.received_ms).min().unwrap_or(seen.now_ms);
     let idle_s = (seen.now_ms.saturating_sub(received_ms) / 1_000).cast_signed();
@@ -27,12 +27,12 @@ pub(super) fn as_slave(seen: &InfoContext<'_>, source: &Source, lines: &mut Line
 }
 
 pub(super) fn source(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let Some(source) = seen.node.redis_source() else { return };
+    let Some(source) = seen.node.replica.redis_source() else { return };
     lines.field("source", &source);
-    if seen.node.own_redis_source().is_none() {
+    if seen.node.replica.own_redis_source().is_none() {
         return;
     }
-    let status = seen.node.redis.status().clone();
+    let status = seen.node.replica.redis.status().clone();
     let known = |number: Option<u64>| number.map_or(-1, u64::cast_signed);
     lines.field("source_state", status.phase().name());
     lines.field("source_offset", status.total(|link| link.committed_offset));
@@ -60,7 +60,8 @@ pub(super) fn source(seen: &InfoContext<'_>, lines: &mut Lines) {
 
 /// They are not among `connected_slaves`, which counts the nodes that can take over.
 pub(super) fn replicas(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let (replicas, last) = (seen.node.redis.replicas(), seen.node.keyspace.sequencer().last_lsn());
+    let (replicas, last) =
+        (seen.node.replica.redis.replicas(), seen.node.replica.keyspace.sequencer().last_lsn());
     lines.field("redis_replicas", replicas.len());
     for (index, RedisReplica { ip, port, acknowledged, received_ms }) in
         replicas.values().enumerate()

@@ -19,12 +19,16 @@ use crate::families::role;
 
 pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
-    let (status, positions) = (NodeStatus::of(node, seen.now_ms), Positions::of(node));
+    let (status, positions) =
+        (NodeStatus::of(&node.replica, seen.now_ms), Positions::of(&node.replica));
     let is_master = status.is_master || seen.hides_role;
     // A Sentinel reads the priority only of a `slave`, and could otherwise promote a cluster's
     // leader.
-    let source =
-        if seen.is_for_sentinel { node.own_redis_source() } else { role::shown_source(node) };
+    let source = if seen.is_for_sentinel {
+        node.replica.own_redis_source()
+    } else {
+        role::shown_source(node)
+    };
     lines.field("role", if is_master && source.is_none() { "master" } else { "slave" });
     if let Some(source) = source {
         redis_links::as_slave(seen, &source, lines);
@@ -44,12 +48,12 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
 
 /// An epoch's replication id: 40 hexadecimal digits of cluster id and epoch.
 fn id(node: &Node, epoch: Epoch) -> String {
-    format!("{}{:08x}", node.replication.cluster(), epoch.0 as u32)
+    format!("{}{:08x}", node.replica.replication.cluster(), epoch.0 as u32)
 }
 
 /// The current and previous replication ids.
 fn history(node: &Node, end: Lsn, lines: &mut Lines) {
-    let epochs = node.replication.epochs();
+    let epochs = node.replica.replication.epochs();
     let mut newest = epochs.entries().iter().rev();
     let last = newest.next();
     let before = newest.next();
@@ -64,7 +68,7 @@ fn history(node: &Node, end: Lsn, lines: &mut Lines) {
 fn followers(node: &Node, rows: &[FollowerRow], lines: &mut Lines) {
     let attached = || rows.iter().filter(|row| row.state.is_attached());
     lines.field("connected_slaves", attached().count());
-    let settings = &node.settings.replication;
+    let settings = &node.replica.settings.replication;
     let max_lag_seconds = settings.min_replicas_max_lag_seconds.load(Relaxed);
     if settings.min_replicas_to_write.load(Relaxed) > 0 && max_lag_seconds > 0 {
         lines.field("min_slaves_good_slaves", good_followers(rows, max_lag_seconds));
@@ -101,10 +105,11 @@ fn as_slave(seen: &InfoContext<'_>, status: &NodeStatus, positions: &Positions, 
     if let Some(LeaderLink { trouble: Some(trouble), .. }) = link {
         lines.field("master_link_trouble", trouble.replace(['\r', '\n'], " "));
     }
-    let settings = &node.settings.replication;
+    let settings = &node.replica.settings.replication;
     let priority = settings.replica_priority.load(Relaxed);
     // The source's Sentinels also know this node if it has been the leader.
-    let is_barred = settings.is_read_replica() || seen.is_for_sentinel && node.follows_redis();
+    let is_barred =
+        settings.is_read_replica() || seen.is_for_sentinel && node.replica.follows_redis();
     lines.field("slave_priority", if is_barred { 0 } else { priority });
     lines.field("slave_read_only", 1);
     lines.field("replica_announced", 1);
@@ -122,7 +127,10 @@ fn sync_progress(received: u64, bytes: u64, since_s: i64, lines: &mut Lines) {
 /// Reports the retained log as Redis's replication backlog.
 fn backlog(node: &Node, floor: Lsn, end: Lsn, lines: &mut Lines) {
     lines.field("repl_backlog_active", u8::from(end > floor));
-    lines.field("repl_backlog_size", node.settings.replication.max_retained_log.load(Relaxed));
+    lines.field(
+        "repl_backlog_size",
+        node.replica.settings.replication.max_retained_log.load(Relaxed),
+    );
     lines.field(
         "repl_backlog_first_byte_offset",
         if end > floor { floor.next() } else { Lsn::ZERO },
@@ -132,7 +140,7 @@ fn backlog(node: &Node, floor: Lsn, end: Lsn, lines: &mut Lines) {
 
 /// The slots of the changes feed, as this node's log serves them.
 fn changes_slots(node: &Node, lines: &mut Lines) {
-    let slots = node.change_slot_statuses();
+    let slots = node.replica.change_slot_statuses();
     lines.field("changes_slots", slots.len());
     for (index, SlotStatus { slot, state, position, lag_bytes, lag_ms, .. }) in
         slots.iter().enumerate()
@@ -147,7 +155,7 @@ fn changes_slots(node: &Node, lines: &mut Lines) {
 
 /// The fields that Redis does not have.
 fn own(node: &Node, status: &NodeStatus, positions: &Positions, lines: &mut Lines) {
-    let (replication, policy) = (&node.replication, node.settings.policy());
+    let (replication, policy) = (&node.replica.replication, node.replica.settings.policy());
     let rows = &status.followers;
     lines.field("trefoil_role", status.role_name());
     lines.field("trefoil_node", status.node);
@@ -165,7 +173,7 @@ fn own(node: &Node, status: &NodeStatus, positions: &Positions, lines: &mut Line
     lines.field("in_sync_slaves", rows.iter().filter(|row| row.is_in_sync()).count());
     lines.field("not_in_sync", others.collect::<Vec<String>>().join(","));
     lines.field("lagging_slaves", rows.iter().filter(|row| row.is_lagging).count());
-    if let Some(regions) = &node.regions {
+    if let Some(regions) = &node.replica.regions {
         regional(node, regions, lines);
     }
     status.peers.iter().for_each(|it| peer(it, lines));
@@ -176,14 +184,14 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     let map = regions.map();
     lines.field("region", map.name(map.own()));
     lines.field("regions", map.names());
-    let Quorums { reads, writes } = node.quorums();
+    let Quorums { reads, writes } = node.replica.quorums();
     lines.field("quorum_r", regions.quorum.need(reads).needed);
     lines.field("quorum_w", regions.quorum.need(writes).needed);
     lines.field("replicas", regions.quorum.replicas());
     lines.field("primary_shards", regions.quorum_core().primaries.active().len());
     lines.field("read_barriers", regions.quorum.barriers_sent());
     lines.field("replicas_reachable", regions.quorum.reachable(regions.quorum.served()));
-    if let (Some(holdings), true) = (node.keyspace.holdings(), map.copies().is_some()) {
+    if let (Some(holdings), true) = (node.replica.keyspace.holdings(), map.copies().is_some()) {
         let belong = map.shards_of(map.own()).among(Shards::DATA);
         lines.field("shards", regions.quorum.served().len());
         lines.field("shards_to_come", belong.without(holdings.serves).len());
@@ -193,12 +201,12 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
         lines.field("shards_kept_for_others", holdings.keeps.len());
     }
     for after_ms in [0, 10, 100] {
-        if let Some(missed) = regions.quorum_core().stale_reads(node.quorums(), after_ms) {
+        if let Some(missed) = regions.quorum_core().stale_reads(node.replica.quorums(), after_ms) {
             lines.field(&format!("stale_reads_per_million_after_{after_ms}_ms"), missed);
         }
     }
-    lines.field("region_unsettled_keys", node.keyspace.unsettled());
-    let conflicts = node.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
+    lines.field("region_unsettled_keys", node.replica.keyspace.unsettled());
+    let conflicts = node.replica.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
     lines.field("region_conflicts", conflicts);
     lines.field("region_conflict_handler_failures", trefoil_replica::regions::handler_failures());
 }
@@ -215,7 +223,7 @@ fn peer(peer: &Peer, lines: &mut Lines) {
 
 /// Writes the replication fields of INFO stats.
 pub(super) fn stats(node: &Node, lines: &mut Lines) {
-    let replication = &node.replication;
+    let replication = &node.replica.replication;
     lines.field("sync_full", replication.full_syncs.load(Relaxed));
     lines.field("sync_partial_ok", replication.partial_syncs.load(Relaxed));
     lines.field("replies_unknown", replication.unknown.load(Relaxed));
@@ -253,11 +261,11 @@ mod tests {
             leader: NodeId(1),
             first_lsn: Lsn(first),
         };
-        let replication = &node.node.replication;
+        let replication = &node.node.replica.replication;
         replication
             .set_epochs(EpochTable::from_entries(vec![entry(1, 1), entry(3, 2)]).expect("ok"));
         replication.full_syncs.store(4, Relaxed);
-        node.node.log.set_progress(Lsn(1), Lsn::ZERO);
+        node.node.replica.log.set_progress(Lsn(1), Lsn::ZERO);
         replication.set_followers(vec![
             FollowerRow { silent_ms: 2_500, ..row(1) },
             FollowerRow { state: FollowerState::Detached, is_member: true, ..row(2) },
@@ -304,9 +312,9 @@ mod tests {
             heard_ms,
             trouble: Some("refused".into()),
         };
-        node.node.replication.set_role(Role::Following);
-        node.node.log.set_progress(Lsn(8), Lsn(7));
-        node.node.replication.set_leader(Some(link(LinkState::Streaming)));
+        node.node.replica.replication.set_role(Role::Following);
+        node.node.replica.log.set_progress(Lsn(8), Lsn(7));
+        node.node.replica.replication.set_leader(Some(link(LinkState::Streaming)));
         check(
             &mut node,
             "replication",
@@ -326,7 +334,7 @@ mod tests {
             ],
         );
         let loading = LinkState::Loading { received: 25, bytes: 100 };
-        node.node.replication.set_leader(Some(link(loading)));
+        node.node.replica.replication.set_leader(Some(link(loading)));
         check(
             &mut node,
             "replication",

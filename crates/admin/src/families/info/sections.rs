@@ -75,7 +75,7 @@ fn modules(_: &InfoContext<'_>, lines: &mut Lines) {
 
 fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     let Node { counters, .. } = seen.node;
-    let settings = &seen.node.settings;
+    let settings = &seen.node.replica.settings;
     let uptime_s = match counters.started_ms() {
         0 => 0,
         started_ms => seen.now_ms.saturating_sub(started_ms) / 1_000,
@@ -83,9 +83,9 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_version", version::REDIS_VERSION);
     lines.field("server_name", "trefoil");
     lines.field("trefoil_version", version::TREFOIL_VERSION);
-    lines.field("node_name", seen.node.settings.network.node_name().unwrap_or_default());
-    lines.field("feature_level", seen.node.feature_level.agreed());
-    lines.field("feature_level_required", seen.node.feature_level.required());
+    lines.field("node_name", seen.node.replica.settings.network.node_name().unwrap_or_default());
+    lines.field("feature_level", seen.node.replica.feature_level.agreed());
+    lines.field("feature_level_required", seen.node.replica.feature_level.required());
     lines.field("feature_level_supported", FeatureLevel::SUPPORTED);
     let commit = version::GIT_COMMIT.trim_end_matches("-dirty");
     lines.field("redis_git_sha1", commit);
@@ -102,7 +102,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("run_id", &seen.node.run_id);
     lines.field("tcp_port", settings.port.load(Relaxed));
     lines.field("server_time_usec", seen.now_ms * 1_000);
-    let clock = seen.node.clock_status();
+    let clock = seen.node.replica.clock_status();
     lines.field("clock_state", clock.state.name());
     lines.field("clock_system_ahead_ms", clock.system_ahead_ms);
     lines.field("clock_stamps_ahead_ms", clock.stamps_ahead_ms);
@@ -111,8 +111,8 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("hz", settings.hz.load(Relaxed));
     lines.field("configured_hz", settings.hz.load(Relaxed));
     lines.field("lru_clock", (seen.now_ms / 1_000) & 0x00ff_ffff);
-    lines.field("io_threads_active", u8::from(seen.node.workers > 1));
-    lines.field("worker_threads", seen.node.workers);
+    lines.field("io_threads_active", u8::from(seen.node.replica.workers > 1));
+    lines.field("worker_threads", seen.node.replica.workers);
     let file = settings.config_file().map(|path| path.display().to_string());
     let executable = std::env::current_exe().map(|path| path.display().to_string());
     lines.field("executable", executable.unwrap_or_default());
@@ -121,15 +121,17 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
 
 fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
     let Node { clients, client_counts, counters, .. } = seen.node;
-    let settings = &seen.node.settings;
+    let settings = &seen.node.replica.settings;
     let records = clients.all();
     let marked = |mark| records.iter().filter(|record| record.is_marked(mark)).count();
     let longest = records.iter().map(|record| record.output_bytes.load(Relaxed)).max();
     lines.field("connected_clients", client_counts.open());
     lines.field("maxclients", settings.maxclients.load(Relaxed));
     lines.field("client_recent_max_output_buffer", longest.unwrap_or(0));
-    lines
-        .field("blocked_clients", counters.waiting.load(Relaxed) + seen.node.held_clients() as u64);
+    lines.field(
+        "blocked_clients",
+        counters.waiting.load(Relaxed) + seen.node.replica.held_clients() as u64,
+    );
     lines.field("tracking_clients", seen.node.tracking.clients());
     lines.field("pubsub_clients", marked(Mark::PUBSUB));
     let watched = |record: &Arc<ClientRecord>| u64::from(record.watched.load(Relaxed));
@@ -142,7 +144,7 @@ fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("websocket_documents", editors.documents.load(Relaxed));
     lines.field("websocket_refusals", editors.refused.load(Relaxed));
     lines.field("websocket_slow_disconnections", editors.slow.load(Relaxed));
-    let (reason, actions, left_ms) = match seen.node.pause_left(seen.now_ms) {
+    let (reason, actions, left_ms) = match seen.node.replica.pause_left(seen.now_ms) {
         None => ("none", "none", 0),
         Some((Held::Writes, left_ms)) => ("client_pause", "write", left_ms),
         Some((Held::All, left_ms)) => ("client_pause", "all", left_ms),
@@ -153,7 +155,8 @@ fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
 }
 
 fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let (Replica { log, keyspace, .. }, snapshots) = (&*seen.node.replica, seen.node.saves());
+    let (Replica { log, keyspace, .. }, snapshots) =
+        (&*seen.node.replica, seen.node.replica.saves());
     let changes = keyspace.sequencer().last_lsn().0.saturating_sub(snapshots.covered().0);
     let status = |ok: bool| if ok { "ok" } else { "err" };
     let seconds = |millis: Option<u64>| {
@@ -171,7 +174,10 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
         snapshots.in_progress().then(|| seen.now_ms.saturating_sub(snapshots.last_attempt_ms()));
     lines.field("rdb_current_bgsave_time_sec", seconds(running));
     lines.field("rdb_saves", snapshots.attempts());
-    lines.field("aof_enabled", u8::from(seen.node.settings.memcache.persistence.load(Relaxed)));
+    lines.field(
+        "aof_enabled",
+        u8::from(seen.node.replica.settings.memcache.persistence.load(Relaxed)),
+    );
     lines.field("aof_rewrite_in_progress", 0);
     lines.field("aof_rewrite_scheduled", 0);
     // The log is never rewritten, which Redis reports as -1.
@@ -184,7 +190,7 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("aof_buffer_length", log.bytes());
     lines.field("aof_delayed_fsync", log.syncs.holds());
     lines.field("log_fsync", log.fsync().name());
-    lines.field("log_epoch", seen.node.replication.epoch().0);
+    lines.field("log_epoch", seen.node.replica.replication.epoch().0);
     lines.field("log_last_lsn", keyspace.sequencer().last_lsn().0);
     lines.field("log_written_lsn", log.appended().0);
     lines.field("log_durable_lsn", log.durable().0);
@@ -193,13 +199,13 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("log_last_sync_usec", log.syncs.last().as_micros());
     lines.field("log_bytes_written", log.bytes_logged());
     lines.field("log_bytes_queued", log.bytes());
-    super::scrub::write(seen.node, seen.now_ms, lines);
-    super::backup::write(seen.node, seen.now_ms, lines);
+    super::scrub::write(&seen.node.replica, seen.now_ms, lines);
+    super::backup::write(&seen.node.replica, seen.now_ms, lines);
 }
 
 fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     let Node { counters, client_counts, hub, .. } = seen.node;
-    let keyspace = &seen.node.keyspace;
+    let keyspace = &seen.node.replica.keyspace;
     let (totals, rates) = (seen.counters, counters.rates());
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     lines.field("total_connections_received", client_counts.accepted());
@@ -233,7 +239,7 @@ fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("total_forks", 0);
     // MIGRATE closes its connection after each transfer.
     lines.field("migrate_cached_sockets", 0);
-    lines.field("slowlog_len", seen.node.timing.command_log(LogKind::Slow).len());
+    lines.field("slowlog_len", seen.node.replica.timing.command_log(LogKind::Slow).len());
     lines.field("eventloop_cycles", counters.turns());
     lines.field("total_records_logged", keyspace.sum(|tally| &tally.records));
     let errors: u64 = counters.errors().iter().map(|(_, count)| count).sum();
@@ -254,7 +260,7 @@ fn cpu(_: &InfoContext<'_>, lines: &mut Lines) {
 }
 
 fn keyspace(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let keyspace = &seen.node.keyspace;
+    let keyspace = &seen.node.replica.keyspace;
     for db in 0..16 {
         let (keys, expires) = (keyspace.len(db), keyspace.deadlines(db));
         if keys > 0 {

@@ -20,13 +20,13 @@ const ANY: &str = "any";
 const ZONES_MAX: usize = 16;
 
 pub(super) fn show(node: &Node, fields: &mut Fields) {
-    fields.number(TIMEOUT, node.control_plane.timers().timeout_ms);
+    fields.number(TIMEOUT, node.replica.control_plane.timers().timeout_ms);
     let zones = leader_zones(node);
     fields.text(ZONES, if zones.is_empty() { ANY.into() } else { zones.join(",") });
 }
 
 fn leader_zones(node: &Node) -> Vec<String> {
-    let view = node.control_plane.view();
+    let view = node.replica.control_plane.view();
     view.map(|view| view.state.placement.leader_zones.clone()).unwrap_or_default()
 }
 
@@ -39,7 +39,7 @@ pub(super) fn alter(
     let wrong = |reason: String| CommandError::Detailed(format!("ERR {name}: {reason}"));
     if name == TIMEOUT {
         let ms = parse_timeout(text).map_err(wrong)?;
-        let is_applied = |node: &Node| node.control_plane.timers().timeout_ms == ms;
+        let is_applied = |node: &Node| node.replica.control_plane.timers().timeout_ms == ms;
         return commit(call, name, Request::SetFailoverTimeout(ms), is_applied);
     }
     if Mode::of(&call.worker.node) == Mode::Leaderless {
@@ -78,7 +78,7 @@ fn commit(
 ) -> Result<Flow, CommandError> {
     if call.session.waiting.is_none() {
         asked::view(call)?;
-        let level = call.worker.node.feature_level.check(FeatureLevel::V0_3, name);
+        let level = call.worker.replica.feature_level.check(FeatureLevel::V0_3, name);
         level.map_err(CommandError::Detailed)?;
     }
     asked::commit(call, || request, is_applied)

@@ -57,16 +57,19 @@ pub(in crate::families) fn is_cluster_wide(name: &[u8]) -> bool {
 /// Whether any of these options must go through consensus, instead of changing only this node.
 pub(super) fn needs_consensus(node: &Node, pairs: &[(&[u8], &[u8])]) -> bool {
     let is_own = |name: &[u8]| OWN.iter().any(|own| name.eq_ignore_ascii_case(own.as_bytes()));
-    pairs
-        .iter()
-        .any(|(name, _)| is_own(name) || node.control_plane.is_managed() && is_cluster_wide(name))
+    pairs.iter().any(|(name, _)| {
+        is_own(name) || node.replica.control_plane.is_managed() && is_cluster_wide(name)
+    })
 }
 
 /// The cluster's policy, or the initial one if there is none yet.
 pub(super) fn agreed(node: &Node) -> KeyspacePolicy {
-    let view = node.control_plane.view();
+    let view = node.replica.control_plane.view();
     let agreed = view.as_ref().and_then(|view| view.state.keyspaces.get(DEFAULT_KEYSPACE)).copied();
-    agreed.unwrap_or(KeyspacePolicy { acks: node.settings.policy(), ..KeyspacePolicy::alone() })
+    agreed.unwrap_or(KeyspacePolicy {
+        acks: node.replica.settings.policy(),
+        ..KeyspacePolicy::alone()
+    })
 }
 
 /// Adds the options that exist only in the cluster state.
@@ -89,7 +92,8 @@ pub(super) fn validate(
     if acks != Acks::CrossZone || agreed(node).acks.acks == acks {
         return Ok(());
     }
-    node.feature_level
+    node.replica
+        .feature_level
         .check(FeatureLevel::V0_3, "acks cross-zone")
         .map_err(CommandError::Detailed)?;
     let obstacle = asked::view(call)?.state.obstacle_to_cross_zone();
@@ -103,13 +107,13 @@ pub(super) fn alter(
 ) -> Result<Flow, CommandError> {
     let is_waiting = call.session.waiting.is_some();
     let node = &call.worker.node;
-    let is_managed = node.control_plane.is_managed();
+    let is_managed = node.replica.control_plane.is_managed();
     let (own, policy) = changed(node, pairs, is_managed)?;
     if !is_waiting && !call.worker.is_in_exec() {
-        node.set_config(&own).map_err(refused)?;
+        node.replica.set_config(&own).map_err(refused)?;
     }
     // On a lone node, the configuration decides the acknowledgement policy.
-    let acks = if is_managed { policy.acks } else { node.settings.policy() };
+    let acks = if is_managed { policy.acks } else { node.replica.settings.policy() };
     let policy = KeyspacePolicy { acks, ..policy };
     let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy };
     asked::commit(call, request, |node| is_in_force(node, policy))
@@ -118,8 +122,8 @@ pub(super) fn alter(
 /// Whether this node has applied the committed policy.
 fn is_in_force(node: &Node, policy: KeyspacePolicy) -> bool {
     agreed(node) == policy
-        && node.settings.policy() == policy.acks
-        && (!node.replication.is_leading() || node.replication.is_configured())
+        && node.replica.settings.policy() == policy.acks
+        && (!node.replica.replication.is_leading() || node.replica.replication.is_configured())
 }
 
 /// Refuses repeated options.
@@ -146,7 +150,7 @@ fn changed<'p>(
             change_own(&mut policy, name, text).map_err(refused)?;
             continue;
         };
-        let current = parameter.value(&node.settings);
+        let current = parameter.value(&node.replica.settings);
         let value = parameter.shape.parse(text, &current);
         let value = value.map_err(|reason| refused(error(name, &reason)))?;
         let known = PARAMETERS.iter().find(|(known, _)| *known == parameter.name);
@@ -197,24 +201,24 @@ mod tests {
     fn the_cluster_agrees_on_policies_and_all_of_its_nodes_follow() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.control_plane.set_managed(true);
+        node.node.replica.control_plane.set_managed(true);
         let mut view = view_of_three();
-        node.node.control_plane.set_view(view.clone().into());
+        node.node.replica.control_plane.set_view(view.clone().into());
         let line = "KEYSPACE ALTER default acks semi-sync:1 ACK-LEVEL flushed failover MANUAL max-loss 7 \
                     fsync always";
         node.check(&mut client, &[(line, "")]);
         assert_eq!(client.flow, Flow::Retry);
-        let asked = node.node.control_plane.requests.take().expect("it was asked");
+        let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
         let Request::SetPolicy { keyspace, policy } = asked.request else {
             panic!("another request")
         };
         assert_eq!((keyspace.as_str(), policy.failover), ("default", Failover::Manual));
         assert_eq!((policy.acks.acks, policy.acks.level), (Acks::SemiSync(1), AckLevel::Flushed));
         assert_eq!((policy.max_loss, policy.origin), (Some(7), PolicyOrigin::Chosen));
-        node.node.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
+        node.node.replica.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
         node.check(&mut client, &[(line, "")]);
         view.state.keyspaces.insert("default".into(), policy);
-        node.node.control_plane.set_view(view.into());
+        node.node.replica.control_plane.set_view(view.into());
         node.check(&mut client, &[(line, "")]);
         let pairs: [(&[u8], &[u8]); 4] = [
             (b"acks", b"semi-sync:1"),
@@ -222,9 +226,9 @@ mod tests {
             (b"on-lost-acks", b"block"),
             (b"degrade-after", b"2000"),
         ];
-        node.node.set_config(&pairs).expect("good values");
+        node.node.replica.set_config(&pairs).expect("good values");
         node.check(&mut client, &[(line, "+OK")]);
-        assert!(node.node.control_plane.requests.take().is_none(), "it was asked once");
+        assert!(node.node.replica.control_plane.requests.take().is_none(), "it was asked once");
         let info = node.run(&mut client, "KEYSPACE SHOW");
         assert!(info.contains("$8 failover $6 manual $8 max-loss $1 7 "), "{info}");
     }
@@ -233,8 +237,8 @@ mod tests {
     fn one_node_of_a_cluster_is_not_configured_apart() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.control_plane.set_managed(true);
-        node.node.control_plane.set_view(view_of_three().into());
+        node.node.replica.control_plane.set_managed(true);
+        node.node.replica.control_plane.set_view(view_of_three().into());
         for (line, answer) in [
             (
                 "CONFIG SET acks sync",
@@ -259,7 +263,7 @@ mod tests {
         ] {
             node.check(&mut client, &[(line, answer)]);
         }
-        assert!(node.node.control_plane.requests.take().is_none());
+        assert!(node.node.replica.control_plane.requests.take().is_none());
     }
 
     #[test]
@@ -269,16 +273,16 @@ mod tests {
         let answer = node.run(&mut client, "KEYSPACE ALTER default failover manual");
         assert!(answer.starts_with("-LOADING"), "{answer}");
         let mut view = view_of_three();
-        node.node.control_plane.set_view(view.clone().into());
+        node.node.replica.control_plane.set_view(view.clone().into());
         let line = "KEYSPACE ALTER default failover manual acks sync";
         node.check(&mut client, &[(line, "")]);
-        let asked = node.node.control_plane.requests.take().expect("it was asked");
+        let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
         let Request::SetPolicy { policy, .. } = asked.request else { panic!("another request") };
         assert_eq!((policy.failover, policy.acks.acks), (Failover::Manual, Acks::Sync));
-        assert_eq!(node.node.settings.policy().acks, Acks::Sync);
+        assert_eq!(node.node.replica.settings.policy().acks, Acks::Sync);
         view.state.keyspaces.insert("default".into(), policy);
-        node.node.control_plane.set_view(view.into());
-        node.node.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
+        node.node.replica.control_plane.set_view(view.into());
+        node.node.replica.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
         node.check(&mut client, &[(line, "+OK")]);
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn alter(
     if names.is_empty() {
         return Ok(true);
     }
-    let stored = if policy::is_shared(&call.worker.node) {
+    let stored = if policy::is_shared(&call.worker.replica) {
         let changes = names.iter().zip(&pairs).map(|(name, (_, value))| Change {
             name: name.as_bytes().to_vec(),
             value: Some(value.to_vec()),
@@ -28,10 +28,10 @@ pub(super) fn alter(
         if !call.change_catalog(Namespace::Policies, |_| Ok(changes.collect()))? {
             return Ok(false);
         }
-        policy::apply(&call.worker.node)
+        policy::apply(&call.worker.replica)
     } else {
-        call.worker.node.set_config(&pairs).map_err(refused)?;
-        store_policies(call.worker.node.manifest.get(), &call.worker.node.settings, &names)
+        call.worker.replica.set_config(&pairs).map_err(refused)?;
+        store_policies(call.worker.replica.manifest.get(), &call.worker.replica.settings, &names)
     };
     stored.map(|()| true).map_err(|error| {
         CommandError::Detailed(format!(

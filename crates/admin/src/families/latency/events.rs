@@ -21,7 +21,7 @@ pub(super) const LATEST: Command<NodeHandler> = Command::new(
 );
 
 fn latest(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let timing = &call.worker.node.timing;
+    let timing = &call.worker.replica.timing;
     let of = |event| {
         let series = timing.series(event);
         Some((event.name(), series.latest()?, series.millis_max()))
@@ -51,7 +51,7 @@ pub(super) const HISTORY: Command<NodeHandler> = Command::new(
 );
 
 fn history(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let timing = &call.worker.node.timing;
+    let timing = &call.worker.replica.timing;
     let samples: Vec<Sample> =
         find(call.args.get(2)).map_or(Vec::new(), |event| timing.series(event).samples().collect());
     let mut reply = call.reply();
@@ -81,7 +81,7 @@ fn reset(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let events = if call.args.len() == 2 { &Event::ALL[..] } else { &named };
     let mut forgotten = 0;
     for &event in events {
-        let series = std::mem::take::<Series>(&mut call.worker.node.timing.series(event));
+        let series = std::mem::take::<Series>(&mut call.worker.replica.timing.series(event));
         forgotten += i64::from(series.latest().is_some());
     }
     call.reply().integer(forgotten);
@@ -100,7 +100,7 @@ mod tests {
     fn events_are_kept_from_the_threshold_on() {
         let mut node = test_node(1);
         let mut client = node.client();
-        let timing = &std::sync::Arc::clone(&node.node).timing;
+        let timing = &std::sync::Arc::clone(&node.node).replica.timing;
         timing.on_event(Event::Fsync, Duration::from_secs(1));
         node.check(
             &mut client,

@@ -26,7 +26,7 @@ pub(super) const GRAPH: Command<NodeHandler> = Command::new(
 );
 
 fn graph(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let timing = &call.worker.node.timing;
+    let timing = &call.worker.replica.timing;
     let now_s = call.worker.now_ms() / 1_000;
     let found = find(call.args.get(2)).and_then(|event| {
         let series = timing.series(event);
@@ -89,7 +89,7 @@ pub(super) const DOCTOR: Command<NodeHandler> = Command::new(
 );
 
 fn doctor(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let timing = &call.worker.node.timing;
+    let timing = &call.worker.replica.timing;
     let now_s = call.worker.now_ms() / 1_000;
     let seen: Vec<(Event, Summary)> = Event::ALL
         .into_iter()
@@ -161,7 +161,7 @@ mod tests {
         assert!(node.run(&mut client, "LATENCY DOCTOR").contains("No latency spikes"));
         let none = "-ERR No samples available for event 'fsync'";
         node.check(&mut client, &[("LATENCY GRAPH fsync", none)]);
-        node.node.timing.on_event(Event::Fsync, Duration::from_secs(200));
+        node.node.replica.timing.on_event(Event::Fsync, Duration::from_secs(200));
         let report = node.run(&mut client, "LATENCY DOCTOR");
         assert!(report.contains("1. fsync: 1 times") && report.contains("- fsync: "), "{report}");
         let graph = node.run(&mut client, "LATENCY GRAPH fsync");

@@ -36,26 +36,27 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let failed = |error: std::io::Error| CommandError::Detailed(format!("ERR {error}"));
     let number = |at| parse_u64(call.args.get(at)).ok_or(CommandError::NotInteger);
     let fields = match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {
-        (b"SOURCE", 3) => source(&node),
+        (b"SOURCE", 3) => source(&node.replica),
         (b"BEGIN", 4) => {
-            export::begin(&node, client, Lsn(number(3)?), now_ms).map_err(failed)?;
-            source(&node)
+            export::begin(&node.replica, client, Lsn(number(3)?), now_ms).map_err(failed)?;
+            source(&node.replica)
         }
-        (b"HISTORY", 3) => history(&node),
+        (b"HISTORY", 3) => history(&node.replica),
         (b"TIMESTAMP", 4) => {
             let lsn = number(3)?;
             let mut fields = Fields::default();
-            fields.optional("hlc", fingerprint::timestamp(&node, Lsn(lsn)).map(|hlc| hlc.0));
+            fields
+                .optional("hlc", fingerprint::timestamp(&node.replica, Lsn(lsn)).map(|hlc| hlc.0));
             fields
         }
         (b"LOST", 7) => {
             let position = Position { epoch: Epoch(number(3)?), lsn: Lsn(number(4)?) };
             let record = LostRecord { position, hlc: Hlc(number(5)?), is_own: number(6)? != 0 };
             let mut fields = Fields::default();
-            fields.flag("failover", record.is_lost_in_failover(&node));
+            fields.flag("failover", record.is_lost_in_failover(&node.replica));
             fields
         }
-        (b"NEXT", 3) => piece(export::next(&node, client, now_ms).map_err(failed)?),
+        (b"NEXT", 3) => piece(export::next(&node.replica, client, now_ms).map_err(failed)?),
         _ => return Err(CommandError::Syntax),
     };
     fields.write(&mut call.reply());

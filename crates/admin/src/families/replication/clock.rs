@@ -39,7 +39,7 @@ pub(super) const ACCEPT_CLOCK: Command<NodeHandler> = Command::new(
 );
 
 pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
-    let (mut fields, status) = (Fields::default(), node.clock_status());
+    let (mut fields, status) = (Fields::default(), node.replica.clock_status());
     fields.text("state", status.state.name());
     fields.number("time-ms", now_ms);
     fields.number("system-time-ms", now_ms.saturating_add_signed(status.system_ahead_ms));
@@ -48,7 +48,7 @@ pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
     fields.flag("expiry-held", status.holds_expiry);
     fields.number("peers-heard", status.peers_heard as u64);
     fields.number("peers-agreeing", status.peers_agreeing as u64);
-    let (text, advice) = problem(status, node.feature_level.agreed()).unwrap_or_default();
+    let (text, advice) = problem(status, node.replica.feature_level.agreed()).unwrap_or_default();
     fields.text("problem", text);
     fields.text("advice", advice);
     fields
@@ -57,11 +57,13 @@ pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
 fn accept(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     check_time(call.args.get(2), (system_us() / 1_000_000).cast_unsigned())?;
     let node = &call.worker.node;
-    if node.are_stamps_ahead() {
-        let level = node.feature_level.check(FeatureLevel::V0_3, "replication|accept-clock");
+    if node.replica.are_stamps_ahead() {
+        let level =
+            node.replica.feature_level.check(FeatureLevel::V0_3, "replication|accept-clock");
         level.map_err(CommandError::Detailed)?;
     }
-    let clock = node.clock.get().ok_or(CommandError::Other("ERR this node keeps no time"))?;
+    let clock =
+        node.replica.clock.get().ok_or(CommandError::Other("ERR this node keeps no time"))?;
     clock.accept().map_err(|error| {
         CommandError::Detailed(format!(
             "ERR the clock is accepted, but the file `node.clock` cannot be written: {error}"

@@ -101,7 +101,7 @@ mod tests {
         let mut new = test_node(1);
         let place = tempfile::tempdir().expect("a directory");
         let path = place.path().to_string_lossy().into_owned().into_bytes();
-        *new.node.settings.data_dir.write().expect("no panic") = path;
+        *new.node.replica.settings.data_dir.write().expect("no panic") = path;
         let mut client = new.client();
         let store = |offset: usize, piece: &[u8]| -> Vec<Vec<u8>> {
             let (name, offset) = (archive.name.as_bytes(), offset.to_string());

@@ -134,7 +134,7 @@ mod tests {
     fn diff_works_on_a_follower_and_limits_its_keys() {
         let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1"), put("b", "2")]]);
         let mut client = node.client();
-        node.node.replication.set_role(Role::Following);
+        node.node.replica.replication.set_role(Role::Following);
         let diff = answer(&mut node, &mut client, "REPLICATION DIVERGED DIFF 3-1-1 1");
         assert!(diff.contains("changes-left-off :1") && !diff.contains("\"b\""), "{diff}");
         node.check(

@@ -58,7 +58,7 @@ pub(super) fn failed(error: DivergedError) -> CommandError {
 }
 
 pub(super) fn disk(call: &NodeCall<'_>) -> Result<FsDisk, CommandError> {
-    diverged::disk(&call.worker.node.settings).map_err(failed)
+    diverged::disk(&call.worker.replica.settings).map_err(failed)
 }
 
 /// The archive id in the third argument.
@@ -246,11 +246,11 @@ mod tests {
         let listed = "$2 id $5 3-5-6 $5 epoch :3 $9 first-lsn :5 $8 last-lsn :6 $7 records :2";
         let answer = node.run(&mut client, "REPLICATION DIVERGED LIST");
         assert!(answer.contains(&format!("{listed} $4 keys $-1")), "{answer}");
-        let disk = trefoil_replica::diverged::disk(&node.node.settings).expect("a disk");
+        let disk = trefoil_replica::diverged::disk(&node.node.replica.settings).expect("a disk");
         let cut = Cut {
             is_lossless: false,
             at_ms: 7,
-            policy: node.node.settings.policy(),
+            policy: node.node.replica.settings.policy(),
             acknowledged: Lsn(9),
         };
         file_receipt(&disk, &archive, cut).expect("a receipt");
@@ -328,7 +328,7 @@ mod tests {
     fn only_a_leader_writes_again() {
         let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1")]]);
         let mut client = node.client();
-        node.node.replication.set_role(Role::Following);
+        node.node.replica.replication.set_role(Role::Following);
         let refused = answer(&mut node, &mut client, "REPLICATION DIVERGED APPLY 3-1-1");
         assert!(refused.starts_with("-ERR only a leader can apply"), "{refused}");
         assert!(refused.ends_with("0 changes were applied before"), "{refused}");

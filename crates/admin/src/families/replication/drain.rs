@@ -33,7 +33,7 @@ pub(super) const DRAIN: Command<NodeHandler> = Command::new(
 );
 
 fn drain(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let vitals = &call.worker.node.vitals;
+    let vitals = &call.worker.replica.vitals;
     let (drain, has_notice) = match call.args.get(2).to_ascii_lowercase().as_slice() {
         b"maintenance" => (Some(Drain::Maintenance), vitals.has_removal_notice()),
         b"notice" => (vitals.drain(), true),
@@ -44,11 +44,11 @@ fn drain(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     let node = &call.worker.node;
     if drain.is_some() || has_notice {
-        let level = node.feature_level.check(FeatureLevel::V0_3, "replication|drain");
+        let level = node.replica.feature_level.check(FeatureLevel::V0_3, "replication|drain");
         level.map_err(CommandError::Detailed)?;
     }
-    node.vitals.set_drain(drain);
-    node.vitals.set_removal_notice(has_notice);
+    node.replica.vitals.set_drain(drain);
+    node.replica.vitals.set_removal_notice(has_notice);
     node.post.wake_control();
     node.post.wake_peers();
     call.reply().ok();

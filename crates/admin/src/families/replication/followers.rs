@@ -23,10 +23,11 @@ pub(super) fn compare(
         Some(Suspended::Comparison(request)) => Some(request),
         _ => None,
     };
-    let is_alone = node.replication.followers().is_empty() && !node.control_plane.is_managed();
+    let is_alone =
+        node.replica.replication.followers().is_empty() && !node.replica.control_plane.is_managed();
     call.worker.router().expect_change();
-    let comparison = &node.follower_comparison;
-    let result = match node.replication.is_leading() {
+    let comparison = &node.replica.follower_comparison;
+    let result = match node.replica.replication.is_leading() {
         false => PassResult::NotLeader,
         true if is_alone => PassResult::Ended(Vec::new()),
         true => comparison.result(*request.get_or_insert_with(|| comparison.request())),
@@ -34,7 +35,7 @@ pub(super) fn compare(
     let rows = match result {
         PassResult::Pending => None,
         PassResult::Ended(followers) => others(call).map(|others| (others, followers)),
-        PassResult::NotLeader if node.regions.is_some() => {
+        PassResult::NotLeader if node.replica.regions.is_some() => {
             return Err(CommandError::Other("READONLY run VERIFY on this region's leader"));
         }
         PassResult::NotLeader => {
@@ -59,7 +60,7 @@ fn row(node: &Node, follower: NodeId, compared: &Compared) -> Fields {
         None => "same",
     };
     let mut fields = Fields::default();
-    if let Some(regions) = &node.regions {
+    if let Some(regions) = &node.replica.regions {
         let map = regions.map();
         fields.text("region", map.name(map.own()));
     }
@@ -81,19 +82,19 @@ fn row(node: &Node, follower: NodeId, compared: &Compared) -> Fields {
 pub(super) fn describe(call: &mut NodeCall<'_>) -> Flow {
     let node = Arc::clone(&call.worker.node);
     let mut fields = Fields::default();
-    fields.text("node", node.replication.identity().node.to_string());
-    fields.flag("merges", node.regions.is_some());
-    fields.flag("managed", node.control_plane.is_managed());
-    fields.flag("leading", node.replication.is_leading());
-    fields.flag("resyncing", node.follower_comparison.resync_from().is_some());
-    if let Some(leader) = node.replication.leader() {
+    fields.text("node", node.replica.replication.identity().node.to_string());
+    fields.flag("merges", node.replica.regions.is_some());
+    fields.flag("managed", node.replica.control_plane.is_managed());
+    fields.flag("leading", node.replica.replication.is_leading());
+    fields.flag("resyncing", node.replica.follower_comparison.resync_from().is_some());
+    if let Some(leader) = node.replica.replication.leader() {
         fields.text("leader", leader.node.map(|it| it.to_string()).unwrap_or_default());
         fields.text("host", leader.host.as_str());
         fields.number("port", leader.port.into());
         fields.flag("streaming", leader.state == LinkState::Streaming);
     }
-    fields.flag("ready", node.replication.is_ready());
-    let followers = node.replication.followers();
+    fields.flag("ready", node.replica.replication.is_ready());
+    let followers = node.replica.replication.followers();
     let followers = followers.iter().map(|row| {
         let mut fields = Fields::default();
         fields.text("node", row.node.to_string());
@@ -109,14 +110,14 @@ pub(super) fn describe(call: &mut NodeCall<'_>) -> Flow {
 /// REPAIR RESYNC leader: starts to replace this follower's data with that leader's.
 pub(super) fn resync(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let allowed = node.feature_level.check(FeatureLevel::V0_4, "REPLICATION REPAIR RESYNC");
+    let allowed = node.replica.feature_level.check(FeatureLevel::V0_4, "REPLICATION REPAIR RESYNC");
     allowed.map_err(CommandError::Detailed)?;
-    let link = node.replication.leader().filter(|link| link.state == LinkState::Streaming);
+    let link = node.replica.replication.leader().filter(|link| link.state == LinkState::Streaming);
     let is_named = |leader: &NodeId| leader.to_string().as_bytes() == call.args.get(3);
     let leader = link.and_then(|link| link.node).filter(is_named).ok_or(CommandError::Other(
         "ERR this node is not receiving the log of that leader; nothing was changed",
     ))?;
-    node.follower_comparison.request_resync(leader);
+    node.replica.follower_comparison.request_resync(leader);
     call.reply().ok();
     Ok(Flow::Continue)
 }

@@ -25,13 +25,13 @@ pub(super) struct Guarantees<'a> {
 impl<'a> Guarantees<'a> {
     /// For a connection that has changed no setting.
     pub(super) fn by_default(node: &'a Node) -> Guarantees<'a> {
-        let consistency = node.settings.freshness.consistency();
+        let consistency = node.replica.settings.freshness.consistency();
         let replicas = node.replica_count().unwrap_or(1);
-        Guarantees { node, quorums: node.quorums(), replicas, consistency }
+        Guarantees { node, quorums: node.replica.quorums(), replicas, consistency }
     }
 
     pub(super) fn of(node: &'a Node, session: &Session) -> Guarantees<'a> {
-        let consistency = session.consistency(&node.settings);
+        let consistency = session.consistency(&node.replica.settings);
         let replicas = node.replica_count().unwrap_or(1);
         let [reads, writes] = session.quorum_levels(node).map(|level| quorum(level, replicas));
         Guarantees { node, quorums: Quorums { reads, writes }, replicas, consistency }
@@ -40,12 +40,13 @@ impl<'a> Guarantees<'a> {
     /// The ids of the guarantees that hold, in order.
     pub(super) fn ids(self) -> Vec<String> {
         let Guarantees { node, consistency, .. } = self;
-        let acks = node.settings.policy().acks;
-        let (has_leader, merges) = (Mode::of(node) != Mode::Leaderless, node.regions.is_some());
-        let has_handler = node.keyspace.handler().is_some_and(|it| !it.source.is_empty());
-        let has_level_3 = node.feature_level.allows(FeatureLevel::V0_3);
+        let acks = node.replica.settings.policy().acks;
+        let (has_leader, merges) =
+            (Mode::of(node) != Mode::Leaderless, node.replica.regions.is_some());
+        let has_handler = node.replica.keyspace.handler().is_some_and(|it| !it.source.is_empty());
+        let has_level_3 = node.replica.feature_level.allows(FeatureLevel::V0_3);
         let conditions = [
-            (1, node.log.fsync() == Fsync::Always),
+            (1, node.replica.log.fsync() == Fsync::Always),
             (2, true),
             (3, self.is_lossless() && acks == Acks::Sync),
             (4, self.is_lossless() && acks != Acks::Sync),
@@ -53,7 +54,7 @@ impl<'a> Guarantees<'a> {
             (6, self.is_lossless() && consistency == Consistency::Linearizable),
             (7, has_leader && consistency == Consistency::Session),
             (8, has_leader && matches!(consistency, Consistency::Bounded(_))),
-            (9, has_leader && node.control_plane.is_managed()),
+            (9, has_leader && node.replica.control_plane.is_managed()),
             (10, merges),
             (11, merges),
             (12, merges && !has_handler),
@@ -73,11 +74,14 @@ impl<'a> Guarantees<'a> {
 
     /// P3 or P4. A follower cannot tell whether its leader has degraded its acknowledgements.
     fn is_lossless(self) -> bool {
-        let (replication, policy) = (&self.node.replication, self.node.settings.policy());
+        let (replication, policy) =
+            (&self.node.replica.replication, self.node.replica.settings.policy());
         let is_enforced = match is_master(replication) {
             true => !replication.is_degraded(),
             // Under REPLICAOF, the leader's policy may differ from this node's.
-            false => self.node.control_plane.is_managed() && policy.on_lost == OnLost::Block,
+            false => {
+                self.node.replica.control_plane.is_managed() && policy.on_lost == OnLost::Block
+            }
         };
         Mode::of(self.node) != Mode::Leaderless && policy.acks != Acks::Async && is_enforced
     }
@@ -99,40 +103,45 @@ impl<'a> Guarantees<'a> {
 
     /// Sloppy quorums also count replicas that may have lost writes.
     pub(super) fn is_sloppy(self) -> bool {
-        self.node.settings.replication.sloppy.load(Relaxed)
-            && self.node.regions.as_ref().is_some_and(|it| it.map().copies().is_some())
+        self.node.replica.settings.replication.sloppy.load(Relaxed)
+            && self.node.replica.regions.as_ref().is_some_and(|it| it.map().copies().is_some())
     }
 
     /// P15: nodes that do not store a key may count towards its quorums.
     pub(super) fn has_stand_ins(self) -> bool {
-        self.node.settings.replication.sloppy.load(Relaxed)
-            && self.node.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated())
+        self.node.replica.settings.replication.sloppy.load(Relaxed)
+            && self.node.replica.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated())
     }
 
     /// P17. An older leader would run a follower's conditional commands without their primary.
     pub(super) fn has_one_winner(self) -> bool {
         let Quorums { reads, writes } = self.quorums;
         usize::from(reads.min(writes)) >= majority(self.replicas)
-            && (is_master(&self.node.replication)
-                || self.node.feature_level.allows(FeatureLevel::V0_4))
-            && self.node.regions.as_ref().is_some_and(|it| it.serializes(self.node, self.quorums))
+            && (is_master(&self.node.replica.replication)
+                || self.node.replica.feature_level.allows(FeatureLevel::V0_4))
+            && self
+                .node
+                .replica
+                .regions
+                .as_ref()
+                .is_some_and(|it| it.serializes(&self.node.replica, self.quorums))
     }
 
     /// P19, for the commands that any node or proxy forwards to this group's leader.
     pub(super) fn recovers_replies(self) -> bool {
         let node = self.node;
         // A write that the next leader lacks may have reached another region or shard.
-        let has_other_logs = node.regions.is_some() || node.sharding.is_enabled();
+        let has_other_logs = node.replica.regions.is_some() || node.replica.sharding.is_enabled();
         self.is_lossless()
-            && node.control_plane.is_managed()
-            && node.feature_level.allows(FeatureLevel::V0_3)
+            && node.replica.control_plane.is_managed()
+            && node.replica.feature_level.allows(FeatureLevel::V0_3)
             && !node.is_leaderless()
-            && (!has_other_logs || node.settings.policy().on_lost == OnLost::Block)
+            && (!has_other_logs || node.replica.settings.policy().on_lost == OnLost::Block)
     }
 
     /// Whether this node forwards every write that it accepts.
     fn forwards(self) -> bool {
-        !is_master(&self.node.replication)
-            && self.node.settings.freshness.follower_writes() == FollowerWrites::Forward
+        !is_master(&self.node.replica.replication)
+            && self.node.replica.settings.freshness.follower_writes() == FollowerWrites::Forward
     }
 }

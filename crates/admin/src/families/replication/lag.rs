@@ -33,7 +33,7 @@ fn lag(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 /// The reply of REPLICATION LAG.
 pub(super) fn rows(node: &Node, now_ms: u64) -> Vec<Fields> {
-    let status = NodeStatus::of(node, now_ms);
+    let status = NodeStatus::of(&node.replica, now_ms);
     if status.is_master {
         status.followers.iter().map(of_follower).chain(status.peers.iter().map(of_peer)).collect()
     } else {
@@ -87,9 +87,9 @@ fn of_peer(peer: &Peer) -> Fields {
 }
 
 fn of_itself(node: &Node, status: &NodeStatus, now_ms: u64) -> Fields {
-    let (link, positions) = (status.leader.as_ref(), Positions::of(node));
+    let (link, positions) = (status.leader.as_ref(), Positions::of(&node.replica));
     let end = link.map(|link| link.end.0);
-    let fresh_at_ms = Some(node.replication.fresh_at_ms()).filter(|&at| at > 0);
+    let fresh_at_ms = Some(node.replica.replication.fresh_at_ms()).filter(|&at| at > 0);
     let mut fields = Fields::default();
     fields.text("node", status.node.to_string());
     fields.text("leader", link.map_or(String::new(), |it| format!("{}:{}", it.host, it.port)));
@@ -128,7 +128,7 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("REPLICATION LAG", "*0")]);
-        node.node.replication.set_followers(vec![
+        node.node.replica.replication.set_followers(vec![
             FollowerRow { lag_records: 3, lag_bytes: 90, is_lagging: true, ..row(1) },
             FollowerRow { ip: None, state: FollowerState::Detached, ..row(2) },
         ]);
@@ -144,7 +144,7 @@ mod tests {
         for part in ["$7 address $0  $5 state $8 detached", "$6 lag-ms _ "] {
             assert!(rest.contains(part), "{part}: {rest}");
         }
-        node.node.replication.set_followers(vec![FollowerRow {
+        node.node.replica.replication.set_followers(vec![FollowerRow {
             state: FollowerState::Snapshot { sent: 5, bytes: 50 },
             ..row(3)
         }]);
@@ -156,10 +156,10 @@ mod tests {
     fn a_follower_reports_itself() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.replication.set_role(Role::Following);
-        node.node.replication.set_fresh_at_ms(START_MS - 7);
-        node.node.log.set_progress(Lsn(4), Lsn(3));
-        node.node.replication.set_leader(Some(LeaderLink {
+        node.node.replica.replication.set_role(Role::Following);
+        node.node.replica.replication.set_fresh_at_ms(START_MS - 7);
+        node.node.replica.log.set_progress(Lsn(4), Lsn(3));
+        node.node.replica.replication.set_leader(Some(LeaderLink {
             host: "db.example".into(),
             port: 6379,
             state: LinkState::Streaming,

@@ -25,7 +25,7 @@ pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
 );
 
 fn members(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let replication = &call.worker.node.replication;
+    let replication = &call.worker.replica.replication;
     let rows = replication.followers();
     let describe = |member: NodeId| {
         let row = rows.iter().find(|row| row.node == member);
@@ -55,7 +55,7 @@ pub(super) const FORGET: Command<NodeHandler> = Command::new(
 fn forget(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = parse(call.args.get(2))
         .ok_or(CommandError::Other("ERR a node ID must be 32 hexadecimal digits"))?;
-    let replication = &call.worker.node.replication;
+    let replication = &call.worker.replica.replication;
     if !replication.is_leading() {
         return Err(CommandError::Other("ERR only a leader can remove followers"));
     }
@@ -68,7 +68,7 @@ fn forget(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 "ERR the follower is still attached and would rejoin; stop it first",
             ));
         }
-        let is_former = call.worker.node.feature_level.is_former_member(node);
+        let is_former = call.worker.replica.feature_level.is_former_member(node);
         if row.is_none() && !replication.members().contains(&node) && !is_former {
             return Err(CommandError::Other("ERR there is no such follower"));
         }
@@ -78,7 +78,8 @@ fn forget(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call,
         || PeerCommand::Forget(node),
         |replication| {
-            !replication.members().contains(&node) && !own.feature_level.is_former_member(node)
+            !replication.members().contains(&node)
+                && !own.replica.feature_level.is_former_member(node)
         },
     )
 }
@@ -104,8 +105,8 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         let [one, two] = [NodeId(1), NodeId(0xab)];
-        node.node.replication.set_members(vec![one, two]);
-        node.node.replication.set_followers(vec![row(1)]);
+        node.node.replica.replication.set_members(vec![one, two]);
+        node.node.replica.replication.set_followers(vec![row(1)]);
         let listed = format!(
             "*2 *6 $4 node $32 {one} $7 address $14 127.0.0.1:7001 $5 state $9 streaming \
              *6 $4 node $32 {two} $7 address $0  $5 state $8 detached"
@@ -123,11 +124,11 @@ mod tests {
             ],
         );
         assert_eq!(client.flow, Flow::Retry);
-        let mut orders = std::iter::from_fn(|| node.node.replication.orders.take());
+        let mut orders = std::iter::from_fn(|| node.node.replica.replication.orders.take());
         assert!(orders.any(|order| order == PeerCommand::Forget(two)));
-        node.node.replication.set_members(vec![one]);
+        node.node.replica.replication.set_members(vec![one]);
         node.check(&mut client, &[(&forget, "+OK")]);
-        node.node.replication.set_role(Role::Following);
+        node.node.replica.replication.set_role(Role::Following);
         node.check(&mut client, &[(&forget, "-ERR only a leader can remove followers")]);
     }
 }

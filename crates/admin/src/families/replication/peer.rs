@@ -17,7 +17,7 @@ pub(super) const PEER: Command<NodeHandler> = Command::new(
         ..ABOUT
     },
     |call| {
-        let port = call.worker.node.replication.peer_port.load(Relaxed);
+        let port = call.worker.replica.replication.peer_port.load(Relaxed);
         call.reply().integer(i64::from(port));
         Ok(Flow::Continue)
     },
@@ -33,7 +33,7 @@ mod tests {
     fn the_peer_port_is_reported() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.replication.peer_port.store(7_379, Relaxed);
+        node.node.replica.replication.peer_port.store(7_379, Relaxed);
         node.check(&mut client, &[("REPLICATION PEER", ":7379")]);
     }
 }

@@ -47,16 +47,16 @@ fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
     let Guarantees { node, quorums, .. } = guarantees;
     let mut fields = Fields::default();
-    let policy = node.settings.policy();
+    let policy = node.replica.settings.policy();
     fields.text("keyspace", keyspace::DEFAULT);
     fields.text("mode", Mode::of(node).name());
-    fields.text("role", node.replication.role().name());
-    fields.number("epoch", node.replication.epoch().0);
-    fields.text("fsync", node.log.fsync().name());
+    fields.text("role", node.replica.replication.role().name());
+    fields.number("epoch", node.replica.replication.epoch().0);
+    fields.text("fsync", node.replica.log.fsync().name());
     fields.text("acks", policy.acks.to_string());
     fields.text("ack-level", policy.level.name());
     fields.text("on-lost-acks", policy.on_lost.name());
-    if let Some(regions) = &node.regions {
+    if let Some(regions) = &node.replica.regions {
         let Quorums { reads, writes } = quorums;
         fields.number("replicas", guarantees.replicas as u64);
         fields.number("reachable", regions.quorum.reachable(regions.quorum.served()) as u64);
@@ -71,7 +71,7 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
     fields.text("writes", &*writes);
     fields.text("cause", cause.map_or("", Cause::name));
     fields.list("acknowledged-writes-survive", sentences(guarantees, policy));
-    if is_master(&node.replication) {
+    if is_master(&node.replica.replication) {
         fields.list("reads-offered", reads_of_leader(node));
         what_can_be_lost(node, &mut fields);
     } else {
@@ -85,13 +85,13 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
 
 fn acknowledgements(node: &Node, policy: AckPolicy, quorums: Quorums) -> &'static str {
     match policy.acks {
-        _ if !is_master(&node.replication) => "by the leader",
+        _ if !is_master(&node.replica.replication) => "by the leader",
         Acks::Async if quorums.writes > 1 => "by w replicas, including this one",
         Acks::Async => "by the local log",
-        _ if node.replication.is_degraded() => {
+        _ if node.replica.replication.is_degraded() => {
             "degraded: by the local log only, because too few followers are attached"
         }
-        _ if node.replication.is_blocked() => "blocked: too few followers are attached",
+        _ if node.replica.replication.is_blocked() => "blocked: too few followers are attached",
         Acks::SemiSync(_) => "by the local log and followers",
         Acks::Sync => "by the local log and all members",
         Acks::CrossZone => "by the local log and a follower in another zone",
@@ -100,8 +100,8 @@ fn acknowledgements(node: &Node, policy: AckPolicy, quorums: Quorums) -> &'stati
 
 /// Whether writes work, and the cause if a leader refuses them.
 fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
-    let text = match node.replication.role() {
-        Role::Following => match node.settings.freshness.follower_writes() {
+    let text = match node.replica.replication.role() {
+        Role::Following => match node.replica.settings.freshness.follower_writes() {
             FollowerWrites::Forward => "forwarded to the leader",
             FollowerWrites::Readonly | FollowerWrites::Moved => {
                 "refused: send writes to the leader"
@@ -113,7 +113,10 @@ fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
             "refused: recovering from a crash and waiting for the followers' log positions"
         }
         Role::Leading => {
-            match problems(node, now_ms).into_iter().find(|it| stops_writes(node, it.cause)) {
+            match problems(&node.replica, now_ms)
+                .into_iter()
+                .find(|it| stops_writes(node, it.cause))
+            {
                 Some(problem) => {
                     return (format!("refused: {}", reason(&problem)).into(), Some(problem.cause));
                 }
@@ -127,14 +130,16 @@ fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
 fn stops_writes(node: &Node, cause: Cause) -> bool {
     let lacks = |quorum: &Watermarks| {
         let shards = quorum.served();
-        quorum.unavailable(quorum.effective(node.quorums(), shards), shards).is_some()
+        quorum.unavailable(quorum.effective(node.replica.quorums(), shards), shards).is_some()
     };
     match cause {
         // Such a node should get no new clients, and still serves those that it has.
         Cause::Joining | Cause::Removed | Cause::Draining => false,
         // A follower of release 0.2.0 turns unready unless writes are "accepted".
-        Cause::OutOfMemory => node.feature_level.allows(FeatureLevel::V0_3),
-        Cause::NoQuorum => node.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum)),
+        Cause::OutOfMemory => node.replica.feature_level.allows(FeatureLevel::V0_3),
+        Cause::NoQuorum => {
+            node.replica.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum))
+        }
         _ => cause.severity() >= Severity::WritesRefused,
     }
 }
@@ -152,11 +157,11 @@ fn reason(problem: &Problem) -> &str {
 /// The guarantees about writes, each with its limits.
 fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
     let node = guarantees.node;
-    let mut sentences = match is_master(&node.replication) {
+    let mut sentences = match is_master(&node.replica.replication) {
         true => survive(node, policy),
         false => vec!["run REPLICATION PROMISE on the leader".into()],
     };
-    match &node.regions {
+    match &node.replica.regions {
         Some(regions) if guarantees.uses_quorums() => {
             sentences.extend(of_quorums(guarantees, regions));
         }
@@ -174,7 +179,8 @@ const OTHER_REGIONS: &str = "other regions receive writes asynchronously: losing
 fn exactly_once(guarantees: Guarantees<'_>) -> String {
     let node = guarantees.node;
     let conditional = if guarantees.has_one_winner() { "a conditional command, " } else { "" };
-    let is_covered = node.feature_level.allows(FeatureLevel::V0_4) && !node.sharding.is_enabled();
+    let is_covered = node.replica.feature_level.allows(FeatureLevel::V0_4)
+        && !node.replica.sharding.is_enabled();
     let scope = if is_covered { " inside MULTI" } else { "" };
     format!(
         "P19: a write that a node or proxy forwards runs exactly once while the client's \
@@ -186,8 +192,8 @@ fn exactly_once(guarantees: Guarantees<'_>) -> String {
 
 /// What an acknowledged write survives within its group.
 fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
-    let mut sentences = vec![of_the_log(node.log.fsync()).to_string()];
-    if node.replication.is_degraded() && policy.acks != Acks::Async {
+    let mut sentences = vec![of_the_log(node.replica.log.fsync()).to_string()];
+    if node.replica.replication.is_degraded() && policy.acks != Acks::Async {
         sentences.push(format!("degraded: until enough followers are attached again, {FAILOVER}"));
         return sentences;
     }
@@ -337,7 +343,7 @@ fn reads_of_leader(node: &Node) -> Vec<String> {
 }
 
 fn reads_of_follower(node: &Node, now_ms: u64) -> Vec<String> {
-    let replication = &node.replication;
+    let replication = &node.replica.replication;
     let link = replication.leader().map_or(LinkState::Down, |link| link.state);
     if !replication.is_ready() || replication.role() != Role::Following {
         return vec!["by the leader only: the local data is not yet confirmed as committed".into()];
@@ -359,26 +365,26 @@ fn best(rows: &[FollowerRow]) -> Option<&FollowerRow> {
 }
 
 fn what_can_be_lost(node: &Node, fields: &mut Fields) {
-    let last = node.keyspace.sequencer().last_lsn();
-    let acknowledged = node.released().min(last);
+    let last = node.replica.keyspace.sequencer().last_lsn();
+    let acknowledged = node.replica.released().min(last);
     let behind = |lsn: Lsn| acknowledged.0.saturating_sub(lsn.0);
-    let rows = node.replication.followers();
+    let rows = node.replica.replication.followers();
     let attached = rows.iter().filter(|row| row.state.is_attached()).count();
     fields.number("followers", attached as u64);
-    fields.number("members", node.replication.members().len() as u64);
+    fields.number("members", node.replica.replication.members().len() as u64);
     let (in_sync, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_in_sync());
     let names = |rows: Vec<&FollowerRow>| rows.iter().map(|row| row.node.to_string()).collect();
     fields.list("in-sync", names(in_sync));
     fields.list("not-in-sync", names(others));
-    let millis = match node.log.fsync() {
+    let millis = match node.replica.log.fsync() {
         Fsync::Always => Some(0),
-        Fsync::Everysec => Some(node.log.syncs.unsynced_age().as_millis() as u64),
+        Fsync::Everysec => Some(node.replica.log.syncs.unsynced_age().as_millis() as u64),
         Fsync::No => None,
     };
-    fields.number("may-be-lost-on-power-loss-records", behind(node.log.durable()));
+    fields.number("may-be-lost-on-power-loss-records", behind(node.replica.log.durable()));
     fields.optional("may-be-lost-on-power-loss-ms", millis);
-    fields.number("not-handed-to-the-system-records", behind(node.log.appended()));
-    fields.number("not-handed-to-the-system-bytes", node.log.bytes() as u64);
+    fields.number("not-handed-to-the-system-records", behind(node.replica.log.appended()));
+    fields.number("not-handed-to-the-system-bytes", node.replica.log.bytes() as u64);
     let best = best(&rows);
     let lost = best.map(|row| behind(row.received));
     fields.text("best-follower", best.map_or(String::new(), |row| row.node.to_string()));
@@ -398,7 +404,7 @@ fn bytes(row: &FollowerRow, records: u64) -> u64 {
 }
 
 fn behind_the_leader(node: &Node, fields: &mut Fields) {
-    let link = node.replication.leader();
+    let link = node.replica.replication.leader();
     let applied = role::applied(node).0;
     let state = link.as_ref().map_or(LinkState::Down, |link| link.state);
     let leader = link.as_ref().map_or(String::new(), |link| format!("{}:{}", link.host, link.port));
@@ -438,7 +444,7 @@ mod tests {
             ],
         );
         check(&mut node, &mut client, &["$33 may-be-lost-on-power-loss-records :0"]);
-        node.node.log.set_progress(Lsn(1), Lsn::ZERO);
+        node.node.replica.log.set_progress(Lsn(1), Lsn::ZERO);
         let parts = [
             "$4 mode $13 single-leader $4 role $6 leader",
             "$5 fsync $8 everysec $4 acks $5 async",
@@ -462,7 +468,7 @@ mod tests {
         for _ in 0..5 {
             node.run(&mut client, "SET k v");
         }
-        node.node.log.set_progress(Lsn(5), Lsn::ZERO);
+        node.node.replica.log.set_progress(Lsn(5), Lsn::ZERO);
         let behind = |received, records| FollowerRow {
             received: Lsn(received),
             lag_records: records,
@@ -470,7 +476,7 @@ mod tests {
             lag_ms: Some(9),
             ..row(received.into())
         };
-        node.node.replication.set_followers(vec![behind(1, 4), behind(2, 5)]);
+        node.node.replica.replication.set_followers(vec![behind(1, 4), behind(2, 5)]);
         let best = format!("$13 best-follower $32 {}", NodeId(2));
         let parts = [
             &best,
@@ -482,12 +488,12 @@ mod tests {
         check(&mut node, &mut client, &parts);
         let (one, two) = (NodeId(1), NodeId(2));
         let member = FollowerRow { is_member: true, ..row(2) };
-        node.node.replication.set_followers(vec![behind(1, 4), member]);
+        node.node.replica.replication.set_followers(vec![behind(1, 4), member]);
         let parts = [format!("$7 in-sync *1 $32 {two}"), format!("$11 not-in-sync *1 $32 {one}")];
         check(&mut node, &mut client, &parts.each_ref().map(String::as_str));
-        node.node.replication.set_followers(vec![behind(1, 4), behind(2, 5)]);
+        node.node.replica.replication.set_followers(vec![behind(1, 4), behind(2, 5)]);
         node.check(&mut client, &[("KEYSPACE ALTER default acks semi-sync:1", "+OK")]);
-        node.node.replication.set_remote(Some(Lsn(2)));
+        node.node.replica.replication.set_remote(Some(Lsn(2)));
         let parts = [
             "P4: an acknowledged write survives the loss of the leader, unless the followers",
             "$31 may-be-lost-on-failover-records :0",
@@ -507,13 +513,13 @@ mod tests {
             &mut client,
             &["P3: while one in-sync replica survives", "even if the followers lose power"],
         );
-        node.node.replication.set_admission(false, true);
+        node.node.replica.replication.set_admission(false, true);
         let promise = node.run(&mut client, "REPLICATION PROMISE");
         assert!(
             !promise.contains("P3:") && promise.contains("degraded: until enough followers"),
             "{promise}"
         );
-        node.node.replication.set_admission(true, false);
+        node.node.replica.replication.set_admission(true, false);
         check(&mut node, &mut client, &["refused: too few followers are attached", "blocked: "]);
     }
 
@@ -521,12 +527,12 @@ mod tests {
     fn a_follower_offers_what_its_link_allows() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.replication.set_role(Role::Following);
-        node.node.replication.set_fresh_at_ms(START_MS - 40);
+        node.node.replica.replication.set_role(Role::Following);
+        node.node.replica.replication.set_fresh_at_ms(START_MS - 40);
         let parts =
             ["$4 role $8 follower", "forwarded to the leader", "$10 bounded 40", "$4 link $4 down"];
         check(&mut node, &mut client, &parts);
-        node.node.replication.set_ready(false);
+        node.node.replica.replication.set_ready(false);
         check(&mut node, &mut client, &["by the leader only"]);
     }
 }

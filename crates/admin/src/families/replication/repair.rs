@@ -42,13 +42,13 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         (b"NODE", 3) => return Ok(followers::describe(call)),
         (b"FOLLOWERS", 3) => return followers::compare(call, |_| Some(Vec::new())),
         (b"RESYNC", 4) => return followers::resync(call),
-        _ => node.regions.as_ref().ok_or(CommandError::Other(SINGLE_LEADER))?,
+        _ => node.replica.regions.as_ref().ok_or(CommandError::Other(SINGLE_LEADER))?,
     };
     if (&verb[..], call.args.len()) == (b"MEMBERS", 3) {
         members(&node, regions).write(&mut call.reply());
         return Ok(Flow::Continue);
     }
-    if !node.replication.is_leading() || call.worker.executor.is_following() {
+    if !node.replica.replication.is_leading() || call.worker.executor.is_following() {
         return Err(CommandError::Other("READONLY run REPAIR on this region's leader"));
     }
     if !call.worker.executor.may_touch_data() {
@@ -80,8 +80,8 @@ fn members(node: &Node, regions: &Regions) -> Fields {
     };
     let mut fields = Fields::default();
     fields.text("name", map.name(map.own()));
-    fields.flag("leading", node.replication.is_leading());
-    if let Some(leader) = node.replication.leader() {
+    fields.flag("leading", node.replica.replication.is_leading());
+    if let Some(leader) = node.replica.replication.leader() {
         fields.text("host", leader.host.as_str());
         fields.number("port", leader.port.into());
     }
@@ -98,13 +98,13 @@ fn index(call: &NodeCall<'_>, at: usize, limit: usize) -> Result<usize, CommandE
 }
 
 fn serves(node: &Node, regions: &Regions, stripe: usize) -> bool {
-    regions.shards().has(node.keyspace.shard_of(stripe))
+    regions.shards().has(node.replica.keyspace.shard_of(stripe))
 }
 
 /// The digests of the requested stripe's keys, or `None` if this node is not its replica.
 fn digests(call: &NodeCall<'_>, regions: &Regions) -> Result<Option<Vec<KeyDigest>>, CommandError> {
     let (node, stripe) = (&call.worker.node, index(call, 3, STRIPES)?);
-    Ok(serves(node, regions, stripe).then(|| key_digests(&node.keyspace, stripe as u16)))
+    Ok(serves(node, regions, stripe).then(|| key_digests(&node.replica.keyspace, stripe as u16)))
 }
 
 fn list_keys(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError> {
@@ -123,7 +123,8 @@ fn list_keys(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandEr
 /// Replies with nil if this node is not the key's replica. READ adds the value.
 fn sample(call: &mut NodeCall<'_>, regions: &Regions, verb: &[u8]) -> Result<(), CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let (db, key) = (index(call, 3, TABLES.into())? as u8, node.keyspace.key(call.args.get(4)));
+    let (db, key) =
+        (index(call, 3, TABLES.into())? as u8, node.replica.keyspace.key(call.args.get(4)));
     let mut reader = call.worker.executor.reader().expect("the caller is inside the gate");
     let sample = reader.key(db, &key).sample(&key);
     if !serves(&node, regions, key.stripe()) {
@@ -145,11 +146,12 @@ fn sample(call: &mut NodeCall<'_>, regions: &Regions, verb: &[u8]) -> Result<(),
 /// Replies with 1 if the key was replaced, and with 0 if the caller must sample it again.
 fn write(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let (db, key) = (index(call, 3, TABLES.into())? as u8, node.keyspace.key(call.args.get(4)));
+    let (db, key) =
+        (index(call, 3, TABLES.into())? as u8, node.replica.keyspace.key(call.args.get(4)));
     let permit = call
         .admit_write()
         .map_err(|_| CommandError::Other("ERR the log cannot be written; nothing was repaired"))?;
-    let has_lease = node.control_plane.lease.expired_for_ms().is_none();
+    let has_lease = node.replica.control_plane.lease.expired_for_ms().is_none();
     let Some(permit) = permit.filter(|_| has_lease && serves(&node, regions, key.stripe())) else {
         call.reply().integer(0);
         return Ok(());

@@ -23,7 +23,7 @@ fn scrub(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     match call.args.len() {
         2 => {
-            let request = node.scrub.request();
+            let request = node.replica.scrub.request();
             call.reply().integer(request.cast_signed());
         }
         3 if call.args.get(2).eq_ignore_ascii_case(b"status") => {
@@ -38,8 +38,8 @@ pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
     let mut fields = Fields::default();
     // Request numbers start again in every process.
     fields.text("run-id", node.run_id.as_str());
-    fields.number("requested", node.scrub.requested());
-    fields.maps("checks", Scrub::of(node, now_ms).checks.into_iter().map(row).collect());
+    fields.number("requested", node.replica.scrub.requested());
+    fields.maps("checks", Scrub::of(&node.replica, now_ms).checks.into_iter().map(row).collect());
     fields
 }
 

@@ -46,8 +46,8 @@ pub(super) const STATUS: Command<NodeHandler> = Command::new(
     },
     |call| {
         let node = &call.worker.node;
-        let for_client = |view| node.view_for_client(view, call.session.record.local);
-        let view = node.control_plane.view().map(for_client);
+        let for_client = |view| node.replica.view_for_client(view, call.session.record.local);
+        let view = node.replica.control_plane.view().map(for_client);
         describe(node, view.as_deref(), call.worker.now_ms()).write(&mut call.reply());
         Ok(Flow::Continue)
     },
@@ -57,28 +57,34 @@ pub(super) const STATUS: Command<NodeHandler> = Command::new(
 #[must_use]
 pub fn status_report(node: &Node, now_ms: u64) -> Vec<u8> {
     let mut out = ReplyBuf::new();
-    let fields = describe(node, node.control_plane.view().as_deref(), now_ms);
+    let fields = describe(node, node.replica.control_plane.view().as_deref(), now_ms);
     fields.write(&mut Reply::new(&mut out, Protocol::Resp3));
     out.into_bytes()
 }
 
 fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
-    let (mut fields, settings) = (Fields::default(), &node.settings.replication);
+    let (mut fields, settings) = (Fields::default(), &node.replica.settings.replication);
     let text = |it: &RwLock<Vec<u8>>| it.read().unwrap_or_else(PoisonError::into_inner).clone();
     fields.text("region", text(&settings.region));
     fields.text("zone", text(&settings.zone));
     fields.text("http", http_address(node, view).unwrap_or_default());
-    fields.text("not-ready", readiness(node).err().map(|it| it.to_string()).unwrap_or_default());
-    fields.flag("requires-login", node.requires_auth() || node.settings.requires_certificates());
-    fields.maps("problems", problems(node, now_ms).iter().map(problem).collect());
-    fields.text("drain", node.vitals.drain().map_or("", |drain| drain.name()));
-    fields.flag("removal-notice", node.vitals.has_removal_notice());
+    fields.text(
+        "not-ready",
+        readiness(&node.replica).err().map(|it| it.to_string()).unwrap_or_default(),
+    );
+    fields.flag(
+        "requires-login",
+        node.requires_auth() || node.replica.settings.requires_certificates(),
+    );
+    fields.maps("problems", problems(&node.replica, now_ms).iter().map(problem).collect());
+    fields.text("drain", node.replica.vitals.drain().map_or("", |drain| drain.name()));
+    fields.flag("removal-notice", node.replica.vitals.has_removal_notice());
     fields.flag("awaits-vote", view.is_some_and(|view| view.awaits_vote));
     fields.number("max-lag-ms", settings.lag_limits().millis);
     fields.map("view", view.map(|view| cluster::view::describe(node, view)));
     fields.map("table", member::describe(node));
     // A cache guarantees nothing, and has no data directory.
-    let is_persistent = node.settings.memcache.persistence.load(Relaxed);
+    let is_persistent = node.replica.settings.memcache.persistence.load(Relaxed);
     fields.map(
         "promise",
         is_persistent.then(|| promise::describe(Guarantees::by_default(node), now_ms)),
@@ -89,11 +95,14 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.map("keyspace", Some(keyspace::describe(node)));
     fields.text("info", info::status_sections(node, now_ms));
     fields.maps("failovers", failovers(node, now_ms));
-    fields.maps("changes-slots", node.change_slot_statuses().iter().map(changes_slot).collect());
+    fields.maps(
+        "changes-slots",
+        node.replica.change_slot_statuses().iter().map(changes_slot).collect(),
+    );
     fields.maps("parameters", parameters(node));
-    let holdouts = node.feature_level.holdouts(FeatureLevel::SUPPORTED);
+    let holdouts = node.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
     fields.maps("upgrade-waits-for", holdouts.iter().map(holdout).collect());
-    if let Some(regions) = &node.regions {
+    if let Some(regions) = &node.replica.regions {
         let map = regions.map();
         fields.optional("majority-lag-ms", regions.majority_lag_ms(now_ms));
         fields.maps("groups", map.others().map(|other| group(regions, other)).collect());
@@ -102,7 +111,8 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
         fields.maps("hints", hints::rows(node));
         fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
     }
-    if let Some(disk) = is_persistent.then(|| diverged::disk(&node.settings).ok()).flatten() {
+    if let Some(disk) = is_persistent.then(|| diverged::disk(&node.replica.settings).ok()).flatten()
+    {
         let mut receipts = diverged::receipts(&disk).unwrap_or_default();
         let archives = list_diverged(&disk).unwrap_or_default();
         let lossless = archives.iter().filter(|archive| {
@@ -118,10 +128,10 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
 
 /// The parameters that this node should have in common with others.
 fn parameters(node: &Node) -> Vec<Fields> {
-    let settings = &node.settings.replication;
+    let settings = &node.replica.settings.replication;
     let applies = |uniformity| match uniformity {
         _ if settings.is_witness() => false,
-        Uniformity::Quorum => node.regions.is_some(),
+        Uniformity::Quorum => node.replica.regions.is_some(),
         Uniformity::Cluster => true,
         Uniformity::Region => !settings.is_read_replica(),
     };
@@ -130,9 +140,9 @@ fn parameters(node: &Node) -> Vec<Fields> {
         let mut fields = Fields::default();
         fields.text("name", parameter.name);
         // Derived values differ with the data, and setting one of them would turn eviction on.
-        match parameter.name == "maxmemory" && node.settings.limits.is_derived() {
+        match parameter.name == "maxmemory" && node.replica.settings.limits.is_derived() {
             true => fields.text("value", "derived"),
-            false => fields.text("value", parameter.text(&node.settings)),
+            false => fields.text("value", parameter.text(&node.replica.settings)),
         }
         fields.flag("per-region", uniformity == Uniformity::Region);
         fields.flag("critical", uniformity == Uniformity::Quorum);
@@ -203,11 +213,11 @@ fn failovers(node: &Node, now_ms: u64) -> Vec<Fields> {
         fields.text("from", before.leader.to_string());
         fields.text("to", entry.leader.to_string());
         fields.number("first-lsn", entry.first_lsn.0);
-        let age_ms = node.control_plane.epoch_age_ms(entry.epoch);
+        let age_ms = node.replica.control_plane.epoch_age_ms(entry.epoch);
         fields.optional("at-ms", age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)));
         fields
     };
-    let epochs = node.replication.epochs();
+    let epochs = node.replica.replication.epochs();
     let changes = epochs.entries().windows(2).rev().filter(|it| it[0].leader != it[1].leader);
     changes.take(HISTORY_MAX).map(|pair| row(&pair[0], &pair[1])).collect()
 }
@@ -259,12 +269,12 @@ mod tests {
     fn a_report_decodes_to_the_status_that_was_sampled() {
         let test = crate::test_node(1);
         let node = &test.node;
-        node.replication.set_followers(vec![
+        node.replica.replication.set_followers(vec![
             FollowerRow { lag_records: 3, lag_bytes: 90, is_lagging: true, ..row(1) },
             FollowerRow { state: FollowerState::Snapshot { sent: 5, bytes: 50 }, ..row(2) },
             FollowerRow { state: FollowerState::Lost, lag_ms: None, silent_ms: u64::MAX, ..row(3) },
         ]);
         let (reply, _) = decode(&status_report(node, 1)).expect("RESP").expect("complete");
-        assert_eq!(Report::decode(&reply).status, Some(NodeStatus::of(node, 1)));
+        assert_eq!(Report::decode(&reply).status, Some(NodeStatus::of(&node.replica, 1)));
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn node_with_archive(
 ) -> (TestNode, TempDir, DivergedName) {
     let node = test_node(1);
     let dir = tempfile::tempdir().expect("a directory");
-    let identity = node.node.replication.identity();
+    let identity = node.node.replica.replication.identity();
     let disk = FsDisk::open(dir.path()).expect("a disk");
     let recovered = recover(&disk, identity, &Positions::default(), |_| Ok(())).expect("empty");
     let options = WriterOptions::default();
@@ -35,7 +35,7 @@ pub(crate) fn node_with_archive(
     writer.append_runs(&[run.run()]).expect("room");
     let archive = writer.archive_tail(stream(), Lsn(first - 1)).expect("an archive");
     let path = dir.path().to_string_lossy().into_owned().into_bytes();
-    *node.node.settings.data_dir.write().expect("no panic") = path;
+    *node.node.replica.settings.data_dir.write().expect("no panic") = path;
     (node, dir, archive.expect("records were cut"))
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn answer(node: &mut TestNode, client: &mut TestClient, line: &str) -
 fn a_receipt_describes_the_loss_and_outlives_its_archive() {
     let (node, _dir, archive) =
         node_with_archive(5, &[&[put("a", "1"), put("b c", "2")], &[], &[put("a", "3")]]);
-    let disk = disk(&node.node.settings).expect("a disk");
-    let policy = node.node.settings.policy();
+    let disk = disk(&node.node.replica.settings).expect("a disk");
+    let policy = node.node.replica.settings.policy();
     let cut = Cut { is_lossless: false, at_ms: 77, policy, acknowledged: Lsn(6) };
     let receipt = file_receipt(&disk, &archive, cut).expect("a receipt");
     assert_eq!(receipt.id, "3-5-7");

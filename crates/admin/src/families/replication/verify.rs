@@ -27,8 +27,8 @@ fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// One row for each other region or leaderless node, once they are compared.
 fn member_rows(call: &NodeCall<'_>) -> Option<Vec<Fields>> {
     let node = &call.worker.node;
-    let Some(regions) = &node.regions else { return Some(Vec::new()) };
-    let rows = regions.verify(node, call.worker.now_ms())?;
+    let Some(regions) = &node.replica.regions else { return Some(Vec::new()) };
+    let rows = regions.verify(&node.replica, call.worker.now_ms())?;
     let row = |(region, verified): (RegionId, Verified)| {
         let Verified { same, busy, differs } = verified;
         let state = match &differs {
@@ -43,7 +43,7 @@ fn member_rows(call: &NodeCall<'_>) -> Option<Vec<Fields>> {
         fields.number("same-stripes", same);
         fields.number("busy-stripes", busy);
         if let Some((table, key)) = differs {
-            fields.number("db", node.keyspace.db_of(table).into());
+            fields.number("db", node.replica.keyspace.db_of(table).into());
             fields.text("key", key);
         }
         fields

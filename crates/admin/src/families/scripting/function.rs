@@ -71,7 +71,7 @@ const DUMP: Command<NodeHandler> = Command::new(
         ..BASE
     },
     |call| {
-        let keyspace = &call.worker.node.keyspace;
+        let keyspace = &call.worker.replica.keyspace;
         let libraries = keyspace.catalog().entries(Namespace::Functions);
         call.depend_on(keyspace.sequencer().last_lsn());
         call.reply().bulk(&rdb::encode_libraries(libraries.iter().map(|(_, source)| &**source)));
@@ -132,7 +132,7 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             }
         }
     });
-    call.depend_on(call.worker.node.keyspace.sequencer().last_lsn());
+    call.depend_on(call.worker.replica.keyspace.sequencer().last_lsn());
     Ok(Flow::Continue)
 }
 

@@ -45,11 +45,11 @@ pub(super) const DELETE: Command<NodeHandler> = Command::new(
     |call| {
         let name = call.args.get(2);
         let plan = |node: &Node| {
-            let catalog = node.keyspace.catalog();
+            let catalog = node.replica.keyspace.catalog();
             // Cluster clients send this to every shard, and another one's deletion may arrive
             // first.
-            let is_repeated =
-                node.sharding.is_enabled() && catalog.is_written(Namespace::Functions, name);
+            let is_repeated = node.replica.sharding.is_enabled()
+                && catalog.is_written(Namespace::Functions, name);
             if !is_repeated && catalog.get(Namespace::Functions, name).is_none() {
                 return Err(CommandError::Other("ERR Library not found"));
             }
@@ -175,8 +175,8 @@ fn plan(
     for source in sources {
         let name = library_name(source).map_err(CommandError::Detailed)?;
         // Cluster clients load a library on every shard, and another one's copy may arrive first.
-        let is_repeated = |known: &[u8]| node.sharding.is_enabled() && *known == **source;
-        let known = node.keyspace.catalog().get(Namespace::Functions, name.as_bytes());
+        let is_repeated = |known: &[u8]| node.replica.sharding.is_enabled() && *known == **source;
+        let known = node.replica.keyspace.catalog().get(Namespace::Functions, name.as_bytes());
         let is_taken = policy == Policy::Append
             && runtime.libraries(node).contains_key(name.as_bytes())
             && !known.is_some_and(|known| is_repeated(&known));

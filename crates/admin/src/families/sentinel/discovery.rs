@@ -47,7 +47,7 @@ pub(super) const PRIMARIES: Command<NodeHandler> =
 
 fn masters(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let topology = topology(call);
-    let names = call.worker.node.settings.replication.sentinel_names();
+    let names = call.worker.replica.settings.replication.sentinel_names();
     let all: Vec<Fields> = match topology.leader() {
         Some(leader) => names.iter().map(|name| rows::master(name, &topology, leader)).collect(),
         None => Vec::new(),
@@ -94,7 +94,7 @@ pub(super) const SENTINELS: Command<NodeHandler> = Command::new(
 
 fn sentinels(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
-    let members = call.worker.node.control_plane.membership.seen();
+    let members = call.worker.replica.control_plane.membership.seen();
     let row = |instance: &Instance| {
         let record = || members.iter().find(|member| member.node == instance.node)?.record.as_ref();
         let port = if call.session.is_sentinel() {

@@ -100,7 +100,7 @@ pub(super) const MYID: Command<NodeHandler> = Command::new(
         ..ABOUT
     },
     |call| {
-        let id = long_id(call.worker.node.replication.identity().node);
+        let id = long_id(call.worker.replica.replication.identity().node);
         call.reply().bulk(id.as_bytes());
         Ok(Flow::Continue)
     },

@@ -10,7 +10,7 @@ const UNKNOWN: CommandError = CommandError::Other("ERR No such master with that 
 
 /// Whether this is one of the cluster's Sentinel service names.
 pub(super) fn is_known(call: &NodeCall<'_>, name: &[u8]) -> bool {
-    let names = call.worker.node.settings.replication.sentinel_names();
+    let names = call.worker.replica.settings.replication.sentinel_names();
     name == DEFAULT.as_bytes() || names.iter().any(|known| known.as_bytes() == name)
 }
 

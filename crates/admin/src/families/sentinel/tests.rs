@@ -11,8 +11,8 @@ use crate::topology::testing::view_of_three;
 
 fn member() -> TestNode {
     let node = test_node(1);
-    node.node.control_plane.set_managed(true);
-    node.node.control_plane.set_view(view_of_three().into());
+    node.node.replica.control_plane.set_managed(true);
+    node.node.replica.control_plane.set_view(view_of_three().into());
     node
 }
 
@@ -87,7 +87,7 @@ fn an_unreachable_node_is_reported_as_down() {
     let mut view = view_of_three();
     view.own = NodeId(2);
     view.silent_ms.insert(NodeId(1), 5_000);
-    node.node.control_plane.set_view(view.into());
+    node.node.replica.control_plane.set_view(view.into());
     node.check(
         &mut client,
         &[
@@ -108,7 +108,7 @@ fn an_unreachable_node_is_reported_as_down() {
 fn a_leader_without_a_cluster_is_reported_with_its_followers() {
     let mut node = test_node(1);
     let mut client = node.client();
-    node.node.replication.set_followers(vec![row(5)]);
+    node.node.replica.replication.set_followers(vec![row(5)]);
     node.check(
         &mut client,
         &[

@@ -56,8 +56,8 @@ impl Bus {
         if !self.is_waiting {
             return;
         }
-        let is_gated = node.is_gated() && node.replication.is_leading();
-        let committed = if is_gated { node.released() } else { Lsn(u64::MAX) };
+        let is_gated = node.replica.is_gated() && node.replica.replication.is_leading();
+        let committed = if is_gated { node.replica.released() } else { Lsn(u64::MAX) };
         let (mut commands, mut presence) = (Vec::new(), Vec::new());
         while let Some(posted) = node.broadcasts.take(committed) {
             let name = if posted.kind == Kind::Shard { "SPUBLISH" } else { "PUBLISH" };
@@ -131,8 +131,8 @@ impl Outlet {
 }
 
 fn targets(node: &Node) -> (Purpose, Vec<NodeId>) {
-    if !node.replication.is_leading() {
-        let leader = node.replication.leader().and_then(|leader| leader.node);
+    if !node.replica.replication.is_leading() {
+        let leader = node.replica.replication.leader().and_then(|leader| leader.node);
         return (Purpose::MessagesFromFollower, leader.into_iter().collect());
     }
     (Purpose::MessagesFromPeer, node.message_peers())

@@ -120,7 +120,7 @@ impl CensusStreams {
         }
         if is_awaited && !self.streams.iter().any(CensusStream::is_enrolling) {
             node.enrollment.was_tried.store(self.opened.is_some(), Relaxed);
-            let waiting = if self.opened.is_some() { node.workers as u32 } else { 0 };
+            let waiting = if self.opened.is_some() { node.replica.workers as u32 } else { 0 };
             (0..waiting).for_each(|worker| node.post.post(worker, Mail::Wake));
         }
         for census in std::mem::take(&mut self.queue) {
@@ -129,7 +129,7 @@ impl CensusStreams {
             for &to in &peers {
                 self.open(node, (to, Relation::Peer), links, environment);
             }
-            self.ask(&census, &peers, node.replication.is_leading());
+            self.ask(&census, &peers, node.replica.replication.is_leading());
         }
         if has_questions {
             self.exchange((node, worker), now_ms);

@@ -97,7 +97,7 @@ impl EventLoop {
                 continue;
             };
             let resolution = connection.on_lane_failed(&mut upstream, &failure, node, now_ms);
-            node.replication.unknown.fetch_add(resolution.unknown, Relaxed);
+            node.replica.replication.unknown.fetch_add(resolution.unknown, Relaxed);
             if resolution.again && !std::mem::replace(&mut connection.parked, true) {
                 self.parked.push(key);
             }
@@ -184,13 +184,13 @@ impl EventLoop {
             return;
         }
         self.upstreams.check_due_ms = now_ms + interval_ms;
-        let timeout_ms = self.worker.node.settings.freshness.forward_timeout_ms.load(Relaxed);
+        let timeout_ms = self.worker.replica.settings.freshness.forward_timeout_ms.load(Relaxed);
         let leader = known_leader(&self.worker.node);
         if self.upstreams.leader.0 != leader {
             self.upstreams.leader = (leader, now_ms);
         }
         let led_ms = now_ms.saturating_sub(self.upstreams.leader.1);
-        let sharding = &self.worker.node.sharding;
+        let sharding = &self.worker.replica.sharding;
         if self.upstreams.routes.0 != sharding.version() {
             self.upstreams.routes = (sharding.version(), now_ms);
         }
@@ -253,7 +253,7 @@ impl EventLoop {
 
 /// The leader that this node knows of.
 pub(super) fn known_leader(node: &Node) -> Option<NodeId> {
-    let replication = &node.replication;
+    let replication = &node.replica.replication;
     match replication.is_leading() {
         true => Some(replication.identity().node),
         false => replication.leader().and_then(|leader| leader.node),

@@ -299,7 +299,7 @@ impl Connection {
             upstream.settle();
         }
         if !failure.is_refusal() {
-            node.vitals.suspect_forwarding();
+            node.replica.vitals.suspect_forwarding();
         }
         if matches!(failure, LaneFailure::Rejected(text) if text == BEYOND_LOG) {
             self.session.drop_claim();
@@ -328,7 +328,7 @@ impl Connection {
         let cancel = upstream.cancelled();
         let tries_again =
             cancel.is_none() && self.schedule_retry(failure, upstream.lanes[at].to, node, now_ms);
-        let is_sharded = node.sharding.is_enabled();
+        let is_sharded = node.replica.sharding.is_enabled();
         if is_sharded {
             // A rerouted write may reach this follower's leader without advancing the session.
             self.session.probe_again();

@@ -14,7 +14,7 @@ impl Upstream {
     /// read.
     pub(super) fn resume_on_follower(&mut self, lane: usize, session: &Session, node: &Node) {
         if self.lanes[lane].target != Target::Follower
-            || session.consistency(&node.settings) != Consistency::Session
+            || session.consistency(&node.replica.settings) != Consistency::Session
         {
             return;
         }

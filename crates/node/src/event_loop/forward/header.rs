@@ -100,7 +100,7 @@ impl StreamHeader {
 /// names.
 pub fn stream_names(node: &Node) -> Names {
     // Peers that lack the required level are refused in the handshake.
-    let is_understood = node.feature_level.required() >= FeatureLevel::V0_3;
+    let is_understood = node.replica.feature_level.required() >= FeatureLevel::V0_3;
     if is_understood { Names::Original } else { Names::Verbatim }
 }
 

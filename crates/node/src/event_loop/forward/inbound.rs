@@ -93,7 +93,7 @@ impl EventLoop {
         if self.is_stopping() {
             return Err("it is shutting down".into());
         }
-        let role_generation = node.replication.role_generation();
+        let role_generation = node.replica.replication.role_generation();
         let freshness = session.freshness.get_or_insert_default();
         match header.purpose {
             Purpose::Commands | Purpose::RecordedCommands | Purpose::RelayedCommands(_)
@@ -138,15 +138,15 @@ impl EventLoop {
 /// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on
 /// any replica.
 fn logs_replies(node: &Node) -> bool {
-    !node.is_leaderless() && node.settings.memcache.persistence.load(Relaxed)
+    !node.is_leaderless() && node.replica.settings.memcache.persistence.load(Relaxed)
 }
 
 /// Decides whether this node may forward a stream's commands again.
 fn grant_hops(session: &mut Session, purpose: Purpose, sender: NodeId, node: &Node) {
-    let is_follower = || node.replication.followers().iter().any(|it| it.node == sender);
+    let is_follower = || node.replica.replication.followers().iter().any(|it| it.node == sender);
     match purpose {
         Purpose::RelayedCommands(hops) => session.accept_hops(hops),
-        _ if node.regions.is_none() || !is_follower() => {}
+        _ if node.replica.regions.is_none() || !is_follower() => {}
         _ if session.journal.is_some() => session.routes().is_recovered_by_follower = true,
         // The follower runs an earlier release, or has other default quorums.
         _ => session.accept_hops(CLIENT_HOPS),
@@ -162,16 +162,17 @@ pub(in crate::event_loop) fn send_mark(
 ) {
     let Some(journal) = &mut session.journal else { return };
     // In this order: a blocked command is claimed before the record that serves it is written.
-    let lsn = node.log.appended();
+    let lsn = node.replica.log.appended();
     let waiter = session.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref());
     // A command that blocked before the first mark will not log its reply.
     let is_uncovered = |waiter: &Arc<Waiter>| {
         waiter.state() == State::Served || waiter.journal.as_ref().is_some_and(|it| !it.is_active())
     };
-    if waiter.is_some_and(is_uncovered) || !node.feature_level.allows(FeatureLevel::V0_3) {
+    if waiter.is_some_and(is_uncovered) || !node.replica.feature_level.allows(FeatureLevel::V0_3) {
         return;
     }
-    let token = || node.token_for(Position { epoch: node.replication.epoch(), lsn }).encode();
+    let token =
+        || node.token_for(Position { epoch: node.replica.replication.epoch(), lsn }).encode();
     if let Some(mark) = journal.mark(lsn, || (token(), node.slot_map_version())) {
         stream.mark(&postcard::to_extend(&mark, Vec::new()).expect("a vector takes any mark"));
     }

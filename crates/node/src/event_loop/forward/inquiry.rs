@@ -84,8 +84,8 @@ impl Upstream {
         };
         self.update_marks();
         let (first, lane) = (self.first_unsettled(at), &mut self.lanes[at]);
-        let is_possible =
-            !lane.has_failed && (lane.target == Target::Leader || node.sharding.is_enabled());
+        let is_possible = !lane.has_failed
+            && (lane.target == Target::Leader || node.replica.sharding.is_enabled());
         let mark = lane.mark.as_ref().filter(|_| is_in_doubt && is_possible);
         let Some((mark, Ok(token))) = mark.map(|it| (it, Token::decode(it.token.as_bytes())))
         else {
@@ -100,7 +100,7 @@ impl Upstream {
         let words = ["SESSION", "OUTCOME", &numbers[0], &numbers[1], &mark.token, &numbers[2]];
         encode_command(&mut request, &words.map(str::as_bytes));
         (lane.has_failed, lane.stream) = (true, None);
-        node.vitals.suspect_forwarding();
+        node.replica.vitals.suspect_forwarding();
         let mut inquiry = Inquiry {
             has_timed_out: matches!(failure, LaneFailure::TimedOut),
             // A proxy's leader is that of slot 0, which may move to another shard.
@@ -130,7 +130,7 @@ impl Upstream {
         now_ms: u64,
     ) -> Result<bool, LaneFailure> {
         let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
-        let wait_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         match inquiry.read() {
             Ok(Some(answer)) => {
                 self.replay(&inquiry, &answer, client, node);
@@ -138,7 +138,7 @@ impl Upstream {
             }
             Ok(None) => {}
             // Without automatic failover, no other leader is about to appear.
-            Err(LaneFailure::Gone(_)) if node.control_plane.is_managed() => {
+            Err(LaneFailure::Gone(_)) if node.replica.control_plane.is_managed() => {
                 (inquiry.attempt, inquiry.failed_ms) = (None, now_ms);
             }
             Err(cause) => {
@@ -171,11 +171,11 @@ impl Upstream {
                 (ReplyKind::Reads(_), ..) => out.null_array(),
                 (_, None, _) => out.ok(),
                 (_, Some(_), Some(reply)) => {
-                    node.replication.recovered.fetch_add(1, Relaxed);
+                    node.replica.replication.recovered.fetch_add(1, Relaxed);
                     input.extend(reply);
                 }
                 (_, Some(request), None) => {
-                    node.replication.unknown.fetch_add(request.writes.into(), Relaxed);
+                    node.replica.replication.unknown.fetch_add(request.writes.into(), Relaxed);
                     let unknown = request.writes.then(|| unknown_error("it was too long to log"));
                     out.error(unknown.as_deref().unwrap_or(READ_LOST));
                 }
@@ -193,7 +193,7 @@ impl Upstream {
 impl Inquiry {
     /// Directs the attempt at the current leader.
     fn follow_leader(&mut self, node: &Node, now_ms: u64) {
-        let leader: Option<NodeId> = match self.shard.zip(node.sharding.table()) {
+        let leader: Option<NodeId> = match self.shard.zip(node.replica.sharding.table()) {
             None => known_leader(node),
             Some((shard, table)) => table.leaders.get(&shard).map(|leader| leader.node),
         };

@@ -38,7 +38,7 @@ impl Upstream {
         args: Args<'_>,
         prepared: &Prepared,
     ) -> Ran {
-        let role_generation = worker.node.replication.role_generation();
+        let role_generation = worker.replica.replication.role_generation();
         let start = self.local.position();
         let ran = worker.run_behind_others(session, args, prepared, &mut self.local);
         let end = self.local.position();
@@ -70,10 +70,10 @@ impl Upstream {
         node: &Node,
     ) {
         let LocalReply { end, waits_for, role_generation } = reply;
-        if waits_for.is_some() && role_generation != node.replication.role_generation() {
+        if waits_for.is_some() && role_generation != node.replica.replication.role_generation() {
             self.local.advance((end - self.local.sent()) as usize);
             Reply::new(&mut client.out, client.session.protocol).error(UNKNOWN);
-            node.replication.unknown.fetch_add(1, Relaxed);
+            node.replica.replication.unknown.fetch_add(1, Relaxed);
         } else if let Some((lsn, holders)) = waits_for {
             client.wait_for(client.out.position(), lsn, holders);
         }

@@ -363,7 +363,7 @@ impl Upstream {
         if self.lanes[lane].target != Target::Leader
             // Release 0.2.0 would apply the user's ACL rules to SESSION RESUME.
             || self.names != Names::Original
-            || session.consistency(&node.settings) != Consistency::Session
+            || session.consistency(&node.replica.settings) != Consistency::Session
             || session.is_running(RouteClass::FindsReplicas)
         {
             return;

@@ -209,7 +209,8 @@ impl Upstream {
             (Some(ReplyKind::Reads(_)), _) => client.session.on_untracked_read(None),
             (Some(ReplyKind::Token), _) => {
                 let token = value.as_bytes().and_then(|text| Token::decode(text).ok());
-                let token = token.filter(|token| token.cluster == node.replication.cluster());
+                let token =
+                    token.filter(|token| token.cluster == node.replica.replication.cluster());
                 let token = token.ok_or_else(|| fatal("it did not report its log position"))?;
                 client.session.on_leader_position(node, token.position);
                 self.settle();
@@ -225,7 +226,7 @@ impl Upstream {
         let Some(Split { gather, forwarded, .. }) = self.split.take().map(|it| *it) else { return };
         client.session.on_forward_succeeded();
         if forwarded.writes && gather.is_partial() {
-            node.replication.unknown.fetch_add(1, Relaxed);
+            node.replica.replication.unknown.fetch_add(1, Relaxed);
         }
         if forwarded.heard {
             gather

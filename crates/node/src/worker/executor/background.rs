@@ -99,7 +99,7 @@ impl Executor {
         let least = if active { ALLOWANCE_PER_EFFORT * effort } else { Duration::ZERO };
         let expiry = &mut self.background.expiry;
         self.node.memory.on_expiry_tick(expiry.deleted, expiry.looked_at);
-        expiry.on_tick(&self.node.keyspace, least, self.node.workers);
+        expiry.on_tick(&self.replica.keyspace, least, self.replica.workers);
         self.check_eviction_backlog();
     }
 
@@ -123,7 +123,7 @@ impl Executor {
 
     /// Whether this worker frees deleted collections. The first worker does so for all.
     fn has_lazy_frees(&self) -> bool {
-        self.writer.worker == 0 && self.node.keyspace.has_lazy_frees()
+        self.writer.worker == 0 && self.replica.keyspace.has_lazy_frees()
     }
 
     /// Does one slice of background work. Call it within a turn.
@@ -134,12 +134,12 @@ impl Executor {
         let slice = commands.clamp(CLEARING_SLICE, SLICE_MAX);
         if self.has_lazy_frees() {
             let mut timer = self.start_slice();
-            while timer.elapsed() < slice && self.node.keyspace.free_lazily(ROWS_PER_LOOK) {}
+            while timer.elapsed() < slice && self.replica.keyspace.free_lazily(ROWS_PER_LOOK) {}
         }
         if self.expires() {
             self.expire_slice(commands);
         }
-        self.node.timing.on_event(Event::ExpireCycle, begun.elapsed());
+        self.replica.timing.on_event(Event::ExpireCycle, begun.elapsed());
         let mut timer = self.start_slice();
         self.evict_in_background(|| timer.elapsed() < slice);
         self.background.paused_at =
@@ -156,7 +156,7 @@ impl Executor {
         }
         let share = expiry.budget.div_duration_f64(TICK - expiry.budget);
         let slice = commands.mul_f64(share).clamp(EXPIRY_SLICE, SLICE_MAX).min(allowance);
-        while expiry.advance(&self.node.keyspace, &mut self.writer, self.node.workers) {
+        while expiry.advance(&self.replica.keyspace, &mut self.writer, self.replica.workers) {
             let spent = timer.elapsed();
             if spent >= slice {
                 expiry.allowance = allowance.saturating_sub(spent);

@@ -58,11 +58,11 @@ impl Executor {
             return Room::None;
         };
         let samples = settings.maxmemory_samples.load(Relaxed) as usize;
-        let search = Some((self.node.keyspace.sequencer().last_lsn(), policy));
+        let search = Some((self.replica.keyspace.sequencer().last_lsn(), policy));
         let goal = self.own_bytes() - STEP_BYTES;
         while self.own_bytes() > goal && self.memory() > limit {
-            let keyspace = &self.node.keyspace;
-            let keeps = |table, key: &[u8]| self.node.is_slot_target(table, key);
+            let keyspace = &self.replica.keyspace;
+            let keeps = |table, key: &[u8]| self.replica.is_slot_target(table, key);
             let Eviction { pool, exhausted_at, .. } = &mut self.eviction;
             if *exhausted_at == search
                 || !pool.evict_one(keyspace, &mut self.writer, policy, samples, keeps)
@@ -78,7 +78,7 @@ impl Executor {
         }
         let excess = self.memory().saturating_sub(limit);
         let debt = self.debt(excess);
-        let starts = debt > 0 || self.node.regions.is_none();
+        let starts = debt > 0 || self.replica.regions.is_none();
         self.eviction.is_started = excess > 0 && (self.eviction.is_started || starts);
         self.eviction.has_backlog = self.eviction.is_started;
         if debt <= DEBT_BYTES_MAX {
@@ -90,7 +90,7 @@ impl Executor {
 
     /// Starts or resumes background eviction. Call it on each tick.
     pub(super) fn check_eviction_backlog(&mut self) {
-        let settings = &self.node.settings;
+        let settings = &self.replica.settings;
         let limit = if settings.evicts() { settings.data_limit() } else { u64::MAX };
         let excess = self.node.eviction_backlog();
         self.eviction.exhausted_at = None;
@@ -100,7 +100,7 @@ impl Executor {
             return;
         };
         let is_filled_by_peers = excess > last_excess.max(limit / FOREIGN_EXCESS_ONE_IN)
-            && self.node.keyspace.holdings().is_some_and(|it| !it.serves.includes(Shards::DATA));
+            && self.replica.keyspace.holdings().is_some_and(|it| !it.serves.includes(Shards::DATA));
         let starts = self.debt(excess) > 0
             || (self.writer.worker == 0 && (limit < last_limit || is_filled_by_peers));
         self.eviction.is_started = excess > 0 && (self.eviction.is_started || starts);
@@ -134,6 +134,6 @@ impl Executor {
     }
 
     pub(super) fn own_bytes(&self) -> i64 {
-        self.node.keyspace.tally(self.writer.worker).bytes.get()
+        self.replica.keyspace.tally(self.writer.worker).bytes.get()
     }
 }

@@ -37,9 +37,9 @@ impl Executor {
     /// Evicts keys while more than `limit` bytes are in use. Only outside of any transaction.
     pub(super) fn make_room(&mut self, limit: u64) -> Room {
         let room = self.free_memory(limit);
-        let is_at_ceiling = self.node.keyspace.headroom() == 0 && !self.is_following();
+        let is_at_ceiling = self.replica.keyspace.headroom() == 0 && !self.is_following();
         let room = if is_at_ceiling { Room::None } else { room };
-        self.node.vitals.set_out_of_memory(room == Room::None);
+        self.replica.vitals.set_out_of_memory(room == Room::None);
         room
     }
 
@@ -70,8 +70,8 @@ impl Executor {
 
     fn free_memory(&mut self, limit: u64) -> Room {
         let data = self.memory();
-        let Some(regions) = &self.node.regions else { return self.shrink_data(limit) };
-        let (metadata, now_ms) = (self.node.keyspace.metadata_memory(), self.writer.now_ms);
+        let Some(regions) = &self.replica.regions else { return self.shrink_data(limit) };
+        let (metadata, now_ms) = (self.replica.keyspace.metadata_memory(), self.writer.now_ms);
         if data + metadata <= limit || self.is_following() {
             regions.pressure.on_room(now_ms);
             return Room::Enough;
@@ -82,7 +82,9 @@ impl Executor {
                 Room::None => Room::None,
                 Room::Enough | Room::Soon => Room::Soon,
             },
-            Metadata::Retained if self.node.keyspace.compact_metadata(0) => self.shrink_data(limit),
+            Metadata::Retained if self.replica.keyspace.compact_metadata(0) => {
+                self.shrink_data(limit)
+            }
             Metadata::Retained if metadata > limit / 2 => Room::None,
             Metadata::Retained => self.shrink_data(limit - metadata),
         }
@@ -91,10 +93,11 @@ impl Executor {
     /// The error for [`Room::None`]. If CRDT metadata is the cause, it names the replicas at fault.
     #[cold]
     pub(super) fn out_of_memory_error(&self) -> CommandError {
-        let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
+        let (keyspace, limit) =
+            (&self.replica.keyspace, self.replica.settings.maxmemory.load(Relaxed));
         let bytes = keyspace.metadata_memory();
-        match &self.node.regions {
-            _ if keyspace.headroom() == 0 || self.node.settings.data_limit() != limit => {
+        match &self.replica.regions {
+            _ if keyspace.headroom() == 0 || self.replica.settings.data_limit() != limit => {
                 CommandError::Detailed(format!(
                     "{OUT_OF_MEMORY} The process has reached its memory limit."
                 ))
@@ -116,7 +119,7 @@ impl Executor {
             return Room::Enough;
         }
         // A cache can be rebuilt, so it goes before any key does and before a write is refused.
-        let caches = self.node.keyspace.caches();
+        let caches = self.replica.keyspace.caches();
         if caches.memory() > 0 {
             caches.shed(excess);
             if self.memory() <= limit {
@@ -125,7 +128,7 @@ impl Executor {
         }
         let begun = self.stopwatch.now();
         let room = self.evict(limit);
-        self.node.timing.on_event(Event::EvictionCycle, self.stopwatch.since(begun));
+        self.replica.timing.on_event(Event::EvictionCycle, self.stopwatch.since(begun));
         room
     }
 
@@ -144,7 +147,8 @@ impl Executor {
     /// Drops the decoded documents that no command has needed lately, and allows the others what
     /// the data leaves of `maxmemory`.
     pub(in crate::worker) fn limit_caches(&self) {
-        let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
+        let (keyspace, limit) =
+            (&self.replica.keyspace, self.replica.settings.maxmemory.load(Relaxed));
         let used = keyspace.memory() + keyspace.caches().memory();
         let is_tight = limit != 0 && used > limit / 10 * 9;
         let idle_ms = if is_tight { TIGHT_CACHE_IDLE_MS } else { CACHE_IDLE_MS };

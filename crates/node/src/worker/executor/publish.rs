@@ -46,7 +46,7 @@ impl Executor {
     pub(super) fn send_publications(&self, publications: Vec<Publication>) {
         for Publication { kind, channel, payload, is_notification } in publications {
             match is_notification {
-                true => self.node.tell(kind, &channel, &payload),
+                true => self.replica.tell(kind, &channel, &payload),
                 false => self.node.broadcast(kind, &channel, &payload, None),
             };
         }
@@ -61,7 +61,7 @@ impl Executor {
         let from = std::mem::replace(&mut self.notified_len, log.len());
         let records: Vec<&[u8]> = log.batch().effects_from(from).collect();
         let last = records.len().saturating_sub(1);
-        let keyspace = &self.node.keyspace;
+        let keyspace = &self.replica.keyspace;
         let mut messages = Vec::new();
         for (at, effects) in records.into_iter().enumerate() {
             let newest = newest.filter(|_| at == last);
@@ -75,7 +75,7 @@ impl Executor {
 
     /// Sends the notifications for part of an unfinished record.
     pub(super) fn notify_of_effects(&mut self, classes: u64, call: Events, changes: &[u8]) {
-        let keyspace = &self.node.keyspace;
+        let keyspace = &self.replica.keyspace;
         let db_of = |table| Some(keyspace.db_of(table));
         let messages = notify::messages(classes, changes, call, db_of);
         self.send_notifications(&messages);
@@ -85,7 +85,7 @@ impl Executor {
         for (channel, payload) in messages {
             // Each replica raises its own notifications, so they are not broadcast.
             if !self.is_nested() {
-                self.node.tell(Kind::Plain, channel, payload);
+                self.replica.tell(Kind::Plain, channel, payload);
                 continue;
             }
             self.publish_message(Kind::Plain, channel, payload);

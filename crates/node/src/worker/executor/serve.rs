@@ -57,14 +57,14 @@ pub(super) fn serve(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) {
         for arrival in std::mem::take(txn.arrivals()) {
             match &arrival {
                 Arrival::Key { table, key } => {
-                    let db = node.keyspace.db_of(*table);
+                    let db = node.replica.keyspace.db_of(*table);
                     if !serve_key(node, txn, (db, key), served) {
                         left.push(arrival);
                     }
                 }
                 Arrival::Swap { a, b } => recheck_all(node, txn, [*a, *b]),
                 Arrival::Flush { table } => {
-                    recheck_all(node, txn, [node.keyspace.db_of(*table); 2]);
+                    recheck_all(node, txn, [node.replica.keyspace.db_of(*table); 2]);
                 }
             }
         }
@@ -75,7 +75,7 @@ pub(super) fn serve(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) {
 /// Schedules every key of these databases that has a blocked client.
 fn recheck_all(node: &Node, txn: &mut Txn<'_>, databases: [u8; 2]) {
     for (db, key) in node.waiters.keys_of(databases) {
-        let table = node.keyspace.table_of(db);
+        let table = node.replica.keyspace.table_of(db);
         txn.arrivals().push(Arrival::Key { table, key });
     }
 }
@@ -88,10 +88,10 @@ fn serve_key(
     (db, key): (u8, &[u8]),
     served: &mut Vec<Served>,
 ) -> bool {
-    if node.regions.is_some() {
+    if node.replica.regions.is_some() {
         node.waiters.on_key(key).iter().for_each(|waiter| withdraw_if_deposed(node, waiter));
     }
-    let place = node.keyspace.key(key);
+    let place = node.replica.keyspace.key(key);
     if !txn.try_reach(db, &place) {
         return false;
     }
@@ -100,7 +100,8 @@ fn serve_key(
     // others.
     for waiter in node.waiters.readers(db, key) {
         let before = txn.record_len();
-        let is_barred = node.follows_redis() && waiter.request.entry.spec.flags.has(Flags::WRITE);
+        let is_barred =
+            node.replica.follows_redis() && waiter.request.entry.spec.flags.has(Flags::WRITE);
         let args = waiter.request.args();
         if is_barred || !waiter.blocking().is_some_and(|it| (it.is_ready)(txn, args, key)) {
             continue;
@@ -112,7 +113,7 @@ fn serve_key(
             served.push(serve_claimed(node, txn, waiter, before));
         }
     }
-    if node.follows_redis() {
+    if node.replica.follows_redis() {
         // A pop is a write, so these clients wait until the cutover.
         return true;
     }
@@ -132,20 +133,20 @@ fn serve_key(
 
 /// Tries to lock all keys of a client's command without waiting.
 fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
-    waiter.request.keys().all(|key| txn.try_reach(waiter.db, &node.keyspace.key(key)))
+    waiter.request.keys().all(|key| txn.try_reach(waiter.db, &node.replica.keyspace.key(key)))
 }
 
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
     let answer = run_for(node, txn, &waiter);
-    let notifies = event_classes::is_on(node.settings.notify.load(Relaxed));
+    let notifies = event_classes::is_on(node.replica.settings.notify.load(Relaxed));
     let changes = if notifies { txn.effects_since(before) } else { &[] }.to_vec();
     Served { waiter, answer, changes }
 }
 
 /// The stripes of all keys of a client's command.
 fn stripes(node: &Node, waiter: &Waiter) -> impl Iterator<Item = StripeId> {
-    let (keyspace, db) = (&node.keyspace, waiter.db);
+    let (keyspace, db) = (&node.replica.keyspace, waiter.db);
     waiter.request.keys().map(move |key| StripeId::of(keyspace, db, &keyspace.key(key)))
 }
 
@@ -189,12 +190,16 @@ impl Executor {
             self.writer.arrivals.clear();
         }
         let node = Arc::clone(&self.node);
-        let classes = node.settings.notify.load(Relaxed);
+        let classes = node.replica.settings.notify.load(Relaxed);
         while let Some(arrival) = self.writer.arrivals.first() {
             self.stripes.clear();
             if let Arrival::Key { table, key } = arrival {
-                let db = node.keyspace.db_of(*table);
-                self.stripes.push(StripeId::of(&node.keyspace, db, &node.keyspace.key(key)));
+                let db = node.replica.keyspace.db_of(*table);
+                self.stripes.push(StripeId::of(
+                    &node.replica.keyspace,
+                    db,
+                    &node.replica.keyspace.key(key),
+                ));
                 for waiter in node.waiters.readers(db, key) {
                     self.stripes.extend(stripes(&node, &waiter));
                 }
@@ -203,7 +208,8 @@ impl Executor {
                     self.stripes.extend(first.iter().flat_map(|waiter| stripes(&node, waiter)));
                 }
             }
-            let mut txn = Txn::several(&node.keyspace, &mut self.writer, 0, &mut self.stripes);
+            let mut txn =
+                Txn::several(&node.replica.keyspace, &mut self.writer, 0, &mut self.stripes);
             serve(&node, &mut txn, &mut self.served);
             let written = txn.commit().written;
             if event_classes::is_on(classes) {
@@ -251,13 +257,13 @@ mod tests {
         test.check(&mut first, &[("BLMOVE from to LEFT LEFT 0", "")]);
         test.check(&mut second, &[("BLPOP from 0", "")]);
         let node = Arc::clone(&test.node);
-        let (from, to) = (node.keyspace.key(b"from"), node.keyspace.key(b"to"));
+        let (from, to) = (node.replica.keyspace.key(b"from"), node.replica.keyspace.key(b"to"));
         let mut elsewhere = Writer::new(1, 1);
-        let busy = Txn::single(&node.keyspace, &mut elsewhere, 0, &to);
+        let busy = Txn::single(&node.replica.keyspace, &mut elsewhere, 0, &to);
 
         let worker = &mut test.workers[0].executor;
         worker.begin_turn(START_MS);
-        let mut txn = Txn::single(&node.keyspace, &mut worker.writer, 0, &from);
+        let mut txn = Txn::single(&node.replica.keyspace, &mut worker.writer, 0, &from);
         txn.edit_list(&from).expect("the key is missing").push(b"x");
         serve(&node, &mut txn, &mut worker.served);
         txn.commit();

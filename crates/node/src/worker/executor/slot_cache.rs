@@ -85,12 +85,12 @@ impl Executor {
     /// Whether the table or a follower's holdings have changed since they were loaded.
     #[inline]
     pub(super) fn are_slots_stale(&self) -> bool {
-        (self.node.sharding.version(), self.holdings_version())
+        (self.replica.sharding.version(), self.holdings_version())
             != (self.slots.version, self.slots.holdings_version)
     }
 
     fn holdings_version(&self) -> Option<u64> {
-        self.writer.following_ms.map(|_| self.node.keyspace.catalog().version(Namespace::Slots))
+        self.writer.following_ms.map(|_| self.replica.keyspace.catalog().version(Namespace::Slots))
     }
 
     /// Reloads the table if it is stale. Call it after entering the gate and reading the role.
@@ -103,16 +103,17 @@ impl Executor {
 
     #[cold]
     fn load_slots(&mut self) {
-        let (version, holdings_version) = (self.node.sharding.version(), self.holdings_version());
-        let table = self.node.sharding.table();
-        let holdings = holdings_version.and_then(|_| stored_holdings(&self.node.keyspace));
+        let (version, holdings_version) =
+            (self.replica.sharding.version(), self.holdings_version());
+        let table = self.replica.sharding.table();
+        let holdings = holdings_version.and_then(|_| stored_holdings(&self.replica.keyspace));
         let readable = table.as_ref().map(|table| match holdings_version {
             None => table.owned,
             Some(_) => table.readable(holdings.unwrap_or(Holdings::initial(table.own))),
         });
         let lacks_map = table.is_none()
             && holdings.is_some_and(|holdings| holdings.slots != SlotSet::ALL)
-            && self.node.control_plane.is_managed();
+            && self.replica.control_plane.is_managed();
         let homes = table.iter().flat_map(|table| &table.leaders);
         let homes = homes.map(|(shard, leader)| (*shard, Arc::new(Home::from(leader)))).collect();
         self.writer.hidden = readable.map(|slots| SlotSet::ALL.without(slots).bits());

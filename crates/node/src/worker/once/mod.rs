@@ -51,7 +51,7 @@ impl Worker {
         if !entry.spec.flags.has(Flags::WRAPS) {
             return None;
         }
-        let level = self.node.feature_level.check(entry.spec.level, &entry.full_name);
+        let level = self.replica.feature_level.check(entry.spec.level, &entry.full_name);
         level.err().or_else(|| Some(self.check_once(args).err()?.text().into()))
     }
 
@@ -176,7 +176,7 @@ impl Worker {
         };
         // A script may have selected another database.
         txn.select(session.db);
-        let deadline = txn.now_ms() + self.node.settings.once_ttl_ms.load(Relaxed);
+        let deadline = txn.now_ms() + self.replica.settings.once_ttl_ms.load(Relaxed);
         // Clients retry -OOM with the same id.
         let is_refusal = result
             .as_ref()

@@ -75,7 +75,7 @@ impl Worker {
         let QueuedCall { entry, db, args } = call;
         let (reply_key, ttl_ms) = if entry.spec.flags.has(Flags::WRAPS) {
             let (name, _) = ReplyKey::identify(session.login.name(), self.check_once(args).ok()?);
-            (name, self.node.settings.once_ttl_ms.load(Relaxed))
+            (name, self.replica.settings.once_ttl_ms.load(Relaxed))
         } else if entry.has(Traits::IDEMPOTENCE_KEY) {
             // Parsing locks no key and writes no reply.
             let mut reader = self.executor.parser();
@@ -120,10 +120,12 @@ impl Worker {
     fn is_ready(&mut self, reserved: Reserved, term: Term) -> Result<bool, CommandError> {
         let (since_ms, timeout_ms, error) = match reserved {
             Reserved::Unnecessary => return Ok(true),
-            Reserved::Held(_, lsn) if self.node.confirmed(term) >= Some(lsn) => return Ok(true),
-            Reserved::Held(since_ms, _) => {
-                (since_ms, self.node.settings.freshness.ack_timeout_ms.load(Relaxed), UNCONFIRMED)
-            }
+            Reserved::Held(_, lsn) if self.replica.confirmed(term) >= Some(lsn) => return Ok(true),
+            Reserved::Held(since_ms, _) => (
+                since_ms,
+                self.replica.settings.freshness.ack_timeout_ms.load(Relaxed),
+                UNCONFIRMED,
+            ),
             Reserved::InDoubt(since_ms) => (since_ms, DOUBT_WAIT_MS, CommandError::IN_DOUBT),
         };
         if timeout_ms != 0 && self.now_ms().abs_diff(since_ms) >= timeout_ms {

@@ -43,7 +43,7 @@ impl Router<'_> {
     pub(in crate::worker) fn reads_from_replicas(&self, session: &Session) -> bool {
         let has_quorums = session.needs_replicas(self.node) != [false; 2];
         let is_partial =
-            self.node.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated());
+            self.replica.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated());
         (has_quorums || is_partial) && !is_planted(Defect::QuorumsNotForwarded)
     }
 }

@@ -26,7 +26,7 @@ impl Router<'_> {
             return false;
         }
         // The level is read last, because its rise is what ends the wait.
-        let outlook = self.node.feature_level.outlook(self.node.control_plane.lease.now_ms());
+        let outlook = self.replica.feature_level.outlook(self.replica.control_plane.lease.now_ms());
         self.executor.refresh_feature_level();
         let waits = match outlook {
             _ if !may_lack_level(self.executor.feature_level(), entry, args) => false,
@@ -42,11 +42,11 @@ impl Router<'_> {
 
     /// Whether a node that knows no member yet may be about to reach its leader.
     fn expects_leader(&mut self) -> bool {
-        if self.node.control_plane.is_managed() {
-            return !self.node.replication.is_leading() && self.may_wait_for_leader();
+        if self.replica.control_plane.is_managed() {
+            return !self.replica.replication.is_leading() && self.may_wait_for_leader();
         }
         // A REPLICAOF follower waits until an attempt to connect fails.
-        self.node.replication.leader().is_some_and(|link| link.trouble.is_none())
+        self.replica.replication.leader().is_some_and(|link| link.trouble.is_none())
     }
 }
 

@@ -43,7 +43,7 @@ impl Router<'_> {
         if session.restrictions.has(Restrictions::IN_MULTI) {
             return self.route_in_transaction(session, command);
         }
-        let writes = self.node.settings.freshness.follower_writes();
+        let writes = self.replica.settings.freshness.follower_writes();
         let (forwards, watches) = (writes == FollowerWrites::Forward, session.needs_leader());
         match kind {
             Kind::Local if self.alters_shared_policy(entry, args) => {
@@ -79,15 +79,15 @@ impl Router<'_> {
     /// replica does.
     fn redirect_to_leader(&self, session: &Session, command: Command<'_>) -> Option<Route> {
         let is_redirected = session.record.follows_redirects.load(Relaxed)
-            && self.node.settings.freshness.follower_writes() == FollowerWrites::Readonly
+            && self.replica.settings.freshness.follower_writes() == FollowerWrites::Readonly
             && self.executor.slots().table.is_none()
             && match command.kind {
                 Kind::Write if !command.entry.runs_script() => true,
                 Kind::Write | Kind::Read | Kind::Scan => !session.is_readonly(),
                 _ => false,
             };
-        let link = is_redirected.then(|| self.node.replication.leader())??;
-        let port = self.node.leader_port_for_client(&link, session.record.local);
+        let link = is_redirected.then(|| self.replica.replication.leader())??;
+        let port = self.replica.leader_port_for_client(&link, session.record.local);
         Some(Route::Redirect(format!("REDIRECT {}:{port}", link.host).into()))
     }
 
@@ -96,7 +96,7 @@ impl Router<'_> {
         if self.node.proxy.get().is_some() {
             return self.route_to_leader(kind);
         }
-        let settings = &self.node.settings;
+        let settings = &self.replica.settings;
         if !self.state.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
             return Route::refuse(STALE);
         }
@@ -117,7 +117,7 @@ impl Router<'_> {
 
     /// A command after forwarded ones is forwarded too, or waits for their replies.
     fn route_behind_forwarded(&mut self, session: &Session, kind: Kind) -> Route {
-        let writes = self.node.settings.freshness.follower_writes();
+        let writes = self.replica.settings.freshness.follower_writes();
         let goes = match kind {
             Kind::Read | Kind::FollowerRead | Kind::Asks => true,
             Kind::Write | Kind::Watch => writes == FollowerWrites::Forward,
@@ -146,7 +146,7 @@ impl Router<'_> {
     /// forms stay local: they have to work while there is no leader.
     fn alters_shared_policy(&self, entry: &Entry, args: Args<'_>) -> bool {
         entry.full_name == "keyspace|alter"
-            && policy::is_shared(self.node)
+            && policy::is_shared(self.replica)
             && args.iter().skip(3).step_by(2).any(|name| policy::replicated(name).is_some())
     }
 
@@ -156,9 +156,9 @@ impl Router<'_> {
         command: Command<'_>,
         writes: FollowerWrites,
     ) -> Route {
-        match self.node.replication.leader() {
+        match self.replica.replication.leader() {
             Some(link) if writes == FollowerWrites::Moved => {
-                let port = self.node.leader_port_for_client(&link, session.record.local);
+                let port = self.replica.leader_port_for_client(&link, session.record.local);
                 Route::moved(first_slot(command), &link.host, port)
             }
             _ => Route::refuse(READONLY),

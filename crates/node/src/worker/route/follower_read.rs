@@ -27,7 +27,7 @@ pub enum ReadRoute {
 impl Router<'_> {
     /// Routes a read. Call it within a turn.
     pub(crate) fn route_read(&mut self, session: &mut Session) -> ReadRoute {
-        let consistency = session.consistency(&self.node.settings);
+        let consistency = session.consistency(&self.replica.settings);
         let verdict = match consistency {
             _ if self.executor.slots().lacks_map() => ReadRoute::Forward,
             Consistency::Session => self.route_session_read(session),
@@ -36,7 +36,7 @@ impl Router<'_> {
         };
         match (verdict, &mut session.freshness) {
             (ReadRoute::Wait, _) => {
-                let timeout_ms = self.node.settings.freshness.session_wait_ms.load(Relaxed);
+                let timeout_ms = self.replica.settings.freshness.session_wait_ms.load(Relaxed);
                 self.wait_or_forward(session, timeout_ms)
             }
             (verdict, Some(freshness)) => {
@@ -53,7 +53,8 @@ impl Router<'_> {
             return ReadRoute::Lost;
         }
         let freshness = session.freshness.get_or_insert_default();
-        let probed = freshness.is_probed(&self.node.sessions.probes, self.state.follower.applied);
+        let probed =
+            freshness.is_probed(&self.replica.sessions.probes, self.state.follower.applied);
         let clock = match probed {
             Some(true) => SessionClock::At(seen),
             _ => SessionClock::Unknown,
@@ -68,7 +69,7 @@ impl Router<'_> {
     /// Routes a bounded-staleness read. A follower that may be too stale probes the leader, and one
     /// that lags beyond the configured limit does not serve the read.
     fn route_bounded_read(&mut self, bound_ms: u64) -> ReadRoute {
-        let limits = self.node.settings.replication.lag_limits();
+        let limits = self.replica.settings.replication.lag_limits();
         let behind = self.state.follower.leader_end.0.saturating_sub(self.state.follower.applied.0);
         if limits.records != 0 && behind > limits.records {
             return ReadRoute::Forward;
@@ -82,7 +83,7 @@ impl Router<'_> {
     }
 
     pub(super) fn ask_for_probe(&self) {
-        self.node.replication.orders.put(PeerCommand::Probe);
+        self.replica.replication.orders.put(PeerCommand::Probe);
         self.node.post.wake_peers();
     }
 
@@ -125,7 +126,7 @@ impl Worker {
     /// would.
     pub fn route_token(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Option<Flow> {
         if session.is_probe_done()
-            || session.consistency(&self.node.settings) != Consistency::Session
+            || session.consistency(&self.replica.settings) != Consistency::Session
         {
             return None;
         }

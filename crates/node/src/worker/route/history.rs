@@ -36,13 +36,13 @@ impl Router<'_> {
             return None;
         }
         session.notice_reloads(self.node);
-        let replication = &self.node.replication;
+        let replication = &self.replica.replication;
         // Read before the role, so that a follower's generation is never recorded.
         let generation = replication.role_generation();
         let is_leading = replication.is_leading();
         let is_guarded = Kind::of(entry) != Kind::Asks
             && needs_leader(session, entry)
-            && session.consistency(&self.node.settings) == Consistency::Session;
+            && session.consistency(&self.replica.settings) == Consistency::Session;
         if !is_leading && !is_guarded {
             return None;
         }
@@ -50,7 +50,9 @@ impl Router<'_> {
         let checked = self.check_session(session).and_then(|()| self.check_claim(session));
         let Err(text) = checked else {
             // The reply to a forwarded command can still advance the session.
-            if is_leading && !is_in_flight && self.node.replication.role_generation() == generation
+            if is_leading
+                && !is_in_flight
+                && self.replica.replication.role_generation() == generation
             {
                 session.history.checked_generation = generation as u16;
             }
@@ -59,7 +61,7 @@ impl Router<'_> {
         if !is_guarded {
             return None;
         }
-        let timeout_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let timeout_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         if text == UNDECIDED
             && !is_leading
             && self.is_probing_for(session)
@@ -88,8 +90,8 @@ impl Router<'_> {
     /// Refuses an unverified token that the leader would not verify either. Below feature level 3,
     /// forwarded commands carry no tokens.
     fn check_claim(&self, session: &Session) -> Result<(), &'static str> {
-        let is_checked_by_leader = self.node.replication.is_leading()
-            || self.node.feature_level.required() >= FeatureLevel::V0_3;
+        let is_checked_by_leader = self.replica.replication.is_leading()
+            || self.replica.feature_level.required() >= FeatureLevel::V0_3;
         if session.claim().is_some() && !is_checked_by_leader { Err(UNDECIDED) } else { Ok(()) }
     }
 
@@ -105,7 +107,7 @@ impl Router<'_> {
     /// # Errors
     /// [`LOST`], [`UNDECIDED`], or [`BEYOND_LOG`] for an unverified token, which is then forgotten.
     pub fn check_session(&mut self, session: &mut Session) -> Result<(), &'static str> {
-        let is_leading = self.node.replication.is_leading();
+        let is_leading = self.replica.replication.is_leading();
         session.notice_reloads(self.node);
         if is_leading && !session.has_clock() {
             return Ok(());
@@ -143,11 +145,11 @@ impl Router<'_> {
     /// Verifies a token's position. A follower probes its leader if necessary; call this again
     /// after a wakeup.
     pub fn verify_position(&mut self, session: &mut Session, position: Position) -> Verdict {
-        if self.node.replication.is_leading() {
+        if self.replica.replication.is_leading() {
             self.refresh_follower();
             return self.history(None).verify(position);
         }
-        let probe = session.verification(position, &self.node.sessions.probes);
+        let probe = session.verification(position, &self.replica.sessions.probes);
         // The epoch table must be at least as new as the probe's answer.
         self.refresh_follower();
         let answer = if let ProbeState::Answered(end) = probe { Some(end) } else { None };
@@ -163,8 +165,8 @@ impl Router<'_> {
     fn history(&self, probe_answer: Option<Lsn>) -> History<'_> {
         let view = &self.state.follower;
         let (epochs, visible) = (&view.epochs, view.applied);
-        if self.node.replication.is_leading() {
-            let is_current = self.node.control_plane.lease.expired_for_ms().is_none();
+        if self.replica.replication.is_leading() {
+            let is_current = self.replica.control_plane.lease.expired_for_ms().is_none();
             return History { epochs, visible, is_current, leader_end: Some(visible) };
         }
         let visible = if view.is_ready { visible } else { Lsn::ZERO };

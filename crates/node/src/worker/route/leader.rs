@@ -30,7 +30,7 @@ impl Router<'_> {
         if session.watched_shards().is_none() && session.slot_watch().is_none() {
             session.abandon_leader();
         }
-        let has_expired = self.node.control_plane.lease.expired_for_ms().is_some();
+        let has_expired = self.replica.control_plane.lease.expired_for_ms().is_some();
         if has_expired && needs_leader(session, command.entry) {
             return Some(self.wait_for_leader(LEASE_EXPIRED));
         }
@@ -65,23 +65,23 @@ impl Router<'_> {
 
     /// Whether a command may keep waiting for a leader, or for the leader's followers.
     pub(in crate::worker) fn may_wait_for_leader(&mut self) -> bool {
-        if !self.node.control_plane.is_managed() {
+        if !self.replica.control_plane.is_managed() {
             return false;
         }
         let now_ms = self.executor.now_ms();
         let since_ms = *self.state.unled_since_ms.get_or_insert(now_ms);
         self.expect_change();
-        let wait_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let wait_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         now_ms.saturating_sub(since_ms) < wait_ms
     }
 
     /// Resets the no-leader timer once there is a leader.
     #[cold]
     pub(super) fn notice_leader(&mut self) {
-        let led = match self.node.replication.role() {
+        let led = match self.replica.replication.role() {
             Role::Leading => {
-                let has_expired = self.node.control_plane.lease.expired_for_ms().is_some();
-                !has_expired && !self.node.replication.is_blocked()
+                let has_expired = self.replica.control_plane.lease.expired_for_ms().is_some();
+                !has_expired && !self.replica.replication.is_blocked()
             }
             Role::Following => self.state.follower.leader.is_some(),
             Role::Recovering | Role::Loading | Role::Deposed => false,

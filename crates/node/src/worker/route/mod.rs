@@ -152,7 +152,7 @@ impl Route {
 impl Router<'_> {
     /// Decides where a command runs.
     fn route(&mut self, session: &mut Session, command: Command<'_>) -> Route {
-        if self.node.settings.replication.is_witness() {
+        if self.replica.settings.replication.is_witness() {
             return leader::route_idle(session, command, WITNESS);
         }
         if let Some(route) = self.route_on_proxy(session, command) {
@@ -161,7 +161,7 @@ impl Router<'_> {
         if let Some(route) = self.route_by_slot(session, command) {
             return route;
         }
-        let role = self.node.replication.role();
+        let role = self.replica.replication.role();
         if role != Role::Leading && self.ends_wait(session, command) {
             return Route::refuse(UNBLOCKED);
         }
@@ -180,12 +180,12 @@ impl Router<'_> {
                 }
             }
             Role::Following => self.route_following(session, command),
-            Role::Loading if self.node.replication.leader().is_some() => {
+            Role::Loading if self.replica.replication.leader().is_some() => {
                 self.route_following(session, command)
             }
             Role::Loading => leader::route_idle(session, command, LOADING),
             Role::Recovering => leader::route_idle(session, command, RECOVERING),
-            Role::Deposed if self.node.control_plane.is_managed() => {
+            Role::Deposed if self.replica.control_plane.is_managed() => {
                 self.route_without_leader(session, command)
             }
             Role::Deposed => leader::route_idle(session, command, DEPOSED),
@@ -196,6 +196,7 @@ impl Router<'_> {
     /// certainly has the awaited record.
     fn ends_wait(&self, session: &mut Session, command: Command<'_>) -> bool {
         let waiting = session.waiting.take_if(|_| command.kind == Kind::Asks);
-        waiting.is_some_and(|it| it.target > self.node.replication.final_commit(it.role_generation))
+        waiting
+            .is_some_and(|it| it.target > self.replica.replication.final_commit(it.role_generation))
     }
 }

@@ -25,8 +25,9 @@ const LEASE_EXPIRED_MS_MAX: u64 = 300;
 impl Worker {
     /// Whether this node runs the commands that other nodes forward to it.
     pub fn serves_peers(&self) -> bool {
-        let expired_ms = self.node.control_plane.lease.expired_for_ms();
-        self.node.replication.is_leading() && expired_ms.is_none_or(|ms| ms < LEASE_EXPIRED_MS_MAX)
+        let expired_ms = self.replica.control_plane.lease.expired_for_ms();
+        self.replica.replication.is_leading()
+            && expired_ms.is_none_or(|ms| ms < LEASE_EXPIRED_MS_MAX)
     }
 
     /// Refuses a forwarded command if this node is not the leader, or its role generation has
@@ -39,7 +40,7 @@ impl Worker {
     ) -> Option<Flow> {
         let role_generation =
             session.freshness.as_ref().and_then(|freshness| freshness.peer_generation)?;
-        let replication = &self.node.replication;
+        let replication = &self.replica.replication;
         if replication.role_generation() == role_generation && self.serves_peers() {
             return None;
         }
@@ -68,7 +69,7 @@ impl Worker {
         if let Some(flow) = self.refuse_peer(session, out) {
             return flow;
         }
-        let last = self.node.keyspace.sequencer().last_lsn();
+        let last = self.replica.keyspace.sequencer().last_lsn();
         session.break_transaction();
         self.reply_not_done(session, last, out);
         self.executor.depend_on(last);
@@ -82,7 +83,7 @@ impl Worker {
         else {
             return false;
         };
-        self.reply_not_done(session, self.node.replication.final_commit(role_generation), out);
+        self.reply_not_done(session, self.replica.replication.final_commit(role_generation), out);
         true
     }
 
@@ -97,7 +98,7 @@ impl Worker {
             }
             Reply::new(out, session.protocol).error(STOPPED);
         }
-        let replication = &self.node.replication;
+        let replication = &self.replica.replication;
         let text = match committed {
             Lsn::ZERO => format!("{NOT_DONE} this node is no longer the leader"),
             last => {

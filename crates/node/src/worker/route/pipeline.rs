@@ -28,7 +28,7 @@ impl Router<'_> {
         Command { entry, args, kind, .. }: Command<'_>,
     ) -> Option<Shards> {
         if self.executor.slots().table.is_none() {
-            self.node.regions.as_ref()?.quorum.replication_factor()?;
+            self.replica.regions.as_ref()?.quorum.replication_factor()?;
         }
         let is_plain = matches!(kind, Kind::Read | Kind::Write)
             && !entry.spec.flags.has(Flags::BLOCKING)
@@ -39,7 +39,7 @@ impl Router<'_> {
             || session.routes().is_sequential;
         let shards: Shards =
             entry.key_indexes(args).map(|at| shard_of_slot(slot_of(args.get(at)))).collect();
-        let fans_out = self.node.replication.is_leading() || self.node.proxy.get().is_some();
+        let fans_out = self.replica.replication.is_leading() || self.node.proxy.get().is_some();
         (is_plain && !is_ordered && !shards.is_empty() && fans_out).then_some(shards)
     }
 
@@ -52,7 +52,7 @@ impl Router<'_> {
         shards: Shards,
     ) -> Option<Flow> {
         let pinned = session.routes().node_of(shards);
-        let is_free = self.node.regions.is_some() && pinned.is_none_or(|it| it == self.node.id);
+        let is_free = self.replica.regions.is_some() && pinned.is_none_or(|it| it == self.node.id);
         let preferred = pinned.or(command.preferred);
         let route =
             self.route(session, Command { preferred, is_behind_others: !is_free, ..command });
@@ -111,7 +111,11 @@ impl Router<'_> {
     fn pin(&self, session: &mut Session, to: NodeId, is_replica: bool, shards: Shards) -> bool {
         let shares_keys = is_replica
             && to != self.node.id
-            && self.node.regions.as_ref().is_some_and(|it| !it.shards().among(shards).is_empty());
+            && self
+                .replica
+                .regions
+                .as_ref()
+                .is_some_and(|it| !it.shards().among(shards).is_empty());
         let routes = session.routes();
         routes.follows_local_writes |= shares_keys;
         routes.try_pin(to, shards)

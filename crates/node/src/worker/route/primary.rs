@@ -36,7 +36,9 @@ impl Router<'_> {
     ) -> Route {
         let Command { entry, args, kind, .. } = command;
         let is_routed = !self.executor.is_nested() && !command.is_queued;
-        let Some(regions) = self.node.regions.as_ref().filter(|_| is_routed) else { return LOCAL };
+        let Some(regions) = self.replica.regions.as_ref().filter(|_| is_routed) else {
+            return LOCAL;
+        };
         let watched = session.watched_shards().map(|(shards, _)| shards);
         let needs_primary = match (kind, session.queue()) {
             // A replica refuses an `mg` that turns out to need a token, unless it is the primary.
@@ -57,7 +59,7 @@ impl Router<'_> {
             _ => return LOCAL,
         };
         if watched.is_none()
-            && !(needs_primary && regions.serializes(self.node, session.quorums(self.node)))
+            && !(needs_primary && regions.serializes(self.replica, session.quorums(self.node)))
         {
             return LOCAL;
         }
@@ -72,7 +74,8 @@ impl Router<'_> {
         if shards.is_empty() || !has_one_primary(shards) {
             return LOCAL;
         }
-        let is_redirected = self.node.settings.freshness.follower_writes() == FollowerWrites::Moved
+        let is_redirected = self.replica.settings.freshness.follower_writes()
+            == FollowerWrites::Moved
             && kind == Kind::Write
             && !regions.quorum.served().includes(shards);
         let is_watched = watched.is_some_and(|it| !it.among(shards).is_empty());
@@ -93,7 +96,7 @@ impl Router<'_> {
         shards: Shards,
     ) -> Route {
         let (node, kind) = (self.node, command.kind);
-        let regions = node.regions.as_ref().expect("only leaderless nodes have primaries");
+        let regions = node.replica.regions.as_ref().expect("only leaderless nodes have primaries");
         if regions.quorum.served().includes(shards)
             && let Some(lack) = regions.quorum.unavailable(session.quorums(node), shards)
         {
@@ -102,7 +105,7 @@ impl Router<'_> {
                 false => Route::refuse(format!("NOQUORUM {lack}; nothing was done")),
             };
         }
-        let route = regions.route_conditional(node, shards, !session.is_from_member());
+        let route = regions.route_conditional(&node.replica, shards, !session.is_from_member());
         let (primary, term) = match route {
             PrimaryRoute::Local(term) => (regions.map().own(), Some(term)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
@@ -118,7 +121,7 @@ impl Router<'_> {
             .watched_shards()
             .is_some_and(|(it, at)| !it.among(shards).is_empty() && at != primary);
         if kind == Kind::End
-            && (has_moved || session.has_lost_watch(node.replication.role_generation()))
+            && (has_moved || session.has_lost_watch(node.replica.replication.role_generation()))
         {
             return Route::AbortWatched;
         }
@@ -147,7 +150,7 @@ impl Router<'_> {
     /// After a step-down, sends the clients that are blocked here to the new primary. On a member
     /// that is leaving, ends their wait.
     pub(in crate::worker) fn reroute_blocked_clients(&mut self) {
-        let Some(regions) = &self.node.regions else { return };
+        let Some(regions) = &self.replica.regions else { return };
         let step_downs = regions.quorum_core().primaries.step_downs();
         let is_leaving = matches!(
             regions.map().participation(),
@@ -180,9 +183,10 @@ fn fenced_shards(regions: &Regions, session: &Session, command: Command<'_>) -> 
 /// Makes a blocked client run its command again if its term is over or this member now refuses the
 /// command. Serving it would remove an element without the other replicas ever confirming that.
 pub(in crate::worker) fn withdraw_if_deposed(node: &Node, waiter: &Waiter) {
-    let Some(regions) = &node.regions else { return };
+    let Some(regions) = &node.replica.regions else { return };
     let is_deposed = waiter.term.is_some_and(|it| !regions.quorum_core().primaries.is_active(it));
-    let is_refused = multi_leader::refusal(node, regions, &waiter.request.entry.spec).is_some();
+    let is_refused =
+        multi_leader::refusal(&node.replica, regions, &waiter.request.entry.spec).is_some();
     if (is_deposed || is_refused) && waiter.claim(State::Withdrawn) {
         node.post.post(waiter.address.worker, Mail::Resume(waiter.address));
     }

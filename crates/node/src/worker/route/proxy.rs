@@ -82,7 +82,7 @@ impl Router<'_> {
             return LOCAL;
         }
         drop(view);
-        let timeout_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let timeout_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         if self.wait_or_forward(session, timeout_ms) != ReadRoute::Wait {
             return Route::refuse(NO_FEED);
         }
@@ -93,13 +93,13 @@ impl Router<'_> {
     fn is_foreign_token(&self, proxy: &Proxy, token: &[u8]) -> bool {
         Token::decode(token).is_ok_and(|token| {
             let is_empty = token.position.lsn == Lsn::ZERO && token.clock.ends().len() == 0;
-            let own = (self.node.replication.cluster(), proxy.view().region);
+            let own = (self.replica.replication.cluster(), proxy.view().region);
             (token.cluster, token.region) != own && !is_empty
         })
     }
 
     fn may_read_from_follower(&self, session: &Session, command: Command<'_>) -> bool {
-        let (Command { entry, kind, .. }, settings) = (command, &self.node.settings);
+        let (Command { entry, kind, .. }, settings) = (command, &self.replica.settings);
         settings.proxy.reads_from_replica()
             && kind == Kind::Read
             && matches!(entry.run, Run::Data(..))

@@ -59,11 +59,11 @@ impl Router<'_> {
             shards.unwrap_or(Shards::COMMON).iter().map(Shards::from).any(needs_no_peer)
         };
         let is_sole = writes <= 1
-            || writes == LOCAL && self.node.regions.as_ref().is_some_and(is_alone_in_zone);
+            || writes == LOCAL && self.replica.regions.as_ref().is_some_and(is_alone_in_zone);
         if is_sole != session.sole_copies.is_some()
             && is_write(session, entry, kind_for_quorums(entry))
         {
-            let permit = is_sole.then(|| self.node.rejoin.permit_sole_copies()).transpose();
+            let permit = is_sole.then(|| self.replica.rejoin.permit_sole_copies()).transpose();
             session.sole_copies = permit.map_err(|error| {
                 format!("MISCONF cannot delete the file node.replicated: {error}; nothing was done")
             })?;
@@ -77,7 +77,7 @@ impl Router<'_> {
         session: &mut Session,
         entry: &'static Entry,
     ) -> Option<Route> {
-        let regions = self.node.regions.as_ref()?;
+        let regions = self.replica.regions.as_ref()?;
         let Quorums { reads, writes } = session.quorums(self.node);
         if let Err(text) = self.note_sole_copies(session, entry, writes) {
             return Some(Route::refuse(text));
@@ -111,7 +111,7 @@ impl Router<'_> {
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
         if let Some(lack) = regions.quorum.unavailable(needed, shards) {
             // With sloppy quorums, nodes in any zone can stand in for unreachable replicas.
-            let is_sloppy = self.node.settings.replication.sloppy.load(Relaxed);
+            let is_sloppy = self.replica.settings.replication.sloppy.load(Relaxed);
             let may_come =
                 !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
             if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session)
@@ -122,7 +122,7 @@ impl Router<'_> {
             return Some(Route::refuse(text));
         }
         // Read after the command arrived, as a lease check requires.
-        let steady_ms = self.node.control_plane.lease.now_ms();
+        let steady_ms = self.replica.control_plane.lease.now_ms();
         if is_write {
             regions.quorum.on_write(shards, steady_ms);
         }
@@ -143,7 +143,7 @@ impl Router<'_> {
     /// Delays a command until a read quorum has sent everything that it held for these shards when
     /// the command arrived.
     fn await_answers(&mut self, session: &mut Session, reads: u8, shards: Shards) -> Option<Route> {
-        let regions = self.node.regions.as_ref()?;
+        let regions = self.replica.regions.as_ref()?;
         let (is_pipelined, is_primary) = (session.is_pipelined, session.term().is_some());
         let in_flight = session.shards_in_flight(self.node.id);
         let freshness = session.freshness.get_or_insert_default();
@@ -175,7 +175,7 @@ impl Router<'_> {
             return Some(Route::Wait);
         }
         session.on_received();
-        let quorum = &self.node.regions.as_ref()?.quorum;
+        let quorum = &self.replica.regions.as_ref()?.quorum;
         let text = format!(
             "NOQUORUM {} to read, but too few responded in time; nothing was done",
             quorum.need(reads),
@@ -196,7 +196,7 @@ impl Router<'_> {
 
     /// Whether the command may keep waiting for other replicas. The wait has a timeout.
     pub(super) fn waits_for_others(&mut self, session: &mut Session) -> bool {
-        let timeout_ms = match self.node.settings.freshness.ack_timeout_ms.load(Relaxed) {
+        let timeout_ms = match self.replica.settings.freshness.ack_timeout_ms.load(Relaxed) {
             0 => u64::MAX,
             millis => millis,
         };

@@ -27,7 +27,7 @@ impl Worker {
         if !self.executor.may_touch_data() {
             return Some(Flow::Retry);
         }
-        let replication = &self.node.replication;
+        let replication = &self.replica.replication;
         let cluster = replication.cluster();
         if replication.role_generation() != generation || !self.node.serves_proxy_reads() {
             return Some(dismiss(session, out));

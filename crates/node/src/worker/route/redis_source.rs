@@ -15,7 +15,7 @@ use crate::worker::executor::READONLY;
 impl Router<'_> {
     /// Returns `None` if the command may proceed. A follower leaves writes to its leader to refuse.
     pub(super) fn redis_source_obstacle(&self, session: &Session, entry: &Entry) -> Option<Route> {
-        if !self.node.follows_redis() {
+        if !self.replica.follows_redis() {
             return None;
         }
         let queue = session.queue().filter(|_| entry.is_exec());
@@ -23,9 +23,9 @@ impl Router<'_> {
         let reads = flags.has(Flags::READONLY)
             || queue.map_or(entry.runs_script(), |queue| queue.runs_script());
         let writes = queue.map_or(entry.surely_writes(), |queue| queue.surely_writes());
-        let text = if writes && self.node.replication.is_leading() {
+        let text = if writes && self.replica.replication.is_leading() {
             READONLY
-        } else if reads && self.node.is_loading_from_redis() {
+        } else if reads && self.replica.is_loading_from_redis() {
             LOADING
         } else if reads && self.refuses_stale_redis_data() {
             STALE
@@ -37,8 +37,8 @@ impl Router<'_> {
 
     /// Only the node that runs the link knows whether it is up.
     fn refuses_stale_redis_data(&self) -> bool {
-        !self.node.settings.replication.serve_stale_data.load(Relaxed)
-            && self.node.redis.status().phase() != LinkPhase::Streaming
-            && self.node.own_redis_source().is_some()
+        !self.replica.settings.replication.serve_stale_data.load(Relaxed)
+            && self.replica.redis.status().phase() != LinkPhase::Streaming
+            && self.replica.own_redis_source().is_some()
     }
 }

@@ -42,7 +42,7 @@ impl Router<'_> {
     ) -> Route {
         let Command { entry, args, kind, .. } = command;
         let local = |shards| Route::Local(Scope { shards, term });
-        let Some(regions) = self.node.regions.as_ref().filter(|it| it.map().copies().is_some())
+        let Some(regions) = self.replica.regions.as_ref().filter(|it| it.map().copies().is_some())
         else {
             return local(None);
         };
@@ -74,7 +74,7 @@ impl Router<'_> {
         let may_split = is_about_all || policy == Some("multi_shard");
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
         let preferred = self.preference(session, command, regions);
-        let redirects = self.node.settings.freshness.follower_writes() == FollowerWrites::Moved;
+        let redirects = self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;
         match regions.home_of(shards, may_split, preferred, is_avoided) {
             Ok(home) if redirects && kind != Kind::End => {
                 Route::moved(first_slot(command), &home.host, home.port)

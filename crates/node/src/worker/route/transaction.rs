@@ -23,7 +23,7 @@ impl Router<'_> {
         session: &mut Session,
         Command { entry, kind, .. }: Command<'_>,
     ) -> Route {
-        let forwards = self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
+        let forwards = self.replica.settings.freshness.follower_writes() == FollowerWrites::Forward;
         match entry.spec.route {
             RouteClass::Exec => self.route_exec(session, forwards),
             RouteClass::Discard => {
@@ -48,7 +48,7 @@ impl Router<'_> {
         let writes = queue.surely_writes();
         // Such a command was queued while this node was the leader.
         let has_local_command = queue.calls().any(|call| is_about_connection(call.entry));
-        let role_generation = self.node.replication.role_generation();
+        let role_generation = self.replica.replication.role_generation();
         if session.has_lost_watch(role_generation) || (forwards && session.watched() > 0) {
             return Route::AbortWatched;
         }

@@ -135,7 +135,7 @@ impl Worker {
     ) -> Option<Flow> {
         let forwards = self.executor.is_following()
             && self.follower().leader.is_some()
-            && self.node.settings.freshness.follower_writes() == FollowerWrites::Forward
+            && self.replica.settings.freshness.follower_writes() == FollowerWrites::Forward
             && !self.is_in_exec();
         let entry = TABLE.by_id(session.command).filter(|_| forwards)?;
         Some(self.forward(session, entry, Kind::Asks, out))

@@ -92,7 +92,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         }
         let node = &self.worker.node;
         if self.phase != Phase::Fast {
-            node.scripting.slow.unregister(node, self.worker.index);
+            node.scripting.slow.unregister(&node.replica, self.worker.index);
         }
         if self.restart.is_some() {
             self.worker.executor.discard_script_messages(self.txn);
@@ -142,7 +142,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         if entry.spec.group == Group::Pubsub {
             // Messages are held back until the script ends.
             self.published_bytes += args.iter().map(|arg| arg.len() as u64 + 16).sum::<u64>();
-            if self.published_bytes > node.settings.lua_memory_limit.load(Relaxed) {
+            if self.published_bytes > node.replica.settings.lua_memory_limit.load(Relaxed) {
                 return Err(
                     "ERR the messages published by the script exceed lua-memory-limit".into()
                 );
@@ -160,8 +160,8 @@ impl<'h, 't> ScriptHost<'h, 't> {
 
     fn admit_in_region(&self, entry: &Entry, args: Args<'_>) -> Result<(), &'static str> {
         let node = &*self.worker.node;
-        let Some(regions) = &node.regions else { return Ok(()) };
-        if let Some(refusal) = multi_leader::refusal(node, regions, &entry.spec) {
+        let Some(regions) = &node.replica.regions else { return Ok(()) };
+        if let Some(refusal) = multi_leader::refusal(&node.replica, regions, &entry.spec) {
             return Err(refusal);
         }
         if regions.map().copies().is_none() {
@@ -238,7 +238,8 @@ impl<'h, 't> ScriptHost<'h, 't> {
             self.worker.node.scripting.slow.register(self.worker.index, script);
         }
         let node = &*self.worker.node;
-        let threshold = Duration::from_millis(node.settings.busy_reply_threshold_ms.load(Relaxed));
+        let threshold =
+            Duration::from_millis(node.replica.settings.busy_reply_threshold_ms.load(Relaxed));
         if self.phase == Phase::Slow && !threshold.is_zero() && elapsed >= threshold {
             tracing::warn!(
                 "script {} has run for {} ms; clients get BUSY until it ends or is killed",
@@ -246,7 +247,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
                 elapsed.as_millis()
             );
             self.phase = Phase::Busy;
-            node.scripting.slow.mark_busy(node, self.worker.index);
+            node.scripting.slow.mark_busy(&node.replica, self.worker.index);
         }
         if self.phase == Phase::Busy && self.script.is_exclusive {
             self.supervise()?;

@@ -343,7 +343,7 @@ impl Worker {
         if call.is_exclusive {
             self.node.scripting.exclusive_runs.fetch_add(1, Relaxed);
         }
-        if self.node.timing.report_threshold_ns() == 0 && !self.node.monitors.is_empty() {
+        if self.replica.timing.report_threshold_ns() == 0 && !self.node.monitors.is_empty() {
             self.stats.monitor(call.entry, session, call.args);
         }
         let invocation = Invocation {

@@ -69,7 +69,7 @@ impl Runtime {
 
     /// Applies the current memory limit and drops scripts that have left the cache.
     pub(crate) fn refresh(&mut self, node: &Node) {
-        let limit = node.settings.lua_memory_limit.load(Relaxed);
+        let limit = node.replica.settings.lua_memory_limit.load(Relaxed);
         if std::mem::replace(&mut self.memory_limit, limit) != limit {
             self.engine.set_memory_limit(limit as usize);
             self.engine.collect_garbage();
@@ -137,10 +137,10 @@ impl Runtime {
 
     /// Returns the libraries in the catalog, after loading those that have changed.
     pub fn libraries(&mut self, node: &Node) -> &BTreeMap<Vec<u8>, LoadedLibrary> {
-        let version = node.keyspace.catalog().version(Namespace::Functions);
+        let version = node.replica.keyspace.catalog().version(Namespace::Functions);
         if std::mem::replace(&mut self.catalog_version, version) != version {
             self.reload(
-                node.keyspace.catalog().entries(Namespace::Functions).into_iter().collect(),
+                node.replica.keyspace.catalog().entries(Namespace::Functions).into_iter().collect(),
             );
         }
         &self.libraries

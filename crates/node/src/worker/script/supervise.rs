@@ -109,7 +109,7 @@ impl Worker {
         entry: &Entry,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
-        if self.node.special.load(Relaxed) & Replica::BUSY == 0
+        if self.replica.special.load(Relaxed) & Replica::BUSY == 0
             || entry.spec.flags.has(Flags::ALLOW_BUSY)
             || session.is_peer()
             || session.relay().is_some()

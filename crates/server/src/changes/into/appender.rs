@@ -74,7 +74,7 @@ pub(super) fn run(node: &Arc<Node>, slot: &Slot, is_stopping: &AtomicBool) {
     let mut appender = Appender::new(node, slot, target, is_stopping);
     let (name, mut failing_since, mut logged) = (&slot.name, None, None);
     while appender.is_needed() {
-        let (limits, headroom) = (RequestLimits::of(node), node.keyspace.headroom());
+        let (limits, headroom) = (RequestLimits::of(node), node.replica.keyspace.headroom());
         let result = catch_unwind(AssertUnwindSafe(|| appender.step()));
         let result = result.unwrap_or_else(|_| Err("internal error; see the server log".into()));
         node.slot_errors.set(slot.id, result.clone().err());
@@ -97,7 +97,7 @@ pub(super) fn run(node: &Arc<Node>, slot: &Slot, is_stopping: &AtomicBool) {
         thread::sleep(RETRY_AFTER);
         while Instant::now() < retry_at
             && RequestLimits::of(node) == limits
-            && node.keyspace.headroom() / 2 <= headroom
+            && node.replica.keyspace.headroom() / 2 <= headroom
             && appender.is_needed()
         {
             thread::sleep(RETRY_AFTER);
@@ -124,7 +124,7 @@ impl<'a> Appender<'a> {
             slot,
             target,
             is_stopping,
-            role_generation: node.replication.role_generation(),
+            role_generation: node.replica.replication.role_generation(),
             client: SlotClient::new(node, slot.id, target, is_stopping),
             reader: None,
             version: None,
@@ -142,16 +142,16 @@ impl<'a> Appender<'a> {
     /// After a change of role, the checkpoints that this thread remembers may have been discarded.
     fn is_in_same_role(&self) -> bool {
         !self.is_stopping.load(Relaxed)
-            && self.node.replication.role_generation() == self.role_generation
+            && self.node.replica.replication.role_generation() == self.role_generation
     }
 
     fn current_slot(&self) -> Option<Slot> {
-        self.node.change_slots().iter().find(|slot| slot.id == self.slot.id).cloned()
+        self.node.replica.change_slots().iter().find(|slot| slot.id == self.slot.id).cloned()
     }
 
     fn is_needed(&self) -> bool {
         let is_own = |slot: &Slot| slot.id == self.slot.id && is_responsible(self.node, slot);
-        self.is_in_same_role() && self.node.change_slots().iter().any(is_own)
+        self.is_in_same_role() && self.node.replica.change_slots().iter().any(is_own)
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -267,8 +267,8 @@ impl<'a> Appender<'a> {
             // SWAPDB can bring back an older checkpoint. At first, `stored` is the acknowledged
             // cursor. With shards, that can be ahead of entries which an asynchronous failover
             // has discarded, and these must be appended again.
-            let is_older = self.node.regions.is_none()
-                && (self.version.is_some() || self.node.sharding.table().is_none())
+            let is_older = self.node.replica.regions.is_none()
+                && (self.version.is_some() || self.node.replica.sharding.table().is_none())
                 && cursor.is_covered_by(&self.stored);
             if !is_older {
                 (self.stored, self.staged) = (cursor, staged);

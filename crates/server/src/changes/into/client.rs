@@ -52,8 +52,8 @@ pub(super) struct RequestLimits {
 impl RequestLimits {
     pub(super) fn of(node: &Node) -> RequestLimits {
         RequestLimits {
-            command: node.settings.client_query_buffer_limit.load(Relaxed),
-            argument: node.settings.proto_max_bulk_len.load(Relaxed),
+            command: node.replica.settings.client_query_buffer_limit.load(Relaxed),
+            argument: node.replica.settings.proto_max_bulk_len.load(Relaxed),
         }
     }
 
@@ -94,7 +94,7 @@ pub(crate) fn install_mailboxes(mailboxes: &Arc<Mailboxes>) {
 /// Fails unless the key of a new slot is a stream or does not exist, and the slot can log in to
 /// the other nodes that it needs.
 pub(in crate::changes) fn check_stream(node: &Node, target: &Target) -> Result<(), FeedError> {
-    let needs_peers = node.sharding.table().is_some() || uses_quorums(node);
+    let needs_peers = node.replica.sharding.table().is_some() || uses_quorums(node);
     if needs_peers && !can_connect_as(node, &target.user) {
         return Err(FeedError::Invalid(format!(
             "a slot with INTO cannot log in to other nodes as user {} from aclfile; set \
@@ -192,7 +192,7 @@ impl<'c> SlotClient<'c> {
         served.set_nonblocking(true)?;
         let served = Box::new(Transport::Plain(TcpStream::from_std(OwnedFd::from(served).into())));
         let message = Message::SlotConnected(served, self.id, Box::new(self.target.clone()));
-        mailboxes.of(self.id as usize % self.node.workers).send(message);
+        mailboxes.of(self.id as usize % self.node.replica.workers).send(message);
         let socket = SlotSocket { socket, is_stopping: self.is_stopping, begun: Instant::now() };
         let mut socket = Client::new(socket, REPLY_BYTES_MAX);
         if uses_quorums(self.node)

@@ -29,7 +29,7 @@ impl Appenders {
     /// Starts the threads that are needed and not running. Each one ends by itself.
     pub(crate) fn on_tick(&mut self, node: &Arc<Node>) {
         self.threads.retain(|_, thread| !thread.is_finished());
-        for slot in node.change_slots().iter() {
+        for slot in node.replica.change_slots().iter() {
             if self.threads.contains_key(&slot.id) || !owner::is_responsible(node, slot) {
                 continue;
             }

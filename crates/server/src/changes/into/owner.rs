@@ -8,17 +8,21 @@ use trefoil_store::slot::slot_of;
 
 /// Whether the slot has a stream and, as far as this node knows, this node should append to it.
 pub(super) fn is_responsible(node: &Node, slot: &Slot) -> bool {
-    let Some(target) = slot.into.as_ref().filter(|_| node.replication.is_leading()) else {
+    let Some(target) = slot.into.as_ref().filter(|_| node.replica.replication.is_leading()) else {
         return false;
     };
     let hash_slot = slot_of(&target.key);
-    let Some(regions) = &node.regions else {
-        return node.sharding.table().is_none_or(|table| table.owner(hash_slot) == table.own);
+    let Some(regions) = &node.replica.regions else {
+        return node
+            .replica
+            .sharding
+            .table()
+            .is_none_or(|table| table.owner(hash_slot) == table.own);
     };
     let (map, has_quorums) = (regions.map(), uses_quorums(node));
-    let is_divided = node.keyspace.holdings().is_some();
+    let is_divided = node.replica.keyspace.holdings().is_some();
     let is_up = |member| match member == map.own() {
-        true => node.vitals.drain().is_none(),
+        true => node.replica.vitals.drain().is_none(),
         false => regions.link(member).is_up && !regions.quorum.is_stalled(member),
     };
     // Regions cannot fence each other, so an unreachable region keeps its slots.
@@ -34,5 +38,5 @@ pub(super) fn is_responsible(node: &Node, slot: &Slot) -> bool {
 
 /// Whether several nodes can take over a slot, so that its writes need majorities.
 pub(super) fn uses_quorums(node: &Node) -> bool {
-    trefoil_admin::is_leaderless(node) || node.keyspace.holdings().is_some()
+    trefoil_admin::is_leaderless(node) || node.replica.keyspace.holdings().is_some()
 }

@@ -41,7 +41,7 @@ impl Logs for ReachableLogs<'_> {
         let is_target = |(host, node): &(Host, &Node)| match to {
             None => *host == self.host,
             Some(to) => {
-                node.replication.identity().node == to
+                node.replica.replication.identity().node == to
                     && world.network.lock().are_linked(self.host, *host)
             }
         };
@@ -54,7 +54,7 @@ impl Logs for ReachableLogs<'_> {
         let is_late = &|| self.is_slow;
         let reading = &mut Reading { may_read: &|_| true, wait: &mut || false, is_late, now_ms };
         // The reader ends with the request, so it retains no log.
-        let fetch = || LogReader::new(machine.disk.clone()).fetch(node, &request, reading);
+        let fetch = || LogReader::new(machine.disk.clone()).fetch(&node.replica, &request, reading);
         let result = machine.clock.during(world.now, fetch);
         match &result {
             Ok(_) => self.sources.push(host),

@@ -123,22 +123,23 @@ impl Consumer {
     pub(super) fn start_snapshot(&mut self, cluster: &Cluster, host: Host) {
         let node = responsive(&cluster.world, host).expect("the node runs");
         let logs = &mut ReachableLogs::of(&cluster.world, host, false);
-        self.cursor = Some(feed::start(node, logs, Start::Snapshot).expect("a healthy cluster"));
+        self.cursor =
+            Some(feed::start(&node.replica, logs, Start::Snapshot).expect("a healthy cluster"));
     }
 
     /// Sends one CHANGES READ. If it succeeds, returns the nodes whose logs were read.
     fn read(&mut self, cluster: &mut Cluster, count: usize) -> Option<Vec<Host>> {
         let (world, host) = (&cluster.world, self.host);
         let node = responsive(world, host)
-            .filter(|node| node.feature_level.allows(FeatureLevel::SUPPORTED))?;
+            .filter(|node| node.replica.feature_level.allows(FeatureLevel::SUPPORTED))?;
         let mut logs = ReachableLogs::of(world, host, count == SLOW_COUNT);
         let result = world.machines[host].clock.during(world.now, || {
             let mut cursor = match &self.cursor {
                 Some(it) => Cursor::decode(it.encode().as_bytes()).expect("a cursor is valid"),
-                None => feed::start(node, &mut logs, self.start)?,
+                None => feed::start(&node.replica, &mut logs, self.start)?,
             };
             let query = Query { count, ..Query::default() };
-            feed::read(node, &mut logs, &mut cursor, &query).map(|batch| (cursor, batch))
+            feed::read(&node.replica, &mut logs, &mut cursor, &query).map(|batch| (cursor, batch))
         });
         let ReachableLogs { sources, gaps, .. } = logs;
         match result {
@@ -241,10 +242,14 @@ impl Consumer {
                 let ([place], node) = (&places[..], world.machines[host].node()?) else {
                     return None;
                 };
-                let last = node.replication.epochs().position(node.keyspace.sequencer().last_lsn());
+                let last = node
+                    .replica
+                    .replication
+                    .epochs()
+                    .position(node.replica.keyspace.sequencer().last_lsn());
                 // In the merging modes, an event can include writes that only the leader has yet.
                 let is_exact = (group_of(node).0, last) == (place.log, place.position)
-                    && (node.replication.is_leading() || !plan.is_merging())
+                    && (node.replica.replication.is_leading() || !plan.is_merging())
                     && !checker.is_uncommitted_import(node, slot);
                 (is_exact && !place.is_switching && cursor.has_copied(slot)).then_some((host, node))
             });

@@ -64,7 +64,8 @@ impl Nemesis {
             return false;
         }
         let node = cluster.world.machines[host].node();
-        let is_synced = node.is_some_and(|node| node.log.durable() >= node.replication.commit());
+        let is_synced = node
+            .is_some_and(|node| node.replica.log.durable() >= node.replica.replication.commit());
         // A failed sync strikes later, so a leader that does not sync each record always counts.
         let keeps_commits = !may_ack_unsynced
             && is_synced
@@ -86,15 +87,18 @@ impl Nemesis {
         let lost = &cluster.checker.promises.lost;
         let is_other_holder = |other: Host| {
             let holder =
-                cluster.world.machines[other].node().filter(|it| it.replication.is_ready());
+                cluster.world.machines[other].node().filter(|it| it.replica.replication.is_ready());
             let holder = holder.filter(|it| {
                 other != host
-                    && it.replication.cluster() == node.replication.cluster()
+                    && it.replica.replication.cluster() == node.replica.replication.cluster()
                     && cluster.shard_of[other] == cluster.shard_of[host]
             });
-            let electable =
-                cluster.checker.agreed.shard(node.sharding.shard()).map(|shard| &shard.electable);
-            holder.map(|it| it.replication.identity().node).is_some_and(|id| {
+            let electable = cluster
+                .checker
+                .agreed
+                .shard(node.replica.sharding.shard())
+                .map(|shard| &shard.electable);
+            holder.map(|it| it.replica.replication.identity().node).is_some_and(|id| {
                 !lost.contains(&id) && electable.is_none_or(|electable| electable.contains(&id))
             })
         };
@@ -126,7 +130,7 @@ impl Nemesis {
         }
         let knows = |other: Host| {
             let Some(view) =
-                cluster.world.machines[other].node().and_then(|it| it.control_plane.view())
+                cluster.world.machines[other].node().and_then(|it| it.replica.control_plane.view())
             else {
                 return false;
             };
@@ -158,7 +162,9 @@ impl Nemesis {
             return;
         };
         let has_data = |host: Host| {
-            cluster.world.machines[host].node().is_some_and(|node| node.replication.is_ready())
+            cluster.world.machines[host]
+                .node()
+                .is_some_and(|node| node.replica.replication.is_ready())
                 && cluster.plan.witness != Some(host)
         };
         let hosts = |nodes: Vec<_>| -> Vec<Host> {
@@ -191,8 +197,11 @@ impl Nemesis {
 pub(super) fn can_lose_voter(cluster: &Cluster) -> bool {
     let agreed = &cluster.checker.agreed;
     let Some(newest) = agreed.newest() else { return false };
-    let mut views =
-        cluster.world.machines.iter().filter_map(|machine| machine.node()?.control_plane.view());
+    let mut views = cluster
+        .world
+        .machines
+        .iter()
+        .filter_map(|machine| machine.node()?.replica.control_plane.view());
     let is_settled = agreed.voters_changed_at + 2 * SECOND < cluster.world.now
         && views.all(|view| view.voters == newest.voters)
         && newest.state.barred.is_empty();

@@ -67,9 +67,9 @@ impl Nemesis {
         let is_primary = |host: &Host| {
             let node = cluster.world.machines[*host].node();
             node.and_then(|node| {
-                let stripe = node.keyspace.key(LOCK.as_bytes()).stripe();
-                let active = node.regions.as_ref()?.quorum_core().primaries.active();
-                Some(active.has(node.keyspace.shard_of(stripe)))
+                let stripe = node.replica.keyspace.key(LOCK.as_bytes()).stripe();
+                let active = node.replica.regions.as_ref()?.quorum_core().primaries.active();
+                Some(active.has(node.replica.keyspace.shard_of(stripe)))
             }) == Some(true)
         };
         let Some(host) = cluster.world.hosts().find(is_primary) else { return };

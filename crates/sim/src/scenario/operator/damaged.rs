@@ -38,7 +38,7 @@ fn may_need_operator(cluster: &Cluster, problem: &str) -> bool {
     // With a second log in doubt, the election waits for the damaged node's report.
     let mut nodes = cluster.world.machines.iter().filter_map(|machine| machine.node());
     let is_election_blocked = nodes.any(|node| {
-        let status = node.control_plane.proposals.standing();
+        let status = node.replica.control_plane.proposals.standing();
         status.fenced.is_some() && !status.intact
     });
     !is_replicated || is_election_blocked || problem.contains("already rejoined")

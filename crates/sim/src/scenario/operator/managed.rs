@@ -25,7 +25,11 @@ impl Operator {
     ) -> Option<Order> {
         let host = cluster.any_host();
         let view = cluster.checker.agreed.newest().cloned()?;
-        reach(cluster, host)?.control_plane.view().filter(|own| own.state.members.len() > 1)?;
+        reach(cluster, host)?
+            .replica
+            .control_plane
+            .view()
+            .filter(|own| own.state.members.len() > 1)?;
         let is_sharded = cluster.plan.shards > 1 && stage != Stage::Forming;
         if is_sharded && acts && cluster.world.rng.below(4) > 0 {
             return self.reshard(cluster, host, &view);
@@ -80,9 +84,10 @@ impl Operator {
             let node = cluster.world.machines[*host]
                 .node()
                 .filter(|_| cluster.plan.witness != Some(*host))?;
-            node.replication
+            node.replica
+                .replication
                 .is_ready()
-                .then(|| node.replication.epochs().position(node.log.appended()))
+                .then(|| node.replica.replication.epochs().position(node.replica.log.appended()))
         };
         let survivor =
             *old.iter().max_by_key(|host| end(host)).expect("a disaster leaves a node with data");
@@ -184,12 +189,13 @@ fn fail_over(
     view: &ControlView,
     needs_all_reports: bool,
 ) -> Option<Order> {
-    let shard = view.state.shards.get(&cluster.world.machines[host].node()?.sharding.shard())?;
+    let shard =
+        view.state.shards.get(&cluster.world.machines[host].node()?.replica.sharding.shard())?;
     let lost = &cluster.checker.promises.lost;
     let leads = cluster
         .host_of(shard.leader)
         .and_then(|it| reach(cluster, it))
-        .is_some_and(|it| it.replication.is_leading());
+        .is_some_and(|it| it.replica.replication.is_leading());
     if shard.granted == Granted::Yes && leads && view.state.placement.interim.is_empty() {
         return None;
     }

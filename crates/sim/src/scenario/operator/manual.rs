@@ -32,11 +32,11 @@ impl Operator {
             restart_stranded_proxy(cluster);
         }
         let leader = reach(cluster, intended);
-        match leader.as_ref().map(|node| node.replication.role()) {
+        match leader.as_ref().map(|node| node.replica.replication.role()) {
             Some(Role::Leading) if !self.needs_promotion => {
                 let leader = leader?;
-                self.led_clusters.insert(leader.replication.cluster());
-                (self.history, self.missing_since) = (leader.replication.epochs(), None);
+                self.led_clusters.insert(leader.replica.replication.cluster());
+                (self.history, self.missing_since) = (leader.replica.replication.epochs(), None);
                 let order = acts.then(|| act(cluster)).flatten();
                 order.or_else(|| repoint(cluster, stage)).or_else(|| forget_lost(cluster, &leader))
             }
@@ -69,10 +69,11 @@ impl Operator {
             {
                 return None;
             }
-            if node.replication.leader().is_none_or(|link| link.host != NOWHERE.to_string()) {
+            if node.replica.replication.leader().is_none_or(|link| link.host != NOWHERE.to_string())
+            {
                 return Some((host, format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")));
             }
-            if node.log.bytes() > 0 {
+            if node.replica.log.bytes() > 0 {
                 return None;
             }
             reports.extend(self.report(cluster, node).map(|position| (position, host)));
@@ -84,7 +85,9 @@ impl Operator {
         let (mut end, mut best) = reports.into_iter().max()?;
         if end.lsn == Lsn::ZERO && cluster.checker.promises.keeps_commits {
             // Promoting an empty node would create a new cluster, so any other history is better.
-            let end_of = |node: &Node| node.replication.epochs().position(node.log.appended());
+            let end_of = |node: &Node| {
+                node.replica.replication.epochs().position(node.replica.log.appended())
+            };
             let ends = nodes.iter().map(|node| end_of(node)).zip(hosts.iter().copied());
             (end, best) = ends.max().filter(|_| hosts.len() == cluster.plan.nodes)?;
         }
@@ -98,7 +101,7 @@ impl Operator {
     /// The end of a node's log, unless the node has another history than the leaders that the
     /// operator chose.
     fn report(&self, cluster: &Cluster, node: &Node) -> Option<Position> {
-        let (epochs, end) = (node.replication.epochs(), node.log.appended());
+        let (epochs, end) = (node.replica.replication.epochs(), node.replica.log.appended());
         let Some(last) = epochs.entry_of(end).filter(|_| end > Lsn::ZERO) else {
             return Some(Position::default());
         };
@@ -163,7 +166,7 @@ fn act(cluster: &mut Cluster) -> Option<Order> {
 fn repoint(cluster: &mut Cluster, stage: Stage) -> Option<Order> {
     let (host, leader) = (cluster.any_host(), ip_of(cluster.intended).to_string());
     let node = reach(cluster, host).filter(|_| host != cluster.intended)?;
-    let link = node.replication.leader().filter(|link| link.host == leader);
+    let link = node.replica.replication.leader().filter(|link| link.host == leader);
     let is_late = matches!(stage, Stage::Healing(since) if cluster.world.now > since + 3 * SECOND);
     let is_refused = |link: &_| is_refusing(link) && is_late;
     link.as_ref()
@@ -177,9 +180,9 @@ fn is_refusing(link: &trefoil_replica::replication::LeaderLink) -> bool {
 
 fn forget_lost(cluster: &mut Cluster, leader: &Node) -> Option<Order> {
     // A node of the former leader's group also keeps the feature level from rising.
-    let holdouts = leader.feature_level.holdouts(FeatureLevel::SUPPORTED);
+    let holdouts = leader.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
     let is_awaited = |node: &&NodeId| {
-        leader.replication.members().contains(*node)
+        leader.replica.replication.members().contains(*node)
             || holdouts.iter().any(|it| it.member == Member::Node(**node))
     };
     let lost = *cluster.checker.promises.lost.iter().find(is_awaited)?;

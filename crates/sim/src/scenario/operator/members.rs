@@ -26,7 +26,7 @@ impl Operator {
         let node = reach(cluster, host)?;
         if stage == Stage::Forming {
             let is_whole =
-                node.control_plane.view()?.state.members.len() == cluster.plan.shard_size;
+                node.replica.control_plane.view()?.state.members.len() == cluster.plan.shard_size;
             return self
                 .alter_policy(cluster, host)
                 .filter(|_| is_whole && cluster.plan.topology == Topology::Regions);
@@ -84,7 +84,7 @@ fn remove_lost(cluster: &Cluster, host: Host, table: &Table, node: NodeId) -> Op
     }
     let region = (0..cluster.plan.shards).find_map(|region| {
         let leader = cluster.leader_of(ShardId(region as u32))?;
-        let view = reach(cluster, leader)?.control_plane.view()?;
+        let view = reach(cluster, leader)?.replica.control_plane.view()?;
         let needs_removal =
             view.state.members.contains_key(&node) && !view.state.names.superseded.contains(&node);
         needs_removal.then_some((leader, view))
@@ -104,7 +104,7 @@ fn newest_table(cluster: &Cluster) -> Option<Arc<View>> {
         .world
         .machines
         .iter()
-        .filter_map(|machine| machine.node()?.control_plane.live.view());
+        .filter_map(|machine| machine.node()?.replica.control_plane.live.view());
     views.max_by_key(|view| view.table.version.revision)
 }
 

@@ -142,7 +142,7 @@ impl Operator {
     /// The command that sets the wanted policy, if the node has another one.
     fn alter_policy(&self, cluster: &mut Cluster, host: Host) -> Option<Order> {
         let AckPolicy { acks, level, on_lost, degrade_after_ms } = self.policy;
-        reach(cluster, host).filter(|node| node.settings.policy() != self.policy)?;
+        reach(cluster, host).filter(|node| node.replica.settings.policy() != self.policy)?;
         cluster.world.coverage.note("policies set");
         let level = format!("{level:?}").to_lowercase();
         let on_lost = if on_lost == OnLost::Block { "block" } else { "degrade" };

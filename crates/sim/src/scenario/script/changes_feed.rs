@@ -51,8 +51,8 @@ fn target_slots(script: &Script) -> Option<(u32, u32)> {
 
 fn slots_of(script: &Script, host: Host) -> Option<(u32, u32)> {
     let node = script.cluster.world.machines[host].node()?;
-    let held = stored_holdings(&node.keyspace)?;
-    Some((node.sharding.table()?.owned.slot_count(), held.slots.slot_count()))
+    let held = stored_holdings(&node.replica.keyspace)?;
+    Some((node.replica.sharding.table()?.owned.slot_count(), held.slots.slot_count()))
 }
 
 #[test]
@@ -152,9 +152,10 @@ fn a_node_that_is_out_of_time_sends_every_change_in_short_batches() {
     let node = world.machines[0].node().expect("it runs");
     let batch_sizes = |start, is_slow| {
         let logs = &mut ReachableLogs::of(world, 0, is_slow);
-        let (mut cursor, mut sizes) = (feed::start(node, logs, start).unwrap(), Vec::new());
+        let (mut cursor, mut sizes) =
+            (feed::start(&node.replica, logs, start).unwrap(), Vec::new());
         loop {
-            let batch = feed::read(node, logs, &mut cursor, &Query::default()).unwrap();
+            let batch = feed::read(&node.replica, logs, &mut cursor, &Query::default()).unwrap();
             sizes.extend((batch.count > 0).then_some(batch.count));
             if !batch.has_more {
                 return sizes;

@@ -229,7 +229,7 @@ fn a_crash_at_any_step_of_a_repair_adds_no_damage() {
             script.cluster.damage(1, &name, &Damage::FlippedBit(offset));
             let head = || Some(disk.contents(&name)?.get(..=offset as usize)?.to_vec());
             let node = script.cluster.world.machines[1].node().cloned().expect("it runs");
-            let (damaged, repairs) = (head(), || node.scrub.get(Check::Files).repaired);
+            let (damaged, repairs) = (head(), || node.replica.scrub.get(Check::Files).repaired);
             let before = repairs();
             if !script.crash_after(1, changes, |_| repairs() > before) {
                 break;
@@ -239,7 +239,12 @@ fn a_crash_at_any_step_of_a_repair_adds_no_damage() {
                 script.cluster.damage(1, &name, &Damage::FlippedBit(offset));
             }
             script.start_and_load(1);
-            assert_eq!(script.id(1), node.replication.identity().node, "{:#?}", script.logged);
+            assert_eq!(
+                script.id(1),
+                node.replica.replication.identity().node,
+                "{:#?}",
+                script.logged
+            );
             script.assert_heals_with(0);
         }
     }
@@ -443,5 +448,5 @@ fn a_new_member_counts_as_intact_once_it_follows() {
     script.start_and_load(2);
     script.wait_for_log(10_000, 2, "this node follows");
     let node = script.cluster.world.machines[2].node().expect("it has rejoined");
-    assert!(node.control_plane.proposals.standing().intact);
+    assert!(node.replica.control_plane.proposals.standing().intact);
 }

@@ -32,7 +32,7 @@ impl Script {
 
     fn has_key(&self, host: Host, name: &str) -> bool {
         let node = self.cluster.world.machines[host].node().expect("it runs");
-        Shown::of(&node.keyspace, 0, name.as_bytes()).is_some()
+        Shown::of(&node.replica.keyspace, 0, name.as_bytes()).is_some()
     }
 
     /// Runs an operation on the lock, and reports it to the checker.
@@ -145,7 +145,7 @@ fn a_repeat_waits_for_the_outcome_of_a_reserved_attempt() {
         let once = format!("ONCE id RPUSH {LEDGER} id");
         let keys = |script: &Script| {
             let machines = &script.cluster.world.machines;
-            [new, other].map(|host| machines[host].node().expect("it runs").keyspace.len(0))
+            [new, other].map(|host| machines[host].node().expect("it runs").replica.keyspace.len(0))
         };
         let before = keys(&script);
         let _unanswered = script.send(old, &once);

@@ -167,7 +167,7 @@ fn count_through_a_fault(
         assert!(round < 400, "a client is stuck: {:#?}", script.logged);
     }
     let nodes = script.cluster.world.machines.iter().filter_map(|machine| machine.node());
-    Ok(nodes.map(|node| node.replication.recovered.load(Relaxed)).sum())
+    Ok(nodes.map(|node| node.replica.replication.recovered.load(Relaxed)).sum())
 }
 
 fn assert_exactly_once(topology: Topology, seeds: u64) {
@@ -228,7 +228,7 @@ fn a_leader_finds_a_reply_that_precedes_a_truncation_of_its_log() {
     assert_eq!(script.wait_for_successor(500, 1), 0);
     assert_eq!(script.reply(5_000, &mut client), "Integer(2)");
     let node = script.cluster.world.machines[2].node().expect("it runs");
-    assert_eq!(node.replication.recovered.load(Relaxed), 1);
+    assert_eq!(node.replica.replication.recovered.load(Relaxed), 1);
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_reply_is_recovered_although_snapshots_have_covered_its_log() {
     script.cover_log(&[0, 1], 1_000);
     assert_eq!(script.reply(5_000, &mut client), "Integer(2)");
     let node = script.cluster.world.machines[2].node().expect("it runs");
-    assert_eq!(node.replication.recovered.load(Relaxed), 1);
+    assert_eq!(node.replica.replication.recovered.load(Relaxed), 1);
 }
 
 #[test]
@@ -266,10 +266,10 @@ fn unknown_for_a_missing_log_is_excused_only_if_the_leader_was_free_to_trim_it()
         assert_eq!(script.call(0, "SET key first"), "OK");
         script.run(200);
         let node = script.cluster.world.machines[trims].node().cloned().expect("it runs");
-        let after = node.log.appended();
+        let after = node.replica.log.appended();
         script.cover_log(&[trims], 2_000);
         script.run(age_ms);
-        assert!(node.log.written_end().is_some_and(|it| it.floor.oldest > after.next()));
+        assert!(node.replica.log.written_end().is_some_and(|it| it.floor.oldest > after.next()));
         let (world, checker) = (&script.cluster.world, &mut script.cluster.checker);
         let error = format!("forwarded command (the records after {after} have left the log)");
         checker.check_unknown(world, 2, world.now - 500 * MS, &error);

@@ -47,7 +47,8 @@ fn replicas_of(script: &Script, key: &str) -> Vec<Host> {
     let shard = shard_of_slot(slot_of(key.as_bytes()));
     let serves = |host: &Host| {
         let node = script.cluster.world.machines[*host].node();
-        node.and_then(|it| it.regions.as_ref()).is_some_and(|it| it.quorum.served().has(shard))
+        node.and_then(|it| it.replica.regions.as_ref())
+            .is_some_and(|it| it.quorum.served().has(shard))
     };
     script.cluster.world.hosts().filter(serves).collect()
 }
@@ -149,7 +150,7 @@ fn only_the_shards_of_a_dead_member_wait_for_its_removal() {
     lose_a_copy(script, [a, b, c]);
     assert_refused(script, [b, c]);
     let mut nodes = script.cluster.world.machines.iter().filter_map(|machine| machine.node());
-    assert!(nodes.all(|node| readiness(node).is_err()), "forwarded commands fail too");
+    assert!(nodes.all(|node| readiness(&node.replica).is_err()), "forwarded commands fail too");
 
     let other = hosts.into_iter().find(|host| *host != b).expect("n is 3");
     script.kill(other);

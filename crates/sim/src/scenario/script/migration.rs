@@ -20,11 +20,11 @@ fn slots_stay_while_a_leader_of_an_older_epoch_could_be_elected() {
     let former_id = script.id(former);
     let view = |script: &Script| {
         let node = script.cluster.world.machines[0].node().expect("it runs");
-        node.control_plane.view().expect("it is a member")
+        node.replica.control_plane.view().expect("it is a member")
     };
     let owned = |script: &Script| {
         let node = script.cluster.world.machines[0].node().expect("it runs");
-        node.sharding.table().expect("it is sharded").owned.slot_count()
+        node.replica.sharding.table().expect("it is sharded").owned.slot_count()
     };
     let before = owned(&script);
 

@@ -38,7 +38,8 @@ impl Script {
 
     fn is_writable(&self, host: Host) -> bool {
         let node = self.cluster.world.machines[host].node();
-        self.leader() == Some(host) && node.is_some_and(|node| !node.replication.is_blocked())
+        self.leader() == Some(host)
+            && node.is_some_and(|node| !node.replica.replication.is_blocked())
     }
 
     /// The failures after which the status promises service.
@@ -49,7 +50,9 @@ impl Script {
     }
 
     fn relayed_by(&self, host: Host) -> usize {
-        self.cluster.world.machines[host].node().map_or(0, |it| it.replication.followers().len())
+        self.cluster.world.machines[host]
+            .node()
+            .map_or(0, |it| it.replica.replication.followers().len())
     }
 
     /// The leader commits a write that `lagging` does not receive, and then fails.

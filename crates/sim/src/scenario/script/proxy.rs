@@ -136,7 +136,8 @@ fn call_through_faults(seed: u64, defect: Option<Defect>) -> Result<(), String> 
     assert_eq!(script.call(0, "CLUSTER REMOVE-SHARD 1"), "OK");
     let deadline = script.cluster.world.now + 20_000 * MS;
     let has_moved = |script: &Script| {
-        let table = script.cluster.world.node_at(proxy).and_then(|node| node.sharding.table());
+        let table =
+            script.cluster.world.node_at(proxy).and_then(|node| node.replica.sharding.table());
         table.is_none_or(|table| !table.data_shards().contains(&SECOND_SHARD))
     };
     while !has_moved(&script) {
@@ -175,7 +176,8 @@ fn a_pipeline_keeps_its_order_when_the_replica_for_reads_becomes_the_leader() {
         assert_eq!(script.reply(1_000, &mut connection), "OK");
         let _failover = script.send(replica, &format!("FAILOVER NOW NODE {successor}"));
         script.wait(5_000, |it| {
-            let link = it.cluster.world.node_at(proxy).and_then(|node| node.replication.leader());
+            let link =
+                it.cluster.world.node_at(proxy).and_then(|node| node.replica.replication.leader());
             link.is_some_and(|link| link.node == Some(successor))
         });
         // The proxy learns of a new leader before it chooses another replica.

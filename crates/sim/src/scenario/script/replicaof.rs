@@ -100,7 +100,7 @@ fn a_restart_does_not_commit_what_a_promoted_leader_has_inherited() {
             script.start(leader);
             script.run(1_000);
             let node = script.cluster.world.machines[leader].node();
-            assert_eq!(node.map(|it| it.released()), Some(Lsn::ZERO));
+            assert_eq!(node.map(|it| it.replica.released()), Some(Lsn::ZERO));
         }
         let follow = format!("REPLICAOF {} {CLIENT_PORT}", ip_of(leader));
         assert_eq!(script.call(follower, &follow), "OK");

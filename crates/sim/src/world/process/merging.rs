@@ -35,7 +35,7 @@ impl ReceiverHost for Host {
 
     fn write_after(&mut self, work: impl FnOnce()) {
         work();
-        self.0.log.pass_on();
+        self.0.replica.log.pass_on();
     }
 }
 
@@ -66,7 +66,7 @@ impl Merging {
     }
 
     pub(super) fn run_receivers(&mut self, node: &Arc<Node>) -> Option<u64> {
-        for peer in self.receiver_set.step(node, now()) {
+        for peer in self.receiver_set.step(&node.replica, now()) {
             let receiver = WalReceiver::new(
                 Arc::clone(&node.replica),
                 peer,

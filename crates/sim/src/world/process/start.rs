@@ -123,9 +123,9 @@ pub(in crate::world) fn start(
 }
 
 fn set_hooks(node: &Node, wakeups: &Wakeups) {
-    node.rejoin.on_change.set(wakeups.waker(Thread::FeatureLevel));
-    node.sharding.on_change.set(wakeups.waker(Thread::Slots));
-    if let Some(regions) = &node.regions {
+    node.replica.rejoin.on_change.set(wakeups.waker(Thread::FeatureLevel));
+    node.replica.sharding.on_change.set(wakeups.waker(Thread::Slots));
+    if let Some(regions) = &node.replica.regions {
         regions.redial.on_subscribe.set(wakeups.waker(Thread::Receivers));
     }
 }
@@ -153,9 +153,9 @@ fn recover(
         region,
     })?;
     let mut started = recovered.into_node(Arc::clone(mailboxes) as _)?;
-    started.node.replication.peer_port.store(PEER_PORT, Relaxed);
-    started.node.replication.transfer_shift.store(config.transfer_shift, Relaxed);
-    if let Some(regions) = &started.node.regions {
+    started.node.replica.replication.peer_port.store(PEER_PORT, Relaxed);
+    started.node.replica.replication.transfer_shift.store(config.transfer_shift, Relaxed);
+    if let Some(regions) = &started.node.replica.regions {
         regions.set_home(
             regions.map().own(),
             Home { node: own, host: ip_of(host).to_string(), port: CLIENT_PORT },

@@ -48,7 +48,7 @@ impl Router<'_> {
     ) -> Option<Route> {
         let Command { entry, args, kind, is_queued, .. } = command;
         let table = Arc::clone(self.executor.slots().table.as_ref()?);
-        let map = Map { table: &table, forwards: session.choose_routing(&self.node.settings) };
+        let map = Map { table: &table, forwards: session.choose_routing(&self.replica.settings) };
         let scans_all_shards = map.forwards && kind == Kind::Scan && !is_queued;
         self.executor.set_scans_all_shards(scans_all_shards);
         if let Some(error) = keys::refusal(entry, args).or_else(|| closed(&table, entry, args)) {
@@ -122,7 +122,7 @@ impl Router<'_> {
             let leader = table.leaders.get(&table.own).filter(|_| needs_leader);
             leader.filter(|it| it.epoch.is_some() && it.node != self.node.id)?
         };
-        let port = match self.node.is_tls_client(session.record.local) {
+        let port = match self.replica.is_tls_client(session.record.local) {
             true => leader.addresses.port_for_tls_clients(),
             false => leader.addresses.client_port,
         };
@@ -137,8 +137,8 @@ impl Router<'_> {
 
     /// Whether a command that may empty a database has to wait for a migration.
     fn is_moving(&self, table: &SlotTable) -> bool {
-        let is_leading = self.node.replication.is_leading();
-        table.is_holding() || (is_leading && !has_logged_holdings(&self.node.keyspace, table))
+        let is_leading = self.replica.replication.is_leading();
+        table.is_holding() || (is_leading && !has_logged_holdings(&self.replica.keyspace, table))
     }
 
     /// Delays a command until the migration's outcome is known, which needs a majority of the
@@ -149,7 +149,7 @@ impl Router<'_> {
             true => self.expect_change(),
             false => self.retry_later(),
         }
-        match self.node.control_plane.lease.expired_for_ms() {
+        match self.replica.control_plane.lease.expired_for_ms() {
             Some(_) if !command.is_behind_others => self.wait_for_leader(LEASE_EXPIRED),
             _ => Route::Wait,
         }
@@ -158,7 +158,7 @@ impl Router<'_> {
     /// Starts the invalidation feeds from the other shards, if the client caches what it reads.
     fn note_remote_read(&self, session: &Session) {
         if session.is_tracking() {
-            self.node
+            self.replica
                 .sharding
                 .tracks_other_shards
                 .store(true, std::sync::atomic::Ordering::Relaxed);

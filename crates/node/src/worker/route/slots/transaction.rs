@@ -78,7 +78,7 @@ impl Router<'_> {
         if let Some(redirect) = self.redirect(session, command, map, slot) {
             return Some(redirect);
         }
-        let is_lost = session.has_lost_watch(self.node.replication.role_generation());
+        let is_lost = session.has_lost_watch(self.replica.replication.role_generation());
         if is_lost || watch.is_some_and(|watch| self.has_moved(table, watch)) {
             return Some(Route::AbortWatched);
         }
