@@ -1,7 +1,7 @@
 //! The clients that are blocked on a list, a sorted set or a stream, indexed by key.
 //!
 //! The worker that changes such a key serves its clients in FIFO order before it unlocks the stripe
-//! (`worker::serve`). It then mails each client's worker, which runs the command again and finds
+//! (`executor::serve`). It then mails each client's worker, which runs the command again and finds
 //! the stored reply.
 //!
 //! Invariants:
