@@ -344,10 +344,21 @@ fn a_damaged_message_stops_it_behind_the_last_good_record() {
 fn a_write_that_slips_through_on_a_follower_changes_nothing() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     follower.apply_all(&leader.run(&["SET a 1"]));
-    // Bypass admission, so that nothing refuses the write before it runs.
+    // Bypass the router, so that only admission stands before the write.
     follower.node.node.replica.special.store(0, Ordering::Relaxed);
-    let reply = follower.node.run(&mut follower.client, "SET a 2");
-    assert!(reply.starts_with("-ERR internal error; any changes"), "{reply}");
+    assert_eq!(follower.node.run(&mut follower.client, "SET a 2"), "");
+    assert_eq!(follower.client.flow, trefoil_node::worker::Flow::Retry);
     follower.check(&[("GET a", "$1 1")]);
     assert_eq!(follower.node.node.replica.keyspace.sequencer().last_lsn(), Lsn(1));
+}
+
+#[test]
+#[should_panic(expected = "a follower changes nothing by itself")]
+fn a_reader_cannot_write_without_admission() {
+    let mut node = crate::test_node(1);
+    let worker = &mut node.workers[0];
+    worker.begin_turn(START_MS);
+    let mut reader = worker.executor.reader().expect("the gate is open");
+    let key = reader.keyspace().key(b"k");
+    reader.key(0, &key).put(&key, b"v"[..].into(), trefoil_store::txn::Deadline::Keep);
 }
