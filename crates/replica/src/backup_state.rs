@@ -7,7 +7,7 @@ use trefoil_clock::{Hlc, Lsn, Position};
 use trefoil_log::{FsDisk, FsFile};
 
 use crate::clock::{now_ms, uptime_us};
-use crate::committed_log::Reader;
+use crate::log_reader::Reader;
 use crate::sync::lock;
 
 /// Shared between the workers and the backup threads.

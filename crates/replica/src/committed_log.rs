@@ -9,10 +9,12 @@
 
 use thiserror::Error;
 use trefoil_clock::Lsn;
-use trefoil_log::{Disk, FrameSeq, Run, RunError, TailError, TailRead, TailReader, WrittenEnd};
+use trefoil_log::{Disk, Run, RunError, TailError, TailRead, TailReader, WrittenEnd};
 
 use crate::Replica;
 use crate::data_dir::stream;
+use crate::log_reader::Open;
+pub use crate::log_reader::{Reach, Reader};
 use crate::replication::Role;
 
 /// The last record that is committed and in this node's log files. `None`: the node has no valid
@@ -52,31 +54,6 @@ pub enum ReadError {
     /// A frame has a valid checksum, but one of its runs cannot be decoded.
     #[error(transparent)]
     Malformed(#[from] RunError),
-}
-
-/// Whether a reader can read the records that precede a truncation of the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reach {
-    /// It cannot, and the next truncation fails its reads with [`TailError::Gone`].
-    SinceTruncation,
-    /// It reads all records that survived, because a cursor of the changes feed outlives failovers.
-    AcrossTruncations,
-}
-
-/// Reads committed records from the log files. It does not keep them from being trimmed.
-pub struct Reader<D: Disk> {
-    disk: D,
-    reach: Reach,
-    /// The last record that was delivered, or the position of the last seek.
-    position: Lsn,
-    /// `None` before the first seek and after an error. Otherwise it is at `position`.
-    open: Option<Open<D>>,
-}
-
-struct Open<D: Disk> {
-    tail: TailReader<D>,
-    /// The truncation that preceded the position at the time of the seek.
-    truncate_frame: FrameSeq,
 }
 
 impl<D: Disk> Reader<D> {

@@ -31,6 +31,7 @@ mod interleavings;
 pub mod leaderless;
 pub mod level_poller;
 pub mod link;
+mod log_reader;
 pub mod lost_record;
 pub mod manifest;
 pub mod membership;
