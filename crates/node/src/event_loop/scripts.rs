@@ -148,12 +148,7 @@ impl EventLoop {
             reply.advance(piece.len());
         }
         forward::count_command(&mut connection.session, ran.flow, &connection.out, position);
-        if worker.executor.is_gated() && connection.out.position() > position {
-            if connection.waits(ran.depends_on(), Lsn::ZERO) {
-                lists.wait(key, connection, position, ran.depends_on(), worker);
-            }
-            connection.count_reply();
-        }
+        lists.hold_reply(key, connection, position, ran, Lsn::ZERO, worker);
     }
 
     fn split_lists(&mut self) -> (&mut slab::Slab<super::Connection>, Lists<'_>) {

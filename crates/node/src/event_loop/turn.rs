@@ -14,7 +14,7 @@ use super::blocked::BlockedClients;
 use super::connection::{Connection, awaited_record};
 use super::forward;
 use crate::session::Restrictions;
-use crate::worker::{Flow, Prepared, Worker};
+use crate::worker::{Flow, Prepared, Ran, Worker};
 
 /// The approximate input that is read before it runs: enough for deep pipelines, and within the CPU
 /// cache.
@@ -108,18 +108,27 @@ impl Lists<'_> {
         }
     }
 
-    /// Holds the replies from `position` on until record `lsn` is released.
-    pub(super) fn wait(
+    /// Holds the reply that starts at `position` until its record is released, unless that record
+    /// is at most `released`.
+    #[inline]
+    pub(super) fn hold_reply(
         &mut self,
         key: usize,
         connection: &mut Connection,
         position: u64,
-        lsn: Lsn,
+        ran: Ran,
+        released: Lsn,
         worker: &Worker,
     ) {
-        let lsn = awaited_record(lsn, &worker.node);
-        connection.wait_for(position, lsn, connection.session.write_quorum());
-        connection.enlist_if_waiting(key, self.waiting);
+        if !worker.executor.is_gated() || connection.out.position() <= position {
+            return;
+        }
+        if connection.waits(ran.depends_on(), released) {
+            let lsn = awaited_record(ran.depends_on(), &worker.node);
+            connection.wait_for(position, lsn, connection.session.write_quorum());
+            connection.enlist_if_waiting(key, self.waiting);
+        }
+        connection.count_reply();
     }
 }
 
@@ -328,18 +337,7 @@ impl Turn {
                         lists.park(source.connection, connection, ran.flow, worker);
                     }
                 }
-                if worker.executor.is_gated() && connection.out.position() > position {
-                    if connection.waits(ran.depends_on(), released) {
-                        lists.wait(
-                            source.connection,
-                            connection,
-                            position,
-                            ran.depends_on(),
-                            worker,
-                        );
-                    }
-                    connection.count_reply();
-                }
+                lists.hold_reply(source.connection, connection, position, ran, released, worker);
             }
             start = end;
         }

@@ -5,7 +5,7 @@
 //! 1. [`Executor::admit`] and [`Executor::lock`] delay or refuse it, or return a [`Permit`].
 //! 2. [`Executor::transact`] or [`crate::worker::Worker::transact_nested`] exchanges the permit for
 //!    a transaction, in which the path [invokes](crate::invoke) handlers. Closing the transaction
-//!    logs a forwarded reply, serves blocked clients and notes the record that the reply depends on.
+//!    logs a forwarded reply, serves blocked clients and notes what the reply depends on.
 //! 3. [`Executor::finish`] returns that dependency in a [`Ran`], which nothing else can create.
 //!
 //! Invariants: data is accessed only between `begin_turn` and `end_turn`, with shared or exclusive
