@@ -104,8 +104,10 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
         let map = node.replica.regions.as_ref().ok_or(ONE_REGION)?.map();
         let (key, db) = (node.replica.keyspace.key(call.args.get(2)), call.session.db);
         let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
-        let siblings = reader.key(db, &key).siblings(&key);
-        call.depend_on(node.replica.keyspace.sequencer().last_lsn());
+        let mut txn = reader.key(db, &key);
+        let siblings = txn.siblings(&key);
+        let depends_on = txn.commit().depends_on;
+        call.depend_on(depends_on);
         let of_place = |(name, writes): &(Box<[u8]>, Vec<Write>)| -> Vec<Fields> {
             let row = |Write { dot, value, .. }: &Write| {
                 let mut fields = Fields::default();

@@ -18,13 +18,16 @@ use crate::node::Node;
 const CHANGE_BYTES_MAX: usize = 64 << 20;
 
 impl NodeCall<'_> {
-    /// Admits a write to keys, which locks their stripes itself. Returns `None` if it has to wait:
-    /// the handler must then return `Flow::Retry`. Not for commands that can run inside EXEC.
+    /// Admits a write to keys, which locks their stripes itself. Returns `None` while writes
+    /// are delayed. Not for commands that can run inside EXEC.
     ///
     /// # Errors
     /// The log cannot be written.
     pub fn admit_write(&mut self) -> Result<Option<Permit>, CommandError> {
-        self.admit(Writes::Keys, Locks::Stripes)
+        let executor = &self.worker.executor;
+        // An operator should learn of a failing log at once, not after its backlog.
+        executor.check_log().map_err(|refusal| executor.error(refusal))?;
+        self.admit(Writes::Keys, Locks::Stripes, None)
     }
 
     /// Admits a change of replicated settings, during which no other command runs. Returns `None`
@@ -33,12 +36,16 @@ impl NodeCall<'_> {
     /// # Errors
     /// This node does not lead, or lacks the log or the followers to commit the change.
     pub fn admit_exclusive_write(&mut self) -> Result<Option<Permit>, CommandError> {
-        self.admit(Writes::Catalog, Locks::Gate)
+        self.admit(Writes::Catalog, Locks::Gate, Some(self.session.address.id))
     }
 
-    fn admit(&mut self, writes: Writes, locks: Locks) -> Result<Option<Permit>, CommandError> {
+    fn admit(
+        &mut self,
+        writes: Writes,
+        locks: Locks,
+        client: Option<u64>,
+    ) -> Result<Option<Permit>, CommandError> {
         let executor = &mut self.worker.executor;
-        let client = Some(self.session.address.id);
         let admission = executor.admit(Intent { writes, memory: Memory::Ignored, client });
         match admission.and_then(|admission| executor.lock(admission, locks)) {
             Ok(permit) => Ok(Some(permit)),
@@ -66,7 +73,10 @@ impl NodeCall<'_> {
         key: &Key<'_>,
         body: impl FnOnce(&mut Txn<'_>, &mut Reply<'_>) -> Result<(), CommandError>,
     ) -> Result<Flow, CommandError> {
-        let Some(permit) = self.admit(Writes::Keys, Locks::Key)? else { return Ok(Flow::Retry) };
+        let client = Some(self.session.address.id);
+        let Some(permit) = self.admit(Writes::Keys, Locks::Key, client)? else {
+            return Ok(Flow::Retry);
+        };
         let scope = Scope { session: self.session, out: self.out };
         self.worker.executor.transact(
             permit,

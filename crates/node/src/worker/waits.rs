@@ -16,6 +16,7 @@ use super::dispatch::Command;
 use crate::clients::Mark;
 use crate::node::Node;
 use crate::session::{Restrictions, Session, Suspended, Waiting};
+use crate::table::Run;
 use crate::waiters::{Answer, Request, State, Waiter};
 use crate::worker::Flow;
 
@@ -97,7 +98,9 @@ impl Worker {
                 let completion = Arc::clone(completion);
                 self.resume_long(session, command, &completion, out)
             }
-            _ if session.pending_change_read().is_some() => {
+            _ if session.pending_change_read().is_some()
+                && matches!(command.entry.run, Run::Node(_)) =>
+            {
                 Some(self.run_node(session, command, out))
             }
             _ => self.resume_blocked(session, command, out),

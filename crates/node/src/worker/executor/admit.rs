@@ -176,7 +176,7 @@ impl Executor {
         if self.is_following() {
             return Err(Refusal::NotLeader);
         }
-        self.check_followers()
+        self.check_followers().map_err(|_| Refusal::TooFewFollowers)
     }
 
     #[inline]

@@ -66,7 +66,13 @@ impl Txn<'_> {
     /// The siblings of a key, grouped by field. Each group has the latest write last.
     pub fn siblings(&mut self, key: &Key<'_>) -> Vec<(Box<[u8]>, Vec<Write>)> {
         let Some(crdt) = self.keyspace.crdt() else { return Vec::new() };
+        match self.look_up(key) {
+            Some((_, entry)) => self.saw(entry.version()),
+            None => self.saw_absence(key),
+        }
         let keys = crdt.keys(self.table, key.stripe());
+        // A sibling that loses does not change the key's version.
+        self.saw(keys.last_invisible_merge.0);
         let Some(dots) = keys.known.get(key.bytes()) else { return Vec::new() };
         let siblings = dots.siblings().map(|(place, writes)| {
             (place.name().into(), writes.iter().map(|write| shown(place, write)).collect())
