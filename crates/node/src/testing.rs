@@ -13,7 +13,10 @@ use crate::node::Node;
 use crate::session::{Session, Suspended};
 use crate::worker::{Flow, Worker};
 use trefoil_clock::{ClusterId, EpochTable, Hlc, Identity, Lsn, NodeId};
+use trefoil_config::map_history::MapHistory;
+use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::{Fsync, Settings};
+use trefoil_replica::regions::handlers_of;
 use trefoil_replica::replication::Role;
 use trefoil_replica::sync::lock;
 use trefoil_replica::wal::LogQueue;
@@ -67,14 +70,24 @@ impl Post for Outbox {
 impl TestNode {
     /// Creates a node. The command table must be installed.
     pub fn with_workers(count: usize) -> TestNode {
+        TestNode::with_settings(count, Settings::default())
+    }
+
+    /// Like [`TestNode::with_workers`], in the replication mode that the settings select. The node
+    /// connects to no other.
+    pub fn with_settings(count: usize, settings: Settings) -> TestNode {
         let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
-        let keyspace = Keyspace::new(KeyHasher::new(42), sequencer, count + 1);
+        let mut keyspace = Keyspace::new(KeyHasher::new(42), sequencer, count + 1);
+        if let Some(map) = RegionMap::configured(&settings.replication).expect("valid settings") {
+            let handlers = handlers_of(MapHistory::of(&settings.replication, map.clone()));
+            keyspace = map.prepare(keyspace).with_handlers(handlers);
+        }
         let outbox = Arc::new(Outbox::default());
         let log = Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO));
         let post = Arc::clone(&outbox) as Arc<dyn Post>;
         let identity = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let place = (identity, EpochTable::default());
-        let node = Node::new(keyspace, log, place, count, Settings::default(), post);
+        let node = Node::new(keyspace, log, place, count, settings, post);
         node.replica.lead_alone();
         let node = Arc::new(node);
         let workers = (0..count).map(|index| Worker::new(Arc::clone(&node), index, 1)).collect();

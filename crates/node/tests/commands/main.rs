@@ -1,6 +1,7 @@
 //! Workers and sessions, driven by commands. These tests need the command table of `trefoil-admin`.
 
 mod acl;
+mod admission;
 mod applier;
 mod batches;
 mod blocking;

@@ -232,9 +232,12 @@ pub(super) fn of_receipt(receipt: Receipt) -> Fields {
 #[cfg(test)]
 mod tests {
     use trefoil_clock::Lsn;
+    use trefoil_node::worker::Flow;
     use trefoil_replica::diverged::{Cut, file_receipt};
+    use trefoil_replica::redis_links::Source;
     use trefoil_replica::replication::Role;
-    use trefoil_store::record::{Cause, Effect};
+    use trefoil_replica::wal::LogHealth;
+    use trefoil_store::record::{Cause, Effect, LogBatch};
 
     use crate::families::replication::testing::{answer, node_with_archive, put};
     use trefoil_node::testing::START_MS;
@@ -332,5 +335,59 @@ mod tests {
         let refused = answer(&mut node, &mut client, "REPLICATION DIVERGED APPLY 3-1-1");
         assert!(refused.starts_with("-ERR only a leader can apply"), "{refused}");
         assert!(refused.ends_with("0 changes were applied before"), "{refused}");
+    }
+
+    const APPLY: &str = "REPLICATION DIVERGED APPLY 3-1-1";
+
+    #[test]
+    fn apply_waits_during_a_pause() {
+        let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1")]]);
+        let (mut client, mut other) = (node.client(), node.client());
+        node.check(&mut other, &[("CLIENT PAUSE 1000 WRITE", "+OK")]);
+        node.check(&mut client, &[(APPLY, ""), (APPLY, "")]);
+        assert_eq!(client.flow, Flow::Retry);
+        node.check(&mut other, &[("GET a", "$-1"), ("CLIENT UNPAUSE", "+OK")]);
+        let report = answer(&mut node, &mut client, APPLY);
+        assert!(report.contains("$7 applied :1 "), "{report}");
+        node.check(&mut other, &[("GET a", "$1 1")]);
+    }
+
+    #[test]
+    fn apply_is_refused_while_the_cluster_follows_redis() {
+        let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1")]]);
+        let mut client = node.client();
+        let (host, region) = ("127.0.0.1".into(), String::new());
+        let source = Source { host, port: 6_380, since_ms: START_MS, region, is_cluster: false };
+        node.node.replica.set_adopting_redis(Some(&source));
+        let refused = answer(&mut node, &mut client, APPLY);
+        assert!(refused.starts_with("-ERR this cluster follows a Redis server"), "{refused}");
+        assert_eq!(node.node.replica.keyspace.sequencer().last_lsn(), Lsn::ZERO);
+    }
+
+    #[test]
+    fn apply_reports_a_failing_log_without_waiting_for_its_backlog() {
+        let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1")]]);
+        let mut client = node.client();
+        let log = &node.node.replica.log;
+        while !log.holds_writes() {
+            log.push(LogBatch { runs: Vec::new(), bytes: vec![0; 16 << 20] });
+        }
+        log.set_health(LogHealth::Refusing);
+        let refused = "-ERR the log can't be written; 0 changes were applied before";
+        node.check(&mut client, &[(APPLY, refused)]);
+    }
+
+    #[test]
+    fn a_refusal_between_two_steps_drops_the_suspended_state() {
+        let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1")]]);
+        let (mut client, mut other) = (node.client(), node.client());
+        node.check(&mut other, &[("CLIENT PAUSE 1000 WRITE", "+OK")]);
+        node.check(&mut client, &[(APPLY, "")]);
+        assert!(client.session.suspended.is_some());
+        let revoke = "ACL SETUSER default -replication";
+        node.check(&mut other, &[("CLIENT UNPAUSE", "+OK"), (revoke, "+OK")]);
+        let refused = node.run(&mut client, APPLY);
+        assert!(refused.starts_with("-NOPERM "), "{refused}");
+        assert!(client.session.suspended.is_none(), "a later APPLY would continue this archive");
     }
 }

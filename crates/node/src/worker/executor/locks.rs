@@ -215,3 +215,25 @@ fn find_stripes(
         keyspace.prefetch_entry(bucket, hash, &pinned);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Intent, Memory};
+    use super::*;
+    use crate::testing::{START_MS, TestNode};
+
+    #[test]
+    fn a_pause_that_starts_after_admission_holds_an_exclusive_write() {
+        crate::worker::install_commands(std::iter::empty(), &[]);
+        let mut test = TestNode::with_workers(1);
+        let executor = &mut test.workers[0].executor;
+        executor.begin_turn(START_MS);
+        let intent = Intent { writes: Writes::Keys, memory: Memory::Ignored, client: None };
+        let admission = executor.admit(intent).expect("nothing holds writes yet");
+        // Another worker can do this as soon as this one has left the gate in order to claim it.
+        test.node.replica.pause(Held::Writes, START_MS + 1_000);
+        assert_eq!(executor.lock(admission, Locks::Gate).err(), Some(Denial::Wait));
+        assert!(!executor.gate.is_claiming(), "a waiting command must not keep the gate closed");
+        let _wake = executor.end_turn();
+    }
+}
