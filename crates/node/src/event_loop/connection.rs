@@ -38,7 +38,7 @@ pub(super) struct Connection {
     /// An incomplete frame, or requests that must be run again.
     pub(super) input: Vec<u8>,
     pub(super) out: ReplyBuf,
-    /// The parts of `out` that wait for records, in order.
+    /// The parts of `out` that wait for records, in order. Each starts within the unsent output.
     waits: VecDeque<Wait>,
     /// The forwarding state, once a command has been forwarded.
     pub(super) upstream: Option<Box<Upstream>>,
@@ -258,9 +258,21 @@ impl Connection {
 
     /// Holds the output from `position` on until `holders` have record `lsn`.
     pub(super) fn wait_for(&mut self, position: u64, lsn: Lsn, holders: Option<WriteQuorum>) {
+        let earliest = self.waits.back().map_or(self.out.sent(), |last| last.position);
+        debug_assert!(
+            (earliest..=self.out.position()).contains(&position),
+            "a wait starts in the unsent output, after the earlier waits"
+        );
         if self.waits.back().is_none_or(|last| last.lsn < lsn || last.holders != holders) {
             self.waits.push_back(Wait { position, lsn, holders, replies: 0, since_ms: None });
         }
+    }
+
+    /// Truncates the output at `position`. The waits that started later now start there.
+    pub(super) fn truncate_output(&mut self, position: u64) {
+        self.out.truncate_to(position);
+        let later = self.waits.iter_mut().rev().take_while(|wait| wait.position > position);
+        later.for_each(|wait| wait.position = position);
     }
 
     /// Counts a new reply, which waits if the earlier ones do.
@@ -345,6 +357,10 @@ impl Connection {
     fn sendable(&mut self, released: Released<'_>) -> u64 {
         self.forget_released(released);
         let upto = self.waits.front().map_or(self.out.position(), |wait| wait.position);
+        debug_assert!(
+            (self.out.sent()..=self.out.position()).contains(&upto),
+            "a wait starts in the unsent output"
+        );
         match &self.upstream {
             None => upto,
             Some(upstream) => upto.min(upstream.held_from()),
@@ -436,5 +452,43 @@ impl Connection {
         if self.input.capacity() > 2 * self.input.len() {
             self.input.shrink_to_fit();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestNode;
+
+    /// A socket that takes every byte.
+    struct Sink;
+
+    impl Socket for Sink {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(ErrorKind::WouldBlock.into())
+        }
+
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            Ok(bytes.len())
+        }
+    }
+
+    #[test]
+    fn a_wait_in_discarded_output_moves_to_the_end_of_the_rest() {
+        crate::worker::install_commands(std::iter::empty(), &[]);
+        let session = TestNode::with_workers(1).client().session;
+        let mut connection = Connection::new(Box::new(Sink), session, 0);
+        connection.out.extend(b"+local\r\n");
+        let forwarded = connection.out.position();
+        connection.out.extend(b"+forwarded\r\n");
+        connection.wait_for(connection.out.position(), Lsn(2), None);
+        connection.out.extend(b"+message\r\n");
+
+        // The forwarded command's lane fails, and then the node's role changes.
+        connection.discard_output(forwarded);
+        let released = Released { usual: Lsn(1), has_lease: true, node: None, by_shard: None };
+        assert_eq!(connection.send(released), Sent::All);
+        assert_eq!(connection.fail_uncommitted_replies(Lsn(1)), 0);
+        assert_eq!((connection.out.sent(), connection.is_waiting()), (forwarded, false));
     }
 }

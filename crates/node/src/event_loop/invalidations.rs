@@ -44,7 +44,7 @@ impl Connection {
 
     /// Discards the buffered output from `position` on, without losing an invalidation.
     pub(super) fn discard_output(&mut self, position: u64) {
-        self.out.truncate_to(position);
+        self.truncate_output(position);
         if self.session.record.is_marked(Mark::INVALIDATED) {
             self.write_invalidation(&Invalidation::All);
         }
