@@ -133,8 +133,14 @@ impl Journal {
         self.marked.is_some()
     }
 
+    /// Whether the current command's reply is in the log.
+    pub(crate) fn has_logged_reply(&self) -> bool {
+        self.is_logged
+    }
+
     /// Logs the current command's reply in the transaction that has run it.
     pub(crate) fn record(&mut self, txn: &mut Txn<'_>, reply: Recorded<'_>) {
+        debug_assert!(!self.is_logged, "a command logs one reply, and is counted before the next");
         self.add(reply);
         let Journal { number, settled, .. } = *self;
         let stream = self.registration.id;
@@ -169,6 +175,7 @@ impl Journal {
         appended: Lsn,
         place: impl FnOnce() -> (String, u64),
     ) -> Option<Mark> {
+        assert!(!self.is_logged, "a mark must not hide the record of the current command");
         let is_new = self.marked.replace(appended) != Some(appended);
         let (token, slot_map) = is_new.then(place)?;
         Some(Mark { stream: self.registration.public_id, number: self.number, token, slot_map })

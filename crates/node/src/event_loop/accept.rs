@@ -16,7 +16,7 @@ impl EventLoop {
         if ends.kind == ListenerKind::WebSocket {
             return self.websockets.push((socket, ends));
         }
-        let token = Token(self.connections.vacant_key());
+        let token = self.vacant_token();
         if self.environment.register(token, &mut *socket).is_err() {
             return self.worker.node.client_counts.on_close(self.worker.index);
         }
@@ -48,7 +48,7 @@ impl EventLoop {
         ends: (SocketAddr, SocketAddr),
         login: Option<&EditorLogin>,
     ) -> Token {
-        let token = Token(self.connections.vacant_key());
+        let token = self.vacant_token();
         let mut session = self.new_session(token, ends);
         session.restrictions.clear(Restrictions::UNAUTHENTICATED);
         match login {
@@ -67,7 +67,7 @@ impl EventLoop {
     /// checks the user's permissions, and after that user's deletion only removes the slot's
     /// checkpoint.
     pub(super) fn accept_slot(&mut self, mut socket: Box<dyn Socket>, id: u64, target: &Target) {
-        let token = Token(self.connections.vacant_key());
+        let token = self.vacant_token();
         if self.environment.register(token, &mut *socket).is_err() {
             return;
         }

@@ -13,7 +13,8 @@ pub(super) struct BlockedClients(BTreeSet<(u64, usize)>);
 
 impl BlockedClients {
     pub(super) fn add(&mut self, key: usize, session: &Session) {
-        self.0.insert((until_ms(session), key));
+        let is_new = self.0.insert((until_ms(session), key));
+        debug_assert!(is_new, "a blocked connection runs no command until it is removed here");
     }
 
     /// Returns whether the connection was blocked.

@@ -22,6 +22,8 @@
 //! * A connection that was not read to its end is read again in the next turn, because readiness is
 //!   reported only once.
 //! * A freed slot is in no list when it is reused.
+//! * A connection is at most once in `flush`, `subscribers`, `waiting` and `parked`, and its flag
+//!   for that list is then set.
 
 mod accept;
 mod backlog;
@@ -326,6 +328,7 @@ impl EventLoop {
         }
         for key in std::mem::take(&mut self.parked) {
             if let Some(connection) = self.connections.get_mut(key) {
+                debug_assert!(connection.parked, "a second entry would run its input twice");
                 connection.parked = false;
                 if connection.congested {
                     // Its requests run once the peer has read its replies; see `on_pending`.
@@ -404,10 +407,19 @@ impl EventLoop {
         }
     }
 
+    /// The slot for the next connection. A tick may have freed it since the last flush.
+    fn vacant_token(&mut self) -> Token {
+        if self.freed {
+            self.forget_freed();
+        }
+        Token(self.connections.vacant_key())
+    }
+
     /// Removes freed slots from every list, before a new connection can reuse them.
     fn forget_freed(&mut self) {
         self.freed = false;
-        for list in [&mut self.ready, &mut self.parked, &mut self.waiting, &mut self.slow] {
+        let EventLoop { ready, flush, parked, waiting, slow, .. } = self;
+        for list in [ready, flush, parked, waiting, slow] {
             list.retain(|&key| self.connections.contains(key));
         }
         self.subscribers.retain(|&key| self.connections.contains(key));

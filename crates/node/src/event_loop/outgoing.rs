@@ -47,6 +47,10 @@ impl EventLoop {
     }
 
     pub(super) fn flush(&mut self) {
+        debug_assert!(
+            !self.worker.executor.has_unpublished_records(),
+            "a turn's records are in the log queue before its replies are written"
+        );
         let (node, releases) = (Arc::clone(&self.worker.node), self.worker.replica.releases());
         let usual = self.released();
         let logged = node.replica.acknowledged();
@@ -58,6 +62,11 @@ impl EventLoop {
         let (mut sent_bytes, mut has_released) = (0, false);
         for key in flush.drain(..) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
+            debug_assert!(connection.in_flush_list, "a connection is in the flush list once");
+            debug_assert!(
+                connection.in_waiting_list || !connection.is_waiting(),
+                "a held reply is released only if its connection is in the waiting list"
+            );
             connection.in_flush_list = false;
             let before = connection.out.sent();
             let sent = connection.send(released);
@@ -108,6 +117,7 @@ impl EventLoop {
         };
         for key in self.subscribers.drain(..count.min(self.subscribers.len())) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
+            debug_assert!(connection.in_subscriber_list, "a subscriber is in the queue once");
             connection.in_subscriber_list = false;
             connection.enlist(key, flush);
         }
@@ -200,6 +210,7 @@ impl EventLoop {
         let connections = &mut self.connections;
         self.waiting.retain(|&key| {
             let Some(connection) = connections.get_mut(key) else { return false };
+            debug_assert!(connection.in_waiting_list, "a connection is in the waiting list once");
             connection.in_waiting_list = connection.is_waiting();
             connection.in_waiting_list
         });

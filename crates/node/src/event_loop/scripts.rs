@@ -71,6 +71,7 @@ impl EventLoop {
 
     /// Runs a parked connection's complete requests and parks it again. Returns whether any ran.
     fn run_buffered(&mut self, worker: &mut Worker, key: usize) -> bool {
+        debug_assert!(self.connections[key].parked, "a script's connection must not be read");
         let mut input = std::mem::take(&mut self.connections[key].input);
         let (mut at, mut flow) = (0, Flow::Retry);
         let (mut spans, mut reply) = (Vec::new(), ReplyBuf::new());

@@ -64,6 +64,7 @@ impl Waiters {
 
     /// Removes a client that is no longer blocked.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
+        assert_ne!(waiter.state(), State::Waiting, "a client is claimed before it is removed");
         for key in waiter.keys() {
             let mut queues = self.lock(key);
             let Some(queue) = queues.get_mut(key) else { continue };

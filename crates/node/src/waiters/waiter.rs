@@ -152,11 +152,13 @@ impl Waiter {
 
     /// Sets the outcome. Returns false if another thread has already set one.
     pub fn claim(&self, state: State) -> bool {
+        assert_ne!(state, State::Waiting, "a claim ends the wait");
         let waiting = State::Waiting as u8;
         self.state.compare_exchange(waiting, state as u8, SeqCst, SeqCst).is_ok()
     }
 
     pub(crate) fn answer(&self, answer: Answer) {
+        assert_eq!(self.state(), State::Served, "only a served client gets an answer");
         let earlier = self.answer.lock().unwrap_or_else(PoisonError::into_inner).replace(answer);
         assert!(earlier.is_none(), "a blocked client is served once");
     }

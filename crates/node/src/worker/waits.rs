@@ -35,6 +35,10 @@ pub(super) fn begin_to_wait(
     now_ms: u64,
 ) {
     assert!(session.suspended.is_none(), "a command that blocks has no other state");
+    assert!(
+        session.waiting.as_ref().is_none_or(|waiting| waiting.waiter.is_none()),
+        "a client is withdrawn from its queues before it blocks again"
+    );
     let until_ms = wait.timeout_ms.map_or(u64::MAX, |timeout_ms| now_ms.saturating_add(timeout_ms));
     let mut waiter = Waiter::new((session.address, session.db, session.protocol), request, wait);
     waiter.term = session.term();
@@ -58,6 +62,7 @@ impl Session {
     /// outcome.
     pub(super) fn end_waiting(&mut self, node: &Node) -> Option<Arc<Waiter>> {
         let waiter = self.waiting.as_mut()?.waiter.take()?;
+        assert!(self.restrictions.has(Restrictions::WAITS), "a blocked command is screened");
         self.waiting = None;
         self.restrictions.clear(Restrictions::WAITS);
         self.record.unmark(Mark::BLOCKED);

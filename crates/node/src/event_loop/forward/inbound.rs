@@ -49,7 +49,7 @@ impl EventLoop {
         if !stream.is_quiet() {
             return;
         }
-        let (key, clients) = (self.connections.vacant_key(), &self.worker.node.clients);
+        let (key, clients) = (self.vacant_token().0, &self.worker.node.clients);
         let place = (self.worker.index as u32, key as u32);
         let record = clients.register(place, origin.peer, origin.local, self.environment.wall_ms());
         let mut session = Session::new(record, Restrictions::default());
@@ -187,9 +187,10 @@ pub(in crate::event_loop) fn count_command(
     out: &ReplyBuf,
     start: u64,
 ) {
-    if let Some(journal) = &mut session.journal
-        && !matches!(flow, Flow::Retry | Flow::Wait)
-    {
+    let Some(journal) = &mut session.journal else { return };
+    if matches!(flow, Flow::Retry | Flow::Wait) {
+        debug_assert!(!journal.has_logged_reply(), "a command that has replied does not run again");
+    } else {
         // The forwarding node has answered MULTI and the queued commands itself.
         let is_for_client = !session.restrictions.has(Restrictions::IN_MULTI);
         journal.on_ran(is_for_client.then_some(Recorded::Output(out, start)));

@@ -91,6 +91,7 @@ impl Upstream {
         else {
             return Some(failure);
         };
+        assert!(self.inquiry.is_none(), "a client has one inquiry at a time");
         let (mut request, numbers) =
             (Vec::new(), [mark.stream, first, mark.slot_map].map(|it| it.to_string()));
         if let [_, Some(writes)] = lane.context.quorums {
@@ -156,6 +157,7 @@ impl Upstream {
     /// Replaces the failed lane's input with a reply for each command that has run.
     fn replay(&mut self, inquiry: &Inquiry, answer: &Answer, client: &mut Connection, node: &Node) {
         let at = self.expected[0].lane;
+        assert!(self.lanes[at].has_failed, "an inquiry is about the lane of the oldest reply");
         // The new leader may lack a write whose reply has arrived but was not released.
         client.take_back_replies(self);
         while let Some(answered) = self.answered.pop_back() {

@@ -150,6 +150,7 @@ impl Lane {
     }
 
     pub(super) fn bytes(&self, range: &Range<u64>) -> &[u8] {
+        assert!(self.base <= range.start, "a command is kept until its reply is released");
         &self.output[(range.start - self.base) as usize..(range.end - self.base) as usize]
     }
 

@@ -70,6 +70,7 @@ impl Upstream {
         node: &Node,
     ) {
         let LocalReply { end, waits_for, role_generation } = reply;
+        debug_assert!(self.local.sent() < end, "local replies are passed on once and in order");
         if waits_for.is_some() && role_generation != node.replica.replication.role_generation() {
             self.local.advance((end - self.local.sent()) as usize);
             Reply::new(&mut client.out, client.session.protocol).error(UNKNOWN);

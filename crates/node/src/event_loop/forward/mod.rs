@@ -176,6 +176,9 @@ pub(super) fn enqueue(
     let args = with_source.as_ref().map_or(args, |command| command.args());
     let Some(mut forwarded) = session.take_forwarded_request() else { return false };
     let upstream = upstream.get_or_insert_default();
+    debug_assert!(upstream.blocked.is_none(), "nothing follows an unanswered blocking command");
+    debug_assert!(upstream.split.is_none(), "nothing is in flight with a split command");
+    debug_assert!(upstream.inquiry.is_none(), "nothing is forwarded during an inquiry");
     upstream.used_ms = worker.now_ms();
     if upstream.expected.is_empty() {
         upstream.drop_stale_lanes(session, &forwarded, stream_names(&worker.node));
@@ -294,6 +297,7 @@ impl Upstream {
         forwarded: ForwardedRequest,
         node: &Node,
     ) {
+        assert!(self.expected.is_empty(), "nothing is in flight with a split command");
         while let Some(Part { home, within, command, is_for_leader, .. }) = gather.next_part() {
             let target = if is_for_leader { Target::Leader } else { Target::Replica };
             let lane = self.lane_to(home.node, target, session);
@@ -433,6 +437,13 @@ impl Upstream {
 
     fn put(&mut self, lane: usize, kind: ReplyKind, encode: impl FnOnce(&mut Vec<u8>)) {
         let to = &mut self.lanes[lane];
+        debug_assert!(
+            self.expected.back().is_none_or(|last| {
+                let has_no_command = matches!(last.kind, ReplyKind::Lost(_) | ReplyKind::Local(_));
+                has_no_command || last.lane != lane || last.number + 1 == to.number
+            }),
+            "the commands of a lane have consecutive numbers"
+        );
         if to.mark.is_some() && to.is_idle() {
             // An empty line tells the target that it need not log any earlier reply.
             to.output.extend_from_slice(b"\r\n");

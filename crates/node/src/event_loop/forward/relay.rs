@@ -56,6 +56,7 @@ impl Upstream {
             }
         }
         if self.answered.is_empty() {
+            debug_assert!(self.held.is_none(), "a command is kept while its reply is held back");
             self.settle();
         }
         if client.session.login.changes_users {
@@ -98,7 +99,12 @@ impl Upstream {
 
     fn pop_answered(&mut self) -> Option<Expected> {
         let expected = self.expected.pop_front()?;
-        self.lanes[expected.lane].answered = expected.range.end;
+        let lane = &mut self.lanes[expected.lane];
+        debug_assert!(
+            lane.answered <= expected.range.start && expected.range.end <= lane.end(),
+            "a lane's commands are answered once and in order"
+        );
+        lane.answered = expected.range.end;
         Some(expected)
     }
 
