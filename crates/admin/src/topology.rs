@@ -141,7 +141,7 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
             peer_port: member.addresses.peers.port(),
             is_down: !is_own && (is_lost || silent_ms >= SILENT_MS),
             silent_ms: if is_own { 0 } else { silent_ms },
-            offset: if is_own { applied(node) } else { told(member.node, &rows, gossiped) },
+            offset: if is_own { applied(node) } else { reported_lsn(member.node, &rows, gossiped) },
             priority: match view.state.preference(member.node) {
                 Preference::Allowed(_, priority) => priority,
                 Preference::Barred => 0,
@@ -210,11 +210,11 @@ fn applied(node: &Node) -> Lsn {
     node.replica.keyspace.sequencer().last_lsn()
 }
 
-fn told(node: NodeId, rows: &[FollowerRow], gossiped: Option<&MemberStatus>) -> Lsn {
+fn reported_lsn(node: NodeId, rows: &[FollowerRow], gossiped: Option<&MemberStatus>) -> Lsn {
     let row = rows.iter().find(|row| row.node == node);
     let shards = gossiped.and_then(|it| it.record.as_ref()).map(|it| &it.metadata.shards);
-    let said = shards.and_then(|shards| shards.first()).map(|shard| shard.lsn);
-    row.map(|row| row.applied).or(said).unwrap_or_default()
+    let from_gossip = shards.and_then(|shards| shards.first()).map(|shard| shard.lsn);
+    row.map(|row| row.applied).or(from_gossip).unwrap_or_default()
 }
 
 /// Pads a node id to the 40 hexadecimal digits that Redis clients expect.
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_alone_is_all_there_is() {
+    fn a_standalone_node_is_its_whole_topology() {
         let node = test_node(1);
         let topology = Topology::of(&node.node, local());
         let leader = topology.leader().expect("it leads");
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_were_made_by_hand_are_shown_from_both_ends() {
+    fn replicaof_links_are_shown_from_both_ends() {
         let node = test_node(1);
         node.node.replica.replication.set_followers(vec![row(5)]);
         let topology = Topology::of(&node.node, local());
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn members_of_a_cluster_stand_where_they_are_agreed_to() {
+    fn cluster_members_have_their_committed_roles() {
         let node = test_node(1);
         node.node.replica.control_plane.set_managed(true);
         let mut view = view_of_three();

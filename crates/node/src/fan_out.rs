@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_make_one() {
+    fn the_replies_of_parts_are_merged() {
         let bulk = |text: &str| Value::Bulk(text.into());
         let count = |number| (Vec::new(), Value::Integer(number));
         assert_eq!(reply(&["response_policy:agg_sum"], vec![count(2), count(3)]), ":5 ");

@@ -124,7 +124,7 @@ impl Stock {
     }
 
     /// Pops a value from either key, or blocks. Returns `None` on a timeout.
-    fn take(&self, worker: usize, is_patient: bool) -> Option<u8> {
+    fn take(&self, worker: usize, waits_forever: bool) -> Option<u8> {
         let end = SocketAddr::from(([127, 0, 0, 1], 1));
         let record = Clients::default().register((worker as u32, 0), end, end, 0);
         let session = Session::new(record, Restrictions::default());
@@ -143,7 +143,7 @@ impl Stock {
         }
         self.waiters.add(&waiter);
         drop(keys);
-        if !is_patient && waiter.claim(State::TimedOut) {
+        if !waits_forever && waiter.claim(State::TimedOut) {
             self.waiters.remove(&waiter);
             return None;
         }
@@ -160,15 +160,15 @@ impl Stock {
 /// Fails if `Waiter::claim` loads and stores in two steps (a value is lost, or popped for a client
 /// that has left), or if a client is registered after its keys are unlocked (it never wakes).
 #[test]
-fn shuttle_who_waits_is_served_once_and_nothing_is_lost() {
+fn shuttle_a_blocked_client_is_served_once_and_nothing_is_lost() {
     let check = || {
         let stock = Arc::new(Stock::default());
         let takers: Vec<_> = [true, false]
             .into_iter()
             .enumerate()
-            .map(|(worker, is_patient)| {
+            .map(|(worker, waits_forever)| {
                 let stock = Arc::clone(&stock);
-                thread::spawn(move || stock.take(worker, is_patient))
+                thread::spawn(move || stock.take(worker, waits_forever))
             })
             .collect();
         let pushers: Vec<_> = [0, 1]
@@ -183,7 +183,7 @@ fn shuttle_who_waits_is_served_once_and_nothing_is_lost() {
         }
         let taken = takers.into_iter().map(|taker| taker.join().expect("no panic"));
         let mut values: Vec<u8> = taken.flatten().collect();
-        assert!(!values.is_empty(), "one waits for as long as it takes");
+        assert!(!values.is_empty(), "the client without a timeout is served");
         for key in &stock.keys {
             values.append(&mut key.lock().expect("no panic"));
         }

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monitor_that_takes_nothing_is_closed() {
+    fn a_monitor_that_does_not_read_is_closed() {
         let (monitors, post) = (Monitors::default(), Mailbox::default());
         let [slow, quick] = [1, 2].map(|id| Address { worker: 0, slot: 0, id });
         monitors.add(slow);
@@ -103,7 +103,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(kept.len(), 4, "three times lines, then the end");
+        assert_eq!(kept.len(), 4, "three batches of lines, then the kill");
         assert!(matches!(&kept[3], Mail::Kill(addresses) if *addresses == [slow]));
         monitors.remove(quick);
         assert!(monitors.is_empty());

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_counts_uses_makes_entries_count() {
+    fn an_lfu_policy_turns_on_frequency_counting() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_start_again() {
+    fn resetstat_resets_the_counters() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

@@ -113,7 +113,7 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
                 let mut fields = Fields::default();
                 fields.text("name", &**name);
                 fields.text("value", &**value);
-                who(&mut fields, map, *dot, ["region", "ms"]);
+                add_origin(&mut fields, map, *dot, ["region", "ms"]);
                 fields
             };
             writes.iter().map(row).collect()
@@ -229,12 +229,12 @@ fn reply_handler(call: &mut NodeCall<'_>, node: &Node, map: &RegionMap) {
     let mut fields = Fields::default();
     fields.text("name", handler.name);
     fields.text("source", handler.source);
-    who(&mut fields, map, dot, ["region", "ms"]);
+    add_origin(&mut fields, map, dot, ["region", "ms"]);
     fields.write(&mut reply);
 }
 
 /// Adds the region and time of a write.
-fn who(fields: &mut Fields, map: &RegionMap, dot: Dot, [region, ms]: [&'static str; 2]) {
+fn add_origin(fields: &mut Fields, map: &RegionMap, dot: Dot, [region, ms]: [&'static str; 2]) {
     // A delete that hides an edit of a JSON document may leave no dot.
     fields.text(region, if dot == Dot::STABLE { "" } else { map.name(dot.origin.region()) });
     fields.number(ms, dot.stamp.millis());
@@ -273,7 +273,7 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
         [(["kept", "kept-region", "kept-ms"], kept), (["lost", "lost-region", "lost-ms"], lost)]
     {
         fields.text(what, &**value);
-        who(&mut fields, map, *dot, [region, ms]);
+        add_origin(&mut fields, map, *dot, [region, ms]);
     }
     let [kept_type, lost_type] = types.clone().unwrap_or_default();
     fields.text("kept-type", kept_type);
@@ -294,8 +294,8 @@ pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
         fields.number("db", node.replica.keyspace.db_of(*table).into());
         fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
         fields.text("name", &name[..name.len().min(NAME_BYTES_MAX)]);
-        who(&mut fields, regions.map(), kept.dot, ["kept-region", "kept-ms"]);
-        who(&mut fields, regions.map(), lost.dot, ["lost-region", "lost-ms"]);
+        add_origin(&mut fields, regions.map(), kept.dot, ["kept-region", "kept-ms"]);
+        add_origin(&mut fields, regions.map(), lost.dot, ["lost-region", "lost-ms"]);
         fields
     };
     conflicts.newest().take(count).map(row).collect()

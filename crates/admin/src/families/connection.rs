@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn ping_and_echo_answer_what_they_were_given() {
+    fn ping_and_echo_return_their_argument() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_makes_a_connection_as_good_as_new() {
+    fn reset_restores_the_initial_connection_state() {
         let mut node = test_node(1);
         let mut client = node.client();
         for line in ["SELECT 3", "HELLO 3", "CLIENT SETNAME me", "CLIENT NO-TOUCH ON"] {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn quit_closes_behind_its_reply() {
+    fn quit_closes_after_its_reply() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("QUIT whatever", "+OK")]);

@@ -14,10 +14,10 @@ use trefoil_commands::{
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-use super::asked;
+use super::control_request;
 
 pub(super) use begin::begin;
-pub(super) use plan::said;
+pub(super) use plan::describe_stage;
 
 /// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
@@ -72,7 +72,7 @@ fn failover(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let to = match words.to {
         Some((host, port)) => {
-            let view = asked::view_of_cluster(call)?;
+            let view = control_request::view_of_cluster(call)?;
             Some(by_address(&view, host, port)?)
         }
         None => None,

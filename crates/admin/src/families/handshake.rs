@@ -197,7 +197,8 @@ mod tests {
 
     fn with_password() -> TestNode {
         let node = test_node(1);
-        *node.node.replica.settings.requirepass.write().expect("no panic") = b"secret".to_vec();
+        *node.node.replica.settings.requirepass.write().expect("the lock is not poisoned") =
+            b"secret".to_vec();
         node
     }
 
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_served_before_the_password() {
+    fn nothing_is_served_before_authentication() {
         let mut node = with_password();
         let mut client = node.client();
         node.check(
@@ -291,11 +292,11 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_is_taken_away_lets_everybody_in() {
+    fn removing_the_password_admits_every_client() {
         let mut node = with_password();
         let mut client = node.client();
         node.check(&mut client, &[("GET k", NOAUTH)]);
-        node.node.replica.settings.requirepass.write().expect("no panic").clear();
+        node.node.replica.settings.requirepass.write().expect("the lock is not poisoned").clear();
         node.check(&mut client, &[("GET k", "$-1")]);
     }
 }

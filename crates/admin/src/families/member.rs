@@ -16,7 +16,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replication::leaderless::QUORUM;
 use trefoil_status::cluster::NumericQuorums;
 
-use super::asked::{BUSY, IN_EXEC, REQUEST_TIMEOUT_MS};
+use super::control_request::{BUSY, IN_EXEC, REQUEST_TIMEOUT_MS};
 use super::fields::Fields;
 use super::help::{container, help, reply_help};
 use crate::names;

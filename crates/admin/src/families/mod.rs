@@ -1,7 +1,6 @@
 //! Commands about connections and the node, with one module per family of commands.
 
 mod acl;
-mod asked;
 mod changes;
 mod client;
 mod cluster;
@@ -11,6 +10,7 @@ mod config;
 mod conflict;
 mod connection;
 mod consistency;
+mod control_request;
 mod debug;
 mod document_token;
 mod failover;

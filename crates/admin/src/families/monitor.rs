@@ -78,12 +78,12 @@ mod tests {
         assert_eq!(shown(&node), []);
         assert!(
             node.node.replica.timing.report_threshold_ns() > 0,
-            "commands are not looked at any more"
+            "commands are no longer reported"
         );
     }
 
     #[test]
-    fn secrets_and_the_administration_are_not_shown() {
+    fn secrets_and_admin_commands_are_not_shown() {
         let mut node = test_node(1);
         let (mut monitor, mut client) = (node.client(), node.client());
         node.check(&mut monitor, &[("MONITOR", "+OK")]);

@@ -238,7 +238,7 @@ const PUBSUB: Command<NodeHandler> = Command {
     subcommands: &[CHANNELS, help(pubsub_help), NUMPAT, NUMSUB, SHARDCHANNELS, SHARDNUMSUB],
 };
 
-const LOOKS: Spec =
+const INSPECTS: Spec =
     Spec { flags: Flags::PUBSUB.with(Flags::LOADING).with(Flags::STALE), since: "2.8.0", ..BASE };
 
 const CHANNELS: Command<NodeHandler> = Command::new(
@@ -248,7 +248,7 @@ const CHANNELS: Command<NodeHandler> = Command::new(
         summary: "Lists channels with subscribers.",
         complexity: "O(N) in the number of channels",
         args: &[Arg::optional("pattern", "", ArgKind::Pattern)],
-        ..LOOKS
+        ..INSPECTS
     },
     |call| channels(call, Kind::Plain),
 );
@@ -292,7 +292,7 @@ const NUMSUB: Command<NodeHandler> = Command::new(
         summary: "Counts the subscribers of channels, excluding pattern subscriptions.",
         complexity: "O(N) in the number of channels",
         args: &[Arg { optional: true, ..Arg::several("channel", ArgKind::String) }],
-        ..LOOKS
+        ..INSPECTS
     },
     |call| numsub(call, Kind::Plain),
 );
@@ -323,7 +323,7 @@ fn numsub(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
 }
 
 const NUMPAT: Command<NodeHandler> = Command::new(
-    Spec { name: "numpat", arity: 2, summary: "Counts the patterns with subscribers.", ..LOOKS },
+    Spec { name: "numpat", arity: 2, summary: "Counts the patterns with subscribers.", ..INSPECTS },
     |call| {
         let Some(tally) = census(call, &Query::Patterns) else { return Ok(Flow::Retry) };
         call.reply().integer(tally.len() as i64);

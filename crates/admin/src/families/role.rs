@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_names_the_followers_that_get_records() {
+    fn a_leader_lists_its_streaming_followers() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("ROLE", "*3 $6 master :0 *0"), ("SET k v", "+OK")]);
@@ -321,7 +321,7 @@ mod tests {
         let (host, port) = ("DB.example".to_string(), 6379);
         assert_eq!(orders(&node), [PeerCommand::Follow { host, port }]);
         node.check(&mut client, &[("REPLICAOF DB.example 6379", "")]);
-        assert_eq!(orders(&node), [], "the order is given once");
+        assert_eq!(orders(&node), [], "the role change is requested once");
         node.node.replica.replication.set_leader(link(LinkState::Connecting));
         node.node.replica.replication.set_role(Role::Following);
         node.check(
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_a_cluster_is_given_no_orders() {
+    fn a_cluster_member_refuses_replicaof() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.node.replica.control_plane.set_managed(true);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_is_not_carried_out_ends_as_unknown() {
+    fn an_unfinished_role_change_ends_as_unknown() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("REPLICAOF h 1", "")]);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_can_not_be_is_refused_in_redis_words() {
+    fn an_invalid_leader_address_gets_the_error_of_redis() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_kept_with_where_they_came_from() {
+    fn commands_are_logged_with_their_clients() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

@@ -205,7 +205,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn waiting_ends_when_enough_followers_have_what_was_written() {
+    fn wait_ends_when_enough_followers_have_the_write() {
         let mut node = test_node(1);
         let mut client = node.client();
         let at = |applied, flushed| FollowerRow {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_on_a_follower() {
+    fn wait_does_not_block_on_a_follower() {
         let mut node = test_node(1);
         let mut client = node.client();
         // Only a connection's first command goes through admission here, which needs a leader.
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_for_the_disk_ends_when_it_has_what_was_written() {
+    fn waitaof_ends_when_the_write_is_durable() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

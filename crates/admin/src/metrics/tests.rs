@@ -47,11 +47,11 @@ fn the_documentation_names_every_metric() {
         std::fs::write(document_path(), document()).expect("docs/METRICS.md can be written");
     }
     let written = std::fs::read_to_string(document_path()).expect("docs/METRICS.md is there");
-    assert!(written == document(), "docs/METRICS.md is out of date; it says how to write it anew");
+    assert!(written == document(), "docs/METRICS.md is out of date; it says how to regenerate it");
 }
 
 #[test]
-fn names_are_well_formed_and_nobody_else_s() {
+fn names_are_well_formed_and_unique() {
     let mut names = BTreeSet::new();
     for metric in CHAPTERS.iter().flat_map(|(_, metrics)| *metrics) {
         let name = metric.full_name();
@@ -168,7 +168,7 @@ fn links_are_reported_by_follower_and_by_state() {
 }
 
 #[test]
-fn while_data_is_loaded_the_process_can_be_seen() {
+fn process_metrics_are_available_during_loading() {
     let text = exposition(None, 1, Format::OpenMetrics);
     assert_eq!(value(&text, "trefoil_ready"), Some("0"));
     assert!(value(&text, "process_cpu_seconds_total").is_some());

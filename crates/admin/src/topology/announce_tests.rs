@@ -13,7 +13,7 @@ use trefoil_wire::resp::ReplyBuf;
 use super::testing::view_of_three;
 use crate::test_node;
 
-fn told(node: &TestNode) -> Vec<String> {
+fn announced(node: &TestNode) -> Vec<String> {
     let text = |mail| match mail {
         (_, Mail::Deliver(delivery)) => {
             Some(String::from_utf8_lossy(delivery.body()).replace("\r\n", " "))
@@ -30,19 +30,19 @@ fn another_leader_is_announced_once_and_by_each_name() {
     node.run(&mut client, "SUBSCRIBE +switch-master");
     let view = view_of_three();
     node.node.replica.publish_view(view.clone().into());
-    assert!(told(&node).is_empty(), "who led when this node began is no news");
+    assert!(announced(&node).is_empty(), "the leader at startup is not announced");
     let mut later = view;
     let shard = later.state.shards.get_mut(&later.shard).expect("there is one");
     (shard.leader, shard.epoch) = (NodeId(2), Epoch(5));
     node.node.replica.publish_view(later.clone().into());
-    let messages = told(&node);
+    let messages = announced(&node);
     assert_eq!(messages.len(), 2, "{messages:?}");
     for (message, name) in messages.iter().zip(["mymaster", "default"]) {
         let text = format!("{name} 127.0.0.1 7001 127.0.0.1 7002");
         assert!(message.contains(&text), "{message}");
     }
     node.node.replica.publish_view(later.into());
-    assert!(told(&node).is_empty());
+    assert!(announced(&node).is_empty());
 }
 
 #[test]

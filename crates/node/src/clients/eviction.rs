@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unauthenticated_then_silent_then_idle_connections_go_and_active_ones_stay() {
+    fn unauthenticated_then_silent_then_idle_connections_are_evicted_but_not_active_ones() {
         let (clients, address) = (Clients::default(), ([127, 0, 0, 1], 1).into());
         let [idle, active, subscriber, silent, stranger] = [(); 5].map(|()| {
             let record = clients.register((0, 0), address, address, 0);

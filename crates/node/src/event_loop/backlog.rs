@@ -72,7 +72,7 @@ impl Connection {
     /// Checks the unsent output after a write. Returns the exceeded limit, if any.
     pub(super) fn on_pending(&mut self, limits: &OutputLimits, now_s: u32) -> Option<Overrun> {
         let pending = self.out.len() as u64;
-        self.congested |= self.is_behind();
+        self.congested |= self.exceeds_congestion_bound();
         if limits.hard_bytes != 0 && pending >= limits.hard_bytes {
             return Some(Overrun::Hard);
         }
@@ -111,7 +111,7 @@ impl Connection {
 
     /// Clears the congestion if the peer has caught up. Returns true if its requests can run again.
     pub(super) fn relieve(&mut self) -> bool {
-        if self.congested && !self.is_behind() {
+        if self.congested && !self.exceeds_congestion_bound() {
             self.congested = false;
             return true;
         }

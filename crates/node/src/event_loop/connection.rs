@@ -245,7 +245,7 @@ impl Connection {
 
     /// Whether its unsent output exceeds the congestion bound.
     #[inline]
-    pub(super) fn is_behind(&self) -> bool {
+    pub(super) fn exceeds_congestion_bound(&self) -> bool {
         self.out.len() > self.congested_from as usize
     }
 

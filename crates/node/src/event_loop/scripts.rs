@@ -77,7 +77,7 @@ impl EventLoop {
         let (mut spans, mut reply) = (Vec::new(), ReplyBuf::new());
         while at < input.len()
             && !self.connections[key].closing
-            && !self.connections[key].is_behind()
+            && !self.connections[key].exceeds_congestion_bound()
         {
             spans.clear();
             let (consumed, line) =
@@ -174,7 +174,7 @@ impl Supervisor for EventLoop {
         self.worker.begin_turn(self.environment.wall_ms());
         self.run_parked();
         self.run_ready();
-        let _nobody = self.worker.end_turn();
+        let _wake = self.worker.end_turn();
         self.write_log();
         self.receive();
         self.flush();

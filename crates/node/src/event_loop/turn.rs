@@ -299,7 +299,7 @@ impl Turn {
                 if connection.is_held() {
                     continue;
                 }
-                if connection.is_behind() {
+                if connection.exceeds_congestion_bound() {
                     connection.congested = true;
                     connection.parser = Parser::new();
                     source.consumed = command.frame as usize;

@@ -194,8 +194,8 @@ impl Session {
     /// The values set with CONSISTENCY R and W.
     #[must_use]
     pub fn quorum_overrides(&self) -> [Option<&'static str>; 2] {
-        let said = self.freshness.as_ref().map(|freshness| freshness.quorums).unwrap_or_default();
-        said.map(|word| QUORUMS.get(usize::from(word?)).copied())
+        let levels = self.freshness.as_ref().map(|freshness| freshness.quorums).unwrap_or_default();
+        levels.map(|word| QUORUMS.get(usize::from(word?)).copied())
     }
 
     /// Invalidates the read barrier, which does not cover newly received commands.

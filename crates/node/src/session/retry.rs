@@ -54,7 +54,7 @@ mod tests {
     const SECOND: NodeId = NodeId(2);
 
     #[test]
-    fn the_same_leader_is_asked_after_a_pause_and_another_one_at_once() {
+    fn the_same_leader_is_retried_after_a_backoff_and_another_one_at_once() {
         let it = RetryBackoff::once_more(None, FIRST, 1_000, 500).expect("it is the first time");
         assert!(it.holds(FIRST, 1_000) && it.holds(FIRST, 1_019));
         assert!(!it.holds(FIRST, 1_020) && !it.holds(SECOND, 1_000));

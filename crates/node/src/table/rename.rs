@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_what_the_source_of_the_command_means_by_it() {
+    fn a_name_is_resolved_by_the_source_of_the_command() {
         let table = table();
         let find = |name: &str| {
             let mut call = OwnedArgs::default();

@@ -59,7 +59,7 @@ struct Follower {
     node: TestNode,
     client: TestClient,
     applier: Applier,
-    told: Arc<AtomicUsize>,
+    notified: Arc<AtomicUsize>,
 }
 
 impl Follower {
@@ -69,15 +69,15 @@ impl Follower {
         // Only a connection's first command goes through admission here, which needs a leader.
         node.run(&mut client, "PING");
         node.set_role_after_admission(&mut client, Role::Following);
-        let told = Arc::new(AtomicUsize::new(0));
+        let notified = Arc::new(AtomicUsize::new(0));
         let on_applied = {
-            let told = Arc::clone(&told);
+            let notified = Arc::clone(&notified);
             Box::new(move || {
-                told.fetch_add(1, Ordering::Relaxed);
+                notified.fetch_add(1, Ordering::Relaxed);
             })
         };
         let applier = Applier::new(Arc::clone(&node.node.replica), on_applied);
-        Follower { node, client, applier, told }
+        Follower { node, client, applier, notified }
     }
 
     fn queue(&self) -> &ApplyQueue {
@@ -103,12 +103,18 @@ fn records_are_applied_up_to_the_watermark_and_not_further() {
     follower.queue().push(Arc::clone(&first));
     assert_eq!(follower.applier.step(), Ok(Step::Idle));
     follower.check(&[("GET a", "$-1")]);
-    assert_eq!((follower.queue().applied(), follower.told.load(Ordering::Relaxed)), (Lsn(0), 0));
+    assert_eq!(
+        (follower.queue().applied(), follower.notified.load(Ordering::Relaxed)),
+        (Lsn(0), 0)
+    );
 
     follower.queue().set_commit(Lsn(3));
     assert_eq!(follower.applier.step(), Ok(Step::Idle));
     follower.check(&[("GET a", "$1 2"), ("GET c", "$1 1")]);
-    assert_eq!((follower.queue().applied(), follower.told.load(Ordering::Relaxed)), (Lsn(3), 1));
+    assert_eq!(
+        (follower.queue().applied(), follower.notified.load(Ordering::Relaxed)),
+        (Lsn(3), 1)
+    );
     assert_eq!(follower.queue().bytes(), first.bytes.len());
 
     follower.queue().set_commit(Lsn(2));
@@ -121,7 +127,7 @@ fn records_are_applied_up_to_the_watermark_and_not_further() {
 }
 
 #[test]
-fn many_slices_of_many_runs_end_where_the_leader_is() {
+fn applying_many_runs_in_slices_reaches_the_leaders_state() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     let lines: Vec<String> =
         (0..3_000).map(|i| format!("SET key:{} {}", i % 1_000, "v".repeat(1 + i % 500))).collect();
@@ -130,7 +136,10 @@ fn many_slices_of_many_runs_end_where_the_leader_is() {
     assert!(received.runs.len() >= 1_000, "each turn made a run");
     follower.apply_all(&received);
     follower.check(&[("DBSIZE", ":1000"), ("STRLEN key:999", ":500")]);
-    assert!(follower.told.load(Ordering::Relaxed) < 10, "not after every slice");
+    assert!(
+        follower.notified.load(Ordering::Relaxed) < 10,
+        "the applier does not notify after every slice"
+    );
     assert_eq!(
         follower.node.node.replica.keyspace.memory(),
         leader.node.node.replica.keyspace.memory()
@@ -167,7 +176,7 @@ fn a_watched_key_that_the_leader_changed_aborts_exec() {
 }
 
 #[test]
-fn keys_expire_by_the_streams_time_and_go_when_the_leader_says() {
+fn keys_expire_by_the_streams_time_and_are_deleted_only_by_the_leader() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     follower.apply_all(&leader.run(&["SET k v PX 1000", "SET kept v"]));
     assert_eq!(follower.node.node.replica.replication.stream_ms(), START_MS);
@@ -198,9 +207,9 @@ fn a_record_for_the_whole_keyspace_waits_for_the_exclusive_gate() {
     follower.node.workers[1].begin_turn(START_MS);
     assert_eq!(follower.applier.step(), Ok(Step::Blocked));
     assert_eq!(follower.queue().applied(), Lsn(1));
-    assert!(!follower.queue().try_pause(), "it claims the gate");
+    assert!(!follower.queue().try_pause(), "the applier claims the gate");
     assert_eq!(follower.applier.step(), Ok(Step::Idle));
-    assert!(follower.queue().try_pause(), "and gave it up");
+    assert!(follower.queue().try_pause(), "the applier has released its claim");
     follower.queue().resume();
     assert_eq!(follower.applier.step(), Ok(Step::Blocked));
     assert_eq!(follower.node.workers[1].end_turn(), Wake::One(2), "the applier waits");
@@ -208,12 +217,12 @@ fn a_record_for_the_whole_keyspace_waits_for_the_exclusive_gate() {
     assert_eq!(follower.applier.step(), Ok(Step::Idle));
     assert_eq!(follower.queue().applied(), Lsn(4));
     let woken = follower.node.mail().iter().filter(|(_, mail)| matches!(mail, Mail::Wake)).count();
-    assert_eq!(woken, 4, "both workers, after each of the two");
+    assert_eq!(woken, 4, "both workers are woken after each exclusive record");
     follower.check(&[("DBSIZE", ":0"), ("SELECT 1", "+OK"), ("KEYS *", "*1 $1 b")]);
 }
 
 #[test]
-fn a_claim_is_given_up_when_the_queue_is_paused_and_a_cleared_queue_starts_anew() {
+fn a_paused_queue_releases_its_claim_and_a_cleared_queue_restarts() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     let received = leader.run(&["SET a 1", "FLUSHALL", "SET b 1"]);
     follower.queue().push(Arc::clone(&received));
@@ -231,7 +240,7 @@ fn a_claim_is_given_up_when_the_queue_is_paused_and_a_cleared_queue_starts_anew(
     let _wake = follower.node.workers[1].end_turn();
     for worker in &mut follower.node.workers {
         worker.begin_turn(START_MS);
-        assert!(worker.executor.may_touch_data(), "nobody claims the gate");
+        assert!(worker.executor.may_touch_data(), "the gate is not claimed");
         let _wake = worker.end_turn();
     }
     assert_eq!(
@@ -270,7 +279,7 @@ fn a_queue_that_awaits_a_commit_is_not_full_so_that_the_commit_can_arrive() {
 }
 
 #[test]
-fn records_that_were_cut_off_are_not_applied() {
+fn truncated_records_are_not_applied() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     let [first, second] =
         [&["SET a 1", "SET b 1", "SET c 1"][..], &["SET d 1"]].map(|lines| leader.run(lines));
@@ -299,7 +308,7 @@ fn records_that_were_cut_off_are_not_applied() {
 }
 
 #[test]
-fn a_damaged_message_stops_it_behind_the_last_good_record() {
+fn a_damaged_message_stops_the_applier_after_the_last_good_record() {
     let (mut leader, mut follower) = (Leader::new(), Follower::new());
     let good = leader.run(&["SET a 1", "SET b 1", "SET c 1"]);
     let damage = |change: fn(&mut Received)| {

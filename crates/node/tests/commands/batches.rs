@@ -25,7 +25,7 @@ fn run(worker: &mut Worker, client: &mut TestClient, words: &[&[u8]]) -> Ran {
 }
 
 #[test]
-fn a_turn_that_writes_much_hands_it_over_before_it_ends() {
+fn a_turn_with_large_writes_publishes_them_early() {
     let mut node = test_node(1);
     let mut client = node.client();
     let value = vec![b'v'; 600 << 10];
@@ -49,7 +49,7 @@ fn a_turn_that_writes_much_hands_it_over_before_it_ends() {
 }
 
 #[test]
-fn a_command_on_many_stripes_runs_alone() {
+fn a_command_on_many_stripes_takes_the_exclusive_gate() {
     let mut node = test_node(2);
     let (mut many, mut few) = (node.client_on(0), node.client_on(1));
     let mut words = vec![b"MSET".to_vec()];
@@ -70,7 +70,7 @@ fn a_command_on_many_stripes_runs_alone() {
 }
 
 #[test]
-fn a_sort_runs_alone_only_if_it_touches_keys_that_it_does_not_name() {
+fn a_sort_takes_the_exclusive_gate_only_for_undeclared_keys() {
     let mut node = test_node(2);
     let mut client = node.client_on(0);
     node.workers[1].begin_turn(START_MS);
@@ -136,7 +136,7 @@ fn every_command_is_found_by_its_name_in_any_case() {
 }
 
 #[test]
-fn a_container_means_its_subcommand() {
+fn a_container_resolves_to_its_subcommand() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(

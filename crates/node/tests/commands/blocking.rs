@@ -13,16 +13,16 @@ fn wait(node: &mut TestNode, client: &mut TestClient, line: &str) {
 }
 
 /// The ids of the sessions that were mailed a `Resume`, in order.
-fn roused(node: &TestNode) -> Vec<u64> {
+fn resumed(node: &TestNode) -> Vec<u64> {
     let mail = node.mail().into_iter().map(|(worker, mail)| match mail {
         Mail::Resume(address) if address.worker == worker => address.id,
-        _ => panic!("only those that waited get mail"),
+        _ => panic!("only blocked clients get mail"),
     });
     mail.collect()
 }
 
 #[test]
-fn first_come_first_served_on_whatever_worker() {
+fn blocked_clients_are_served_in_fifo_order_across_workers() {
     let mut node = test_node(3);
     let mut clients = [node.client_on(2), node.client_on(0), node.client_on(1)];
     for client in &mut clients {
@@ -32,7 +32,7 @@ fn first_come_first_served_on_whatever_worker() {
     assert!(node.run(&mut pusher, "INFO clients").contains("blocked_clients:3 "));
     assert!(node.run(&mut pusher, "CLIENT LIST ID 1").contains(" flags=b "));
     node.check(&mut pusher, &[("RPUSH q a b", ":2"), ("EXISTS q", ":0")]);
-    assert_eq!(roused(&node), [1, 2]);
+    assert_eq!(resumed(&node), [1, 2]);
     let [first, second, third] = &mut clients;
     node.check(first, &[("BLPOP q 0", "*2 $1 q $1 a"), ("PING", "+PONG")]);
     node.check(second, &[("BLPOP q 0", "*2 $1 q $1 b")]);
@@ -42,7 +42,7 @@ fn first_come_first_served_on_whatever_worker() {
 }
 
 #[test]
-fn only_what_is_left_of_a_transaction_is_waited_for() {
+fn blocked_clients_see_only_the_final_state_of_a_transaction() {
     let mut node = test_node(1);
     let (mut client, mut pusher) = (node.client(), node.client());
     wait(&mut node, &mut client, "BLPOP a b 0");
@@ -52,12 +52,12 @@ fn only_what_is_left_of_a_transaction_is_waited_for() {
         node.run(pusher, "EXEC")
     };
     assert_eq!(queue(&mut node, &mut pusher, &["RPUSH a x", "DEL a"]), "*2 :1 :1");
-    assert!(roused(&node).is_empty());
+    assert!(resumed(&node).is_empty());
     assert_eq!(
         queue(&mut node, &mut pusher, &["RPUSH b 1", "RPUSH a 2", "LPUSH a 3"]),
         "*3 :1 :1 :2"
     );
-    assert_eq!(roused(&node), [1]);
+    assert_eq!(resumed(&node), [1]);
     node.check(&mut client, &[("BLPOP a b 0", "*2 $1 a $1 3")]);
     node.check(&mut pusher, &[("LRANGE a 0 -1", "*1 $1 2"), ("LRANGE b 0 -1", "*1 $1 1")]);
     let lines = ["BLPOP none 0", "BLMOVE none a LEFT LEFT 0", "BLMPOP 0 2 none a LEFT"];
@@ -65,7 +65,7 @@ fn only_what_is_left_of_a_transaction_is_waited_for() {
 }
 
 #[test]
-fn a_value_goes_on_to_those_who_wait_where_it_is_moved() {
+fn a_moved_element_serves_clients_blocked_on_its_destination() {
     let mut node = test_node(2);
     let mut clients = [node.client(), node.client_on(1), node.client()];
     let lines = ["BLMOVE b c LEFT LEFT 0", "BRPOPLPUSH a b 0", "BLMPOP 0 1 c RIGHT COUNT 5"];
@@ -88,7 +88,7 @@ fn a_value_goes_on_to_those_who_wait_where_it_is_moved() {
 }
 
 #[test]
-fn whatever_makes_a_key_a_list_or_sorted_set_wakes() {
+fn any_command_that_creates_a_list_or_sorted_set_wakes_clients() {
     let mut node = test_node(1);
     let (mut client, mut other) = (node.client(), node.client());
     node.check(&mut other, &[("RPUSH l 1 2 3", ":3"), ("ZADD z 1 a 2 b", ":2")]);
@@ -108,18 +108,18 @@ fn whatever_makes_a_key_a_list_or_sorted_set_wakes() {
 }
 
 #[test]
-fn a_swap_brings_what_the_other_database_has() {
+fn swapdb_serves_clients_from_the_swapped_database() {
     let mut node = test_node(1);
     let (mut client, mut other) = (node.client(), node.client());
     wait(&mut node, &mut client, "BLPOP k 0");
     node.check(&mut other, &[("SELECT 1", "+OK"), ("RPUSH k 1 2", ":2")]);
-    assert!(roused(&node).is_empty());
+    assert!(resumed(&node).is_empty());
     node.check(&mut other, &[("SWAPDB 0 1", "+OK"), ("SELECT 0", "+OK"), ("LLEN k", ":1")]);
     node.check(&mut client, &[("BLPOP k 0", "*2 $1 k $1 1")]);
 }
 
 #[test]
-fn another_type_is_not_waited_for_and_a_wrong_destination_is_an_error() {
+fn another_type_wakes_no_client_and_a_wrong_destination_is_an_error() {
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
     let mut node = test_node(1);
     let (mut client, mut other) = (node.client(), node.client());
@@ -135,7 +135,7 @@ fn another_type_is_not_waited_for_and_a_wrong_destination_is_an_error() {
 }
 
 #[test]
-fn waiting_ends_with_the_time_and_takes_nothing_then() {
+fn a_client_that_has_timed_out_pops_nothing() {
     let mut node = test_node(1);
     let (mut client, mut pusher) = (node.client(), node.client());
     wait(&mut node, &mut client, "BLMOVE q r LEFT LEFT 0.05");
@@ -144,11 +144,11 @@ fn waiting_ends_with_the_time_and_takes_nothing_then() {
     node.pass_ms(1);
     node.check(&mut client, &[("BLMOVE q r LEFT LEFT 0.05", "*-1"), ("PING", "+PONG")]);
     node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
-    assert!(roused(&node).is_empty());
+    assert!(resumed(&node).is_empty());
 }
 
 #[test]
-fn an_answer_counts_more_than_the_time_a_pause_or_another_role() {
+fn a_served_client_gets_its_reply_despite_a_timeout_or_a_pause() {
     let mut node = test_node(2);
     let (mut client, mut pusher) = (node.client(), node.client_on(1));
     wait(&mut node, &mut client, "BLPOP q 1");
@@ -158,7 +158,7 @@ fn an_answer_counts_more_than_the_time_a_pause_or_another_role() {
 }
 
 #[test]
-fn somebody_else_ends_the_wait() {
+fn client_unblock_ends_a_blocking_command() {
     let mut node = test_node(2);
     let (mut client, mut other) = (node.client_on(1), node.client());
     for (line, reply) in [
@@ -168,7 +168,7 @@ fn somebody_else_ends_the_wait() {
     ] {
         wait(&mut node, &mut client, "BLPOP q 0");
         node.check(&mut other, &[(line, ":1"), (line, ":0"), ("CLIENT UNBLOCK 2", ":0")]);
-        assert_eq!(roused(&node), [1]);
+        assert_eq!(resumed(&node), [1]);
         node.check(&mut client, &[("BLPOP q 0", reply)]);
         node.check(&mut other, &[(line, ":0")]);
     }
@@ -182,7 +182,7 @@ fn nothing_is_popped_for_a_disconnected_client() {
     node.workers[0].close(&mut client.session);
     node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
     assert!(node.run(&mut pusher, "INFO clients").contains("blocked_clients:0 "));
-    assert!(roused(&node).is_empty());
+    assert!(resumed(&node).is_empty());
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_blocked_client_moves_to_the_next_leader_after_a_role_change() {
     wait(&mut node, &mut client, "BLPOP q 0");
     node.node.replica.replication.set_role(Role::Following);
     let answer = node.run(&mut client, "BLPOP q 0");
-    assert!(answer.starts_with("-MASTERDOWN "), "it knows no leader: {answer}");
+    assert!(answer.starts_with("-MASTERDOWN "), "no leader is known: {answer}");
     assert!(client.session.waiting.is_none());
     node.node.replica.replication.set_role(Role::Leading);
     let mut pusher = node.client();

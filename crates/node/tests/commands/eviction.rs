@@ -40,7 +40,7 @@ fn count(node: &mut TestNode, client: &mut TestClient, prefix: &str, keys: usize
 }
 
 #[test]
-fn without_eviction_writes_are_refused_and_the_rest_goes_on() {
+fn without_eviction_writes_are_refused_and_other_commands_run() {
     let mut node = test_node(1);
     let mut client = node.client();
     write(&mut node, &mut client, (0..100).map(|i| format!("k{i}")));

@@ -20,7 +20,7 @@ pub(crate) fn tick(node: &mut TestNode) {
 }
 
 #[test]
-fn expired_keys_vanish_though_nobody_reads_them() {
+fn expired_keys_are_deleted_without_being_read() {
     let mut node = test_node(2);
     let mut client = node.client();
     for index in 0..KEYS {
@@ -36,7 +36,7 @@ fn expired_keys_vanish_though_nobody_reads_them() {
 }
 
 #[test]
-fn keys_that_live_cost_a_tick_little() {
+fn unexpired_keys_add_little_work_to_a_tick() {
     let mut node = test_node(1);
     let mut client = node.client();
     for index in 0..10_000 {
@@ -48,10 +48,7 @@ fn keys_that_live_cost_a_tick_little() {
     worker.on_tick();
     worker.begin_turn(START_MS);
     worker.executor.do_background_work();
-    assert!(
-        !worker.executor.has_background_work(),
-        "one slice is enough to see that nothing is to be done"
-    );
+    assert!(!worker.executor.has_background_work(), "one slice finds that no key has expired");
     assert!(worker.executor.examined_for_expiry() < 1_000);
     let _wake = worker.end_turn();
 }

@@ -49,7 +49,7 @@ fn ask(command: &str, name: &str) -> String {
 }
 
 #[test]
-fn no_command_holds_its_keys_while_it_goes_through_a_large_collection() {
+fn no_command_holds_its_locks_while_it_scans_a_large_collection() {
     let mut node = test_node(1);
     let mut client = filled(&mut node);
     for (line, begin) in [
@@ -94,11 +94,11 @@ fn no_command_holds_its_keys_while_it_goes_through_a_large_collection() {
         assert!(rows <= ROWS_MAX, "{line} touches {rows} rows while it holds its keys");
     }
     let steps = (1..10_000).take_while(|_| node.node.replica.keyspace.free_lazily(10)).count();
-    assert!(steps > 300, "what was deleted is not freed by the one who deletes: {steps}");
+    assert!(steps > 300, "DEL leaves large values to the lazy-free queue: {steps}");
 }
 
 #[test]
-fn what_is_dumped_is_restored_without_holding_anything() {
+fn dump_and_restore_of_large_collections_hold_locks_briefly() {
     let mut node = test_node(1);
     let mut client = filled(&mut node);
     for key in [&b"l"[..], b"s", b"h", b"z"] {
@@ -132,15 +132,16 @@ fn hand_over(
         assert_eq!(reply, "");
         meanwhile(node);
         shared.long_calls.stop();
-        thread.join().expect("it ends");
+        thread.join().expect("the thread does not panic");
     });
-    let is_told = |mail: &_| matches!(mail, (0, Mail::Resume(to)) if *to == client.session.address);
-    assert!(node.mail().iter().any(is_told));
+    let is_resume =
+        |mail: &_| matches!(mail, (0, Mail::Resume(to)) if *to == client.session.address);
+    assert!(node.mail().iter().any(is_resume));
     node.run(client, line)
 }
 
 #[test]
-fn a_long_command_is_done_by_the_thread_while_its_client_waits() {
+fn a_long_command_runs_in_the_background_while_its_client_waits() {
     let mut node = test_node(1);
     let mut client = filled(&mut node);
     let mut other = node.client();
@@ -152,7 +153,7 @@ fn a_long_command_is_done_by_the_thread_while_its_client_waits() {
 }
 
 #[test]
-fn a_worker_that_does_it_keeps_only_its_own_clients_waiting() {
+fn a_long_command_on_a_worker_delays_only_that_workers_clients() {
     let mut node = test_node(2);
     let (mut client, mut other) = (filled(&mut node), node.client_on(1));
     let worker = &mut node.workers[0];
@@ -163,11 +164,14 @@ fn a_worker_that_does_it_keeps_only_its_own_clients_waiting() {
     assert_eq!((client.flow, worker.executor.has_unpublished_records()), (Flow::Retry, false));
     node.check(&mut other, &[("FLUSHALL", "+OK")]);
     let _wake = node.workers[0].end_turn();
-    assert!(node.run(&mut client, "SMEMBERS s").contains("*30000 $"), "as it was");
+    assert!(
+        node.run(&mut client, "SMEMBERS s").contains("*30000 $"),
+        "the reply shows the set before the flush"
+    );
 }
 
 #[test]
-fn what_changes_meanwhile_is_taken_into_account() {
+fn a_long_command_accounts_for_concurrent_writes() {
     let mut node = test_node(1);
     let mut client = filled(&mut node);
     let mut other = node.client();
@@ -189,7 +193,7 @@ fn a_blocked_client_is_served_when_a_large_list_arrives() {
 }
 
 #[test]
-fn a_transaction_does_it_in_place() {
+fn a_long_command_in_a_transaction_runs_in_place() {
     let mut node = test_node(1);
     let mut client = filled(&mut node);
     node.check(

@@ -9,7 +9,7 @@ use crate::test_node;
 const REFUSED: &str = "-ERR the reply exceeds client-output-buffer-limit";
 
 #[test]
-fn a_long_reply_made_of_little_ends_the_connection() {
+fn an_oversized_reply_from_little_data_closes_the_connection() {
     let mut node = test_node(1);
     node.node.replica.settings.output_hard_bytes[0].store(10_000, Relaxed);
     let value = "v".repeat(1_000);
@@ -49,7 +49,7 @@ fn without_a_limit_a_reply_is_no_longer_than_a_string_may_be() {
 }
 
 #[test]
-fn a_transaction_whose_replies_are_too_long_is_done_as_a_whole() {
+fn a_transaction_with_oversized_replies_still_runs_completely() {
     let mut node = test_node(1);
     node.node.replica.settings.output_hard_bytes[0].store(10_000, Relaxed);
     let mut client = node.client();

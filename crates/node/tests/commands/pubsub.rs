@@ -59,7 +59,7 @@ fn messages_reach_channels_and_patterns_in_both_protocols() {
 }
 
 #[test]
-fn shard_channels_are_apart() {
+fn shard_channels_have_their_own_namespace() {
     let mut node = test_node(1);
     let (mut a, mut publisher) = (node.client(), node.client());
     node.check(&mut a, &[("SSUBSCRIBE s", "*3 $10 ssubscribe $1 s :1")]);
@@ -77,7 +77,7 @@ fn shard_channels_are_apart() {
 }
 
 #[test]
-fn a_subscribed_resp2_session_may_do_little_else() {
+fn a_subscribed_resp2_session_refuses_most_commands() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.run(&mut client, "SUBSCRIBE x");
@@ -118,7 +118,7 @@ fn an_unsubscribed_or_disconnected_client_gets_nothing() {
 }
 
 #[test]
-fn what_a_transaction_publishes_waits_for_its_record() {
+fn a_transactions_messages_wait_for_its_record() {
     let mut node = test_node(1);
     let (mut a, mut publisher) = (node.client(), node.client());
     node.run(&mut a, "SUBSCRIBE x");

@@ -25,7 +25,7 @@ pub(crate) fn follower() -> TestNode {
 pub(crate) fn epochs(entries: &[(u64, u64)]) -> EpochTable {
     let entry =
         |&(epoch, first)| EpochEntry { epoch: Epoch(epoch), leader: LEADER, first_lsn: Lsn(first) };
-    EpochTable::from_entries(entries.iter().map(entry).collect()).expect("they ascend")
+    EpochTable::from_entries(entries.iter().map(entry).collect()).expect("ascending epochs")
 }
 
 pub(crate) fn become_one(node: &TestNode, role: Role) {
@@ -73,7 +73,7 @@ pub(crate) fn flow(node: &mut TestNode, client: &mut TestClient, line: &str) -> 
 }
 
 #[test]
-fn writes_go_to_the_leader_and_the_rest_is_answered_here() {
+fn writes_are_forwarded_and_other_commands_run_locally() {
     let mut node = follower();
     let mut client = node.client();
     node.run(&mut client, "CONSISTENCY eventual");
@@ -128,7 +128,7 @@ fn writes_are_refused_if_so_configured() {
 }
 
 #[test]
-fn a_new_session_asks_where_the_leader_stands_before_it_reads() {
+fn a_new_session_probes_the_leaders_position_before_it_reads() {
     let mut node = follower();
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
@@ -150,7 +150,7 @@ fn a_new_session_asks_where_the_leader_stands_before_it_reads() {
 }
 
 #[test]
-fn what_the_leader_had_acknowledged_must_be_applied_first() {
+fn a_read_waits_until_acknowledged_records_are_applied() {
     let mut node = follower();
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
@@ -212,7 +212,7 @@ fn lost_writes_are_reported_until_the_session_is_reset() {
 }
 
 #[test]
-fn data_that_was_replaced_must_not_show_less_to_those_who_saw_more() {
+fn reads_stay_monotonic_after_the_data_is_replaced() {
     let mut node = follower();
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
@@ -252,11 +252,15 @@ fn other_levels_of_consistency() {
     node.node.replica.replication.set_fresh_at_ms(trefoil_node::testing::START_MS - 1_000);
     node.check(&mut client, &[("GET k", "$4 here")]);
     configure(&node, "max-lag-ms", "500");
-    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry, "it may be taken out");
+    assert_eq!(
+        flow(&mut node, &mut client, "GET k"),
+        Flow::Retry,
+        "the lag may soon be within the limit"
+    );
     configure(&node, "max-lag-ms", "0");
     configure(&node, "max-lag-records", "3");
     node.node.replica.replication.set_leader(leader_at(5));
-    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "it is taken out");
+    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "the lag exceeds the limit");
     configure(&node, "max-lag-records", "0");
     node.node.replica.replication.set_ready(false);
     for level in ["eventual", "session", "bounded 9999"] {
@@ -288,7 +292,7 @@ fn a_transaction_is_queued_here_and_goes_to_the_leader_as_a_whole() {
     assert_eq!(flow(&mut node, &mut client, "EXEC"), Flow::Forward);
     let forwarded = client.session.take_forwarded_request().expect("it is forwarded");
     assert_eq!((forwarded.selects, forwarded.watched, forwarded.writes), (Some(3), true, true));
-    let queue = forwarded.queue.expect("it takes along what was queued");
+    let queue = forwarded.queue.expect("EXEC carries the queued commands");
     assert_eq!(
         queue.commands().map(|args| args.name().to_vec()).collect::<Vec<_>>(),
         [b"PING".to_vec(), b"SET".to_vec(), b"SELECT".to_vec()]
@@ -302,7 +306,7 @@ fn a_transaction_is_queued_here_and_goes_to_the_leader_as_a_whole() {
 }
 
 #[test]
-fn what_is_about_this_node_is_not_queued_for_the_leader() {
+fn local_commands_are_not_queued_in_a_forwarded_transaction() {
     let mut node = follower();
     let mut client = node.client();
     node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
@@ -344,7 +348,7 @@ fn a_watch_on_a_lost_leader_aborts_exec() {
 }
 
 #[test]
-fn a_transaction_that_nobody_can_take_is_not_done_command_by_command() {
+fn a_transaction_without_a_leader_runs_none_of_its_commands() {
     let mut node = follower();
     let mut client = node.client();
     node.node.replica.replication.set_leader(None);
@@ -375,7 +379,7 @@ fn a_watch_from_before_the_node_became_a_follower_aborts_exec() {
 }
 
 #[test]
-fn behind_a_command_at_the_leader_everything_follows_or_waits() {
+fn commands_after_a_forwarded_one_are_forwarded_or_wait() {
     let mut node = follower();
     let mut client = node.client();
     node.run(&mut client, "CONSISTENCY eventual");
@@ -388,9 +392,17 @@ fn behind_a_command_at_the_leader_everything_follows_or_waits() {
         assert_eq!(flow(&mut node, &mut client, line), Flow::Retry, "{line}");
     }
     client.session.set_in_flight(2_000, 0);
-    assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry, "there is a limit");
+    assert_eq!(
+        flow(&mut node, &mut client, "SET k v"),
+        Flow::Retry,
+        "the commands in flight are limited"
+    );
     client.session.set_in_flight(1, 2 << 20);
-    assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry, "of bytes as well");
+    assert_eq!(
+        flow(&mut node, &mut client, "SET k v"),
+        Flow::Retry,
+        "the bytes in flight are limited"
+    );
     become_one(&node, Role::Leading);
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);
     client.session.set_in_flight(0, 0);
@@ -398,7 +410,7 @@ fn behind_a_command_at_the_leader_everything_follows_or_waits() {
 }
 
 #[test]
-fn a_node_without_a_role_serves_nothing_but_itself() {
+fn a_node_without_a_role_runs_only_local_commands() {
     for (role, code) in [
         (Role::Loading, "-LOADING"),
         (Role::Recovering, "-LOADING"),
@@ -438,7 +450,7 @@ fn a_leader_with_too_few_followers_refuses_writes() {
 }
 
 #[test]
-fn a_node_that_forwards_is_not_forwarded() {
+fn a_forwarded_command_is_not_forwarded_again() {
     let mut node = test_node(1);
     let mut client = node.client();
     let own = format!("SESSION LEADER {}", node.node.replica.replication.identity().node);
@@ -448,14 +460,14 @@ fn a_node_that_forwards_is_not_forwarded() {
     become_one(&node, Role::Following);
     for line in ["SET k v", "GET k", "MULTI", "SESSION TOKEN"] {
         assert!(node.run(&mut client, line).starts_with("-NOTDONE this node"), "{line}");
-        assert_eq!(client.flow, Flow::Close, "nothing behind it is done either");
+        assert_eq!(client.flow, Flow::Close, "the later commands must not run either");
     }
     let mut another = node.client();
     assert!(node.run(&mut another, &own).starts_with("-MASTERDOWN"));
 }
 
 #[test]
-fn replies_that_are_not_wanted_are_not_wanted_from_the_leader_either() {
+fn client_reply_also_suppresses_forwarded_replies() {
     let mut node = follower();
     let mut client = node.client();
     node.run(&mut client, "CLIENT REPLY SKIP");
@@ -509,7 +521,7 @@ fn a_refused_forwarded_command_gets_the_final_commit_position() {
 }
 
 #[test]
-fn while_nobody_leads_commands_wait_for_a_while() {
+fn commands_wait_for_a_leader_until_the_timeout() {
     let mut node = test_node(1);
     managed(&node);
     let (mut client, mut queueing) = (node.client(), node.client());
@@ -542,10 +554,13 @@ fn while_nobody_leads_commands_wait_for_a_while() {
 }
 
 #[test]
-fn the_leader_that_put_a_command_off_is_asked_after_a_pause() {
+fn a_command_that_the_leader_refused_is_retried_after_a_backoff() {
     let mut node = follower();
     let mut client = node.client();
-    assert!(!client.session.try_back_off(&node.node, LEADER, START_MS), "nobody else will lead");
+    assert!(
+        !client.session.try_back_off(&node.node, LEADER, START_MS),
+        "no other leader will be elected"
+    );
     managed(&node);
     assert!(client.session.try_back_off(&node.node, LEADER, START_MS));
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);
@@ -556,7 +571,11 @@ fn the_leader_that_put_a_command_off_is_asked_after_a_pause() {
         .replica
         .replication
         .set_leader(leader_at(1).map(|link| LeaderLink { node: Some(NodeId(8)), ..link }));
-    assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward, "another one leads");
+    assert_eq!(
+        flow(&mut node, &mut client, "SET k v"),
+        Flow::Forward,
+        "another node is the leader"
+    );
     // Commands in flight must be answered or returned first.
     client.session.set_in_flight(1, 0);
     node.node.replica.replication.set_leader(leader_at(1));
@@ -564,7 +583,7 @@ fn the_leader_that_put_a_command_off_is_asked_after_a_pause() {
 }
 
 #[test]
-fn waiting_for_followers_goes_on_at_the_next_leader_if_nothing_can_be_lost() {
+fn wait_continues_on_the_next_leader_if_its_writes_are_committed() {
     let mut node = test_node(1);
     managed(&node);
     for (final_commit, expected) in [(1, Flow::Forward), (0, Flow::Continue)] {
@@ -587,7 +606,7 @@ fn waiting_for_followers_goes_on_at_the_next_leader_if_nothing_can_be_lost() {
 }
 
 #[test]
-fn the_writes_of_one_that_has_just_begun_to_lead_wait_for_its_followers() {
+fn writes_on_a_new_leader_wait_for_its_followers() {
     let mut node = test_node(1);
     managed(&node);
     let mut client = node.client();

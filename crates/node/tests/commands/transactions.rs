@@ -56,7 +56,7 @@ fn commands_are_queued_and_run_together() {
 }
 
 #[test]
-fn a_mistake_while_queueing_breaks_the_transaction() {
+fn an_error_while_queueing_aborts_the_transaction() {
     let mut node = test_node(1);
     let mut client = node.client();
     for mistake in ["GET", "NIX", "OBJECT nix k", "MULTI", "WATCH k", "SAVE"] {
@@ -68,7 +68,7 @@ fn a_mistake_while_queueing_breaks_the_transaction() {
 }
 
 #[test]
-fn what_is_not_allowed_within_a_transaction_is_named() {
+fn errors_name_the_commands_that_a_transaction_does_not_allow() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(
@@ -143,7 +143,7 @@ fn unwatch_discard_and_reset_forget_watched_keys() {
 }
 
 #[test]
-fn a_transaction_over_many_stripes_or_over_all_keys_runs_alone() {
+fn a_transaction_over_many_stripes_or_all_keys_takes_the_exclusive_gate() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(&mut client, &[("WATCH w", "+OK"), ("MULTI", "+OK")]);
@@ -169,7 +169,7 @@ fn a_transaction_is_one_record() {
 }
 
 #[test]
-fn a_transaction_writes_no_more_than_a_record_takes() {
+fn a_transaction_is_limited_to_the_size_of_a_record() {
     let mut node = test_node(1);
     let mut client = node.client();
     let value = "v".repeat(RECORD_LEN_MAX);
@@ -257,7 +257,7 @@ fn torn(disk: &FaultDisk, name: &str, cut: usize) -> FaultDisk {
 }
 
 #[test]
-fn whatever_part_of_the_log_survives_no_half_of_a_transaction_does() {
+fn a_truncated_log_never_holds_part_of_a_transaction() {
     let disk = FaultDisk::new();
     write_log(
         &disk,

@@ -227,7 +227,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn connections_are_chosen_by_what_they_are_and_are_not() {
+    fn connections_are_selected_by_positive_and_negative_filters() {
         let mut node = test_node(1);
         let (mut old, mut other) = (node.client(), node.client());
         node.check(&mut old, &[("CLIENT SETNAME old", "+OK"), ("SELECT 3", "+OK")]);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_make_no_sense_are_refused() {
+    fn invalid_options_are_refused() {
         let mut node = test_node(1);
         let mut client = node.client();
         for (options, text) in [

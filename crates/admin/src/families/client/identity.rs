@@ -115,7 +115,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn a_connection_names_itself_without_blanks() {
+    fn a_connection_name_has_no_spaces() {
         let mut node = test_node(1);
         let mut client = node.client();
         let special = "cannot contain spaces, newlines or special characters.";

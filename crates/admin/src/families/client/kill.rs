@@ -104,12 +104,12 @@ mod tests {
         );
         assert_eq!(killed(&node), [(1, vec![2])]);
         node.check(&mut here, &[("CLIENT KILL 127.0.0.1:40000", "+OK")]);
-        assert_eq!(here.flow, Flow::Close, "behind the reply");
+        assert_eq!(here.flow, Flow::Close, "the connection closes after the reply");
         assert_eq!(killed(&node), []);
     }
 
     #[test]
-    fn filters_must_all_fit_and_spare_the_caller() {
+    fn all_filters_must_match_and_the_caller_is_skipped() {
         let mut node = test_node(2);
         let _old = node.client_on(1);
         node.pass_ms(10_000);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_nobody_has_is_an_error() {
+    fn an_unknown_address_is_an_error() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("CLIENT KILL ID", "-ERR No such client")]);

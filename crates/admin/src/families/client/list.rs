@@ -63,7 +63,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn a_line_says_what_is_known_of_a_connection() {
+    fn a_line_describes_its_connection() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.pass_ms(3_000);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_known_options_choose() {
+    fn unknown_filter_options_are_refused() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

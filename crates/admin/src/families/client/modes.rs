@@ -131,7 +131,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn replies_are_dropped_until_they_are_wanted_again() {
+    fn replies_are_dropped_until_client_reply_on() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_without_touching_are_no_uses() {
+    fn no_touch_reads_do_not_count_as_accesses() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(&mut client, &[("SET k a", "+OK"), ("CLIENT NO-TOUCH ON", "+OK")]);

@@ -143,11 +143,11 @@ mod tests {
         node.check(&mut there, &[("SET k b", "")]);
         node.pass_ms(1);
         node.check(&mut there, &[("SET k b", "+OK")]);
-        assert!(!node.node.replica.is_special(), "the pause is over for all");
+        assert!(!node.node.replica.is_special(), "the pause has ended for all clients");
     }
 
     #[test]
-    fn everything_waits_but_what_ends_the_pause() {
+    fn pause_all_holds_everything_but_connection_commands() {
         let mut node = test_node(2);
         let mut here = node.client();
         let mut there = node.client_on(1);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_waits_keeps_its_silence() {
+    fn a_paused_command_keeps_its_reply_mode() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

@@ -5,7 +5,7 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::CHANGES;
-use crate::families::{asked, failover};
+use crate::families::{control_request, failover};
 
 pub(super) const FAILOVER: Command<NodeHandler> = Command::new(
     Spec {
@@ -36,7 +36,7 @@ fn run(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
         _ => return Err(CommandError::Syntax),
     };
-    let view = asked::view_of_cluster(call)?;
+    let view = control_request::view_of_cluster(call)?;
     let leads = view.state.shards.get(&view.shard).is_some_and(|shard| shard.leader == view.own);
     if leads && call.session.waiting.is_none() {
         return Err(CommandError::Other("ERR You should send CLUSTER FAILOVER to a replica"));

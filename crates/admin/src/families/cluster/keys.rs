@@ -7,9 +7,10 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler, Reader};
 use trefoil_store::slot::{SLOTS, slot_of};
 use trefoil_store::walk::visit_slot;
 
-use super::TELLS;
+use super::READ_ONLY;
 
-const LOOKS: Spec = Spec { arity: 3, flags: Flags::STALE, complexity: "O(1)", tips: &[], ..TELLS };
+const INSPECTS: Spec =
+    Spec { arity: 3, flags: Flags::STALE, complexity: "O(1)", tips: &[], ..READ_ONLY };
 
 pub(super) const KEYSLOT: Command<NodeHandler> = Command::new(
     Spec {
@@ -18,7 +19,7 @@ pub(super) const KEYSLOT: Command<NodeHandler> = Command::new(
         complexity: "O(N) in the length of the key",
         args: &[Arg::required("key", ArgKind::String)],
         on_proxy: Availability::Yes,
-        ..LOOKS
+        ..INSPECTS
     },
     |call| {
         let slot = slot_of(call.args.get(2));
@@ -33,7 +34,7 @@ pub(super) const COUNTKEYSINSLOT: Command<NodeHandler> = Command::new(
         summary: "Counts this node's keys in a slot.",
         complexity: "O(N) in the number of keys in the slot",
         args: &[Arg::required("slot", ArgKind::Integer)],
-        ..LOOKS
+        ..INSPECTS
     },
     countkeysinslot,
 );
@@ -58,7 +59,7 @@ pub(super) const GETKEYSINSLOT: Command<NodeHandler> = Command::new(
         complexity: "O(N) in the number of keys that are asked for",
         args: &[Arg::required("slot", ArgKind::Integer), Arg::required("count", ArgKind::Integer)],
         tips: &["nondeterministic_output"],
-        ..LOOKS
+        ..INSPECTS
     },
     getkeysinslot,
 );

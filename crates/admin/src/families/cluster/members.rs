@@ -8,8 +8,8 @@ use trefoil_gossip::MemberState;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::control_plane::MemberStatus;
 
-use super::TELLS;
-use crate::families::asked;
+use super::READ_ONLY;
+use crate::families::control_request;
 use crate::families::fields::{Fields, write_all};
 use crate::topology::client_address;
 
@@ -19,13 +19,13 @@ pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
         since: "7.2.0",
         summary: "Lists the cluster's members and their states.",
         complexity: "O(N) in the number of members",
-        ..TELLS
+        ..READ_ONLY
     },
     members,
 );
 
 fn members(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let view = asked::view(call)?;
+    let view = control_request::view(call)?;
     let view = call.worker.replica.view_for_client(view, call.session.record.local);
     let seen = call.worker.replica.control_plane.membership.seen();
     write_all(&mut call.reply(), &rows(&view, &seen));

@@ -76,7 +76,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
 }];
 
 /// The defaults for read-only subcommands.
-const TELLS: Spec = Spec {
+const READ_ONLY: Spec = Spec {
     arity: 2,
     flags: Flags::LOADING.with(Flags::STALE),
     group: Group::Cluster,

@@ -6,7 +6,7 @@ use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags,
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::placement::Placement;
-use super::{TELLS, known, topologies};
+use super::{READ_ONLY, known, topologies};
 use crate::topology::{Instance, Topology, long_id};
 
 pub(super) const NODES: Command<NodeHandler> = Command::new(
@@ -15,7 +15,7 @@ pub(super) const NODES: Command<NodeHandler> = Command::new(
         summary: "Describes all nodes, a line for each.",
         traits: Traits::CLUSTER_EMULATION,
         on_proxy: Availability::Yes,
-        ..TELLS
+        ..READ_ONLY
     },
     |call| {
         let (mut text, now_ms) = (String::new(), call.worker.now_ms());
@@ -35,7 +35,7 @@ const OF_NODE: Spec = Spec {
     arity: 3,
     flags: Flags::ADMIN.with(Flags::STALE),
     args: &[Arg::required("node-id", ArgKind::String)],
-    ..TELLS
+    ..READ_ONLY
 };
 
 pub(super) const REPLICAS: Command<NodeHandler> = Command::new(
@@ -99,7 +99,7 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
         since: "7.0.0",
         summary: "Returns an empty list: there is no Redis cluster bus.",
         traits: Traits::CLUSTER_EMULATION,
-        ..TELLS
+        ..READ_ONLY
     },
     |call| {
         call.reply().empty_array();

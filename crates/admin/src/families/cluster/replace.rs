@@ -7,7 +7,7 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::shards::{BASE, describe_shard, reply_when_done};
-use crate::families::asked;
+use crate::families::control_request;
 
 pub(super) const REPLACE_SHARD: Command<NodeHandler> = Command::new(
     Spec {
@@ -56,9 +56,9 @@ fn shard(text: &[u8]) -> Result<ShardId, CommandError> {
 
 /// Replies with the shard's slots and nodes, if the Raft leader confirms that it is lost.
 fn describe(call: &mut NodeCall<'_>, lost: ShardId) -> Result<Flow, CommandError> {
-    if asked::ask(call, || Request::ReplaceShard(lost, None))?.is_none() {
+    if control_request::submit_and_wait(call, || Request::ReplaceShard(lost, None))?.is_none() {
         return Ok(Flow::Retry);
     }
-    describe_shard(&asked::view(call)?.state, lost).write(&mut call.reply());
+    describe_shard(&control_request::view(call)?.state, lost).write(&mut call.reply());
     Ok(Flow::Continue)
 }

@@ -9,7 +9,7 @@ use trefoil_node::session::Asked;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::CHANGES;
-use crate::families::asked;
+use crate::families::control_request;
 use crate::families::fields::Fields;
 
 const SHARD_SIZE_MAX: u64 = 64;
@@ -28,7 +28,7 @@ pub(super) const ADD_SHARD: Command<NodeHandler> = Command::new(
 );
 
 fn add_shard(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let (view, node) = (asked::view(call)?, &call.worker.node);
+    let (view, node) = (control_request::view(call)?, &call.worker.node);
     let sharding = &view.state.sharding;
     let size = match call.args.len() {
         2 if sharding.is_enabled() => sharding.shard_size,
@@ -50,7 +50,7 @@ fn add_shard(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if !change(call, Request::Shards(add))? {
         return Ok(Flow::Retry);
     }
-    let shard = asked::view(call)?.state.sharding.last_shard;
+    let shard = control_request::view(call)?.state.sharding.last_shard;
     call.reply().integer(shard.into());
     Ok(Flow::Continue)
 }
@@ -96,7 +96,7 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.args.iter().skip(2).take(3).map(<[u8]>::to_ascii_lowercase).collect();
     let command = match words.iter().map(Vec::as_slice).collect::<Vec<_>>()[..] {
         [b"status"] => {
-            describe(&asked::view(call)?.state).write(&mut call.reply());
+            describe(&control_request::view(call)?.state).write(&mut call.reply());
             return Ok(Flow::Continue);
         }
         [b"check"] => return check(call),
@@ -114,11 +114,11 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 /// Replies with the refusal that START would get. Below feature level 0.3 there is none.
 fn check(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !asked::view(call)?.state.sharding.is_enabled() {
+    if !control_request::view(call)?.state.sharding.is_enabled() {
         return Err(CommandError::Detailed(format!("ERR {}", ShardRefusal::Unsharded)));
     }
     let is_checked = call.worker.replica.feature_level.agreed() >= FeatureLevel::V0_3;
-    if is_checked && asked::ask(call, || Request::CheckRebalance)?.is_none() {
+    if is_checked && control_request::submit_and_wait(call, || Request::CheckRebalance)?.is_none() {
         return Ok(Flow::Retry);
     }
     call.reply().ok();
@@ -142,18 +142,18 @@ fn change(call: &mut NodeCall<'_>, request: Request) -> Result<bool, CommandErro
         return Err(CommandError::Other("ERR only a single-leader cluster can have shards"));
     }
     call.worker.router().expect_change();
-    let version = Lsn(asked::view(call)?.state.sharding.version);
+    let version = Lsn(control_request::view(call)?.state.sharding.version);
     let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.target, it.until_ms));
     let before = waiting.map_or(version, |(_, before, _)| before);
     let is_committed = waiting.is_some_and(|(asked, ..)| asked == Asked::Nothing)
-        || asked::ask(call, || request)?.is_some();
+        || control_request::submit_and_wait(call, || request)?.is_some();
     let until_ms = waiting.map(|(.., until_ms)| until_ms);
     if is_committed && (version > before || until_ms <= Some(call.worker.now_ms())) {
         call.session.waiting = None;
         return Ok(true);
     }
     if is_committed {
-        asked::keep_waiting(call, until_ms);
+        control_request::keep_waiting(call, until_ms);
     }
     call.session.waiting.iter_mut().for_each(|waiting| waiting.target = before);
     Ok(false)

@@ -9,7 +9,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Reply;
 
 use super::placement::Placement;
-use super::{TELLS, topologies};
+use super::{READ_ONLY, topologies};
 use crate::topology::{Instance, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(
@@ -18,7 +18,7 @@ pub(super) const SLOTS: Command<NodeHandler> = Command::new(
         summary: "Lists slot ranges and their nodes.",
         traits: Traits::CLUSTER_EMULATION,
         on_proxy: Availability::Yes,
-        ..TELLS
+        ..READ_ONLY
     },
     slots,
 );
@@ -71,7 +71,7 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         summary: "Lists shards with their slots, nodes and health.",
         traits: Traits::CLUSTER_EMULATION,
         on_proxy: Availability::Yes,
-        ..TELLS
+        ..READ_ONLY
     },
     |call| {
         if let Some(placement) = Placement::of(call) {

@@ -7,7 +7,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::slot::SLOTS;
 
 use super::placement::Placement;
-use super::{CHANGES, TELLS, topologies};
+use super::{CHANGES, READ_ONLY, topologies};
 use crate::topology::{Topology, long_id};
 
 pub(super) const INFO: Command<NodeHandler> = Command::new(
@@ -17,7 +17,7 @@ pub(super) const INFO: Command<NodeHandler> = Command::new(
         complexity: "O(N) in the number of nodes",
         traits: Traits::CLUSTER_EMULATION,
         on_proxy: Availability::Yes,
-        ..TELLS
+        ..READ_ONLY
     },
     info,
 );
@@ -75,7 +75,7 @@ pub(super) const MYID: Command<NodeHandler> = Command::new(
         complexity: "O(1)",
         tips: &[],
         traits: Traits::CLUSTER_EMULATION,
-        ..TELLS
+        ..READ_ONLY
     },
     |call| {
         let id = long_id(call.worker.replica.replication.identity().node);
@@ -91,7 +91,7 @@ pub(super) const MYSHARDID: Command<NodeHandler> = Command::new(
         summary: "Returns the ID of this node's shard.",
         complexity: "O(1)",
         traits: Traits::CLUSTER_EMULATION,
-        ..TELLS
+        ..READ_ONLY
     },
     |call| {
         let node = &call.worker.node;

@@ -70,7 +70,7 @@ fn an_unreachable_follower_is_not_listed_as_a_replica() {
 }
 
 #[test]
-fn a_node_without_a_cluster_is_one_of_its_own() {
+fn a_standalone_node_is_reported_as_a_cluster_of_one() {
     let mut node = test_node(1);
     let mut client = node.client();
     let id = long_id(NodeId(1));
@@ -118,7 +118,7 @@ fn the_keys_of_a_slot_are_counted_and_shown() {
 }
 
 #[test]
-fn members_are_asked_to_vote_and_taken_out() {
+fn members_are_made_voters_and_removed() {
     let (mut node, mut client) = node_of_three();
     let two = NodeId(2);
     let [plain, mut barred, mut gone, mut five] = [(); 4].map(|()| view_of_three());
@@ -134,7 +134,8 @@ fn members_are_asked_to_vote_and_taken_out() {
         node.node.replica.control_plane.set_view(before.clone().into());
         assert_eq!(node.run(&mut client, &line), "");
         assert_eq!(client.flow, Flow::Retry);
-        let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
+        let asked =
+            node.node.replica.control_plane.requests.take().expect("a request was submitted");
         assert_eq!(asked.request, request);
         node.node.replica.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
         // The reply waits until this node has applied the change.
@@ -143,7 +144,13 @@ fn members_are_asked_to_vote_and_taken_out() {
         node.check(&mut client, &[(&line, "+OK")]);
         node.node.replica.control_plane.set_view(before.clone().into());
         node.check(&mut client, &[(&line, "")]);
-        let asked = node.node.replica.control_plane.requests.take().expect("it was asked anew");
+        let asked = node
+            .node
+            .replica
+            .control_plane
+            .requests
+            .take()
+            .expect("the request was submitted again");
         node.node.replica.control_plane.requests.answer(asked.id, Err(RequestError::Quorum(two)));
         let refused =
             format!("-ERR without node {two} the reachable voters would not form a majority");
@@ -174,7 +181,7 @@ fn a_follower_is_made_leader() {
     view.own = NodeId(2);
     node.node.replica.control_plane.set_view(view.into());
     node.check(&mut client, &[("CLUSTER FAILOVER", "")]);
-    let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
+    let asked = node.node.replica.control_plane.requests.take().expect("a request was submitted");
     assert!(matches!(asked.request, Request::Failover { to: Some(NodeId(2)), .. }));
     node.pass_ms(100);
     node.check(&mut client, &[("CLUSTER FAILOVER", "+OK")]);

@@ -10,25 +10,25 @@ use trefoil_commands::{Command, CommandError, Flags, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-use super::{TELLS, members, shards};
-use crate::families::asked;
-use crate::families::failover::said;
+use super::{READ_ONLY, members, shards};
+use crate::families::control_request;
+use crate::families::failover::describe_stage;
 use crate::families::fields::Fields;
 
 pub(super) const VIEW: Command<NodeHandler> = Command::new(
     Spec {
         name: "view",
-        flags: TELLS.flags.with(Flags::ADMIN).with(Flags::NOSCRIPT),
+        flags: READ_ONLY.flags.with(Flags::ADMIN).with(Flags::NOSCRIPT),
         since: "7.2.0",
         summary: "Returns this node's view of the control plane state.",
         complexity: "O(N) in the number of members",
-        ..TELLS
+        ..READ_ONLY
     },
     view,
 );
 
 fn view(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let view = asked::view(call)?;
+    let view = control_request::view(call)?;
     let view = call.worker.replica.view_for_client(view, call.session.record.local);
     describe(&call.worker.node, &view).write(&mut call.reply());
     Ok(Flow::Continue)
@@ -68,7 +68,8 @@ fn of_view(
     fields.list("learners", names(&view.learners));
     fields.list("barred", names(&state.barred));
     fields.list("leader-zones", state.placement.leader_zones.clone());
-    let (stage, detail) = view.stage.map_or(("", String::new()), |stage| said(stage, now_ms));
+    let (stage, detail) =
+        view.stage.map_or(("", String::new()), |stage| describe_stage(stage, now_ms));
     fields.text("stage", stage);
     fields.text("stage-detail", detail);
     let damped_ms = view.damped_until_ms.map(|until_ms| until_ms.saturating_sub(now_ms));
@@ -130,10 +131,11 @@ mod tests {
 
     #[test]
     fn the_view_reports_the_whole_cluster_state() {
-        let mut told = ReplyBuf::new();
+        let mut reply = ReplyBuf::new();
         let fields = of_view(&view_of_three(), true, 400, |_| Some(12));
-        fields.write(&mut Reply::new(&mut told, Protocol::Resp2));
-        let told = String::from_utf8_lossy(told.next_slice(told.position())).replace("\r\n", " ");
+        fields.write(&mut Reply::new(&mut reply, Protocol::Resp2));
+        let reply =
+            String::from_utf8_lossy(reply.next_slice(reply.position())).replace("\r\n", " ");
         let id = |node: u128| NodeId(node).to_string();
         for part in [
             format!("$11 raft-leader $32 {}", id(2)),
@@ -147,12 +149,12 @@ mod tests {
             "$8 since-ms :12".into(),
             "$4 acks $5 async $9 ack-level $8 received".into(),
         ] {
-            assert!(told.contains(&part), "{part:?} in {told}");
+            assert!(reply.contains(&part), "{part:?} in {reply}");
         }
     }
 
     #[test]
-    fn a_node_without_the_cluster_state_says_so() {
+    fn a_node_without_the_cluster_state_reports_an_error() {
         let mut node = test_node(1);
         let mut client = node.client();
         let answer = node.run(&mut client, "CLUSTER VIEW");

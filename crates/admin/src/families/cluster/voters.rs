@@ -8,7 +8,7 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::CHANGES;
-use crate::families::asked;
+use crate::families::control_request;
 use crate::names::member;
 
 const NODE: &[Arg] = &[Arg::required("node-id", ArgKind::String)];
@@ -56,11 +56,11 @@ fn change_member(
     let name = call.args.get(2).to_vec();
     // The member may already be gone when the waiting command runs again.
     let named = match call.session.waiting {
-        None => Some(member(&*asked::view_of_cluster(call)?, &name)?),
+        None => Some(member(&*control_request::view_of_cluster(call)?, &name)?),
         Some(_) => None,
     };
     let request = || request(named.expect("only the first run sends the request"));
-    asked::commit(call, request, |own| {
+    control_request::commit(call, request, |own| {
         let view = own.replica.control_plane.view();
         view.is_none_or(|view| member(&view, &name).ok().is_none_or(|it| is_applied(&view, it)))
     })
@@ -81,6 +81,6 @@ pub(super) const VOTERS: Command<NodeHandler> = Command::new(
             .ok_or(CommandError::Other("ERR the number of voters must be 1, 3, 5 or 7"))?;
         let is_applied =
             |own: &Node| own.replica.control_plane.view().is_none_or(|it| it.state.voters == count);
-        asked::commit(call, || Request::SetVoters(count), is_applied)
+        control_request::commit(call, || Request::SetVoters(count), is_applied)
     },
 );

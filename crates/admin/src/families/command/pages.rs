@@ -195,7 +195,7 @@ fn check(page: &str, expected: impl Fn(&str) -> String) {
 }
 
 #[test]
-fn pages_name_the_commands_that_there_are() {
+fn pages_list_the_existing_commands() {
     crate::install_commands();
     check("docs/COMMANDS.md", |_| commands());
     check("COMPATIBILITY.md", |page| {

@@ -59,21 +59,21 @@ struct Options {
 
 fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.args.len() == 1 {
-        tell(call);
+        reply_with_levels(call);
         return Ok(Flow::Continue);
     }
     let node = &call.worker.node;
     let is_default = call.args.len() == 2 && call.args.get(1).eq_ignore_ascii_case(b"default");
-    let said = if is_default { None } else { Some(read(node, call.args)?) };
+    let options = if is_default { None } else { Some(read(node, call.args)?) };
     if let (Some(writes), Some(regions)) =
-        (said.as_ref().and_then(|said| said.writes), &node.replica.regions)
+        (options.as_ref().and_then(|options| options.writes), &node.replica.regions)
     {
         regions.quorum.require_acks(writes);
     }
     // The previous read barrier may not satisfy the new quorum.
     call.session.on_received();
     let freshness = call.session.freshness.get_or_insert_default();
-    match said {
+    match options {
         None => (freshness.consistency, freshness.quorums) = (None, [None; 2]),
         Some(Options { level, reads, writes }) => {
             freshness.consistency = level.or(freshness.consistency);
@@ -90,7 +90,7 @@ fn read(node: &Node, args: Args<'_>) -> Result<Options, CommandError> {
         "ERR this level needs a leader; in leaderless mode use CONSISTENCY QUORUM to read all \
          acknowledged writes",
     );
-    let mut said = Options::default();
+    let mut options = Options::default();
     let mut words = args.skip(1).iter();
     while let Some(word) = words.next() {
         let mut next = || words.next().ok_or(CommandError::Syntax);
@@ -104,24 +104,24 @@ fn read(node: &Node, args: Args<'_>) -> Result<Options, CommandError> {
                 Consistency::Bounded(millis.ok_or(CommandError::NotInteger)?)
             }
             b"r" => {
-                once(&mut said.reads, count(node, next()?)?)?;
+                once(&mut options.reads, count(node, next()?)?)?;
                 continue;
             }
             b"w" => {
-                once(&mut said.writes, count(node, next()?)?)?;
+                once(&mut options.writes, count(node, next()?)?)?;
                 continue;
             }
             b"quorum" | b"all" | b"local_quorum" => {
                 let count = count(node, word)?;
-                once(&mut said.reads, count)?;
-                once(&mut said.writes, count)?;
+                once(&mut options.reads, count)?;
+                once(&mut options.writes, count)?;
                 continue;
             }
             _ => return Err(CommandError::Syntax),
         };
-        once(&mut said.level, level)?;
+        once(&mut options.level, level)?;
     }
-    Ok(said)
+    Ok(options)
 }
 
 fn once<T>(place: &mut Option<T>, new: T) -> Result<(), CommandError> {
@@ -154,7 +154,7 @@ fn quorum_size(node: &Node, level: u8, replicas: usize) -> Option<usize> {
     }
 }
 
-fn tell(call: &mut NodeCall<'_>) {
+fn reply_with_levels(call: &mut NodeCall<'_>) {
     let node = &call.worker.node;
     let freshness = call.session.freshness.as_ref();
     let chosen = freshness.is_some_and(|it| it.consistency.is_some() || it.quorums != [None; 2]);

@@ -9,7 +9,7 @@ use trefoil_node::node::Node;
 use trefoil_node::session::Waiting;
 use trefoil_node::worker::{Flow, NodeCall};
 
-use crate::families::asked;
+use crate::families::control_request;
 
 /// A refusal arrives within this many milliseconds.
 const BEGUN_AFTER_MS: u64 = 100;
@@ -23,7 +23,7 @@ pub(in crate::families) fn begin(
     force: Force,
     within_ms: Option<u64>,
 ) -> Result<Flow, CommandError> {
-    let view = asked::view_of_cluster(call)?;
+    let view = control_request::view_of_cluster(call)?;
     let node = Arc::clone(&call.worker.node);
     let (control_plane, now_ms) = (&node.replica.control_plane, call.worker.now_ms());
     // Register before checking, so that a later answer wakes this worker.
@@ -42,8 +42,8 @@ pub(in crate::families) fn begin(
         (true, _) if now_ms < asked_ms + BEGUN_AFTER_MS => {
             return Ok(Flow::Retry);
         }
-        (false, Some(Err(error))) if asked::is_early(&error) && now_ms < until_ms => {
-            if now_ms >= asked_ms + asked::AGAIN_MS {
+        (false, Some(Err(error))) if control_request::is_early(&error) && now_ms < until_ms => {
+            if now_ms >= asked_ms + control_request::AGAIN_MS {
                 give(call, Request::Failover { to, force, within_ms }, epoch)?;
             }
             return Ok(Flow::Retry);
@@ -61,11 +61,11 @@ pub(in crate::families) fn begin(
 
 /// Sends the request, which is retried for a limited time while it is too early.
 fn give(call: &mut NodeCall<'_>, request: Request, epoch: Epoch) -> Result<(), CommandError> {
-    let request = asked::give(call, request)?;
+    let request = control_request::submit(call, request)?;
     let (node, now_ms) = (&call.worker.node, call.worker.now_ms());
     node.replica.control_plane.failovers.begin(request, epoch);
     let waiting = call.session.waiting.get_or_insert_with(|| {
-        let until_ms = now_ms.saturating_add(asked::EARLY_MS);
+        let until_ms = now_ms.saturating_add(control_request::EARLY_MS);
         Box::new(Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting))
     });
     waiting.asked_ms = now_ms;
@@ -75,7 +75,7 @@ fn give(call: &mut NodeCall<'_>, request: Request, epoch: Epoch) -> Result<(), C
 fn refusal(node: &Node, error: RequestError) -> CommandError {
     match error {
         RequestError::Busy => UNDER_WAY,
-        error => asked::refusal(node, error),
+        error => control_request::refusal(node, error),
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn abort(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if !call.worker.replica.control_plane.is_managed() {
         return Err(CommandError::Other("ERR No failover in progress."));
     }
-    if asked::ask(call, || Request::AbortFailover)?.is_none() {
+    if control_request::submit_and_wait(call, || Request::AbortFailover)?.is_none() {
         return Ok(Flow::Retry);
     }
     call.reply().ok();

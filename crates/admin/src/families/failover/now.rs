@@ -6,14 +6,14 @@ use trefoil_commands::CommandError;
 use trefoil_node::worker::{Flow, NodeCall};
 
 use super::is;
-use crate::families::asked;
+use crate::families::control_request;
 use crate::families::fields::Fields;
 use crate::names::member;
 use crate::topology::client_address;
 
 /// `FAILOVER NOW [NODE name] [FORCE]`.
 pub(super) fn now(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let view = asked::view_of_cluster(call)?;
+    let view = control_request::view_of_cluster(call)?;
     let (mut to, mut force, mut at) = (None, Force::No, 2);
     while at < call.args.len() {
         if is(call, at, "NODE") && at + 1 < call.args.len() && to.is_none() {
@@ -27,12 +27,15 @@ pub(super) fn now(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
     }
     let now_ms = call.worker.now_ms();
-    let asked_ms = call
-        .session
-        .waiting
-        .as_ref()
-        .map_or(now_ms, |waiting| waiting.until_ms.saturating_sub(asked::REQUEST_TIMEOUT_MS));
-    let Some(done) = asked::ask(call, || Request::Failover { to, force, within_ms: None })? else {
+    let asked_ms = call.session.waiting.as_ref().map_or(now_ms, |waiting| {
+        waiting.until_ms.saturating_sub(control_request::REQUEST_TIMEOUT_MS)
+    });
+    let Some(done) = control_request::submit_and_wait(call, || Request::Failover {
+        to,
+        force,
+        within_ms: None,
+    })?
+    else {
         return Ok(Flow::Retry);
     };
     let mut fields = Fields::default();

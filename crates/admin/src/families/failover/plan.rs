@@ -5,7 +5,7 @@ use trefoil_cluster::controller::{Fitness, Outcome, Plan, PlanRow, Stage};
 use trefoil_commands::CommandError;
 use trefoil_node::worker::{Flow, NodeCall};
 
-use crate::families::asked;
+use crate::families::control_request;
 use crate::families::fields::Fields;
 use crate::families::keyspace::check_name;
 use crate::topology::client_address;
@@ -13,8 +13,10 @@ use crate::topology::client_address;
 /// `FAILOVER PLAN [keyspace]`.
 pub(super) fn plan(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     check_name(call, 2)?;
-    let view = asked::view_of_cluster(call)?;
-    let Some(done) = asked::ask(call, || Request::Plan)? else { return Ok(Flow::Retry) };
+    let view = control_request::view_of_cluster(call)?;
+    let Some(done) = control_request::submit_and_wait(call, || Request::Plan)? else {
+        return Ok(Flow::Retry);
+    };
     let Done::Plan(plan) = done else {
         return Err(CommandError::Other("ERR unexpected control plane reply to FAILOVER PLAN"));
     };
@@ -28,7 +30,7 @@ fn described(plan: &Plan, view: &ControlView, now_ms: u64) -> Fields {
     fields.text("leader", plan.leader.to_string());
     fields.number("epoch", plan.epoch.0);
     fields.text("leader-end", format!("{}:{}", plan.leader_end.epoch, plan.leader_end.lsn));
-    let (stage, detail) = said(plan.stage, now_ms);
+    let (stage, detail) = describe_stage(plan.stage, now_ms);
     fields.text("stage", stage);
     fields.text("stage-detail", detail);
     fields.number("reports-needed", plan.reports_needed as u64);
@@ -65,7 +67,7 @@ fn candidate(row: &PlanRow, view: &ControlView) -> Fields {
 }
 
 /// The controller's stage, as a keyword and a description.
-pub(in crate::families) fn said(stage: Stage, now_ms: u64) -> (&'static str, String) {
+pub(in crate::families) fn describe_stage(stage: Stage, now_ms: u64) -> (&'static str, String) {
     let left = |until_ms: u64| until_ms.saturating_sub(now_ms);
     match stage {
         Stage::Learning => {

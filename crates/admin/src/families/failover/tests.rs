@@ -16,7 +16,7 @@ fn answered(node: &mut TestNode, client: &mut TestClient, line: &str, answer: An
     assert_eq!(node.run(client, line), "", "{line}");
     assert_eq!(client.flow, Flow::Retry);
     assert_eq!(node.run(client, line), "", "{line}: it is asked once");
-    let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
+    let asked = node.node.replica.control_plane.requests.take().expect("a request was submitted");
     assert!(node.node.replica.control_plane.requests.take().is_none());
     node.node.replica.control_plane.requests.answer(asked.id, answer);
     node.run(client, line)
@@ -25,11 +25,11 @@ fn answered(node: &mut TestNode, client: &mut TestClient, line: &str, answer: An
 const LEADS: Answer = Ok(Done::Leads { node: NodeId(2), epoch: Epoch(5) });
 
 #[test]
-fn a_failover_is_asked_for_and_answered_when_it_has_begun() {
+fn failover_replies_once_it_has_begun() {
     let (mut node, mut client) = node_of_three();
     assert_eq!(answered(&mut node, &mut client, "FAILOVER", LEADS), "+OK");
     node.check(&mut client, &[("FAILOVER TO 127.0.0.1 7002 TIMEOUT 5000 FORCE", "")]);
-    let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
+    let asked = node.node.replica.control_plane.requests.take().expect("a request was submitted");
     let expected =
         Request::Failover { to: Some(NodeId(2)), force: Force::Yes, within_ms: Some(5_000) };
     assert_eq!(asked.request, expected);
@@ -50,7 +50,7 @@ fn a_failover_is_asked_for_and_answered_when_it_has_begun() {
 }
 
 #[test]
-fn a_failover_is_aborted_by_whoever_leads_the_control_plane() {
+fn a_failover_is_aborted_by_the_raft_leader() {
     let (mut node, mut client) = node_of_three();
     for (answer, text) in [
         (Ok(Done::Agreed), "+OK"),
@@ -131,7 +131,7 @@ fn a_request_is_retried_until_the_raft_leader_has_member_reports() {
 }
 
 #[test]
-fn a_node_that_is_alone_has_nobody_to_fail_over_to() {
+fn a_standalone_node_refuses_failover() {
     let mut node = test_node(1);
     let mut client = node.client();
     for line in ["FAILOVER", "FAILOVER PLAN", "FAILOVER NOW", "FAILOVER TO h 1"] {
@@ -175,13 +175,13 @@ fn a_plan_reports_the_lag_and_eligibility_of_each_candidate() {
         outcome: Outcome::Nobody(ElectionBlocker::OtherRegion),
     };
     let answer = Ok(Done::Plan(Box::new(plan)));
-    let told = answered(&mut node, &mut client, "FAILOVER PLAN default", answer);
+    let reply = answered(&mut node, &mut client, "FAILOVER PLAN default", answer);
     for part in [
         "$10 leader-end $4 4:90 ",
         "$4 next $0  $8 lossless :0 $7 outcome $101 no node can be elected: ",
         "$7 address $14 127.0.0.1:7002 $3 end $4 4:83 $5 lacks :7 $9 silent-ms :20 \
          $14 may-be-elected :0 $7 fitness $45 manual failover only: it is in another region",
     ] {
-        assert!(told.contains(part), "{part:?} in {told}");
+        assert!(reply.contains(part), "{part:?} in {reply}");
     }
 }

@@ -12,7 +12,7 @@ use trefoil_replica::control_plane::{ControlPlane, FailoverState};
 
 use super::sections::InfoContext;
 use super::text::Lines;
-use crate::families::failover::said;
+use crate::families::failover::describe_stage;
 use crate::topology::client_address;
 
 pub(super) fn cluster(seen: &InfoContext<'_>, lines: &mut Lines) {
@@ -32,7 +32,7 @@ pub(super) fn cluster(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("cluster_control_leader", name(view.raft_leader));
     lines.field("cluster_control_term", view.term.0);
     lines.field("cluster_control_index", view.index.0);
-    let (stage, _) = view.stage.map_or(("", String::new()), |stage| said(stage, now_ms));
+    let (stage, _) = view.stage.map_or(("", String::new()), |stage| describe_stage(stage, now_ms));
     lines.field("cluster_stage", stage);
     let damped_ms = view.damped_until_ms.map_or(0, |until_ms| until_ms.saturating_sub(now_ms));
     lines.field("cluster_damped_ms", damped_ms);

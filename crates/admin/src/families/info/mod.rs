@@ -51,7 +51,7 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         // A `role` field would make clients take a Sentinel for a data node.
         let exists = !call.session.is_sentinel()
             || ["Server", "Clients", "Stats", "CPU"].contains(&section.title);
-        exists && is_asked(section, &asked)
+        exists && is_requested(section, &asked)
     });
     call.reply().verbatim(*b"txt", text.as_bytes());
     Ok(Flow::Continue)
@@ -83,7 +83,7 @@ fn text(seen: &InfoContext<'_>, is_wanted: impl Fn(&Section) -> bool) -> String 
     lines.into_text()
 }
 
-fn is_asked(section: &Section, asked: &[&[u8]]) -> bool {
+fn is_requested(section: &Section, asked: &[&[u8]]) -> bool {
     let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     asked.is_empty() && section.is_default
         || asked.iter().any(|word| {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happened_is_counted() {
+    fn statistics_count_commands_and_errors() {
         let mut node = test_node(1);
         let mut client = node.client();
         for line in ["SET a 1 EX 100", "GET a", "GET b", "INCR a x", "INCR a", "SET s x", "INCR s"]

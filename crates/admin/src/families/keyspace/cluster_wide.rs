@@ -8,7 +8,7 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall};
 
 use super::Mode;
-use crate::families::asked;
+use crate::families::control_request;
 use crate::families::fields::Fields;
 
 const TIMEOUT: &str = "failover-timeout";
@@ -77,9 +77,9 @@ fn commit(
     is_applied: impl Fn(&Node) -> bool,
 ) -> Result<Flow, CommandError> {
     if call.session.waiting.is_none() {
-        asked::view(call)?;
+        control_request::view(call)?;
         let level = call.worker.replica.feature_level.check(FeatureLevel::V0_3, name);
         level.map_err(CommandError::Detailed)?;
     }
-    asked::commit(call, || request, is_applied)
+    control_request::commit(call, || request, is_applied)
 }

@@ -12,7 +12,7 @@ use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replication::single_leader::{AckLevel, Acks, OnLost};
 
 use super::refused;
-use crate::families::asked;
+use crate::families::control_request;
 use crate::families::fields::Fields;
 
 /// The options that exist only in the cluster state.
@@ -85,7 +85,7 @@ pub(super) fn validate(
 ) -> Result<(), CommandError> {
     check_names(pairs)?;
     if needs_consensus(&call.worker.node, pairs) {
-        asked::view(call)?;
+        control_request::view(call)?;
     }
     let node = &call.worker.node;
     let acks = changed(node, pairs, true)?.1.acks.acks;
@@ -96,7 +96,7 @@ pub(super) fn validate(
         .feature_level
         .check(FeatureLevel::V0_3, "acks cross-zone")
         .map_err(CommandError::Detailed)?;
-    let obstacle = asked::view(call)?.state.obstacle_to_cross_zone();
+    let obstacle = control_request::view(call)?.state.obstacle_to_cross_zone();
     obstacle.map_or(Ok(()), |reason| Err(refused(error(b"acks", &reason))))
 }
 
@@ -116,7 +116,7 @@ pub(super) fn alter(
     let acks = if is_managed { policy.acks } else { node.replica.settings.policy() };
     let policy = KeyspacePolicy { acks, ..policy };
     let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy };
-    asked::commit(call, request, |node| is_in_force(node, policy))
+    control_request::commit(call, request, |node| is_in_force(node, policy))
 }
 
 /// Whether this node has applied the committed policy.
@@ -208,7 +208,8 @@ mod tests {
                     fsync always";
         node.check(&mut client, &[(line, "")]);
         assert_eq!(client.flow, Flow::Retry);
-        let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
+        let asked =
+            node.node.replica.control_plane.requests.take().expect("a request was submitted");
         let Request::SetPolicy { keyspace, policy } = asked.request else {
             panic!("another request")
         };
@@ -228,13 +229,16 @@ mod tests {
         ];
         node.node.replica.set_config(&pairs).expect("good values");
         node.check(&mut client, &[(line, "+OK")]);
-        assert!(node.node.replica.control_plane.requests.take().is_none(), "it was asked once");
+        assert!(
+            node.node.replica.control_plane.requests.take().is_none(),
+            "the request is submitted once"
+        );
         let info = node.run(&mut client, "KEYSPACE SHOW");
         assert!(info.contains("$8 failover $6 manual $8 max-loss $1 7 "), "{info}");
     }
 
     #[test]
-    fn one_node_of_a_cluster_is_not_configured_apart() {
+    fn a_policy_cannot_be_set_on_one_member_only() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.node.replica.control_plane.set_managed(true);
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_alone_agrees_with_itself() {
+    fn a_standalone_node_commits_its_own_policies() {
         let mut node = test_node(1);
         let mut client = node.client();
         let answer = node.run(&mut client, "KEYSPACE ALTER default failover manual");
@@ -276,7 +280,8 @@ mod tests {
         node.node.replica.control_plane.set_view(view.clone().into());
         let line = "KEYSPACE ALTER default failover manual acks sync";
         node.check(&mut client, &[(line, "")]);
-        let asked = node.node.replica.control_plane.requests.take().expect("it was asked");
+        let asked =
+            node.node.replica.control_plane.requests.take().expect("a request was submitted");
         let Request::SetPolicy { policy, .. } = asked.request else { panic!("another request") };
         assert_eq!((policy.failover, policy.acks.acks), (Failover::Manual, Acks::Sync));
         assert_eq!(node.node.replica.settings.policy().acks, Acks::Sync);

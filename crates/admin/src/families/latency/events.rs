@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_alone_has_its_time_shown() {
+    fn time_under_the_exclusive_gate_is_reported() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.check(

@@ -89,7 +89,7 @@ mod tests {
     use crate::test_node;
 
     #[test]
-    fn an_archive_goes_to_the_node_that_leads_and_is_applied_there() {
+    fn an_archive_is_copied_to_the_leader_and_applied_there() {
         let (mut old, dir, archive) = node_with_archive(3, &[&[put("a", "1")], &[put("b", "2")]]);
         let bytes = std::fs::read(dir.path().join(&archive.name)).expect("an archive");
         let mut client = old.client();
@@ -101,7 +101,7 @@ mod tests {
         let mut new = test_node(1);
         let place = tempfile::tempdir().expect("a directory");
         let path = place.path().to_string_lossy().into_owned().into_bytes();
-        *new.node.replica.settings.data_dir.write().expect("no panic") = path;
+        *new.node.replica.settings.data_dir.write().expect("the lock is not poisoned") = path;
         let mut client = new.client();
         let store = |offset: usize, piece: &[u8]| -> Vec<Vec<u8>> {
             let (name, offset) = (archive.name.as_bytes(), offset.to_string());

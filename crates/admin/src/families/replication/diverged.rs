@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_writes_again() {
+    fn only_a_leader_applies_an_archive() {
         let (mut node, _dir, _archive) = node_with_archive(1, &[&[put("a", "1")]]);
         let mut client = node.client();
         node.node.replica.replication.set_role(Role::Following);

@@ -73,10 +73,10 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
     fields.list("acknowledged-writes-survive", sentences(guarantees, policy));
     if is_master(&node.replica.replication) {
         fields.list("reads-offered", reads_of_leader(node));
-        what_can_be_lost(node, &mut fields);
+        add_records_at_risk(node, &mut fields);
     } else {
         fields.list("reads-offered", reads_of_follower(node, now_ms));
-        behind_the_leader(node, &mut fields);
+        add_follower_lag(node, &mut fields);
     }
     fields.text("linearizable-scope", linearizable_scope(node));
     fields.list("guarantees", guarantees.ids());
@@ -364,7 +364,7 @@ fn best(rows: &[FollowerRow]) -> Option<&FollowerRow> {
     rows.iter().filter(|row| row.state.is_online()).max_by_key(|row| row.received)
 }
 
-fn what_can_be_lost(node: &Node, fields: &mut Fields) {
+fn add_records_at_risk(node: &Node, fields: &mut Fields) {
     let last = node.replica.keyspace.sequencer().last_lsn();
     let acknowledged = node.replica.released().min(last);
     let behind = |lsn: Lsn| acknowledged.0.saturating_sub(lsn.0);
@@ -403,7 +403,7 @@ fn bytes(row: &FollowerRow, records: u64) -> u64 {
     share.div_ceil(u128::from(row.lag_records.max(1))) as u64
 }
 
-fn behind_the_leader(node: &Node, fields: &mut Fields) {
+fn add_follower_lag(node: &Node, fields: &mut Fields) {
     let link = node.replica.replication.leader();
     let applied = role::applied(node).0;
     let state = link.as_ref().map_or(LinkState::Down, |link| link.state);
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failover_loses_is_what_the_best_follower_lacks() {
+    fn the_records_at_risk_are_those_that_the_best_follower_lacks() {
         let mut node = test_node(1);
         let mut client = node.client();
         for _ in 0..5 {
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_force_is_not_promised() {
+    fn only_guarantees_in_force_are_listed() {
         let mut node = test_node(1);
         let mut client = node.client();
         let alter = "KEYSPACE ALTER default acks sync ack-level flushed on-lost-acks degrade";
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_offers_what_its_link_allows() {
+    fn a_followers_guarantees_depend_on_its_link() {
         let mut node = test_node(1);
         let mut client = node.client();
         node.node.replica.replication.set_role(Role::Following);

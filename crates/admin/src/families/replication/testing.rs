@@ -35,7 +35,7 @@ pub(crate) fn node_with_archive(
     writer.append_runs(&[run.run()]).expect("room");
     let archive = writer.archive_tail(stream(), Lsn(first - 1)).expect("an archive");
     let path = dir.path().to_string_lossy().into_owned().into_bytes();
-    *node.node.replica.settings.data_dir.write().expect("no panic") = path;
+    *node.node.replica.settings.data_dir.write().expect("the lock is not poisoned") = path;
     (node, dir, archive.expect("records were cut"))
 }
 

@@ -42,30 +42,30 @@ fn the_leader_is_reported_under_each_service_name() {
 }
 
 #[test]
-fn each_is_described_in_the_fields_that_clients_read() {
+fn nodes_are_described_in_the_fields_that_clients_read() {
     let mut node = member();
     let mut client = node.client();
-    let told = node.run(&mut client, "SENTINEL MASTER mymaster");
+    let reply = node.run(&mut client, "SENTINEL MASTER mymaster");
     for part in [
         "$2 ip $9 127.0.0.1 $4 port $4 7001 ",
         "$5 flags $6 master ",
         "$10 num-slaves $1 1 $19 num-other-sentinels $1 1 $6 quorum $1 2 ",
     ] {
-        assert!(told.contains(part), "{part:?} in {told}");
+        assert!(reply.contains(part), "{part:?} in {reply}");
     }
-    let told = node.run(&mut client, "SENTINEL REPLICAS mymaster");
+    let reply = node.run(&mut client, "SENTINEL REPLICAS mymaster");
     for part in [
         "*1 *",
         "$4 name $14 127.0.0.1:7002 ",
         "$5 flags $5 slave ",
         "$11 master-host $9 127.0.0.1 $11 master-port $4 7001 ",
     ] {
-        assert!(told.contains(part), "{part:?} in {told}");
+        assert!(reply.contains(part), "{part:?} in {reply}");
     }
-    assert_eq!(told, node.run(&mut client, "SENTINEL SLAVES mymaster"));
-    let told = node.run(&mut client, "SENTINEL SENTINELS mymaster");
-    assert!(told.starts_with("*1 *") && told.contains("$4 port $4 7002 "), "{told}");
-    assert!(told.contains("$5 flags $8 sentinel "), "{told}");
+    assert_eq!(reply, node.run(&mut client, "SENTINEL SLAVES mymaster"));
+    let reply = node.run(&mut client, "SENTINEL SENTINELS mymaster");
+    assert!(reply.starts_with("*1 *") && reply.contains("$4 port $4 7002 "), "{reply}");
+    assert!(reply.contains("$5 flags $8 sentinel "), "{reply}");
     let id = long_id(NodeId(1));
     node.check(&mut client, &[("SENTINEL MYID", &format!("$40 {id}"))]);
 }
@@ -100,8 +100,8 @@ fn an_unreachable_node_is_reported_as_down() {
             ),
         ],
     );
-    let told = node.run(&mut client, "SENTINEL MASTER mymaster");
-    assert!(told.contains("$5 flags $20 master,s_down,o_down "), "{told}");
+    let reply = node.run(&mut client, "SENTINEL MASTER mymaster");
+    assert!(reply.contains("$5 flags $20 master,s_down,o_down "), "{reply}");
 }
 
 #[test]
@@ -116,8 +116,8 @@ fn a_leader_without_a_cluster_is_reported_with_its_followers() {
             ("SENTINEL PENDING-SCRIPTS", "*0"),
         ],
     );
-    let told = node.run(&mut client, "SENTINEL REPLICAS mymaster");
-    assert!(told.contains("$4 name $14 127.0.0.1:7005 "), "{told}");
+    let reply = node.run(&mut client, "SENTINEL REPLICAS mymaster");
+    assert!(reply.contains("$4 name $14 127.0.0.1:7005 "), "{reply}");
 }
 
 #[test]

@@ -75,7 +75,9 @@ impl EventLoop {
     /// Whether a slow client has made room for more replies, or delayed commands can be sent.
     pub(in crate::event_loop) fn can_relay(&self) -> bool {
         let readable = &self.upstreams.readable;
-        readable.iter().any(|&key| self.connections.get(key).is_some_and(|it| !it.is_behind()))
+        readable
+            .iter()
+            .any(|&key| self.connections.get(key).is_some_and(|it| !it.exceeds_congestion_bound()))
             || self
                 .upstreams
                 .touched

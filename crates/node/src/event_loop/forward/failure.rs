@@ -203,7 +203,7 @@ impl Upstream {
                 self.reset_lane(at, session);
             }
         }
-        (self.held, self.blocked, self.unasked) = (None, None, 0);
+        (self.held, self.blocked, self.since_position_request) = (None, None, 0);
         commands
     }
 
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_run_again_however_far_they_came() {
+    fn reads_are_retried_at_every_stage() {
         let commands = [(Answered, READ), (Sent, READ), (NotRun, READ)];
         assert_eq!(dispositions(&commands, true), [Again, Again, Again]);
     }

@@ -90,7 +90,7 @@ pub(super) struct Upstream {
     reply: Incoming,
     held: Option<Held>,
     /// Commands sent since the leader was last asked for its position.
-    unasked: u32,
+    since_position_request: u32,
     /// When the last command was forwarded, in Unix milliseconds.
     used_ms: u64,
     /// The forwarding timeout starts no earlier than this.
@@ -324,7 +324,7 @@ impl Upstream {
         node: &Node,
     ) {
         // Earlier replies must not be held back for as long as a command blocks.
-        if self.unasked >= BATCH_MAX || forwarded.is_timeout_exempt {
+        if self.since_position_request >= BATCH_MAX || forwarded.is_timeout_exempt {
             self.ask_position();
         }
         let target = Target::of(&forwarded);
@@ -346,7 +346,7 @@ impl Upstream {
             }
         }
         self.put_relayed(lane, ReplyKind::Reply(forwarded), session, |out| put_command(out, args));
-        self.unasked += u32::from(target.reports_position());
+        self.since_position_request += u32::from(target.reports_position());
         if let Some(declared) = declared {
             self.put_words(lane, ReplyKind::Reads(declared), &[b"SESSION", b"READS", b"STOP"]);
         }
@@ -354,7 +354,7 @@ impl Upstream {
 
     /// Asks the leader for its position, if it was sent commands since it was last asked.
     fn ask_position(&mut self) {
-        if std::mem::take(&mut self.unasked) > 0
+        if std::mem::take(&mut self.since_position_request) > 0
             && let Some(last) = self.expected.back()
         {
             self.put_words(last.lane, ReplyKind::Token, &[b"SESSION", b"TOKEN"]);

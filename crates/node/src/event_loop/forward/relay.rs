@@ -75,7 +75,7 @@ impl Upstream {
     /// Whether the client must read first. Held replies can't drain until more has been received,
     /// and a reply that waits for its quorum can't time out while a later one is incomplete.
     pub(super) fn is_paused(&self, client: &Connection) -> bool {
-        client.is_behind()
+        client.exceeds_congestion_bound()
             && self.held_from() == u64::MAX
             && !(self.reply.begun_at.is_some() && client.is_waiting())
     }
@@ -284,8 +284,8 @@ fn fatal(reason: &str) -> LaneFailure {
 
 /// Parses a NOTDONE error, with which the target reports that it has not run the command.
 fn refusal(text: &[u8]) -> Option<LaneFailure> {
-    let said = text.strip_prefix(NOT_DONE.as_bytes())?.strip_prefix(b" ")?;
-    let token = Token::decode(said.trim_ascii_end()).ok();
+    let rest = text.strip_prefix(NOT_DONE.as_bytes())?.strip_prefix(b" ")?;
+    let token = Token::decode(rest.trim_ascii_end()).ok();
     Some(LaneFailure::Refused(token.map(|token| token.position)))
 }
 

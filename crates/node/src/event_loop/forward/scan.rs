@@ -170,7 +170,7 @@ mod tests {
     ];
 
     #[test]
-    fn replies_end_where_they_end_however_they_are_cut() {
+    fn the_end_of_a_reply_is_found_for_every_piece_size() {
         let stream: Vec<u8> = REPLIES.iter().flat_map(|(reply, _)| reply.to_vec()).collect();
         for piece in 1..stream.len() {
             let mut scan = ReplyScan::new();

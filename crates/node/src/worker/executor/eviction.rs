@@ -109,7 +109,7 @@ impl Executor {
 
     /// Evicts until the node is within its limit or `has_time` returns false.
     pub(super) fn evict_in_background(&mut self, mut has_time: impl FnMut() -> bool) {
-        self.eviction.has_backlog = self.eviction.has_backlog && self.may_evict_unasked();
+        self.eviction.has_backlog = self.eviction.has_backlog && self.may_evict_in_background();
         while self.eviction.has_backlog && has_time() {
             (self.eviction.has_backlog, self.eviction.others_bytes) = (false, None);
             self.room();
@@ -117,7 +117,7 @@ impl Executor {
     }
 
     /// Whether the node would accept a client's write. See `memory_for_changes` for the slots.
-    fn may_evict_unasked(&self) -> bool {
+    fn may_evict_in_background(&self) -> bool {
         let node = &self.replica;
         self.gate.is_inside()
             && !self.writer.hides_expired

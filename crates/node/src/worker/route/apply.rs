@@ -36,7 +36,7 @@ impl Worker {
         }
         let command = Command::new(session, entry, args);
         let has_peers = router.replica.regions.is_some() || router.executor.slots().table.is_some();
-        if has_peers && command.is_behind_others {
+        if has_peers && command.follows_forwarded {
             if let Some(shards) = router.independent_shards(session, command) {
                 return router.fan_out(session, command, shards);
             }
@@ -86,7 +86,7 @@ impl Worker {
         route: Route,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
-        let is_behind_others = session.restrictions.has(Restrictions::IN_FLIGHT);
+        let follows_forwarded = session.restrictions.has(Restrictions::IN_FLIGHT);
         let last = session.freshness.as_ref().and_then(|it| Some((it.at?, it.reads_on_follower)));
         let stream_of = |target: &Target| (target.node, target.kind == Kind::FollowerRead);
         Some(match route {
@@ -95,7 +95,7 @@ impl Worker {
             // failover, a proxy's follower and its leader can briefly be the same node.
             Route::Forward(target)
                 if self.router().may_send(session, &target)
-                    && (!is_behind_others || last == Some(stream_of(&target))) =>
+                    && (!follows_forwarded || last == Some(stream_of(&target))) =>
             {
                 let freshness = session.freshness.get_or_insert_default();
                 (freshness.at, freshness.reads_on_follower) =
@@ -106,7 +106,7 @@ impl Worker {
             Route::DismissToOwner => self.send_peer_to_owner(session, out),
             Route::Forward(_) | Route::Wait => Flow::Retry,
             // No reply may overtake those of forwarded commands.
-            _ if is_behind_others => Flow::Retry,
+            _ if follows_forwarded => Flow::Retry,
             Route::Split(parts) => self.router().send_parts(session, entry, parts),
             Route::Redirect(text) => self.refuse_command(session, entry, &text, out),
             Route::Refuse(text) => self.refuse_or_abort(session, entry, &text, out),

@@ -28,8 +28,8 @@ pub(super) const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the s
 impl Router<'_> {
     pub(super) fn route_following(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         let Command { entry, args, kind, .. } = command;
-        if command.is_behind_others {
-            return self.route_behind_forwarded(session, kind);
+        if command.follows_forwarded {
+            return self.route_after_forwarded(session, kind);
         }
         // In a sharded cluster, EXEC checks that it goes where the watches are.
         if self.state.follower.leader.is_some_and(|leader| command.preferred != Some(leader))
@@ -116,7 +116,7 @@ impl Router<'_> {
     }
 
     /// A command after forwarded ones is forwarded too, or waits for their replies.
-    fn route_behind_forwarded(&mut self, session: &Session, kind: Kind) -> Route {
+    fn route_after_forwarded(&mut self, session: &Session, kind: Kind) -> Route {
         let writes = self.replica.settings.freshness.follower_writes();
         let goes = match kind {
             Kind::Read | Kind::FollowerRead | Kind::Asks => true,

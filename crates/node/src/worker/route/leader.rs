@@ -24,7 +24,7 @@ impl Router<'_> {
         session: &mut Session,
         command: Command<'_>,
     ) -> Option<Route> {
-        if command.is_behind_others {
+        if command.follows_forwarded {
             return Some(Route::Wait);
         }
         if session.watched_shards().is_none() && session.slot_watch().is_none() {
@@ -51,7 +51,7 @@ impl Router<'_> {
         session: &mut Session,
         command: Command<'_>,
     ) -> Route {
-        if command.is_behind_others {
+        if command.follows_forwarded {
             return Route::Wait;
         }
         session.abandon_leader();
@@ -98,7 +98,7 @@ pub(super) fn route_idle(
     command: Command<'_>,
     error: &'static str,
 ) -> Route {
-    if command.is_behind_others {
+    if command.follows_forwarded {
         return Route::Wait;
     }
     session.abandon_leader();

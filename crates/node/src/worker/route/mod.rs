@@ -113,7 +113,7 @@ struct Command<'a> {
     /// It will only be queued, inside MULTI.
     is_queued: bool,
     /// Earlier commands have been forwarded and not answered.
-    is_behind_others: bool,
+    follows_forwarded: bool,
     /// The node that the session should keep using, if several could run the command.
     preferred: Option<NodeId>,
 }
@@ -125,7 +125,7 @@ impl<'a> Command<'a> {
             args,
             kind: Kind::of(entry),
             is_queued: session.queues(entry),
-            is_behind_others: session.restrictions.has(Restrictions::IN_FLIGHT),
+            follows_forwarded: session.restrictions.has(Restrictions::IN_FLIGHT),
             preferred: session.freshness.as_ref().and_then(|freshness| freshness.at),
         }
     }

@@ -55,7 +55,7 @@ impl Router<'_> {
         let is_free = self.replica.regions.is_some() && pinned.is_none_or(|it| it == self.node.id);
         let preferred = pinned.or(command.preferred);
         let route =
-            self.route(session, Command { preferred, is_behind_others: !is_free, ..command });
+            self.route(session, Command { preferred, follows_forwarded: !is_free, ..command });
         let target = match route {
             Route::Forward(target) => Some(target),
             Route::Local(_) if is_free => {
@@ -97,7 +97,7 @@ impl Router<'_> {
 
     /// Records the target of a command that has been forwarded behind all of the session's others.
     pub(super) fn pin_in_order(&self, session: &mut Session, command: Command<'_>) {
-        if !command.is_behind_others {
+        if !command.follows_forwarded {
             session.routes().clear();
         }
         let shards = self.independent_shards(session, command).unwrap_or(Shards::ALL);

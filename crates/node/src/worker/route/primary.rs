@@ -52,7 +52,7 @@ impl Router<'_> {
             (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
                 watched.is_some() || queue.calls().any(|call| is_conditional(call.entry, call.args))
             }
-            (Kind::End, Some(_)) | (Kind::Unwatch, _) if !command.is_behind_others => {
+            (Kind::End, Some(_)) | (Kind::Unwatch, _) if !command.follows_forwarded => {
                 session.abandon_leader();
                 return LOCAL;
             }
@@ -126,7 +126,7 @@ impl Router<'_> {
             return Route::AbortWatched;
         }
         if has_moved {
-            if command.is_behind_others {
+            if command.follows_forwarded {
                 return Route::Wait;
             }
             session.abandon_leader();

@@ -41,7 +41,7 @@ impl Router<'_> {
         }
         if self.executor.slots().table.is_some() {
             // Commands and watches from before the cluster was sharded are on another stream.
-            if command.is_behind_others && session.routes().node_of(Shards::ALL).is_none() {
+            if command.follows_forwarded && session.routes().node_of(Shards::ALL).is_none() {
                 return Some(Route::Wait);
             }
             if session.slot_watch().is_none() {
@@ -53,7 +53,7 @@ impl Router<'_> {
         }
         if matches!(entry.spec.channels, ChannelUse::Subscribes | ChannelUse::SubscribesToPatterns)
         {
-            if command.is_behind_others {
+            if command.follows_forwarded {
                 return Some(Route::Wait);
             }
             return Some(self.await_feeds(proxy, session));
@@ -69,7 +69,7 @@ impl Router<'_> {
             return None;
         }
         let node = proxy.view().replica?;
-        let is_in_order = !command.is_behind_others || command.preferred == Some(node);
+        let is_in_order = !command.follows_forwarded || command.preferred == Some(node);
         is_in_order.then_some(Route::Forward(Target { node, home: None, kind: Kind::FollowerRead }))
     }
 

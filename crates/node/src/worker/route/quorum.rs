@@ -149,10 +149,10 @@ impl Router<'_> {
         let freshness = session.freshness.get_or_insert_default();
         let is_recent = self.executor.now_ms().abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
         let age_ms = self.executor.now_ms().abs_diff(freshness.asked_ms);
-        let is_asked = regions.quorum.is_current(freshness.question)
+        let is_requested = regions.quorum.is_current(freshness.question)
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
-        if !is_asked || !freshness.asked_about.includes(shards) {
+        if !is_requested || !freshness.asked_about.includes(shards) {
             // Later commands of the pipeline may use any shard, so the barrier covers them too. It
             // could miss the writes that are in flight on other nodes.
             let later = regions.quorum.served().without(in_flight);

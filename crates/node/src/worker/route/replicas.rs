@@ -28,7 +28,7 @@ use crate::table::Entry;
 use crate::worker::Router;
 use crate::worker::errors::wrong_arity;
 
-const APART: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
+const SCATTERED_KEYS: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
      use separate commands";
 pub(super) const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
 
@@ -81,7 +81,7 @@ impl Router<'_> {
             }
             Ok(home) => Route::to_home(home, kind),
             Err(NoRoute::Scattered) if may_split => split(regions, command, shards),
-            Err(NoRoute::Scattered) => Route::refuse(APART),
+            Err(NoRoute::Scattered) => Route::refuse(SCATTERED_KEYS),
             Err(NoRoute::Unreachable) if self.awaits_first_links() => Route::Wait,
             Err(NoRoute::Unreachable) => Route::refuse(AWAY),
         }
@@ -103,7 +103,7 @@ impl Router<'_> {
             usize::from(quorums.reads) + usize::from(quorums.writes) > regions.quorum.replicas();
         // Switching nodes would have to wait for the commands in flight.
         let is_free =
-            sees_all && !command.is_behind_others && !session.stays(self.executor.now_ms());
+            sees_all && !command.follows_forwarded && !session.stays(self.executor.now_ms());
         command.preferred.filter(|_| !is_free)
     }
 }
@@ -114,7 +114,7 @@ fn split(regions: &Regions, Command { entry, args, .. }: Command<'_>, shards: Sh
     let keys: Vec<usize> = entry.key_indexes(args).collect();
     if keys.first().is_some_and(|first| *first != 1) {
         // The arguments before the first key apply to all keys, so the command cannot be split.
-        return Route::refuse(APART);
+        return Route::refuse(SCATTERED_KEYS);
     }
     if is_incomplete(entry, args, &keys) {
         return Route::refuse(wrong_arity(&entry.full_name));

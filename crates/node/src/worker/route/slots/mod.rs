@@ -150,7 +150,7 @@ impl Router<'_> {
             false => self.retry_later(),
         }
         match self.replica.control_plane.lease.expired_for_ms() {
-            Some(_) if !command.is_behind_others => self.wait_for_leader(LEASE_EXPIRED),
+            Some(_) if !command.follows_forwarded => self.wait_for_leader(LEASE_EXPIRED),
             _ => Route::Wait,
         }
     }

@@ -52,7 +52,7 @@ impl Router<'_> {
         command: Command<'_>,
         map @ Map { table, .. }: Map<'_>,
     ) -> Option<Route> {
-        if command.is_behind_others {
+        if command.follows_forwarded {
             return Some(Route::Wait);
         }
         let Some(queue) = session.queue().filter(|it| command.is_exec() && !it.is_broken()) else {

@@ -43,7 +43,7 @@ pub(super) fn view_of_cluster(call: &NodeCall<'_>) -> Result<Arc<ControlView>, C
 }
 
 /// Submits the request on the first call. Returns `None` while the command must be retried.
-pub(super) fn ask(
+pub(super) fn submit_and_wait(
     call: &mut NodeCall<'_>,
     request: impl FnOnce() -> Request,
 ) -> Result<Option<Done>, CommandError> {
@@ -52,19 +52,19 @@ pub(super) fn ask(
     // Register before checking, so that a later answer wakes this worker.
     call.worker.router().expect_change_since(node.replica.replication.changes());
     let Some(waiting) = &call.session.waiting else {
-        let asked = Asked::Answer(give(call, request())?);
+        let asked = Asked::Answer(submit(call, request())?);
         let until_ms = now_ms.saturating_add(REQUEST_TIMEOUT_MS);
         let waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);
         call.session.waiting = Some(Box::new(waiting));
-        note(call, asked);
+        set_request_state(call, asked);
         return Ok(None);
     };
     let (until_ms, asked_ms) = (waiting.until_ms, waiting.asked_ms);
     let answer = match waiting.asked {
         Asked::Answer(id) => node.replica.control_plane.requests.fetch(id),
         Asked::Again if now_ms >= asked_ms.saturating_add(AGAIN_MS) => {
-            let id = give(call, request())?;
-            note(call, Asked::Answer(id));
+            let id = submit(call, request())?;
+            set_request_state(call, Asked::Answer(id));
             return Ok(None);
         }
         Asked::Nothing | Asked::Again => None,
@@ -74,7 +74,7 @@ pub(super) fn ask(
             if is_early(&error)
                 && now_ms < until_ms.saturating_sub(REQUEST_TIMEOUT_MS - EARLY_MS) =>
         {
-            note(call, Asked::Again);
+            set_request_state(call, Asked::Again);
             Ok(None)
         }
         None if now_ms < until_ms => Ok(None),
@@ -87,7 +87,7 @@ pub(super) fn ask(
 }
 
 /// Stores the state of the session's request.
-fn note(call: &mut NodeCall<'_>, asked: Asked) {
+fn set_request_state(call: &mut NodeCall<'_>, asked: Asked) {
     let now_ms = call.worker.now_ms();
     if let Some(waiting) = &mut call.session.waiting {
         if asked != Asked::Again {
@@ -124,7 +124,7 @@ pub(super) fn commit(
 ) -> Result<Flow, CommandError> {
     let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.until_ms));
     if waiting.is_none_or(|(asked, _)| asked != Asked::Nothing) {
-        if ask(call, request)?.is_none() {
+        if submit_and_wait(call, request)?.is_none() {
             return Ok(Flow::Retry);
         }
         keep_waiting(call, waiting.map(|(_, until_ms)| until_ms));
@@ -143,7 +143,7 @@ pub(super) fn commit(
 }
 
 /// Hands a request to the control thread, and returns its number.
-pub(super) fn give(call: &NodeCall<'_>, request: Request) -> Result<u64, CommandError> {
+pub(super) fn submit(call: &NodeCall<'_>, request: Request) -> Result<u64, CommandError> {
     if call.worker.is_in_exec() {
         return Err(IN_EXEC);
     }
