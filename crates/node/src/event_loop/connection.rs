@@ -282,6 +282,15 @@ impl Connection {
         }
     }
 
+    /// Forgets the newest replies, which have been taken out of the output.
+    pub(super) fn uncount_replies(&mut self, mut count: u32) {
+        for wait in self.waits.iter_mut().rev() {
+            let taken = count.min(wait.replies);
+            wait.replies -= taken;
+            count -= taken;
+        }
+    }
+
     /// Whether any reply waits for a log record.
     pub(super) fn is_waiting(&self) -> bool {
         !self.waits.is_empty()
@@ -344,7 +353,16 @@ impl Connection {
     pub(super) fn fail_uncommitted_replies(&mut self, committed: Lsn) -> u64 {
         let has_lease = committed > Lsn::ZERO;
         self.forget_released(Released { usual: committed, has_lease, node: None, by_shard: None });
-        if self.waits.is_empty() { 0 } else { self.give_up_replies(0, UNKNOWN) }
+        if self.waits.is_empty() {
+            return 0;
+        }
+        if self.upstream.as_ref().is_some_and(|upstream| upstream.has_unsettled_output()) {
+            // The relay still refers to the output after the lost reply, so it cannot be replaced.
+            self.waits.clear();
+            self.abort();
+            return 0;
+        }
+        self.give_up_replies(0, UNKNOWN)
     }
 
     fn forget_released(&mut self, released: Released<'_>) {
@@ -473,11 +491,16 @@ mod tests {
         }
     }
 
+    impl Connection {
+        pub(in crate::event_loop) fn for_tests() -> Connection {
+            crate::worker::install_commands(std::iter::empty(), &[]);
+            Connection::new(Box::new(Sink), TestNode::with_workers(1).client().session, 0)
+        }
+    }
+
     #[test]
     fn a_wait_in_discarded_output_moves_to_the_end_of_the_rest() {
-        crate::worker::install_commands(std::iter::empty(), &[]);
-        let session = TestNode::with_workers(1).client().session;
-        let mut connection = Connection::new(Box::new(Sink), session, 0);
+        let mut connection = Connection::for_tests();
         connection.out.extend(b"+local\r\n");
         let forwarded = connection.out.position();
         connection.out.extend(b"+forwarded\r\n");

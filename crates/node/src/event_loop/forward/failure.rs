@@ -369,7 +369,9 @@ impl Connection {
     /// Removes the unsettled replies from the output, and restores the database that they have
     /// changed.
     pub(super) fn take_back_replies(&mut self, upstream: &mut Upstream) {
-        match upstream.held.take().map(|held| held.start).or(upstream.reply.begun_at) {
+        let held = upstream.held.take();
+        self.uncount_replies(held.as_ref().map_or(0, |held| held.replies));
+        match held.map(|held| held.start).or(upstream.reply.begun_at) {
             Some(start) if self.out.sent() > start => self.abort(),
             Some(start) => self.discard_output(start),
             None => {}
@@ -491,5 +493,33 @@ mod tests {
             expected,
             "the first read can't be answered later"
         );
+    }
+
+    /// A connection whose local reply waits for record 2, followed by two held forwarded replies.
+    fn with_held_replies() -> (Connection, Upstream) {
+        let mut connection = Connection::for_tests();
+        connection.wait_for(0, trefoil_clock::Lsn(2), None);
+        connection.out.extend(b"+local\r\n");
+        let start = connection.out.position();
+        connection.out.extend(b"+first\r\n+second\r\n");
+        (0..3).for_each(|_| connection.count_reply());
+        let held = Some(super::super::Held { from: start, start, replies: 2 });
+        (connection, Upstream { held, ..Upstream::default() })
+    }
+
+    #[test]
+    fn replies_that_were_taken_back_get_no_error_of_their_own() {
+        let (mut connection, mut upstream) = with_held_replies();
+        connection.take_back_replies(&mut upstream);
+        assert_eq!(connection.fail_uncommitted_replies(trefoil_clock::Lsn(1)), 1);
+        assert!(!connection.closing);
+    }
+
+    #[test]
+    fn a_role_change_closes_a_connection_whose_lost_reply_precedes_held_ones() {
+        let (mut connection, upstream) = with_held_replies();
+        connection.upstream = Some(Box::new(upstream));
+        connection.fail_uncommitted_replies(trefoil_clock::Lsn(1));
+        assert!(connection.aborted);
     }
 }

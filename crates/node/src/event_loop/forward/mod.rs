@@ -162,6 +162,8 @@ struct Held {
     from: u64,
     /// The start of the first of them. Its bytes before `from` may have been sent.
     start: u64,
+    /// Their number.
+    replies: u32,
 }
 
 /// Queues a command to be sent at the end of the turn. Returns true if the client must be added to

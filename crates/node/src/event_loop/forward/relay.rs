@@ -271,7 +271,7 @@ impl Upstream {
         }
         client.count_reply();
         if self.lanes[self.expected[0].lane].target.reports_position() {
-            self.held.get_or_insert(Held { from, start });
+            self.held.get_or_insert(Held { from, start, replies: 0 }).replies += 1;
         }
     }
 }
