@@ -40,7 +40,7 @@ impl<'a> Invocation<'a> {
 
     /// Runs the handler, and turns a panic into an error. Returns what the command would wait for,
     /// if it found nothing and has written the reply of its non-blocking form.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn run(
         self,
         txn: &mut Txn<'_>,

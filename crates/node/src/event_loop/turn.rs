@@ -110,7 +110,7 @@ impl Lists<'_> {
 
     /// Holds the reply that starts at `position` until its record is released, unless that record
     /// is at most `released`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn hold_reply(
         &mut self,
         key: usize,

@@ -321,7 +321,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Opens a transaction that locks only the stripe of `key`.
-    #[inline]
+    #[inline(always)]
     pub fn single(
         keyspace: &'a Keyspace,
         writer: &'a mut Writer,

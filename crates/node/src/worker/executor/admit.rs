@@ -133,7 +133,7 @@ impl Executor {
     }
 
     /// Decides whether a command may go on to take its locks.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit(&mut self, intent: Intent) -> Result<Admission, Denial> {
         if intent.writes == Writes::Catalog {
             self.check_catalog_write()?;
@@ -179,7 +179,7 @@ impl Executor {
         self.check_followers().map_err(|_| Refusal::TooFewFollowers)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn check_pause(&self, intent: Intent) -> Result<(), Denial> {
         match self.replica.held(self.writer.now_ms) {
             Some(held) if held == Held::All || intent.writes != Writes::Nothing => {
@@ -219,7 +219,7 @@ impl Executor {
     }
 
     /// Evicts what the policy allows. Returns whether a later write must be refused.
-    #[inline]
+    #[inline(always)]
     pub(super) fn check_room(&mut self, memory: Memory) -> Result<bool, Denial> {
         let limit = self.replica.settings.data_limit();
         let room = match memory {
