@@ -113,6 +113,10 @@ defects! {
     OrphansKept,
     /// The changes feed delivers records that are written but not committed.
     FeedReadsUncommitted,
+    /// A new appender of a slot with INTO starts at the acknowledged cursor, not at the checkpoint.
+    CheckpointIgnored,
+    /// After a failed append, a slot with INTO continues after the events of that batch.
+    FailedBatchSkipped,
     /// The handler of HSET panics. The worker catches the panic and replies with an error.
     HandlerPanics,
     /// A node with damaged files rejoins with empty ones, but under its old id.

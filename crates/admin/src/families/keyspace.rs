@@ -5,7 +5,6 @@ mod policy;
 mod replicated;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits};
-use trefoil_config::settings::Quorums;
 use trefoil_config::{ConfigError, Value};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -137,17 +136,9 @@ pub(crate) enum Mode {
 
 impl Mode {
     pub(crate) fn of(node: &Node) -> Mode {
-        let Quorums { reads, writes } = node.replica.quorums();
         match node.replica.regions {
             None => Mode::SingleLeader,
-            Some(_)
-                if node.replica.control_plane.live.view().is_some_and(|view| {
-                    view.table.mode == trefoil_membership::table::Mode::Leaderless
-                }) =>
-            {
-                Mode::Leaderless
-            }
-            Some(_) if reads.max(writes) > 1 => Mode::Leaderless,
+            Some(_) if node.replica.has_leaderless_mode() => Mode::Leaderless,
             Some(_) => Mode::MultiLeader,
         }
     }

@@ -9,6 +9,7 @@ use trefoil_replica::changes::FeedError;
 use trefoil_replica::changes::feed::Start;
 
 use super::{NodeCall, UNBLOCKED_BY_CLIENT};
+use crate::acl::random_bytes;
 use crate::clients::Wait;
 use crate::mail::Address;
 use crate::node::Node;
@@ -30,6 +31,15 @@ pub fn install_change_readers(start: StartReader) {
 }
 
 impl NodeCall<'_> {
+    /// The id of a new slot. It is random, except on a worker whose runs must replay exactly.
+    #[must_use]
+    pub fn new_slot_id(&self) -> u64 {
+        match self.worker.executor.is_deterministic() {
+            true => self.worker.replica.replication.identity().node.0 as u64 ^ self.worker.now_ms(),
+            false => u64::from_le_bytes(random_bytes()),
+        }
+    }
+
     /// Creates a cursor and passes it to `store`, which returns false to be called again later.
     /// Returns `None` until both are done: the handler must then return `Flow::Retry`.
     ///

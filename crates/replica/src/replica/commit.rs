@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_config::settings::{Fsync, Quorums};
+use trefoil_membership::table::Mode;
 use trefoil_replication::leaderless::Term;
 
 use super::Replica;
@@ -60,6 +61,14 @@ impl Replica {
             None => Quorums { reads: 1, writes: 1 },
             Some(regions) => self.settings.replication.quorums(regions.quorum.replicas()),
         }
+    }
+
+    /// Whether the member table or the default quorums make this a leaderless cluster.
+    #[must_use]
+    pub fn has_leaderless_mode(&self) -> bool {
+        let Quorums { reads, writes } = self.quorums();
+        let mode = self.control_plane.live.view().map(|view| view.table.mode);
+        self.regions.is_some() && (mode == Some(Mode::Leaderless) || reads.max(writes) > 1)
     }
 
     /// The release position: replies that depend only on records up to it may be sent.

@@ -8,6 +8,7 @@ use std::{io, thread};
 
 use trefoil_clock::NodeId;
 use trefoil_log::FsDisk;
+use trefoil_node::changes::{UserLogs, batch_bytes_max};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_replica::changes::feed::Logs;
@@ -29,19 +30,11 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Another node's reply is received into a buffer that doubles, and is then decoded.
 const COPIES_PER_RELAY: u64 = 3;
-/// A batch up to this size is never refused for lack of memory.
-const ORDINARY_BATCH_BYTES: u64 = 4 << 20;
-
-/// The largest batch of which this many copies fit below the memory limit.
-pub(super) fn batch_bytes_max(node: &Node, copies: u64) -> usize {
-    let bytes = (node.replica.keyspace.headroom() / copies).max(ORDINARY_BATCH_BYTES);
-    usize::try_from(bytes).unwrap_or(usize::MAX)
-}
 
 /// One user's access to the logs of the cluster.
 pub(super) struct ClusterLogs {
     node: Arc<Node>,
-    pub(super) login: Login,
+    login: Login,
     local: LogReader<FsDisk>,
     links: BTreeMap<NodeId, NodeClient>,
     /// The last failure of each unreachable node, and when to try it again.
@@ -61,15 +54,6 @@ impl ClusterLogs {
             links,
             failures,
         })
-    }
-
-    /// Sets the user of the next fetches.
-    pub(super) fn log_in(&mut self, login: &Login) {
-        if !self.login.identity().matches(login) {
-            self.links.clear();
-            self.failures.clear();
-        }
-        self.login = login.duplicate();
     }
 
     fn fetch_here(&mut self, request: &Request) -> Result<Fetched, FeedError> {
@@ -97,6 +81,20 @@ impl ClusterLogs {
         // A batch has at least one transaction, however large.
         client.reply_bytes_max = batch_bytes_max(&self.node, COPIES_PER_RELAY);
         client.call(&[b"CHANGES", b"READ", b"PART", &request.encode()])
+    }
+}
+
+impl UserLogs for ClusterLogs {
+    fn log_in(&mut self, login: &Login) {
+        if !self.login.identity().matches(login) {
+            self.links.clear();
+            self.failures.clear();
+        }
+        self.login = login.duplicate();
+    }
+
+    fn login(&mut self) -> &mut Login {
+        &mut self.login
     }
 }
 

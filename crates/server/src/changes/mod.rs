@@ -1,22 +1,24 @@
-//! Runs the changes feed: one thread for each connection that reads it.
+//! Runs the changes feed: one thread for each connection that reads it, and one for each slot
+//! with INTO. Their decisions are in [`trefoil_node::changes`].
 
-mod into;
+mod appenders;
+mod host;
 mod logs;
-mod reader;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use trefoil_node::changes::{FeedHost as _, JobDriver};
 use trefoil_node::mail::{Address, Mail};
 use trefoil_node::node::Node;
-use trefoil_node::session::change_reads::{JobQueue, Work};
+use trefoil_node::session::change_reads::JobQueue;
 use trefoil_replica::changes::FeedError;
 
-pub(crate) use into::{Appenders, install_mailboxes};
-use reader::Reader;
+pub(crate) use appenders::Appenders;
+use host::ThreadHost;
+pub(crate) use host::install_mailboxes;
 
 const READERS_MAX: usize = 128;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +32,8 @@ pub(crate) fn start_reader(
     client: Address,
 ) -> Result<(), FeedError> {
     let unavailable = |error| FeedError::Unavailable(format!("cannot start a reader: {error}"));
-    let (reader, queue) = (Reader::new(node)?, Arc::clone(queue));
+    let (mut host, queue) = (ThreadHost::new(node, Arc::default()), Arc::clone(queue));
+    host.logs()?;
     READERS
         .fetch_update(Relaxed, Relaxed, |count| (count < READERS_MAX).then_some(count + 1))
         .map_err(|_| {
@@ -40,22 +43,16 @@ pub(crate) fn start_reader(
         })?;
     let node = Arc::clone(node);
     let spawned = thread::Builder::new().name("changes".into()).spawn(move || {
-        serve(&node, reader, &queue, client);
+        serve(&node, host, &queue, client);
         READERS.fetch_sub(1, Relaxed);
     });
     spawned.map(drop).map_err(unavailable).inspect_err(|_| _ = READERS.fetch_sub(1, Relaxed))
 }
 
-fn serve(node: &Node, mut reader: Reader, queue: &JobQueue, client: Address) {
+fn serve(node: &Arc<Node>, mut host: ThreadHost, queue: &JobQueue, client: Address) {
     while let Some(job) = queue.next(IDLE_TIMEOUT) {
-        let result = catch_unwind(AssertUnwindSafe(|| {
-            if let Work::StartInto(_, target) = &job.work {
-                into::check_stream(node, target)?;
-            }
-            reader.run(&job)
-        }));
-        let panicked = |_| Err(FeedError::Invalid("internal error; see the server log".into()));
-        job.finish(result.unwrap_or_else(panicked));
+        let mut driver = JobDriver::new(Arc::clone(node), job);
+        host.run(|host| driver.step(host));
         node.post.post(client.worker, Mail::Wake);
     }
 }

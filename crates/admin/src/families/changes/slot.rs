@@ -1,7 +1,6 @@
 //! CHANGES SLOT: creates, moves, drops and lists slots.
 
 use trefoil_commands::{AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
-use trefoil_node::acl::random_bytes;
 use trefoil_node::node::Node;
 use trefoil_node::session::Restrictions;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -87,7 +86,7 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         (None, None) => None,
     };
     let stored = call.store_new_cursor(start, into.clone().as_ref(), |call, cursor| {
-        let id = u64::from_le_bytes(random_bytes());
+        let id = call.new_slot_id();
         let slot = Slot { name: name.into(), id, pattern, into, cursor: cursor.clone() };
         let plan = |node: &Node| check_room(node, name).map(|()| vec![slot.creation()]);
         let flow = call.change_catalog_and_reply(Namespace::Changes, plan, |_, reply| {

@@ -11,9 +11,9 @@ const OFFSET_MAX: u64 = 1 << 24;
 
 /// The first id for a batch that is staged now. CHANGES.APPEND recognizes a repeated batch by its
 /// ids, so a random offset keeps them apart from those of the stream's other writers.
-pub(super) fn first_id(last: StreamId, now_ms: u64) -> StreamId {
+pub(super) fn first_id(last: StreamId, now_ms: u64, random: u64) -> StreamId {
     let free = if now_ms > last.ms { StreamId { ms: now_ms, seq: 0 } } else { last };
-    let offset = rand::random::<u64>() % OFFSET_MAX * SEQ_STEP;
+    let offset = random % OFFSET_MAX * SEQ_STEP;
     id_after(StreamId { seq: free.seq.saturating_add(offset), ..free })
 }
 

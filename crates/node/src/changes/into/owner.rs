@@ -1,13 +1,16 @@
 //! Chooses the node that appends a slot's events to its stream.
 
 use trefoil_clock::RegionId;
-use trefoil_node::node::Node;
 use trefoil_replica::change_slots::Slot;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 
+use crate::changes::uses_quorums;
+use crate::node::Node;
+
 /// Whether the slot has a stream and, as far as this node knows, this node should append to it.
-pub(super) fn is_responsible(node: &Node, slot: &Slot) -> bool {
+#[must_use]
+pub fn is_responsible(node: &Node, slot: &Slot) -> bool {
     let Some(target) = slot.into.as_ref().filter(|_| node.replica.replication.is_leading()) else {
         return false;
     };
@@ -34,9 +37,4 @@ pub(super) fn is_responsible(node: &Node, slot: &Slot) -> bool {
     // Moving a cursor to another replica's log would replace some events with whole values.
     let preferred = slot.cursor.sole_log().filter(|_| has_quorums).unwrap_or(target.member);
     std::iter::once(RegionId(preferred)).chain(map.all()).find(is_candidate) == Some(map.own())
-}
-
-/// Whether several nodes can take over a slot, so that its writes need majorities.
-pub(super) fn uses_quorums(node: &Node) -> bool {
-    trefoil_admin::is_leaderless(node) || node.replica.keyspace.holdings().is_some()
 }

@@ -1,22 +1,15 @@
 //! Slots with INTO: one thread for each slot that this node is responsible for.
-//!
-//! Responsibility only avoids wasted work. The comparison in CHANGES.APPEND is what keeps two
-//! threads from appending the same change.
-
-mod appender;
-mod client;
-mod entries;
-mod owner;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 
+use trefoil_node::changes::{Appender, FeedHost as _, is_responsible};
 use trefoil_node::node::Node;
+use trefoil_replica::change_slots::Slot;
 
-pub(super) use client::check_stream;
-pub(crate) use client::install_mailboxes;
+use super::host::ThreadHost;
 
 /// The threads of this node, by the id of their slot. Dropping this stops and joins them.
 #[derive(Default)]
@@ -30,13 +23,13 @@ impl Appenders {
     pub(crate) fn on_tick(&mut self, node: &Arc<Node>) {
         self.threads.retain(|_, thread| !thread.is_finished());
         for slot in node.replica.change_slots().iter() {
-            if self.threads.contains_key(&slot.id) || !owner::is_responsible(node, slot) {
+            if self.threads.contains_key(&slot.id) || !is_responsible(node, slot) {
                 continue;
             }
             let (shared, owned, stop) =
                 (Arc::clone(node), slot.clone(), Arc::clone(&self.is_stopping));
             let thread = thread::Builder::new().name("changes-into".into());
-            match thread.spawn(move || appender::run(&shared, &owned, &stop)) {
+            match thread.spawn(move || run(&shared, &owned, stop)) {
                 Ok(thread) => drop(self.threads.insert(slot.id, thread)),
                 Err(error) => {
                     node.slot_errors.set(slot.id, Some(format!("cannot start a thread: {error}")));
@@ -50,5 +43,12 @@ impl Drop for Appenders {
     fn drop(&mut self) {
         self.is_stopping.store(true, Relaxed);
         std::mem::take(&mut self.threads).into_values().for_each(|thread| drop(thread.join()));
+    }
+}
+
+fn run(node: &Arc<Node>, slot: &Slot, is_stopping: Arc<AtomicBool>) {
+    let mut host = ThreadHost::new(node, is_stopping);
+    if let Some(mut appender) = Appender::new(node, slot, host.now()) {
+        host.run(|host| appender.step(host));
     }
 }
