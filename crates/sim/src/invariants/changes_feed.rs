@@ -18,6 +18,7 @@ use trefoil_wire::resp::client::{Value, decode};
 use super::conditional::{LEDGER, LOCK, QUEUE};
 use super::history::{KEYS, WriteId, key_name, parse_element};
 use super::observe::group_of;
+use super::slot_streams::STREAM_PREFIX;
 use super::state_is_history::typed_keys;
 use super::{Checker, Survivor};
 use crate::world::{Coverage, Host, World};
@@ -73,6 +74,9 @@ impl Mirror {
 
     fn apply_event(&mut self, fields: &BTreeMap<&str, &Value>) -> String {
         let [op, key, cause, tx] = ["op", "key", "cause", "tx"].map(|name| text(fields[name]));
+        if key.starts_with(STREAM_PREFIX) {
+            return format!("{op} {key} ({cause} {tx})");
+        }
         assert!(
             client_keys().any(|it| it == key) && fields["db"].as_integer() == Some(0),
             "the feed has a key that no client wrote: {fields:?}"
@@ -134,6 +138,16 @@ impl Checker {
         host: Host,
         node: &Node,
     ) {
+        let stored = self.stored_copy(node, key);
+        let mirrored = mirror.keys.get(key).cloned().unwrap_or_default();
+        if mirrored != stored && mirrored.clone().normalized() != stored.clone().normalized() {
+            let text = format!("consumer {consumer} has {mirrored:?}, but n{host} has {stored:?}");
+            self.fail("P22: mirror", format!("{key} differs: {text}"));
+        }
+    }
+
+    /// A key's value on a node, as a consumer would have it.
+    pub(super) fn stored_copy(&self, node: &Node, key: &str) -> KeyCopy {
         let mut stored = KeyCopy::default();
         if let (_, Some(value)) = copy_key(&node.replica.keyspace, 0, key.as_bytes()) {
             let mut bytes = Vec::new();
@@ -141,11 +155,7 @@ impl Checker {
             let effect = Effect::decode(&mut &bytes[..]).expect("a copy is an effect");
             describe(&effect, self.promises.is_merging, &mut |operation| stored.apply(operation));
         }
-        let mirrored = mirror.keys.get(key).cloned().unwrap_or_default();
-        if mirrored != stored && mirrored.clone().normalized() != stored.clone().normalized() {
-            let text = format!("consumer {consumer} has {mirrored:?}, but n{host} has {stored:?}");
-            self.fail("P22: mirror", format!("{key} differs: {text}"));
-        }
+        stored
     }
 
     /// A node has refused to continue from these places, or from the start of its log if there are

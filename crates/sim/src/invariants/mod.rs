@@ -28,6 +28,7 @@ mod proxy;
 mod revocations;
 mod self_repair;
 mod sessions;
+mod slot_streams;
 mod state_is_history;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +46,7 @@ pub(crate) use honest_errors::is_refusal;
 pub(crate) use honest_health::{alerts, status};
 pub(crate) use observe::group_of;
 pub(crate) use sessions::Session;
+pub(crate) use slot_streams::{STREAM_PREFIX, Stream};
 pub(crate) use state_is_history::{digest, typed_keys};
 
 /// What the configuration and the operator's actions allow the checker to expect.

@@ -12,6 +12,7 @@ mod progress;
 pub mod scale;
 #[cfg(test)]
 mod script;
+mod slots;
 mod workload;
 
 use trefoil_clock::defect::{Defect, plant};
@@ -26,6 +27,7 @@ use consumer::Consumer;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
 use plan::Plan;
+use slots::{SLOT_OPERATOR, SLOTS_EVERY, SlotOperator};
 
 const CHECK_INTERVAL: Micros = 50 * MS;
 /// The seeds that are multiples of this number damage files.
@@ -109,6 +111,11 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
     if defect.is_none_or(|defect| defect == Defect::FeedReadsUncommitted) {
         run.consumers = Consumer::all(seed, &run.cluster.plan);
     }
+    let has_slots = match defect {
+        None => seed.is_multiple_of(SLOTS_EVERY),
+        Some(defect) => matches!(defect, Defect::CheckpointIgnored | Defect::FailedBatchSkipped),
+    };
+    run.slots = has_slots.then(|| SlotOperator::new(seed));
     plant(defect);
     let result = panics::catch(|| run.run());
     plant(None);
@@ -141,6 +148,7 @@ struct Run {
     operator: Operator,
     clients: Vec<Client>,
     consumers: Vec<Consumer>,
+    slots: Option<SlotOperator>,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -158,6 +166,7 @@ impl Run {
             operator,
             clients: Vec::new(),
             consumers: Vec::new(),
+            slots: None,
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -186,6 +195,9 @@ impl Run {
                 Happening::Logged(host, message) => self.on_logged(host, &message),
                 Happening::Exited(host, exit) => cluster.on_exit(host, &exit),
                 Happening::Readable(OPERATOR) => self.operator.on_readable(cluster),
+                Happening::Readable(SLOT_OPERATOR) => {
+                    self.slots.iter_mut().for_each(|it| it.on_readable(cluster));
+                }
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
                         &mut cluster.world,
@@ -229,6 +241,9 @@ impl Run {
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
             cluster.checker.check_health(&cluster.world);
+            if let Some(slots) = self.slots.as_mut().filter(|_| self.stage != Stage::Forming) {
+                slots.on_tick(cluster);
+            }
             self.advance_stage(now);
         }
     }
@@ -426,6 +441,7 @@ impl Run {
             missing.or_else(|| Some(format!("the replicas of {} differ", cluster.diverged_key()?)));
         let missing =
             missing.or_else(|| self.consumers.iter_mut().find_map(|it| it.catch_up(cluster)));
+        let missing = missing.or_else(|| self.slots.as_mut()?.catch_up(cluster));
         if missing.is_none() {
             cluster.checker.finish(&mut cluster.world);
             self.check_at = NEVER;

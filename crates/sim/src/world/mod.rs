@@ -10,6 +10,7 @@
 mod address;
 mod agenda;
 mod carrier;
+mod changes;
 mod clock;
 mod connection;
 mod control_network;
@@ -88,6 +89,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(mut rng: Rng, keep: Keep) -> World {
         logs::install();
+        changes::install();
         panics::watch();
         World {
             now: 0,
@@ -160,7 +162,10 @@ impl World {
         process.writes_inline.set(machine.config.writes_inline && is_log_idle);
         machine.clock.enter(now);
         self.trace.mix(now << 12 | (host as u64) << 4 | thread as u64);
-        let result = process.run(thread);
+        let result = match thread {
+            Thread::Changes => Ok(self.run_changes(host)),
+            thread => process.run(thread),
+        };
         self.happened.push_back(Happening::Ran(host, thread));
         self.carry_level_polls(host);
         self.finish_step(host, thread, result);

@@ -161,6 +161,14 @@ impl Network {
         Socket { network: self.clone(), id }
     }
 
+    /// Creates both ends of a connection within a host.
+    pub(super) fn pair(&self, host: Host) -> [Socket; 2] {
+        let mut state = self.lock();
+        let id = state.ends.len();
+        state.ends.extend([host; 2].map(|host| End { host, ..End::default() }));
+        [id, id + 1].map(|id| Socket { network: self.clone(), id })
+    }
+
     pub(super) fn next_at(&self) -> Micros {
         self.lock().agenda.next_at()
     }

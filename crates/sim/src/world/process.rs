@@ -31,6 +31,7 @@ use trefoil_replica::snapshot::{CHECK_INTERVAL, Pace, Snapshotter};
 
 use super::address::{PEER_PORT, client_address, host_of_node, peer_address};
 use super::carrier::Carrier;
+use super::changes::FeedThreads;
 use super::clock::uptime_ms;
 use super::control_network::Datagrams;
 use super::log_writer::LogWriter;
@@ -74,7 +75,7 @@ pub(super) struct Process {
     pub(super) node: Arc<Node>,
     host: Host,
     network: Network,
-    mailboxes: Arc<Mailboxes>,
+    pub(super) mailboxes: Arc<Mailboxes>,
     pub(super) wakeups: Wakeups,
     phase: Phase,
     /// The reason for the shutdown in progress.
@@ -90,6 +91,7 @@ pub(super) struct Process {
     slots: Arc<SlotContext>,
     slot_links: Vec<Carrier>,
     proxy_links: Vec<ProxyLink<Responder>>,
+    pub(super) feed_threads: FeedThreads,
     pub(super) level_poller: LevelPoller,
     pub(super) level_polls: Vec<LevelPoll>,
     control: ControlDriver<Datagrams>,
@@ -128,6 +130,7 @@ impl Process {
             Thread::Control => Some(self.run_control(now_ms)?),
             Thread::FeatureLevel => Some(self.run_level_poller(now_ms)),
             Thread::Slots => self.run_slots(),
+            Thread::Changes => unreachable!("the world runs it, because it reads other nodes"),
             Thread::ProxyLinks => ProxyLink::step_all(&mut self.proxy_links, now_ms, |_, _| {}),
             // These threads start after the node has a role.
             Thread::Receivers | Thread::Membership => match (&mut self.merging, &self.links) {
@@ -154,6 +157,9 @@ impl Process {
         let wake_if = |is_due: bool, thread| is_due.then(|| self.wakeups.wake(thread));
         wake_if(self.node.replica.log.has_work(), Thread::Log);
         wake_if(ran == Thread::Log && log.driver.has_background_job(), Thread::Sync);
+        if Thread::WORKERS.contains(&ran) {
+            wake_if(self.feed_threads.start_new(&self.node, ran), Thread::Changes);
+        }
         wake_if(self.applier.take_wakeup(), Thread::Applier);
         let is_idle = self.snapshot_pace == Pace::Idle;
         wake_if(is_idle && self.node.replica.snapshots.is_requested(), Thread::Snapshots);
@@ -269,6 +275,7 @@ impl Process {
             }
             Phase::StoppingWorkers => {
                 self.workers.clear();
+                self.feed_threads = FeedThreads::default();
                 self.merging = None;
                 Phase::Draining(FollowerDrain::new(&node, now_ms))
             }

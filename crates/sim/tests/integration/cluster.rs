@@ -8,7 +8,7 @@ use crate::sweep;
 /// Runs at least `least` seeds, and more until each kind of fault and event has occurred.
 fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let (mut coverage, least) = (Coverage::default(), sweep::seeds(least));
-    let kinds = [&kinds.concat(), REPAIRS].concat();
+    let kinds = [&kinds.concat(), REPAIRS, SLOT_STREAMS].concat();
     let missing = |coverage: &Coverage| kinds.iter().find(|kind| coverage.count(kind) == 0);
     for seed in 1..least + 1_000 {
         let outcome = run(topology, seed, None, Keep::Hash);
@@ -28,6 +28,10 @@ const FEED_MOVES: &[&str] =
 /// The parts of self-repair that even a short sweep must include.
 const REPAIRS: &[&str] =
     &["scrub: files verified", "repairs from memory", "restarts after damage to all nodes"];
+
+/// What slots with INTO must have done in the runs of every topology.
+const SLOT_STREAMS: &[&str] =
+    &["into: streams equal to the data", "into: change entries", "into: failed attempts"];
 
 /// The events that the runs of every topology must include.
 const COMMON: &[&str] = &[
@@ -81,6 +85,7 @@ const COMMON: &[&str] = &[
     "feed: epochs crossed",
     "feed: restarts after GAP",
     "feed: restarts after LOSTBRANCH",
+    "into: snapshot entries",
 ];
 
 #[test]

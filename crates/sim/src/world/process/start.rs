@@ -112,6 +112,7 @@ pub(in crate::world) fn start(
         slots,
         slot_links,
         proxy_links: Vec::new(),
+        feed_threads: Default::default(),
         level_poller: Default::default(),
         level_polls: Vec::new(),
         control,
