@@ -110,6 +110,7 @@ pub(crate) struct Checker {
     pub(crate) agreed: agreement::Agreed,
     leaders: one_leader::Leaders,
     feed: changes_feed::Delivered,
+    pub(crate) slots: slot_streams::SlotFaults,
     outages: honest_health::Outages,
     injected: BTreeMap<Host, self_repair::Injected>,
     violation: Option<String>,

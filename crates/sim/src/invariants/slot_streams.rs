@@ -25,6 +25,13 @@ pub(crate) struct Stream {
     entries: Vec<Entry>,
 }
 
+/// The faults after which the manual allows a slot to stop.
+#[derive(Default)]
+pub(crate) struct SlotFaults {
+    /// A segment was damaged, or a full sync had no room for the log that slots need.
+    pub(crate) has_lost_log: bool,
+}
+
 /// The fields of an entry.
 struct Entry(BTreeMap<String, Vec<u8>>);
 
@@ -201,6 +208,12 @@ impl Checker {
         let is_loss = error.starts_with("LOSTBRANCH") || error.starts_with("GAP a failover");
         let excuse = if is_loss && self.has_lost_commits() {
             "into: excused, stops after lost commits"
+        } else if is_loss && self.promises.is_merging && !self.promises.lost.is_empty() {
+            "into: excused, stops after a member was destroyed"
+        } else if error.starts_with("GAP") && error.contains("by state transfer") {
+            "into: excused, gaps after a state transfer"
+        } else if error.starts_with("GAP") && self.slots.has_lost_log {
+            "into: excused, gaps after a damaged or unstored log"
         } else if error.contains("another cluster") && !self.promises.keeps_commits {
             "into: excused, stops after a recovery"
         } else {

@@ -49,6 +49,10 @@ impl SlotOperator {
     /// Creates a slot if there is none, and otherwise checks a stream now and then.
     pub(super) fn on_tick(&mut self, cluster: &mut Cluster) {
         let now = cluster.world.now;
+        let checker = &mut cluster.checker;
+        let is_damaged = |host| checker.damaged_files(host).any(|name| name.starts_with("wal-"));
+        let has_damaged_log = cluster.world.hosts().any(is_damaged);
+        checker.slots.has_lost_log |= has_damaged_log;
         self.awaited.take_if(|(_, until)| *until <= now);
         // Some slots begin with an empty snapshot, and others during the faults.
         let due = *self.due.get_or_insert_with(|| now + self.rng.one_of([0, 0, 500 * MS, SECOND]));

@@ -17,7 +17,7 @@ use trefoil_replica::changes::feed::Logs;
 use trefoil_replica::changes::{FeedError, Fetched, LogReader, Reading, Request};
 
 use crate::rng::Rng;
-use crate::world::clock::{uptime_ms, wall_ms};
+use crate::world::clock::wall_ms;
 use crate::world::{Host, Micros, SECOND, Socket, Thread, World};
 
 /// Another node ends a reader that has been idle for this long.
@@ -96,7 +96,7 @@ impl<'s> SimulatedHost<'s> {
 
 impl FeedHost for SimulatedHost<'_> {
     fn now(&self) -> Duration {
-        Duration::from_millis(uptime_ms())
+        super::now()
     }
 
     fn wall_ms(&self) -> u64 {

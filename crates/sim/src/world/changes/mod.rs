@@ -21,10 +21,16 @@ use host::{Resources, SimulatedHost};
 
 /// A driver that does not ask to wait is preempted after this many steps.
 const STEPS_PER_TURN: usize = 8;
+/// A reader keeps the log after a new cursor until its connection closes, which takes this long.
+const LINGER: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// The jobs that the running worker has submitted in this step, with their connections.
     static SUBMITTED: RefCell<Vec<(Arc<Job>, Address)>> = const { RefCell::new(Vec::new()) };
+}
+
+fn now() -> Duration {
+    Duration::from_millis(uptime_ms())
 }
 
 /// Lets the nodes on this thread serve CHANGES.
@@ -54,6 +60,8 @@ enum Driver {
     Job(Box<JobDriver>, Address),
     /// The appender of the slot with this id.
     Slot(Box<Appender>, u64),
+    /// A job has ended, and its thread keeps its readers until this time.
+    Idle(Duration),
 }
 
 impl FeedThreads {
@@ -69,7 +77,7 @@ impl FeedThreads {
                 |it: &FeedThread| matches!(it.driver, Driver::Slot(_, id) if id == slot.id);
             if !self.0.iter().any(is_own)
                 && is_responsible(node, slot)
-                && let Some(it) = Appender::new(node, slot, Duration::from_millis(uptime_ms()))
+                && let Some(it) = Appender::new(node, slot, now())
             {
                 self.start(Driver::Slot(Box::new(it), slot.id));
             }
@@ -90,6 +98,7 @@ impl FeedThread {
             let wait = match &mut self.driver {
                 Driver::Job(driver, _) => driver.step(surroundings),
                 Driver::Slot(appender, _) => appender.step(surroundings),
+                Driver::Idle(until) => (now() < *until).then_some(Wait::Until(*until)),
             };
             let (Wait::Until(time) | Wait::Socket(time)) = wait?;
             let at_ms = time.as_micros().div_ceil(1_000) as u64;
@@ -116,9 +125,11 @@ impl World {
                     self.trace(format_args!("n{host} starts an appender"));
                 }
             }
-            let at_ms = thread.run(self, host);
+            let mut at_ms = thread.run(self, host);
             if let (None, Driver::Job(_, client)) = (at_ms, &thread.driver) {
                 node.post.post(client.worker, Mail::Wake);
+                thread.driver = Driver::Idle(now() + LINGER);
+                at_ms = thread.run(self, host);
             }
             if let Driver::Slot(_, id) = thread.driver
                 && let Some(error) = thread.resources.new_error(node.slot_errors.get(id))
