@@ -30,8 +30,7 @@ const REPAIRS: &[&str] =
     &["scrub: files verified", "repairs from memory", "restarts after damage to all nodes"];
 
 /// What slots with INTO must have done in the runs of every topology.
-const SLOT_STREAMS: &[&str] =
-    &["into: streams equal to the data", "into: change entries", "into: failed attempts"];
+const SLOT_STREAMS: &[&str] = &["into: streams equal to the data", "into: change entries"];
 
 /// The events that the runs of every topology must include.
 const COMMON: &[&str] = &[
@@ -86,6 +85,7 @@ const COMMON: &[&str] = &[
     "feed: restarts after GAP",
     "feed: restarts after LOSTBRANCH",
     "into: snapshot entries",
+    "into: failed attempts",
 ];
 
 #[test]
@@ -203,7 +203,8 @@ fn a_seed_gives_the_same_run_again() {
     for (topology, seeds) in
         [(Manual, 4), (Managed, 4), (Sharded, 1), (Regions, 1), (Leaderless, 1)]
     {
-        for seed in 1..=seeds {
+        // Seed 5 has a slot with INTO.
+        for seed in (1..=seeds).chain([5]) {
             let [first, second] = [(); 2].map(|()| run(topology, seed, None, Keep::Text));
             assert_eq!(first.trace, second.trace, "{topology:?}, seed {seed}");
             assert_eq!(first.trace_hash, second.trace_hash, "{topology:?}, seed {seed}");
@@ -263,6 +264,8 @@ detects! {
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 457, ["P5: max-loss"];
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 5, ["honest errors"];
     detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 81, ["P22: lost"];
+    detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 1, ["P22: INTO repeats"];
+    detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 5, ["convergence: P22: INTO"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 11, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 25, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
