@@ -113,6 +113,20 @@ defects! {
     OrphansKept,
     /// The changes feed delivers records that are written but not committed.
     FeedReadsUncommitted,
+    /// A blocked client is not registered, so no write serves it.
+    WaiterForgotten,
+    /// A blocked client's reply is dropped after its element was popped, and it blocks again.
+    ServedReplyDropped,
+    /// EXEC ignores changes of the watched keys.
+    WatchIgnored,
+    /// An EXEC that replies nil has run its commands.
+    AbortedExecRuns,
+    /// The result of a long command replaces keys that have changed since they were detached.
+    StaleResultAdopted,
+    /// A volatile eviction policy also evicts keys without a deadline.
+    PersistentKeyEvicted,
+    /// Keys are evicted only before a command, and never in the background.
+    NoBackgroundEviction,
     /// The handler of HSET panics. The worker catches the panic and replies with an error.
     HandlerPanics,
     /// A node with damaged files rejoins with empty ones, but under its old id.

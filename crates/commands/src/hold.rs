@@ -11,6 +11,9 @@ use crate::error::CommandError;
 /// The limit for a brief hold: the number of elements that can be read in tens of microseconds.
 const READS_MAX: u64 = 1_000;
 
+/// The limit for a minimal hold.
+const MINIMAL_READS_MAX: u64 = 2;
+
 /// The cost of writing one element, measured in element reads.
 const READS_PER_WRITE: u64 = 8;
 
@@ -22,6 +25,8 @@ const BYTES_PER_READ: usize = 512;
 pub enum Hold {
     /// Other clients may be waiting for the keys, so expensive work is refused.
     Brief,
+    /// Almost all work is refused. A simulation uses this to detach small values.
+    Minimal,
     /// There is no limit, because no client is waiting or the wait cannot be avoided.
     Long,
 }
@@ -33,7 +38,12 @@ impl Hold {
     /// Returns `TakesLong` if that is too much work for a brief hold.
     #[inline]
     pub fn reads(self, elements: u64) -> Result<(), CommandError> {
-        if elements > READS_MAX && self == Hold::Brief {
+        let elements_max = match self {
+            Hold::Brief => READS_MAX,
+            Hold::Minimal => MINIMAL_READS_MAX,
+            Hold::Long => u64::MAX,
+        };
+        if elements > elements_max {
             return Err(CommandError::TakesLong(elements));
         }
         Ok(())

@@ -7,6 +7,7 @@
 //! The thread runs one command at a time. While it is busy, workers run long commands themselves,
 //! also on detached keys and outside the exclusive gate.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
@@ -25,6 +26,7 @@ use crate::waiters::Request;
 pub struct LongCalls {
     state: Mutex<State>,
     filled: Condvar,
+    has_low_thresholds: AtomicBool,
 }
 
 #[derive(Default)]
@@ -120,6 +122,17 @@ impl Completion {
 }
 
 impl LongCalls {
+    /// Makes commands on a few elements count as long, so that a simulation needs no large values.
+    /// Call it before the workers are created.
+    pub fn lower_thresholds(&self) {
+        self.has_low_thresholds.store(true, Relaxed);
+    }
+
+    /// The hold of a command that may be detached.
+    pub(crate) fn first_hold(&self) -> Hold {
+        if self.has_low_thresholds.load(Relaxed) { Hold::Minimal } else { Hold::Brief }
+    }
+
     /// Submits a command, or returns it if the thread is busy.
     pub(crate) fn hand_over(
         &self,
@@ -138,29 +151,39 @@ impl LongCalls {
 
     /// The thread's loop: runs submitted commands until the node stops.
     pub fn run(&self, post: &dyn Post) {
-        while let Some((call, completion)) = self.wait() {
-            let finished = call.run();
-            // Before the client can get its reply: its next long command must not find the thread
-            // busy.
-            lock(&self.state).is_idle = true;
-            *lock(&completion.finished) = Some(finished);
-            post.post(completion.address.worker, Mail::Resume(completion.address));
+        self.step(post);
+        while self.wait() {
+            self.step(post);
         }
     }
 
-    fn wait(&self) -> Option<(Box<LongCall>, Arc<Completion>)> {
+    /// Whether a submitted command waits for [`LongCalls::step`].
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        lock(&self.state).next.is_some()
+    }
+
+    /// Runs the submitted command, if there is one. Commands are accepted after the first step.
+    pub fn step(&self, post: &dyn Post) {
         let mut state = lock(&self.state);
-        loop {
-            state.is_idle = !state.is_stopped;
-            if let Some(next) = state.next.take() {
-                state.is_idle = false;
-                return Some(next);
-            }
-            if state.is_stopped {
-                return None;
-            }
+        state.is_idle = state.next.is_none() && !state.is_stopped;
+        let Some((call, completion)) = state.next.take() else { return };
+        drop(state);
+        let finished = call.run();
+        // Before the client can get its reply: its next long command must not find the thread busy.
+        lock(&self.state).is_idle = true;
+        *lock(&completion.finished) = Some(finished);
+        post.post(completion.address.worker, Mail::Resume(completion.address));
+    }
+
+    /// Waits for a command. Returns false if the node has stopped instead.
+    fn wait(&self) -> bool {
+        let mut state = lock(&self.state);
+        while state.next.is_none() && !state.is_stopped {
             state = self.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
+        state.is_idle = false;
+        state.next.is_some()
     }
 
     /// Stops the thread. Call it after the workers have stopped.

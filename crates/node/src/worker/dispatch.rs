@@ -132,7 +132,7 @@ impl Worker {
         }
         match self.executor.admit(self.executor.intent_of(entry, args, session.address.id)) {
             Ok(admission) => {
-                let hold = if self.may_detach(entry) { Hold::Brief } else { Hold::Long };
+                let hold = if self.may_detach(entry) { self.first_hold } else { Hold::Long };
                 self.run_data(session, Admitted { command, admission }, prepared.hash, hold, out)
             }
             Err(denial) => self.deny(entry, session, denial, out),

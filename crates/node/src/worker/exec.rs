@@ -7,6 +7,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{CommandError, Flags};
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
@@ -110,9 +111,12 @@ impl Worker {
         let is_lost = transaction.has_lost_watch(self.replica.replication.role_generation());
         let (db, mut flow) = (session.db, Flow::Continue);
         self.transact_nested(permit, db, Scope { session, out }, |worker, txn, scope| {
-            if !is_lost && transaction.is_untouched(txn) {
+            if !is_lost && (transaction.is_untouched(txn) || is_planted(Defect::WatchIgnored)) {
                 flow = worker.run_queued(scope.session, &queue, txn, scope.out);
             } else {
+                if is_planted(Defect::AbortedExecRuns) {
+                    worker.run_queued(scope.session, &queue, txn, &mut ReplyBuf::new());
+                }
                 Reply::new(scope.out, scope.session.protocol).null_array();
             }
             Ok(Progress::<()>::Replied)

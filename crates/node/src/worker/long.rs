@@ -17,6 +17,8 @@ use crate::waiters::Request;
 
 /// A command with at least this many elements (about a millisecond) moves to the background thread.
 const HANDED_OVER_MIN: u64 = 20_000;
+/// The same under [`Hold::Minimal`].
+const MINIMAL_HANDED_OVER_MIN: u64 = 16;
 
 /// After this many conflicts with concurrent writes, the command runs under its locks.
 const FAILURES_MAX: u32 = 3;
@@ -62,7 +64,11 @@ impl Worker {
         let Some(call) = self.detach_keys(session, admitted, effort, out) else {
             return Flow::Retry;
         };
-        if effort.elements < HANDED_OVER_MIN {
+        let handed_over_min = match self.first_hold {
+            Hold::Minimal => MINIMAL_HANDED_OVER_MIN,
+            Hold::Brief | Hold::Long => HANDED_OVER_MIN,
+        };
+        if effort.elements < handed_over_min {
             // Later records of other workers cannot be published before this worker's.
             self.executor.publish();
             return self.adopt(session, admitted, call.run(), out);

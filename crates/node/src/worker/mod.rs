@@ -37,6 +37,7 @@ pub use executor::{Executor, Permit, Ran, Reader, TICK};
 pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
 pub use route::{BEYOND_LOG, LOST, NOT_DONE, ReadRoute, Router, UNBLOCKED, UNDECIDED};
 pub use script::{Supervision, Supervisor};
+use trefoil_commands::Hold;
 use trefoil_replica::Replica;
 pub use trefoil_replica::exclusive::Wake;
 use trefoil_store::KeyHash;
@@ -59,6 +60,8 @@ pub struct Worker {
     pub executor: Executor,
     routing: route::RoutingState,
     scripts: script::Scripts,
+    /// How long a command that may be detached holds its keys.
+    first_hold: Hold,
     pub(crate) stats: stats::Stats,
     /// While a reply may be dropped (CLIENT REPLY): copies of its pushes, which are still sent.
     pub kept_pushes: Option<ReplyBuf>,
@@ -82,6 +85,7 @@ impl Worker {
             executor: Executor::new(Arc::clone(&node), index, seed),
             routing: route::RoutingState::default(),
             scripts: script::Scripts::default(),
+            first_hold: node.long_calls.first_hold(),
             stats: stats::Stats::new(Arc::clone(&node), index),
             kept_pushes: None,
             node,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil_clock::Lsn;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{Flags, Wait};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
@@ -43,7 +44,9 @@ pub(super) fn begin_to_wait(
     }
     let waiter = Arc::new(waiter);
     node.replica.keyspace.begin_to_wait();
-    node.waiters.add(&waiter);
+    if !is_planted(Defect::WaiterForgotten) {
+        node.waiters.add(&waiter);
+    }
     let mut waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);
     waiting.role_generation = node.replica.replication.role_generation();
     waiting.waiter = Some(waiter);
@@ -125,6 +128,7 @@ impl Worker {
         }
         session.end_waiting(&self.node);
         let flow = match (state, answer) {
+            (_, Some(_)) if is_planted(Defect::ServedReplyDropped) => return None,
             (_, Some(answer)) => {
                 assert_eq!(state, State::Served, "only a served client has an answer");
                 ran += answer.took;

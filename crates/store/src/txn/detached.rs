@@ -12,6 +12,7 @@
 //! [detaches]: Txn::detach_keys
 //! [adopts]: Txn::adopt
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Hlc, Lsn};
 
 use crate::entry::{self, Entry};
@@ -128,7 +129,7 @@ impl Txn<'_> {
             let key = self.key(&known.key);
             self.look_up(&key).map(|(_, entry)| entry.version()) == known.version
         };
-        if !detached.keys.iter().all(is_unchanged) {
+        if !detached.keys.iter().all(is_unchanged) && !is_planted(Defect::StaleResultAdopted) {
             return false;
         }
         let adopted = mutation(|| {

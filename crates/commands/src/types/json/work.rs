@@ -43,7 +43,11 @@ pub(super) fn metered<'c, 't>(
     call: &mut Call<'c, 't>,
     command: impl FnOnce(&mut Call<'c, 't>, &mut Work) -> Outcome,
 ) -> Outcome {
-    let units = if call.hold == Hold::Brief { BRIEF_UNITS } else { LONG_UNITS };
+    let units = match call.hold {
+        Hold::Brief => BRIEF_UNITS,
+        Hold::Minimal => 0,
+        Hold::Long => LONG_UNITS,
+    };
     let budget = Budget::with_memory(units, headroom::available(call.txn));
     let mut work = Work { budget, hold: call.hold, reply_left: call.string_len_max };
     command(call, &mut work).map_err(|error| match (error, work.budget.excess_memory()) {
@@ -58,7 +62,7 @@ pub(super) fn metered<'c, 't>(
 impl Work {
     /// Declares work that is linear in the arguments or the result, and so needs no limit.
     pub(super) fn declare(&mut self, units: usize) -> Outcome {
-        Ok(if self.hold == Hold::Brief { self.budget.spend(units) } else { Ok(()) }?)
+        Ok(if self.hold == Hold::Long { Ok(()) } else { self.budget.spend(units) }?)
     }
 
     /// Declares JSON text that the reply will contain.

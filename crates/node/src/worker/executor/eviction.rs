@@ -10,9 +10,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_replica::readiness::readiness;
 use trefoil_store::eviction::{Policy, Pool};
+use trefoil_store::walk::Population;
 
 use super::Executor;
 use super::memory::Room;
@@ -56,6 +58,10 @@ impl Executor {
         }
         let Some(policy) = settings.eviction_policy().filter(|_| settings.evicts()) else {
             return Room::None;
+        };
+        let policy = match is_planted(Defect::PersistentKeyEvicted) {
+            true => Policy { population: Population::AllKeys, ..policy },
+            false => policy,
         };
         let samples = settings.maxmemory_samples.load(Relaxed) as usize;
         let search = Some((self.replica.keyspace.sequencer().last_lsn(), policy));
@@ -120,6 +126,7 @@ impl Executor {
     fn may_evict_unasked(&self) -> bool {
         let node = &self.replica;
         self.gate.is_inside()
+            && !is_planted(Defect::NoBackgroundEviction)
             && !self.writer.hides_expired
             && node.control_plane.lease.expired_for_ms().is_none()
             && readiness(node).is_ok()
