@@ -18,6 +18,7 @@ use trefoil_wire::resp::client::{Value, decode};
 use super::conditional::{LEDGER, LOCK, QUEUE};
 use super::history::{KEYS, WriteId, key_name, parse_element};
 use super::observe::group_of;
+use super::paths::is_path_key;
 use super::state_is_history::typed_keys;
 use super::{Checker, Survivor};
 use crate::world::{Coverage, Host, World};
@@ -51,6 +52,11 @@ pub(crate) fn client_keys() -> impl Iterator<Item = String> {
 }
 
 impl Mirror {
+    /// The keys of `invariants::paths` for which it has had an event.
+    pub(crate) fn path_keys(&self) -> impl Iterator<Item = String> {
+        self.keys.keys().filter(|key| is_path_key(key)).cloned()
+    }
+
     /// Applies the events of a reply, and returns a summary of each.
     pub(crate) fn apply(&mut self, mut events: &[u8], coverage: &mut Coverage) -> Vec<String> {
         self.changed.clear();
@@ -74,7 +80,8 @@ impl Mirror {
     fn apply_event(&mut self, fields: &BTreeMap<&str, &Value>) -> String {
         let [op, key, cause, tx] = ["op", "key", "cause", "tx"].map(|name| text(fields[name]));
         assert!(
-            client_keys().any(|it| it == key) && fields["db"].as_integer() == Some(0),
+            (is_path_key(key) || client_keys().any(|it| it == key))
+                && fields["db"].as_integer() == Some(0),
             "the feed has a key that no client wrote: {fields:?}"
         );
         let own = fields.iter().filter(|(name, _)| !COMMON_FIELDS.contains(name));

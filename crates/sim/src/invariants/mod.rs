@@ -24,6 +24,7 @@ mod observe;
 mod one_leader;
 mod one_owner;
 mod own_log_survives;
+pub(crate) mod paths;
 mod proxy;
 mod revocations;
 mod self_repair;
@@ -99,6 +100,7 @@ pub(crate) struct Checker {
     pub(crate) promises: Promises,
     pub(crate) history: History,
     pub(crate) races: Races,
+    pub(crate) operations: paths::Operations,
     /// How many operations the checkers have checked, and how many of those they have excused.
     pub(crate) coverage: Coverage,
     nodes: Vec<observe::Observed>,
@@ -144,6 +146,7 @@ impl Checker {
             })
             .collect();
         let lists: Vec<_> = (0..KEYS).map(|key| convergence::final_list(&leaders, key)).collect();
+        self.check_paths(&leaders, &survivors);
         self.check_errors(&lists, &survivors);
         self.check_commits_survive(&survivors);
         let lost = self.check_acknowledged_survive(&lists);

@@ -111,6 +111,7 @@ impl Checker {
             let (starts, node) = (machine.starts, Some(node.replica.replication.identity().node));
             self.nodes[host] = Observed { starts, node, group, led_at, ..Observed::default() };
         }
+        self.operations.on_step(world.now, &node);
         if thread == Thread::Snapshots {
             self.check_scrub(world.now, host, &node);
         }

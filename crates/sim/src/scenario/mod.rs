@@ -7,6 +7,7 @@ mod damage;
 mod entry_points;
 mod nemesis;
 mod operator;
+mod paths;
 mod plan;
 mod progress;
 pub mod scale;
@@ -25,6 +26,7 @@ use cluster::Cluster;
 use consumer::Consumer;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
+use paths::Paths;
 use plan::Plan;
 
 const CHECK_INTERVAL: Micros = 50 * MS;
@@ -109,6 +111,7 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
     if defect.is_none_or(|defect| defect == Defect::FeedReadsUncommitted) {
         run.consumers = Consumer::all(seed, &run.cluster.plan);
     }
+    run.paths = Paths::new(seed, defect, &mut run.cluster);
     plant(defect);
     let result = panics::catch(|| run.run());
     plant(None);
@@ -141,6 +144,7 @@ struct Run {
     operator: Operator,
     clients: Vec<Client>,
     consumers: Vec<Consumer>,
+    paths: Paths,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -158,6 +162,7 @@ impl Run {
             operator,
             clients: Vec::new(),
             consumers: Vec::new(),
+            paths: Paths::default(),
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -170,6 +175,7 @@ impl Run {
         while self.cluster.checker.violation().is_none() && self.check_at != NEVER {
             let timers = [self.check_at, self.nemesis.deadline(), self.operator.due].into_iter();
             let timers = timers.chain(self.clients.iter().map(|client| client.due));
+            let timers = timers.chain([self.paths.deadline()]);
             let deadline =
                 timers.chain(self.cluster.start_at.iter().copied()).fold(NEVER, Micros::min);
             let cluster = &mut self.cluster;
@@ -186,6 +192,9 @@ impl Run {
                 Happening::Logged(host, message) => self.on_logged(host, &message),
                 Happening::Exited(host, exit) => cluster.on_exit(host, &exit),
                 Happening::Readable(OPERATOR) => self.operator.on_readable(cluster),
+                Happening::Readable(owner) if self.paths.owns(owner) => {
+                    self.paths.on_readable(cluster, owner);
+                }
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
                         &mut cluster.world,
@@ -226,8 +235,10 @@ impl Run {
                 false => client.on_due(&mut cluster.world, &mut cluster.checker),
             }
         }
+        self.paths.on_due(cluster);
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
+            self.paths.on_check(cluster, self.stage);
             cluster.checker.check_health(&cluster.world);
             self.advance_stage(now);
         }
@@ -419,7 +430,8 @@ impl Run {
         let missing = is_busy
             .then(|| "a request is unanswered".to_owned())
             .or(change)
-            .or_else(|| cluster.complaint());
+            .or_else(|| cluster.complaint())
+            .or_else(|| self.paths.finish(cluster));
         let missing =
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
         let missing =

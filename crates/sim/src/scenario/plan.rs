@@ -308,6 +308,7 @@ impl Plan {
                 ..WriterOptions::default()
             },
             writes_inline: rng.one_in(2),
+            has_long_commands: false,
             retained_bytes_max: 2_048 << rng.below(7),
             transfer_shift: rng.within(8..13) as u8,
             control: control_timing(rng),

@@ -20,6 +20,8 @@ pub(crate) struct Config {
     pub(crate) log: WriterOptions,
     /// Whether workers write the log themselves when the log thread is idle.
     pub(crate) writes_inline: bool,
+    /// Whether commands on a few elements count as long.
+    pub(crate) has_long_commands: bool,
     /// `max-retained-log`, which may be below the flag's minimum.
     pub(crate) retained_bytes_max: u64,
     /// Divides the sizes of replication messages by this power of two.

@@ -15,6 +15,7 @@ mod connection;
 mod control_network;
 mod log_writer;
 mod logs;
+mod long_calls;
 mod machine;
 mod network;
 mod peer_links;
@@ -147,6 +148,7 @@ impl World {
         if self.proxy_at(host).is_some() {
             return self.run_proxy(thread);
         }
+        self.end_long_call(host, thread);
         let (now, machine) = (self.now, &mut self.machines[host]);
         let Some(process) = &mut machine.process else { return self.boot(host) };
         let syncs = match thread {
@@ -216,6 +218,9 @@ impl World {
 
     /// How long a thread that is due takes to act. This is where a sync takes its time.
     fn delay(&mut self, host: Host, thread: Thread) -> Micros {
+        if thread == Thread::LongCalls {
+            return 1 + self.begin_long_call(host);
+        }
         let machine = &self.machines[host];
         let syncs = match thread {
             Thread::Log => {

@@ -34,6 +34,7 @@ use super::carrier::Carrier;
 use super::clock::uptime_ms;
 use super::control_network::Datagrams;
 use super::log_writer::LogWriter;
+use super::long_calls::Detached;
 use super::network::{Datagram, Plane, Watcher};
 use super::peer_links::PeerLinks;
 use super::proxy_link::ProxyLink;
@@ -83,6 +84,8 @@ pub(super) struct Process {
     pub(super) writes_inline: Rc<Cell<bool>>,
     log: Rc<RefCell<LogWriter>>,
     applier: Applier,
+    /// Set while the thread for long commands has one.
+    pub(super) detached: Option<Detached>,
     snapshotter: Snapshotter<FaultDisk>,
     snapshot_pace: Pace,
     links: Option<PeerLinks>,
@@ -120,6 +123,10 @@ impl Process {
                 None
             }
             Thread::ControlLog => self.run_control_log(now_ms)?,
+            Thread::LongCalls => {
+                self.node.long_calls.step(&*self.node.post);
+                None
+            }
             Thread::Main => self.run_shutdown(now_ms),
             _ if is_stopping => None,
             Thread::Snapshots => Some(self.run_snapshots(now_ms)),
@@ -154,6 +161,7 @@ impl Process {
         let wake_if = |is_due: bool, thread| is_due.then(|| self.wakeups.wake(thread));
         wake_if(self.node.replica.log.has_work(), Thread::Log);
         wake_if(ran == Thread::Log && log.driver.has_background_job(), Thread::Sync);
+        wake_if(self.node.long_calls.has_work(), Thread::LongCalls);
         wake_if(self.applier.take_wakeup(), Thread::Applier);
         let is_idle = self.snapshot_pace == Pace::Idle;
         wake_if(is_idle && self.node.replica.snapshots.is_requested(), Thread::Snapshots);

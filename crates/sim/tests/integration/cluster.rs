@@ -8,7 +8,7 @@ use crate::sweep;
 /// Runs at least `least` seeds, and more until each kind of fault and event has occurred.
 fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let (mut coverage, least) = (Coverage::default(), sweep::seeds(least));
-    let kinds = [&kinds.concat(), REPAIRS].concat();
+    let kinds = [&kinds.concat(), REPAIRS, PATHS].concat();
     let missing = |coverage: &Coverage| kinds.iter().find(|kind| coverage.count(kind) == 0);
     for seed in 1..least + 1_000 {
         let outcome = run(topology, seed, None, Keep::Hash);
@@ -28,6 +28,31 @@ const FEED_MOVES: &[&str] =
 /// The parts of self-repair that even a short sweep must include.
 const REPAIRS: &[&str] =
     &["scrub: files verified", "repairs from memory", "restarts after damage to all nodes"];
+
+/// Blocking commands, WATCH, long commands and eviction, which run in every topology.
+const PATHS: &[&str] = &[
+    "blocking: jobs from leaders",
+    "blocking: timeouts",
+    "blocking: disconnects",
+    "blocking: clients released after healing",
+    "WATCH: commits on leaders",
+    "WATCH: aborts",
+    "long commands: overlapping writes",
+    "long commands: appends checked",
+    "eviction: keys evicted",
+    "eviction: writes refused with OOM",
+    "eviction: returns to a lowered limit",
+];
+
+/// The same through other nodes and under rarer faults, for the topologies with many seeds.
+const RARE_PATHS: &[&str] = &[
+    "blocking: jobs through followers",
+    "blocking: jobs through a proxy",
+    "WATCH: commits through followers",
+    "WATCH: commits through a proxy",
+    "long commands: across a new role",
+    "long commands: across a pause",
+];
 
 /// The events that the runs of every topology must include.
 const COMMON: &[&str] = &[
@@ -93,7 +118,7 @@ fn a_replicaof_group_keeps_its_guarantees() {
         "followers lost",
         "kill -9 during a full sync",
     ];
-    check_seeds(Topology::Manual, 60, &[COMMON, &kinds]);
+    check_seeds(Topology::Manual, 60, &[COMMON, RARE_PATHS, &kinds]);
 }
 
 #[test]
@@ -115,7 +140,7 @@ fn a_managed_cluster_keeps_its_guarantees_and_heals() {
         "unhealthy leaders that stepped down",
         "voters removed",
     ];
-    check_seeds(Topology::Managed, 100, &[COMMON, &kinds]);
+    check_seeds(Topology::Managed, 100, &[COMMON, RARE_PATHS, &kinds]);
 }
 
 #[test]
@@ -258,6 +283,13 @@ detects! {
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 457, ["P5: max-loss"];
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 5, ["honest errors"];
     detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 81, ["P22: lost"];
+    detects_a_blocked_client_that_is_never_served: Managed, WaiterForgotten, 1, ["convergence: blocking"];
+    detects_a_job_that_is_popped_and_dropped: Managed, ServedReplyDropped, 1, ["blocking"];
+    detects_an_exec_that_ignores_its_watch: Managed, WatchIgnored, 1, ["WATCH: lost update"];
+    detects_an_aborted_exec_that_has_run: Managed, AbortedExecRuns, 1, ["WATCH: trace"];
+    detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 1, ["long commands"];
+    detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
+    detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 11, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 25, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];

@@ -235,7 +235,9 @@ impl Consumer {
         let Cluster { world, checker, plan, .. } = cluster;
         let Some(cursor) = &self.cursor else { return false };
         let mut is_complete = !cursor.is_in_snapshot();
-        for key in client_keys() {
+        // There can be many of these, so they are compared only at the end.
+        let path_keys = self.catching_up_since.iter().flat_map(|_| self.mirror.path_keys());
+        for key in client_keys().chain(path_keys) {
             let slot = slot_of(key.as_bytes());
             let places: Vec<_> = cursor.places().filter(|it| it.slots.has_slot(slot)).collect();
             let source = sources.iter().find_map(|&host| {

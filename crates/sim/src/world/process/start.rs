@@ -66,6 +66,7 @@ pub(in crate::world) fn start(
         recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
     let merging = admitted.map(|admitted| Merging::new(disk.clone(), admitted, datagrams.clone()));
     set_hooks(&node, &wakeups);
+    start_long_calls(&node, config);
     let datagrams =
         Datagrams { plane: Plane::Control, generation: control.own.generation, ..datagrams };
     let control =
@@ -105,6 +106,7 @@ pub(in crate::world) fn start(
         writes_inline: surroundings.writes_log,
         log,
         applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),
+        detached: None,
         snapshotter,
         snapshot_pace: Pace::Idle,
         links: None,
@@ -120,6 +122,13 @@ pub(in crate::world) fn start(
         control_jobs: Vec::new(),
         node,
     })
+}
+
+fn start_long_calls(node: &Node, config: &Config) {
+    if config.has_long_commands {
+        node.long_calls.lower_thresholds();
+    }
+    node.long_calls.step(&*node.post);
 }
 
 fn set_hooks(node: &Node, wakeups: &Wakeups) {

@@ -1,0 +1,218 @@
+//! Workloads for the other paths on which a node runs commands: blocking commands, WATCH, long
+//! commands and eviction. `invariants::paths` checks them.
+//!
+//! Each is enabled in a share of the seeds. They have their own random numbers, so a seed that
+//! enables none of them gives the same run as without them.
+
+mod client;
+mod memory;
+mod workload;
+
+use trefoil_clock::defect::Defect;
+use trefoil_node::node::Node;
+
+use super::Topology;
+use super::cluster::Cluster;
+use super::operator::Stage;
+use crate::invariants::paths::{Queue, has_elements};
+use crate::rng::Rng;
+use crate::world::{Micros, NEVER};
+use client::{Access, Client};
+use memory::MemoryLimit;
+use workload::Role;
+
+/// Each workload runs in one of this many seeds.
+const ENABLED_ONE_IN: u64 = 4;
+/// The first of these clients' numbers among the owners of connections.
+const FIRST_OWNER: usize = 100;
+/// Separates these random numbers from the others that follow from a seed.
+const STREAM: u64 = 0x7061_7468_7300_0000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Workload {
+    Blocking,
+    Watch,
+    LongCommands,
+    Eviction,
+}
+
+impl Workload {
+    const ALL: [Workload; 4] =
+        [Workload::Blocking, Workload::Watch, Workload::LongCommands, Workload::Eviction];
+
+    /// The workload whose checker a defect is meant for.
+    fn of(defect: Defect) -> Option<Workload> {
+        match defect {
+            Defect::WaiterForgotten | Defect::ServedReplyDropped => Some(Workload::Blocking),
+            Defect::WatchIgnored | Defect::AbortedExecRuns => Some(Workload::Watch),
+            Defect::StaleResultAdopted => Some(Workload::LongCommands),
+            Defect::PersistentKeyEvicted | Defect::NoBackgroundEviction => Some(Workload::Eviction),
+            _ => None,
+        }
+    }
+
+    fn roles(self, rng: &mut Rng) -> Vec<Role> {
+        match self {
+            Workload::Blocking => {
+                let queues =
+                    [Queue::Moved, rng.one_of([Queue::Popped, Queue::Popped, Queue::Ranked])];
+                let consumers = queues.into_iter().chain(queues).map(Role::Consumer);
+                consumers.chain([Role::Producer(queues)]).collect()
+            }
+            Workload::Watch => vec![Role::Updater; 2],
+            Workload::LongCommands => vec![Role::Creator, Role::Appender, Role::Appender],
+            Workload::Eviction => vec![Role::Filler],
+        }
+    }
+}
+
+/// The part of a run, as far as these workloads care.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Phase {
+    #[default]
+    Waiting,
+    Running,
+    /// Only the consumers continue, until they are blocked on empty queues.
+    Draining,
+    /// Each blocked consumer must get one more job.
+    Ending,
+}
+
+/// The enabled workloads of a run.
+#[derive(Default)]
+pub(super) struct Paths {
+    clients: Vec<Client>,
+    limit: Option<MemoryLimit>,
+    phase: Phase,
+}
+
+impl Paths {
+    /// Chooses the workloads, and configures the machines before they start.
+    pub(super) fn new(seed: u64, defect: Option<Defect>, cluster: &mut Cluster) -> Paths {
+        let (mut rng, mut paths) = (Rng::new(seed ^ STREAM), Paths::default());
+        let is_regions = cluster.plan.topology == Topology::Regions;
+        let has_quorums = cluster.plan.is_merging() && (!is_regions || rng.one_in(2));
+        for workload in Workload::ALL {
+            let is_drawn = rng.one_in(ENABLED_ONE_IN);
+            if !defect.map_or(is_drawn, |defect| Workload::of(defect) == Some(workload)) {
+                continue;
+            }
+            cluster.world.trace(format_args!("workload {workload:?}, quorums: {has_quorums}"));
+            for role in workload.roles(&mut rng) {
+                // Without quorums, nothing is exclusive across regions.
+                let is_exclusive = matches!(role, Role::Consumer(_) | Role::Updater);
+                let stays_in_region = is_regions && is_exclusive && !has_quorums;
+                let (owner, access) =
+                    (FIRST_OWNER + paths.clients.len(), Access { has_quorums, stays_in_region });
+                paths.clients.push(Client::new(owner, role, access, Rng::new(rng.roll())));
+            }
+            match workload {
+                Workload::Blocking | Workload::Watch => {}
+                Workload::LongCommands => {
+                    let machines = cluster.world.machines.iter_mut();
+                    machines.for_each(|machine| machine.config.has_long_commands = true);
+                }
+                Workload::Eviction => {
+                    paths.limit = Some(MemoryLimit::new(cluster, Rng::new(rng.roll())));
+                }
+            }
+        }
+        paths
+    }
+
+    pub(super) fn deadline(&self) -> Micros {
+        self.clients.iter().map(|client| client.due).fold(NEVER, Micros::min)
+    }
+
+    pub(super) fn owns(&self, owner: usize) -> bool {
+        self.clients.iter().any(|client| client.owner == owner)
+    }
+
+    pub(super) fn on_readable(&mut self, cluster: &mut Cluster, owner: usize) {
+        self.clients[owner - FIRST_OWNER].on_readable(cluster);
+    }
+
+    pub(super) fn on_due(&mut self, cluster: &mut Cluster) {
+        let now = cluster.world.now;
+        self.clients.iter_mut().filter(|it| it.due <= now).for_each(|it| it.on_due(cluster));
+    }
+
+    /// Follows the stage of the run. Call it periodically.
+    pub(super) fn on_check(&mut self, cluster: &mut Cluster, stage: Stage) {
+        match (self.phase, stage) {
+            (Phase::Waiting, Stage::Faults) => {
+                for client in &mut self.clients {
+                    let operations = if client.role == Role::Creator { 1 } else { u64::MAX };
+                    client.resume(cluster.world.now, operations);
+                }
+                self.phase = Phase::Running;
+            }
+            (Phase::Running, Stage::Faults) => {
+                self.limit.iter_mut().for_each(|it| it.vary(cluster))
+            }
+            (Phase::Running, _) => {
+                for client in &mut self.clients {
+                    match client.role {
+                        Role::Consumer(_) => client.is_patient = true,
+                        _ => client.operations_left = 0,
+                    }
+                }
+                self.limit.iter_mut().for_each(|limit| limit.lift(cluster));
+                self.phase = Phase::Draining;
+            }
+            _ => {}
+        }
+        self.limit.iter().for_each(|limit| limit.apply(cluster));
+        self.clients.iter_mut().for_each(|client| client.probe(cluster));
+    }
+
+    /// Ends the workloads in a healed cluster. Returns what is missing.
+    pub(super) fn finish(&mut self, cluster: &mut Cluster) -> Option<String> {
+        if self.clients.is_empty() {
+            return None;
+        }
+        if std::mem::replace(&mut self.phase, Phase::Ending) != Phase::Ending {
+            self.clients.iter_mut().for_each(|client| client.operations_left = 0);
+        }
+        if let Some(missing) = self.release_consumers(cluster) {
+            return Some(missing);
+        }
+        let filler = self.clients.iter_mut().find(|client| client.role == Role::Filler);
+        if let Some(missing) =
+            self.limit.as_mut().zip(filler).and_then(|(it, filler)| it.finish(cluster, filler))
+        {
+            return Some(missing);
+        }
+        if let Some(client) = self.clients.iter().find(|client| !client.is_finished()) {
+            return Some(format!("a request of c{} is unanswered", client.owner));
+        }
+        let key = cluster.checker.operations.diverged_key(&data_nodes(cluster))?;
+        Some(format!("the replicas of {key} differ"))
+    }
+
+    /// Pushes a job for a consumer that is still blocked. It does so only while the queue is empty,
+    /// because a push could make up for a wake-up that was missed.
+    fn release_consumers(&mut self, cluster: &mut Cluster) -> Option<String> {
+        let (owner, queue) = self.clients.iter().find_map(|client| match client.role {
+            Role::Consumer(queue) if !client.is_idle() => Some((client.owner, queue)),
+            _ => None,
+        })?;
+        let mut leaders = data_nodes(cluster);
+        leaders.retain(|node| node.replica.replication.is_leading());
+        if has_elements(&leaders, queue) {
+            return Some(format!("blocking: c{owner} waits, although {} has jobs", queue.key()));
+        }
+        let producer = self.clients.iter_mut().find(|it| matches!(it.role, Role::Producer(_)))?;
+        if producer.is_finished() {
+            producer.role = Role::Producer([queue; 2]);
+            producer.resume(cluster.world.now, 1);
+            cluster.world.coverage.note("blocking: clients released after healing");
+        }
+        Some(format!("blocking: c{owner} gets no job from {}", queue.key()))
+    }
+}
+
+fn data_nodes(cluster: &Cluster) -> Vec<&Node> {
+    let hosts = cluster.active_hosts().filter(|host| cluster.plan.witness != Some(*host));
+    hosts.filter_map(|host| Some(&**cluster.world.machines[host].node()?)).collect()
+}
