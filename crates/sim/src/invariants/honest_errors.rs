@@ -23,8 +23,8 @@ const REFUSALS: [&str; 13] = [
 ];
 
 /// Only a forwarded write is refused after a failover has discarded its record. It finds no leader,
-/// or the new one lacks followers or what its session has seen.
-const REFUSALS_OF_A_RETRY: [&str; 3] = ["MASTERDOWN", "NOREPLICAS", "LOSTBRANCH"];
+/// or the new one lacks followers, memory or what its session has seen.
+const REFUSALS_OF_A_RETRY: [&str; 4] = ["MASTERDOWN", "NOREPLICAS", "OOM", "LOSTBRANCH"];
 
 /// Whether an error promises that its command was not executed.
 pub(crate) fn is_refusal(error: &str) -> bool {
@@ -84,9 +84,11 @@ mod tests {
 
     #[test]
     fn a_write_that_ran_may_be_refused_only_if_its_record_was_discarded() {
-        assert!(passes("NOREPLICAS", 4, &[]));
-        assert!(!passes("NOREPLICAS", 5, &[]), "the record has survived");
-        assert!(!passes("NOREPLICAS", 4, &[0]), "the element has survived");
+        for error in ["NOREPLICAS", "OOM"] {
+            assert!(passes(error, 4, &[]));
+            assert!(!passes(error, 5, &[]), "the record has survived");
+            assert!(!passes(error, 4, &[0]), "the element has survived");
+        }
         assert!(!passes("READONLY", 4, &[]), "a retry never gets this error");
     }
 }
