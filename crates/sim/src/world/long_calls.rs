@@ -34,15 +34,19 @@ impl World {
 
     /// Counts what has happened since the command that is about to finish was submitted.
     pub(super) fn end_long_call(&mut self, host: Host, thread: Thread) {
-        let process = self.machines[host].process.as_mut().filter(|_| thread == Thread::LongCalls);
+        let machine = &mut self.machines[host];
+        let process = machine.process.as_mut().filter(|_| thread == Thread::LongCalls);
         let Some(process) = process else { return };
         let Some(before) = process.detached.take() else { return };
         let after = Detached::of(&process.node, self.now);
+        let are_writes_paused =
+            process.node.replica.held(machine.clock.wall_ms(self.now)).is_some();
         for (has_happened, name) in [
             (true, "long commands: on their thread"),
             (after.last_lsn != before.last_lsn, "long commands: overlapping writes"),
             (after.role_generation != before.role_generation, "long commands: across a new role"),
-            (after.due > before.due + 10 * MS, "long commands: across a pause"),
+            (after.due > before.due + 10 * MS, "long commands: across a stopped process"),
+            (are_writes_paused, "long commands: during a pause of writes"),
         ] {
             if has_happened {
                 self.coverage.note(name);

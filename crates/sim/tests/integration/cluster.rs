@@ -51,7 +51,7 @@ const RARE_PATHS: &[&str] = &[
     "WATCH: commits through followers",
     "WATCH: commits through a proxy",
     "long commands: across a new role",
-    "long commands: across a pause",
+    "long commands: during a pause of writes",
 ];
 
 /// The events that the runs of every topology must include.

@@ -179,7 +179,7 @@ impl Client {
         // A failover may have lost the document's creation.
         let is_refused = is_refusal(error) || error.contains("a key that doesn't exist");
         match request {
-            Request::Queue => return Some(()),
+            Request::Unchecked => return Some(()),
             Request::Run(id) if is_refused => {
                 cluster.checker.operations.end(now, id, End::NotExecuted(error.to_owned()));
                 if error.starts_with("OOM") {
@@ -204,7 +204,7 @@ impl Client {
         reply: &Value,
     ) -> Option<()> {
         match request {
-            Request::Prepare | Request::Queue => {}
+            Request::Prepare | Request::Unchecked => {}
             Request::Read if *reply == Value::Null => self.watched = Some(Watched(None)),
             Request::Read => self.watched = Some(Watched(Some(parse_id(reply.as_bytes()?)?))),
             Request::Run(id) => {
@@ -221,7 +221,7 @@ impl Client {
     fn update(&mut self, cluster: &mut Cluster, read: Option<OperationId>) {
         let id = cluster.checker.operations.begin(cluster.world.now, Action::Update { read });
         let queued = ["MULTI".into(), format!("SET {HEAD} {id}"), format!("RPUSH {UPDATES} {id}")];
-        let mut requests = Vec::from(queued.map(|line| (Request::Queue, line)));
+        let mut requests = Vec::from(queued.map(|line| (Request::Unchecked, line)));
         requests.push((Request::Run(id), "EXEC".into()));
         self.send(cluster, requests);
     }

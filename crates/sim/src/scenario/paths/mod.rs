@@ -21,8 +21,10 @@ use client::{Access, Client};
 use memory::MemoryLimit;
 use workload::Role;
 
-/// Each workload runs in one of this many seeds.
-const ENABLED_ONE_IN: u64 = 4;
+/// Each workload has a turn in this many consecutive seeds, so that a short sweep includes all.
+const ROTATION: u64 = 5;
+/// It also runs in one of this many other seeds, so that workloads meet.
+const EXTRA_ONE_IN: u64 = 15;
 /// The first of these clients' numbers among the owners of connections.
 const FIRST_OWNER: usize = 100;
 /// Separates these random numbers from the others that follow from a seed.
@@ -90,10 +92,14 @@ impl Paths {
     /// Chooses the workloads, and configures the machines before they start.
     pub(super) fn new(seed: u64, defect: Option<Defect>, cluster: &mut Cluster) -> Paths {
         let (mut rng, mut paths) = (Rng::new(seed ^ STREAM), Paths::default());
+        if defect.and_then(Workload::of).is_some() {
+            // The checkers of the other clients could preempt the one that the defect is meant for.
+            cluster.plan.clients = 0;
+        }
         let is_regions = cluster.plan.topology == Topology::Regions;
         let has_quorums = cluster.plan.is_merging() && (!is_regions || rng.one_in(2));
-        for workload in Workload::ALL {
-            let is_drawn = rng.one_in(ENABLED_ONE_IN);
+        for (turn, workload) in (1..).zip(Workload::ALL) {
+            let is_drawn = rng.one_in(EXTRA_ONE_IN) || seed % ROTATION == turn;
             if !defect.map_or(is_drawn, |defect| Workload::of(defect) == Some(workload)) {
                 continue;
             }

@@ -22,7 +22,7 @@ pub(super) enum Role {
     Updater,
     /// Creates the JSON document.
     Creator,
-    /// Appends to a list and a document, and rewrites the list.
+    /// Appends to a list and a document, rewrites the list, and pauses writes.
     Appender,
     /// Creates keys, most of which have a deadline.
     Filler,
@@ -33,8 +33,8 @@ pub(super) enum Role {
 pub(super) enum Request {
     /// A command whose result is not needed. After an error, the client reconnects.
     Prepare,
-    /// MULTI, or a command inside it. EXEC reports any error.
-    Queue,
+    /// A command whose errors do not matter, or are reported by EXEC.
+    Unchecked,
     /// The read of the watched key.
     Read,
     Run(OperationId),
@@ -68,6 +68,9 @@ impl Role {
                 return vec![(Request::Prepare, format!("WATCH {HEAD}")), read];
             }
             Role::Creator => return vec![(Request::Prepare, format!("JSON.SET {DOCUMENT} $ []"))],
+            Role::Appender if rng.one_in(10) => {
+                return vec![(Request::Unchecked, "CLIENT PAUSE 60 WRITE".to_owned())];
+            }
             // In the merging modes, only the writes of JSON commands run on detached keys.
             Role::Appender if is_merging || rng.one_in(3) => vec![Action::Append(DOCUMENT)],
             Role::Appender if rng.one_in(2) => vec![Action::Append(SORTED)],
