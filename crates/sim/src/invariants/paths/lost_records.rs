@@ -37,10 +37,16 @@ impl Checker {
         if (promises.keeps_commits && promises.is_always_strict) || promises.has_quorums {
             return;
         }
-        let mut times = Vec::new();
+        let (mut lost_at, mut returned_at) = (Vec::new(), Vec::new());
         for (epoch, ends) in &self.operations.written {
-            let kept = self.last_kept(*epoch, survivors);
-            times.extend(ends.iter().filter(|(lsn, _)| *lsn > kept).map(|(_, at)| *at));
+            let (surviving, inherited) =
+                (self.last_surviving(*epoch, survivors), self.last_inherited(*epoch));
+            let mut before = Lsn::ZERO;
+            for &(last, at) in ends.iter().filter(|(last, _)| *last > surviving.min(inherited)) {
+                lost_at.push(at);
+                returned_at.extend((before.max(inherited) < surviving).then_some(at));
+                before = last;
+            }
         }
         // A forced failover of a migration's target may lose the copy of any earlier write.
         let may_lose_imports = promises.is_sharded && promises.is_forced;
@@ -48,26 +54,34 @@ impl Checker {
         let import_lost_at = imports.next_back().filter(|_| may_lose_imports).map(|it| it.at);
         for operation in &mut self.operations.all {
             let in_flight = operation.sent_at..=operation.ended_at;
-            operation.may_be_lost = times.iter().any(|at| in_flight.contains(at))
+            operation.may_have_returned = returned_at.iter().any(|at| in_flight.contains(at));
+            operation.may_be_lost = lost_at.iter().any(|at| in_flight.contains(at))
                 || import_lost_at.is_some_and(|at| operation.sent_at < at);
         }
     }
 
-    /// The last record of an epoch that every later leader of its group has had.
-    fn last_kept(&self, epoch: EpochId, survivors: &[Survivor]) -> Lsn {
+    /// The last record of an epoch that is part of the final data.
+    fn last_surviving(&self, epoch: EpochId, survivors: &[Survivor]) -> Lsn {
         let progress = self.epochs.get(&epoch);
-        let shard = progress.and_then(|it| it.shard);
         let has_handed_over = self.promises.departed.contains(&epoch.1)
-            || shard.is_some_and(|it| self.promises.retired.contains(&it));
-        let at_end = match has_handed_over {
+            || progress
+                .and_then(|it| it.shard)
+                .is_some_and(|it| self.promises.retired.contains(&it));
+        match has_handed_over {
             true => progress.and_then(|it| it.lost_after).unwrap_or(Lsn(u64::MAX)),
             false => Survivor::last_of(survivors, epoch),
-        };
+        }
+    }
+
+    /// The last record of an epoch that every later leader of its group has had.
+    fn last_inherited(&self, epoch: EpochId) -> Lsn {
+        let shard = self.epochs.get(&epoch).and_then(|it| it.shard);
         let later = self.promotions.iter().filter(|promotion| {
             Some(promotion.shard) == shard
                 && promotion.epoch != epoch
                 && promotion.epoch.0 >= epoch.0
         });
-        later.map(|it| it.inherited.get(&epoch).copied().unwrap_or_default()).fold(at_end, Lsn::min)
+        let ends = later.map(|it| it.inherited.get(&epoch).copied().unwrap_or_default());
+        ends.min().unwrap_or(Lsn(u64::MAX))
     }
 }

@@ -65,6 +65,8 @@ struct Operation {
     end: End,
     /// A leader wrote a record while it was in flight, and lost it where the guarantees allow that.
     may_be_lost: bool,
+    /// A later failover has brought such a record back.
+    may_have_returned: bool,
 }
 
 impl Operation {
@@ -84,8 +86,14 @@ pub(crate) struct Operations {
 impl Operations {
     /// Registers an operation that is about to be sent.
     pub(crate) fn begin(&mut self, now: Micros, action: Action) -> OperationId {
-        let end = End::Unknown;
-        self.all.push(Operation { action, sent_at: now, ended_at: NEVER, end, may_be_lost: false });
+        self.all.push(Operation {
+            action,
+            sent_at: now,
+            ended_at: NEVER,
+            end: End::Unknown,
+            may_be_lost: false,
+            may_have_returned: false,
+        });
         self.all.len() - 1
     }
 
@@ -137,6 +145,10 @@ impl Checker {
         let operation = &self.operations.all[id];
         let fault = match (&operation.end, copies) {
             (_, 2..) => "has run twice",
+            // A leader without the record refused the retry, and then its own history was lost.
+            (End::NotExecuted(_), 1) if operation.may_have_returned => {
+                return self.coverage.note("paths: excused, a discarded record came back");
+            }
             (End::NotExecuted(_), 1) => "has left a trace",
             (End::Done, 0) if operation.is_certain() => "is lost",
             (End::Done, 0) => return self.coverage.note("paths: excused, a write lost its record"),
@@ -160,5 +172,32 @@ impl Checker {
             checker.operations.end(1, id, end.clone());
         }
         checker
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Epoch, EpochEntry, EpochTable, Lsn, NodeId};
+
+    use super::*;
+
+    /// A refused write has left a trace. Meanwhile, epoch 1 wrote record `lsn`. Epoch 2 began without
+    /// record 2, and the surviving log ends at `end`.
+    fn passes(lsn: u64, end: u64) -> bool {
+        let (mut checker, mut epochs) = (Checker::with_lost_write(), EpochTable::default());
+        epochs.push(EpochEntry { epoch: Epoch(1), leader: NodeId(1), first_lsn: Lsn(1) });
+        let id = checker.operations.begin(0, Action::Append(SORTED));
+        checker.operations.end(20, id, End::NotExecuted("OOM".to_owned()));
+        checker.operations.written.insert((Epoch(1), NodeId(1)), vec![(Lsn(lsn), 10)]);
+        checker.mark_lost_operations(&[Survivor { epochs, end: Lsn(end) }]);
+        checker.check_copies("long commands", id, 1);
+        checker.violation().is_none()
+    }
+
+    #[test]
+    fn a_refused_write_may_leave_a_trace_only_if_a_discarded_record_came_back() {
+        assert!(passes(2, 2));
+        assert!(!passes(1, 2), "no failover has discarded the record");
+        assert!(!passes(2, 1), "the record has not come back");
     }
 }
