@@ -6,7 +6,7 @@ use super::{Action, End, OperationId, Queue, count};
 use crate::invariants::Checker;
 
 impl Checker {
-    /// `waiting` are the jobs that are left in the queue, and `moved` those in BLMOVE's destination.
+    /// `waiting` are the jobs left in the queue, and `moved` those in BLMOVE's destination.
     pub(super) fn check_jobs(&mut self, queue: Queue, waiting: &[usize], moved: &[usize]) {
         let (mut certain, mut delivered, mut unknown_pops) = (Vec::new(), Vec::new(), 0);
         for pop in self.operations.all.iter().filter(|it| it.action == Action::Pop(queue)) {

@@ -181,8 +181,8 @@ mod tests {
 
     use super::*;
 
-    /// A refused write has left a trace. Meanwhile, epoch 1 wrote record `lsn`. Epoch 2 began without
-    /// record 2, and the surviving log ends at `end`.
+    /// A refused write has left a trace. Meanwhile, epoch 1 wrote record `lsn`. Epoch 2 began
+    /// without record 2, and the surviving log ends at `end`.
     fn passes(lsn: u64, end: u64) -> bool {
         let (mut checker, mut epochs) = (Checker::with_lost_write(), EpochTable::default());
         epochs.push(EpochEntry { epoch: Epoch(1), leader: NodeId(1), first_lsn: Lsn(1) });

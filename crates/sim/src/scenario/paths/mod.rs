@@ -154,7 +154,7 @@ impl Paths {
                 self.phase = Phase::Running;
             }
             (Phase::Running, Stage::Faults) => {
-                self.limit.iter_mut().for_each(|it| it.vary(cluster))
+                self.limit.iter_mut().for_each(|it| it.vary(cluster));
             }
             (Phase::Running, _) => {
                 for client in &mut self.clients {

@@ -66,7 +66,6 @@ pub(in crate::world) fn start(
         recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
     let merging = admitted.map(|admitted| Merging::new(disk.clone(), admitted, datagrams.clone()));
     set_hooks(&node, &wakeups);
-    start_long_calls(&node, config);
     let datagrams =
         Datagrams { plane: Plane::Control, generation: control.own.generation, ..datagrams };
     let control =
@@ -164,6 +163,7 @@ fn recover(
     let mut started = recovered.into_node(Arc::clone(mailboxes) as _)?;
     started.node.replica.replication.peer_port.store(PEER_PORT, Relaxed);
     started.node.replica.replication.transfer_shift.store(config.transfer_shift, Relaxed);
+    start_long_calls(&started.node, config);
     if let Some(regions) = &started.node.replica.regions {
         regions.set_home(
             regions.map().own(),
