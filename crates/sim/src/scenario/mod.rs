@@ -7,6 +7,7 @@ mod damage;
 mod entry_points;
 mod nemesis;
 mod operator;
+mod paths;
 mod plan;
 mod progress;
 pub mod scale;
@@ -26,6 +27,7 @@ use cluster::Cluster;
 use consumer::Consumer;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
+use paths::Paths;
 use plan::Plan;
 use slots::{SLOT_OPERATOR, SLOTS_EVERY, SlotOperator};
 
@@ -111,8 +113,10 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
     if defect.is_none_or(|defect| defect == Defect::FeedReadsUncommitted) {
         run.consumers = Consumer::all(seed, &run.cluster.plan);
     }
+    run.paths = Paths::new(seed, defect, &mut run.cluster);
     let has_slots = match defect {
-        None => seed.is_multiple_of(SLOTS_EVERY),
+        // Background eviction stops beside a slot without MAXLEN.
+        None => seed.is_multiple_of(SLOTS_EVERY) && !run.paths.evicts(),
         Some(defect) => matches!(defect, Defect::CheckpointIgnored | Defect::FailedBatchSkipped),
     };
     run.slots = has_slots.then(|| SlotOperator::new(seed));
@@ -149,6 +153,7 @@ struct Run {
     clients: Vec<Client>,
     consumers: Vec<Consumer>,
     slots: Option<SlotOperator>,
+    paths: Paths,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -167,6 +172,7 @@ impl Run {
             clients: Vec::new(),
             consumers: Vec::new(),
             slots: None,
+            paths: Paths::default(),
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -179,6 +185,7 @@ impl Run {
         while self.cluster.checker.violation().is_none() && self.check_at != NEVER {
             let timers = [self.check_at, self.nemesis.deadline(), self.operator.due].into_iter();
             let timers = timers.chain(self.clients.iter().map(|client| client.due));
+            let timers = timers.chain([self.paths.deadline()]);
             let deadline =
                 timers.chain(self.cluster.start_at.iter().copied()).fold(NEVER, Micros::min);
             let cluster = &mut self.cluster;
@@ -197,6 +204,9 @@ impl Run {
                 Happening::Readable(OPERATOR) => self.operator.on_readable(cluster),
                 Happening::Readable(SLOT_OPERATOR) => {
                     self.slots.iter_mut().for_each(|it| it.on_readable(cluster));
+                }
+                Happening::Readable(owner) if self.paths.owns(owner) => {
+                    self.paths.on_readable(cluster, owner);
                 }
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
@@ -239,8 +249,10 @@ impl Run {
                 false => client.on_due(&mut cluster.world, &mut cluster.checker),
             }
         }
+        self.paths.on_due(cluster);
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
+            self.paths.on_check(cluster, self.stage);
             cluster.checker.check_health(&cluster.world);
             if let Some(slots) = self.slots.as_mut().filter(|_| self.stage != Stage::Forming) {
                 slots.on_tick(cluster);
@@ -435,7 +447,8 @@ impl Run {
         let missing = is_busy
             .then(|| "a request is unanswered".to_owned())
             .or(change)
-            .or_else(|| cluster.complaint());
+            .or_else(|| cluster.complaint())
+            .or_else(|| self.paths.finish(cluster));
         let missing =
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
         let missing =

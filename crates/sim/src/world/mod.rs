@@ -16,6 +16,7 @@ mod connection;
 mod control_network;
 mod log_writer;
 mod logs;
+mod long_calls;
 mod machine;
 mod network;
 mod peer_links;
@@ -149,6 +150,7 @@ impl World {
         if self.proxy_at(host).is_some() {
             return self.run_proxy(thread);
         }
+        self.end_long_call(host, thread);
         let (now, machine) = (self.now, &mut self.machines[host]);
         let Some(process) = &mut machine.process else { return self.boot(host) };
         let syncs = match thread {
@@ -161,7 +163,7 @@ impl World {
         let is_log_idle = !machine.schedule.is_stalled(Thread::Log, now);
         process.writes_inline.set(machine.config.writes_inline && is_log_idle);
         machine.clock.enter(now);
-        self.trace.mix(now << 12 | (host as u64) << 4 | thread as u64);
+        self.trace.mix(now << 13 | (host as u64) << 5 | thread as u64);
         let result = match thread {
             Thread::Changes => Ok(self.run_changes(host)),
             thread => process.run(thread),
@@ -221,6 +223,9 @@ impl World {
 
     /// How long a thread that is due takes to act. This is where a sync takes its time.
     fn delay(&mut self, host: Host, thread: Thread) -> Micros {
+        if thread == Thread::LongCalls {
+            return 1 + self.begin_long_call(host);
+        }
         let machine = &self.machines[host];
         let syncs = match thread {
             Thread::Log => {

@@ -35,6 +35,7 @@ use super::changes::FeedThreads;
 use super::clock::uptime_ms;
 use super::control_network::Datagrams;
 use super::log_writer::LogWriter;
+use super::long_calls::Detached;
 use super::network::{Datagram, Plane, Watcher};
 use super::peer_links::PeerLinks;
 use super::proxy_link::ProxyLink;
@@ -84,6 +85,8 @@ pub(super) struct Process {
     pub(super) writes_inline: Rc<Cell<bool>>,
     log: Rc<RefCell<LogWriter>>,
     applier: Applier,
+    /// Set while the thread for long commands has one.
+    pub(super) detached: Option<Detached>,
     snapshotter: Snapshotter<FaultDisk>,
     snapshot_pace: Pace,
     links: Option<PeerLinks>,
@@ -122,6 +125,10 @@ impl Process {
                 None
             }
             Thread::ControlLog => self.run_control_log(now_ms)?,
+            Thread::LongCalls => {
+                self.node.long_calls.step(&*self.node.post);
+                None
+            }
             Thread::Main => self.run_shutdown(now_ms),
             _ if is_stopping => None,
             Thread::Snapshots => Some(self.run_snapshots(now_ms)),
@@ -160,6 +167,7 @@ impl Process {
         if Thread::WORKERS.contains(&ran) {
             wake_if(self.feed_threads.start_new(&self.node, ran), Thread::Changes);
         }
+        wake_if(self.node.long_calls.has_work(), Thread::LongCalls);
         wake_if(self.applier.take_wakeup(), Thread::Applier);
         let is_idle = self.snapshot_pace == Pace::Idle;
         wake_if(is_idle && self.node.replica.snapshots.is_requested(), Thread::Snapshots);

@@ -181,7 +181,7 @@ impl World {
         let Some(proxy) = &mut self.proxy else { return };
         let (now, host, rng) = (self.now, proxy.host, &mut self.rng);
         proxy.clock.enter(now);
-        self.trace.mix(now << 12 | (host as u64) << 4 | thread as u64);
+        self.trace.mix(now << 13 | (host as u64) << 5 | thread as u64);
         let process = proxy.process.get_or_insert_with(|| ProxyProcess::new(&proxy.flags, rng));
         match process.run(thread, &self.network, host) {
             Ok(next_ms) => {

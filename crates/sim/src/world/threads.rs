@@ -29,6 +29,8 @@ pub(crate) enum Thread {
     ProxyLinks,
     /// The readers of the changes feed, and the appenders of slots with INTO.
     Changes,
+    /// Long commands on detached keys.
+    LongCalls,
     /// The graceful shutdown.
     Main,
 }
@@ -56,6 +58,7 @@ impl Thread {
         Thread::Membership,
         Thread::ProxyLinks,
         Thread::Changes,
+        Thread::LongCalls,
         Thread::Main,
     ];
 }

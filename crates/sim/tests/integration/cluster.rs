@@ -8,7 +8,7 @@ use crate::sweep;
 /// Runs at least `least` seeds, and more until each kind of fault and event has occurred.
 fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let (mut coverage, least) = (Coverage::default(), sweep::seeds(least));
-    let kinds = [&kinds.concat(), REPAIRS, SLOT_STREAMS].concat();
+    let kinds = [&kinds.concat(), REPAIRS, SLOT_STREAMS, PATHS].concat();
     let missing = |coverage: &Coverage| kinds.iter().find(|kind| coverage.count(kind) == 0);
     for seed in 1..least + 1_000 {
         let outcome = run(topology, seed, None, Keep::Hash);
@@ -31,6 +31,31 @@ const REPAIRS: &[&str] =
 
 /// What slots with INTO must have done in the runs of every topology.
 const SLOT_STREAMS: &[&str] = &["into: streams equal to the data", "into: change entries"];
+
+/// Blocking commands, WATCH, long commands and eviction, which run in every topology.
+const PATHS: &[&str] = &[
+    "blocking: jobs from leaders",
+    "blocking: timeouts",
+    "blocking: disconnects",
+    "blocking: clients released after healing",
+    "WATCH: commits on leaders",
+    "WATCH: aborts",
+    "long commands: overlapping writes",
+    "long commands: appends checked",
+    "eviction: keys evicted",
+    "eviction: writes refused with OOM",
+    "eviction: returns to a lowered limit",
+];
+
+/// The same through other nodes and under rarer faults, for the topologies with many seeds.
+const RARE_PATHS: &[&str] = &[
+    "blocking: jobs through followers",
+    "blocking: jobs through a proxy",
+    "WATCH: commits through followers",
+    "WATCH: commits through a proxy",
+    "long commands: across a new role",
+    "long commands: during a pause of writes",
+];
 
 /// The events that the runs of every topology must include.
 const COMMON: &[&str] = &[
@@ -98,7 +123,7 @@ fn a_replicaof_group_keeps_its_guarantees() {
         "followers lost",
         "kill -9 during a full sync",
     ];
-    check_seeds(Topology::Manual, 60, &[COMMON, &kinds]);
+    check_seeds(Topology::Manual, 60, &[COMMON, RARE_PATHS, &kinds]);
 }
 
 #[test]
@@ -120,7 +145,7 @@ fn a_managed_cluster_keeps_its_guarantees_and_heals() {
         "unhealthy leaders that stepped down",
         "voters removed",
     ];
-    check_seeds(Topology::Managed, 100, &[COMMON, &kinds]);
+    check_seeds(Topology::Managed, 100, &[COMMON, RARE_PATHS, &kinds]);
 }
 
 #[test]
@@ -266,6 +291,13 @@ detects! {
     detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 81, ["P22: lost"];
     detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 1, ["P22: INTO repeats"];
     detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 5, ["convergence: P22: INTO"];
+    detects_a_blocked_client_that_is_never_served: Managed, WaiterForgotten, 1, ["convergence: blocking"];
+    detects_a_job_that_is_popped_and_dropped: Managed, ServedReplyDropped, 1, ["blocking"];
+    detects_an_exec_that_ignores_its_watch: Managed, WatchIgnored, 1, ["WATCH: lost update"];
+    detects_an_aborted_exec_that_has_run: Managed, AbortedExecRuns, 1, ["WATCH: trace"];
+    detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 5, ["long commands"];
+    detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
+    detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 11, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 25, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];

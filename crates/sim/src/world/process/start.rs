@@ -105,6 +105,7 @@ pub(in crate::world) fn start(
         writes_inline: surroundings.writes_log,
         log,
         applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),
+        detached: None,
         snapshotter,
         snapshot_pace: Pace::Idle,
         links: None,
@@ -121,6 +122,13 @@ pub(in crate::world) fn start(
         control_jobs: Vec::new(),
         node,
     })
+}
+
+fn start_long_calls(node: &Node, config: &Config) {
+    if config.has_long_commands {
+        node.long_calls.lower_thresholds();
+    }
+    node.long_calls.step(&*node.post);
 }
 
 fn set_hooks(node: &Node, wakeups: &Wakeups) {
@@ -156,6 +164,7 @@ fn recover(
     let mut started = recovered.into_node(Arc::clone(mailboxes) as _)?;
     started.node.replica.replication.peer_port.store(PEER_PORT, Relaxed);
     started.node.replica.replication.transfer_shift.store(config.transfer_shift, Relaxed);
+    start_long_calls(&started.node, config);
     if let Some(regions) = &started.node.replica.regions {
         regions.set_home(
             regions.map().own(),
