@@ -3,27 +3,37 @@
 use std::io;
 
 use trefoil_clock::SavedClock;
-use trefoil_log::{Disk, FsDisk, read_small_file, replace_small_file};
+use trefoil_log::{Disk, read_small_file, replace_small_file};
 
 const NAME: &str = "node.clock";
 
+/// Replaces the file's contents, or removes the file.
+type Write = Box<dyn Fn(Option<&str>) -> io::Result<()> + Send>;
+
 pub(super) struct ClockFile {
-    disk: FsDisk,
-    /// See [`super::source::boot_name`]. Without one, no stored offset is valid.
+    write: Write,
+    /// See [`super::MachineClocks::boot_name`]. Without one, no stored offset is valid.
     boot: Option<String>,
     pub(super) stored: Option<SavedClock>,
 }
 
 impl ClockFile {
     /// Reads the file. A damaged one is ignored, because the peers know everything in it.
-    pub(super) fn open(disk: FsDisk, boot: Option<String>) -> ClockFile {
+    pub(super) fn open(disk: impl Disk + 'static, boot: Option<String>) -> ClockFile {
         let stored = read_small_file(&disk, NAME).unwrap_or(Some(Vec::new())).map(|bytes| {
             decode(&String::from_utf8_lossy(&bytes), boot.as_deref()).unwrap_or_else(|| {
                 tracing::warn!("ignoring the damaged file `{NAME}`");
                 SavedClock::default()
             })
         });
-        ClockFile { disk, boot, stored }
+        let write: Write = Box::new(move |text| match text {
+            Some(text) => replace_small_file(&disk, NAME, text.as_bytes()),
+            None => match disk.remove(NAME) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                result => result,
+            },
+        });
+        ClockFile { write, boot, stored }
     }
 
     /// Writes `saved` if it has changed, or removes the file if there is nothing to keep.
@@ -31,13 +41,7 @@ impl ClockFile {
         match (saved, self.stored) {
             (None, None) => return Ok(()),
             (Some(new), Some(old)) if !new.supersedes(&old) => return Ok(()),
-            (Some(new), _) => {
-                replace_small_file(&self.disk, NAME, encode(new, self.boot.as_deref()).as_bytes())?;
-            }
-            (None, Some(_)) => match self.disk.remove(NAME) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            },
+            _ => (self.write)(saved.map(|it| encode(it, self.boot.as_deref())).as_deref())?,
         }
         self.stored = saved;
         Ok(())

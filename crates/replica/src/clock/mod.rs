@@ -1,8 +1,8 @@
 //! The node's time: drives the [`Timekeeper`] and publishes its results.
 //!
-//! A process is one node, so its time is global. A replica without a [`NodeClock`], as in the
-//! simulator, trusts the time that its caller passes in.
+//! A replica without a [`NodeClock`] trusts the time that its caller passes in.
 
+mod driver;
 mod file;
 mod source;
 
@@ -13,17 +13,19 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use trefoil_clock::{
     ClockInputs, ClockReport, ClockState, ClockStatus, FeatureLevel, NodeId, Timekeeper,
 };
-use trefoil_log::FsDisk;
+use trefoil_log::Disk;
 
 use crate::sync::lock;
+pub use driver::{ClockDriver, ClockLinks};
 use file::ClockFile;
-pub use source::{now_ms, now_us, system_us, uptime_us};
+pub use source::{MachineClocks, OsClocks, now_ms, now_us, system_us, uptime_us};
 
 /// Shorter moves of the time are not logged.
 const LOGGED_MOVE_MS: i64 = 200;
 
 /// The clock of the running node. It exists before the data is loaded, so that it can answer peers.
 pub struct NodeClock {
+    machine: Box<dyn MachineClocks>,
     keeper: Mutex<Timekeeper>,
     /// Locked before `keeper`. A cache has no file.
     file: Option<Mutex<ClockFile>>,
@@ -34,12 +36,13 @@ pub struct NodeClock {
 impl NodeClock {
     /// Takes over the process's time.
     #[must_use]
-    pub fn open(disk: Option<FsDisk>) -> NodeClock {
-        let file = disk.map(|disk| ClockFile::open(disk, source::boot_name()));
-        let (now_us, system_us) = source::read_clocks();
+    pub fn open(machine: Box<dyn MachineClocks>, disk: Option<impl Disk + 'static>) -> NodeClock {
+        let file = disk.map(|disk| ClockFile::open(disk, machine.boot_name()));
+        let (now_us, system_us) = machine.read();
         let keeper = Timekeeper::new(now_us, system_us, file.as_ref().and_then(|it| it.stored));
-        source::set_offset(keeper.report(now_us).time_us - now_us);
+        machine.set_offset(keeper.report(now_us).time_us - now_us);
         NodeClock {
+            machine,
             holds_expiry: AtomicBool::new(!keeper.is_checked()),
             are_stamps_ahead: AtomicBool::new(false),
             keeper: Mutex::new(keeper),
@@ -47,24 +50,34 @@ impl NodeClock {
         }
     }
 
-    /// The report for a peer.
-    pub fn report(&self) -> ClockReport {
-        lock(&self.keeper).report(uptime_us())
+    /// The machine's monotonic clock.
+    pub fn uptime_us(&self) -> i64 {
+        self.machine.uptime_us()
     }
 
-    /// Takes a peer's answer to a message that was sent at `asked_us` on [`uptime_us`].
+    /// The machine's system clock in Unix microseconds.
+    pub fn system_us(&self) -> i64 {
+        self.machine.read().1
+    }
+
+    /// The report for a peer.
+    pub fn report(&self) -> ClockReport {
+        lock(&self.keeper).report(self.uptime_us())
+    }
+
+    /// Takes a peer's answer to a message that was sent at `asked_us` on the monotonic clock.
     pub fn on_report(&self, asked_us: i64, peer: NodeId, report: ClockReport) {
-        lock(&self.keeper).on_report(uptime_us(), asked_us, peer, report);
+        lock(&self.keeper).on_report(self.uptime_us(), asked_us, peer, report);
     }
 
     /// Evaluates the clocks and moves the time. Returns the status, and the move in milliseconds.
     pub fn step(&self, inputs: ClockInputs) -> (ClockStatus, i64) {
         let mut keeper = lock(&self.keeper);
-        let (now_us, system_us) = source::read_clocks();
+        let (now_us, system_us) = self.machine.read();
         let status = keeper.step(now_us, system_us, inputs);
         // Expiry must be held before the time moves forward, and released only after it moves back.
         self.holds_expiry.fetch_or(status.holds_expiry, Relaxed);
-        let moved_ms = source::set_offset(status.offset_us) / 1_000;
+        let moved_ms = self.machine.set_offset(status.offset_us) / 1_000;
         self.holds_expiry.store(status.holds_expiry, Relaxed);
         self.are_stamps_ahead.store(status.state == ClockState::StampsAhead, Relaxed);
         drop(keeper);
@@ -80,7 +93,7 @@ impl NodeClock {
     /// # Errors
     /// The decision is in force, but could not be stored.
     pub fn accept(&self) -> io::Result<()> {
-        let (now_us, system_us) = source::read_clocks();
+        let (now_us, system_us) = self.machine.read();
         lock(&self.keeper).accept(now_us, system_us);
         tracing::warn!("an operator has made this node's system clock the cluster's time");
         self.save()
@@ -93,7 +106,7 @@ impl NodeClock {
     pub fn save(&self) -> io::Result<()> {
         let Some(mut file) = self.file.as_ref().map(lock) else { return Ok(()) };
         let keeper = lock(&self.keeper);
-        let saved = keeper.is_checked().then(|| keeper.saved(uptime_us()));
+        let saved = keeper.is_checked().then(|| keeper.saved(self.uptime_us()));
         drop(keeper);
         saved.map_or(Ok(()), |saved| file.store(saved))
     }

@@ -46,30 +46,52 @@ pub fn system_us() -> i64 {
     UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_micros() as i64)
 }
 
-/// The monotonic clock and the system clock at the same moment.
-pub(super) fn read_clocks() -> (i64, i64) {
-    let mut best = (i64::MAX, 0, 0);
-    for _ in 0..READINGS_MAX {
-        let (before_us, system_us, after_us) = (uptime_us(), system_us(), uptime_us());
-        best = best.min((after_us - before_us, before_us.midpoint(after_us), system_us));
-        if best.0 <= READING_US_MAX {
-            break;
+/// The clocks of the machine on which a node runs.
+pub trait MachineClocks: Send + Sync {
+    /// The monotonic clock.
+    fn uptime_us(&self) -> i64;
+
+    /// The monotonic clock and the system clock at the same moment.
+    fn read(&self) -> (i64, i64);
+
+    /// Sets the node's time as an offset from the monotonic clock, and returns how far it moved.
+    fn set_offset(&self, offset_us: i64) -> i64;
+
+    /// Identifies the origin of the monotonic clock, if that is possible.
+    fn boot_name(&self) -> Option<String>;
+}
+
+/// The operating system's clocks. A process is one node, so the time that it sets is global.
+pub struct OsClocks;
+
+impl MachineClocks for OsClocks {
+    fn uptime_us(&self) -> i64 {
+        uptime_us()
+    }
+
+    fn read(&self) -> (i64, i64) {
+        let mut best = (i64::MAX, 0, 0);
+        for _ in 0..READINGS_MAX {
+            let (before_us, system_us, after_us) = (uptime_us(), system_us(), uptime_us());
+            best = best.min((after_us - before_us, before_us.midpoint(after_us), system_us));
+            if best.0 <= READING_US_MAX {
+                break;
+            }
+        }
+        (best.1, best.2)
+    }
+
+    fn set_offset(&self, offset_us: i64) -> i64 {
+        match OFFSET_US.swap(offset_us, Relaxed) {
+            UNSET => 0,
+            before_us => offset_us - before_us,
         }
     }
-    (best.1, best.2)
-}
 
-/// Sets the node's time, and returns how far it moved.
-pub(super) fn set_offset(offset_us: i64) -> i64 {
-    match OFFSET_US.swap(offset_us, Relaxed) {
-        UNSET => 0,
-        before_us => offset_us - before_us,
+    /// The machine's start, and the time namespace.
+    fn boot_name(&self) -> Option<String> {
+        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
+        Some(id.split_whitespace().chain(offsets.split_whitespace()).collect::<Vec<_>>().join("/"))
     }
-}
-
-/// Identifies the origin of the monotonic clock: the machine's start, and the time namespace.
-pub(super) fn boot_name() -> Option<String> {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
-    Some(id.split_whitespace().chain(offsets.split_whitespace()).collect::<Vec<_>>().join("/"))
 }

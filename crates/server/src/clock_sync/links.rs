@@ -1,44 +1,70 @@
 //! Clock links. Each exchange has three reports, so that both ends can measure a round trip.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
 use trefoil_clock::{ClockReport, FeatureLevel};
-use trefoil_replica::clock::{NodeClock, uptime_us};
+use trefoil_replica::clock::{ClockDriver, ClockLinks, NodeClock, uptime_us};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 use trefoil_wire::resp::client::Value;
 
 use crate::polling::{self, Release};
 
-/// The pause between exchanges, and between attempts to connect.
-const INTERVAL: Duration = Duration::from_millis(500);
 /// Further clock links are closed while this many are open.
 const ANSWERING_MAX: usize = 256;
 
+pub(super) type Driver = ClockDriver<Pollers>;
+
+/// A thread for each polled peer address.
+pub(super) struct Pollers {
+    clock: Arc<NodeClock>,
+    connector: Connector,
+    running: BTreeMap<String, Poller>,
+}
+
+impl Pollers {
+    pub(super) fn new(clock: &Arc<NodeClock>, connector: &Connector) -> Pollers {
+        Pollers { clock: Arc::clone(clock), connector: connector.clone(), running: BTreeMap::new() }
+    }
+}
+
+impl ClockLinks for Pollers {
+    fn leader_address(&self) -> Option<String> {
+        link::leader_address(&self.connector)
+    }
+
+    fn poll_only(&mut self, addresses: &[String]) {
+        self.running.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            if !self.running.contains_key(address)
+                && let Some(poller) = Poller::start(&self.clock, &self.connector, address)
+            {
+                self.running.insert(address.clone(), poller);
+            }
+        }
+    }
+
+    fn have_all_been_tried(&self) -> bool {
+        self.running.values().all(|poller| poller.has_tried.load(Relaxed))
+    }
+}
+
 /// Polls the clock at one peer address until it is dropped.
-pub(super) struct Poller {
+struct Poller {
     has_tried: Arc<AtomicBool>,
 }
 
 impl Poller {
-    pub(super) fn start(
-        clock: &Arc<NodeClock>,
-        connector: &Connector,
-        address: &str,
-    ) -> Option<Poller> {
+    fn start(clock: &Arc<NodeClock>, connector: &Connector, address: &str) -> Option<Poller> {
         let has_tried = Arc::new(AtomicBool::new(false));
         let (clock, connector, owner) =
             (Arc::clone(clock), connector.clone(), Arc::downgrade(&has_tried));
         let address = address.to_owned();
         let run = move || poll(&clock, &connector, &address, &owner);
         polling::detach("clock-poll", run).then_some(Poller { has_tried })
-    }
-
-    /// Whether the peer has answered or failed at least once.
-    pub(super) fn has_tried(&self) -> bool {
-        self.has_tried.load(Relaxed)
     }
 }
 
@@ -55,7 +81,7 @@ fn poll(clock: &NodeClock, connector: &Connector, address: &str, owner: &Weak<At
         let may_be_old = connector.required_level() < FeatureLevel::V0_3;
         is_old = stream.is_none() && may_be_old && ask_old(clock, connector, address).is_some();
         owner.upgrade().inspect(|has_tried| has_tried.store(true, Relaxed));
-        thread::sleep(INTERVAL);
+        thread::sleep(Duration::from_millis(Driver::POLL_MS));
     }
 }
 

@@ -55,8 +55,9 @@ pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
 }
 
 fn accept(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    check_time(call.args.get(2), (system_us() / 1_000_000).cast_unsigned())?;
     let node = &call.worker.node;
+    let system_us = node.replica.clock.get().map_or_else(system_us, |clock| clock.system_us());
+    check_time(call.args.get(2), (system_us / 1_000_000).cast_unsigned())?;
     if node.replica.are_stamps_ahead() {
         let level =
             node.replica.feature_level.check(FeatureLevel::V0_3, "replication|accept-clock");
