@@ -111,6 +111,48 @@ defects! {
     /// A merge keeps the elements of a deleted document that were written concurrently with the
     /// delete.
     OrphansKept,
+    /// A merged write is taken to have observed only the records that all replicas have.
+    ObservesNothing,
+    /// A merged write is taken to have observed all records that the receiver has.
+    ObservesAll,
+    /// A record is merged before the records that its writer had observed.
+    CausalOrderIgnored,
+    /// A merge adds a writer's running total of increments to its earlier total.
+    IncrementsCountedTwice,
+    /// A link between regions resumes after the receiver's position.
+    ResumesTooLate,
+    /// A state transfer claims the writes that were made while it ran.
+    TransferClaimsItsEnd,
+    /// A region numbers its records as before, although it may have lost some.
+    OriginReused,
+    /// A read barrier is answered before the records that precede it are sent.
+    BarrierAnsweredEarly,
+    /// A replica acknowledges a message before it has merged its records.
+    AckBeforeMerge,
+    /// A replica acknowledges merged records before its log has them.
+    AckBeforeLog,
+    /// A quorum write skips its read barrier.
+    WriteSkipsBarrier,
+    /// A quorum read skips its read barrier.
+    ReadSkipsBarrier,
+    /// Other nodes stand in for unreachable replicas, although `sloppy` is off.
+    HintsCount,
+    /// The quorums of a moving shard do not grow.
+    SurplusIgnored,
+    /// A replica uses read leases that its peers have refused.
+    LeaseNotGranted,
+    /// A reply shows merged records before the holders of read leases have them.
+    LeaseIgnoresMerged,
+    /// An expiry is replicated as a plain delete, which no renewal reverses.
+    ExpiryIsFinal,
+    /// A node's time follows every step of its system clock at once.
+    ClockStepFollowed,
+    /// A node deletes expired keys while its time is unchecked.
+    ExpiryNotHeld,
+    /// Timestamps in the future are not paced after the time has been corrected.
+    StampsNotPaced,
+    /// A follower's data looks fresher after its time has moved back.
+    StalenessNotShifted,
     /// The changes feed delivers records that are written but not committed.
     FeedReadsUncommitted,
     /// The handler of HSET panics. The worker catches the panic and replies with an error.

@@ -13,6 +13,7 @@ mod samples;
 mod tests;
 
 use crate::NodeId;
+use crate::defect::{Defect, is_planted};
 use crate::hlc::paced_ms;
 pub use samples::ClockReport;
 use samples::{Reading, Sample, Samples};
@@ -271,7 +272,9 @@ impl Timekeeper {
         if self.samples.iter().any(|peer| !peer.system.agrees_with(self.system_offset_us)) {
             self.is_system_refuted = true;
         }
-        if (NOISE_US..=FOLLOW_US).contains(&(self.system_offset_us - self.offset_us).abs()) {
+        let is_near =
+            (NOISE_US..=FOLLOW_US).contains(&(self.system_offset_us - self.offset_us).abs());
+        if is_near || is_planted(Defect::ClockStepFollowed) {
             self.offset_us = self.system_offset_us;
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{RebalanceAction, RebalanceView, majority};
 use trefoil_store::Keyspace;
@@ -64,7 +65,9 @@ impl Regions {
             holdings,
             is_clear: merger.unowned_keys.are_gone(),
             up: &map.others().filter(|peer| self.link(*peer).is_up).collect(),
-            away: replica.settings.replication.sloppy.load(Relaxed).then_some(&away),
+            away: (replica.settings.replication.sloppy.load(Relaxed)
+                || is_planted(Defect::HintsCount))
+            .then_some(&away),
             has_caught_up: &|peer, records| {
                 let shards = records.ends().map(|end| end.origin.shard()).collect();
                 merger.stability.has_caught_up(peer, map, records, &held.within(shards))

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, FeatureLevel, Identity, RegionId};
 use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, Subscription};
 use trefoil_store::crdt::clock_to_bytes;
@@ -192,6 +193,14 @@ impl InboundStream {
             Some((fence, Message::RecordBatch(message))) => {
                 let header = RecordBatch { bytes: &[], ..message };
                 let records = self.on_message(&rx.replica, &message, now)?;
+                if is_planted(Defect::AckBeforeMerge) {
+                    regions_of(&rx.replica).on_delivered(
+                        &rx.replica,
+                        &self.delivery,
+                        fence.epoch,
+                        &header,
+                    );
+                }
                 let mut rest = &records[..];
                 let outcome = self.merge(&rx.replica, &mut rest, now)?;
                 if outcome == Delivery::All {
@@ -340,6 +349,9 @@ impl InboundStream {
 
     fn on_tick<H: ReceiverHost>(&mut self, rx: &mut Receiving<H>, now: Now) -> Result<(), End> {
         rx.tick(now);
+        if cfg!(debug_assertions) {
+            self.delivery.validate();
+        }
         self.comparer.on_tick(&rx.replica, rx.regions(), now.uptime_us / 1_000);
         // This advances a running REPLICATION VERIFY.
         if let Some(stripes) =

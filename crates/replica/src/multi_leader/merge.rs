@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Dot, RegionId, Shards};
+use trefoil_clock::defect::{Defect, planted};
+use trefoil_clock::{Dot, RegionId, Shards, VersionVector};
 use trefoil_config::event_classes;
 use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict};
 use trefoil_store::Keyspace;
@@ -94,7 +95,9 @@ impl Merger {
         let (keyspace, peer) = (&replica.keyspace, link.peer);
         match *note {
             Note::Merged { dot, clock, effects } => {
-                let record = Foreign { dot, clock: link.on_record(dot, clock)?, effects };
+                let clock = link.on_record(dot, clock)?;
+                let defective = defective_context(keyspace, dot, clock);
+                let record = Foreign { dot, clock: defective.as_ref().unwrap_or(clock), effects };
                 if !effects.is_empty() {
                     match self.deliver_record(replica, regions, peer, &record)? {
                         Delivery::More => {}
@@ -349,6 +352,32 @@ impl Merger {
             replica.host.on_arrivals(std::mem::take(&mut self.writer.arrivals));
         }
     }
+}
+
+/// The causal context that a planted defect gives to a record, if there is such a defect.
+#[inline]
+fn defective_context(
+    keyspace: &Keyspace,
+    dot: Dot,
+    context: &VersionVector,
+) -> Option<VersionVector> {
+    let shards = Shards::COMMON.with(dot.origin.shard().into());
+    let mut defective = match planted()? {
+        Defect::ObservesNothing => keyspace.held_by_all(shards),
+        Defect::ObservesAll => {
+            let mut all = keyspace.clock_within(shards);
+            all.join(context);
+            all
+        }
+        Defect::CausalOrderIgnored => {
+            let mut arrived = context.clone();
+            arrived.meet(&keyspace.clock(), Shards::ALL);
+            arrived
+        }
+        _ => return None,
+    };
+    defective.advance(dot);
+    Some(defective)
 }
 
 /// Whether CLIENT PAUSE, a handover or an expired leader lease forbids writing.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn, Origin, Shards};
 use trefoil_config::region_map::Participation;
 use trefoil_replication::leaderless::ExpiryGate;
@@ -65,6 +66,10 @@ impl Regions {
         merger.tick_at_ms = wall_ms + TICK_MS;
         merger.writer.now_ms = wall_ms;
         let origin = Origin::of_region(map.own(), replica.replication.epoch());
+        let origin = match is_planted(Defect::OriginReused) {
+            true if report.origin.region() == map.own() => report.origin,
+            _ => origin,
+        };
         merger.log_progress(keyspace, RegionProgress { origin, ..report });
         let first = log_leadership_start(keyspace, &mut merger.writer);
         merger.stability.on_epoch_start(first);

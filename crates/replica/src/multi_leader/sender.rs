@@ -1,9 +1,11 @@
 //! The WAL sender: reads the log for one peer, and falls back to a state transfer.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 
 use thiserror::Error;
-use trefoil_clock::{Hlc, Lsn, Shards, VersionVector};
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{Dot, Hlc, Lsn, Shards, VersionVector};
 use trefoil_log::{Disk, TailError, TailReader, WrittenEnd};
 use trefoil_replication::multi_leader::{LogFilter, Refusal, SenderView, TransferPlan};
 use trefoil_store::crdt::clock_of_bytes;
@@ -74,7 +76,7 @@ impl<D: Disk> WalSender<D> {
         disk: D,
         listen: &Subscribe<'_>,
     ) -> Result<WalSender<D>, Refusal> {
-        let theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
+        let mut theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
         let regions =
             replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
         let (map, peer) = (regions.map(), listen.region);
@@ -88,6 +90,13 @@ impl<D: Disk> WalSender<D> {
             is_state_smaller: is_state_smaller(replica, &theirs, shards.without(takes)),
         };
         let transfer = view.on_subscribe(listen, &theirs)?;
+        if is_planted(Defect::ResumesTooLate) {
+            for end in theirs.clone().ends().filter(|end| end.origin.region() == map.own()) {
+                theirs.advance(Dot { stamp: Hlc::from_millis(end.stamp.millis() + 100), ..end });
+            }
+        }
+        // A simulation has little data. Samples cannot be tiny, because most stripes are empty.
+        let shift = replica.replication.transfer_shift.load(Relaxed);
         let mut filter = LogFilter::new(listen.origin, listen.relays, theirs);
         filter.relay_retired(map.retired_in(listen.names));
         let mut sender = WalSender {
@@ -99,8 +108,8 @@ impl<D: Disk> WalSender<D> {
             began: None,
             has_more: true,
             state: None,
-            batch_len: BATCH_LEN,
-            skipped_min: SKIPPED_MIN,
+            batch_len: BATCH_LEN >> shift.min(2),
+            skipped_min: (SKIPPED_MIN >> shift).max(1),
             needed: None,
             report_when_gone: None,
             compared: VecDeque::new(),
@@ -109,14 +118,6 @@ impl<D: Disk> WalSender<D> {
             sender.begin_transfer(replica, plan);
         }
         Ok(sender)
-    }
-
-    /// For simulations: samples state in steps of `bytes`, and skips even the shortest runs.
-    #[must_use]
-    pub fn in_steps_of(mut self, bytes: usize) -> WalSender<D> {
-        (self.batch_len, self.skipped_min) = (bytes, 1);
-        self.state.iter_mut().for_each(|state| state.batch_len = bytes);
-        self
     }
 
     /// Appends the next records, state or digests to `out`.
@@ -130,6 +131,9 @@ impl<D: Disk> WalSender<D> {
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
         self.poll_stream(replica, bounds, out)?;
+        if cfg!(debug_assertions) {
+            self.filter.validate();
+        }
         let regions =
             replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
         while let Some(&(table, stripe)) = self.compared.front() {
@@ -354,11 +358,6 @@ impl<D: Disk> WalSender<D> {
     #[must_use]
     pub fn needed(&self) -> Option<Lsn> {
         self.needed
-    }
-
-    /// Panics if an invariant of the log filter does not hold.
-    pub fn validate(&self) {
-        self.filter.validate();
     }
 }
 

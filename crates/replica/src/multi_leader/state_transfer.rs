@@ -3,6 +3,7 @@
 //! Stripes are sampled beside commands. A sample is sent only once no failover can lose its writes,
 //! because the receiver could not return them as records.
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards, VersionVector};
 use trefoil_replication::multi_leader::TransferPlan;
 use trefoil_store::crdt::{Handler, clock_to_bytes};
@@ -24,7 +25,7 @@ pub(super) struct StateTransfer {
     /// A sample, and the newest record that it may include.
     sampled: Option<(Lsn, Vec<u8>)>,
     /// The target size of a sample in bytes.
-    pub(super) batch_len: usize,
+    batch_len: usize,
 }
 
 /// The result of one step.
@@ -69,6 +70,9 @@ impl StateTransfer {
         }
         if let Some(Handler { set_by: Some(dot), name, source, .. }) = replica.keyspace.handler() {
             Note::Handler { dot, name: &name, source: &source }.encode(out);
+        }
+        if is_planted(Defect::TransferClaimsItsEnd) {
+            self.clock = replica.keyspace.clock_within(self.shards);
         }
         Note::Holds { clock: &clock_to_bytes(&self.clock) }.encode(out);
         Sent::All

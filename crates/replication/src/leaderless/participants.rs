@@ -6,6 +6,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{RegionId, ShardId, Shards};
 
 use super::level::{LOCAL, Quorums, majority};
@@ -82,6 +83,7 @@ impl Watermarks {
         match replicas {
             0 | 1 => 0,
             _ if replicas == usize::from(LOCAL) => majority(self.in_zone(shard)) - 1,
+            _ if is_planted(Defect::SurplusIgnored) => replicas - 1,
             _ => replicas - 1 + self.surplus(shard),
         }
     }

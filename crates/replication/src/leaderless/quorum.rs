@@ -14,6 +14,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
 use trefoil_wire::peer::RecordBatch;
@@ -475,6 +476,8 @@ impl Quorum {
     pub fn respond(&mut self, id: RegionId, sent: Lsn, logged: Lsn) -> Header {
         let Some(peer) = self.peers.get_mut(&id) else { return Header::default() };
         let link = &mut peer.link;
+        let logged = if is_planted(Defect::AckBeforeLog) { Lsn(u64::MAX) } else { logged };
+        let sent = if is_planted(Defect::BarrierAnsweredEarly) { Lsn(u64::MAX) } else { sent };
         while let Some((at, _)) = link.merged.pop_front_if(|(_, local)| *local <= logged) {
             link.acknowledged = at;
         }

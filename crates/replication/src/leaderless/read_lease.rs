@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, RegionId, SHARDS, ShardId, Shards};
 use trefoil_store::crdt::LastWrites;
 
@@ -168,6 +169,7 @@ impl LeaseRequests {
         };
         let Request { at_ms, wants, .. } = self.sent[at];
         let wants = marks.servable(wants);
+        let leases = if is_planted(Defect::LeaseNotGranted) { wants } else { leases };
         marks.leases.held_until.raise(wants.among(leases), at_ms.saturating_add(HOLD_MS));
         for shard in wants.iter() {
             let backoff = self.backoff.entry(shard).or_default();
@@ -278,6 +280,9 @@ impl Watermarks {
 
     /// The LSN of the newest write to `shard` that the leaseholder did not make itself.
     fn owed(&self, to: &PeerMarks, shard: ShardId, written: &LastWrites) -> u64 {
+        if is_planted(Defect::LeaseIgnoresMerged) {
+            return written.of(shard).0;
+        }
         let others = self.peers().filter(|marks| marks.id != to.id);
         let about = Shards::COMMON.with(shard.into());
         let authored = others.flat_map(|marks| marks.leases.authored.of(about));

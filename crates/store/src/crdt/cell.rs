@@ -6,6 +6,7 @@
 //! Observed-Reset Embeddable Replicated Counter", 2022). Consecutive increments from one origin are
 //! summed in a [`CounterRun`], so a hot counter stays small.
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::terms::{is_fenced, newest_term};
@@ -309,6 +310,12 @@ impl Cell {
         }
         for sum in &incoming.sums {
             match parts.sums.binary_search_by_key(&sum.first, |own| own.first) {
+                Ok(_) if is_planted(Defect::IncrementsCountedTwice) => {
+                    let first = sum.last_dot();
+                    if let Err(at) = parts.sums.binary_search_by_key(&first, |own| own.first) {
+                        parts.sums.insert(at, CounterRun { first, ..*sum });
+                    }
+                }
                 Ok(at) => parts.sums[at].join(sum),
                 // The run was stable and has been compacted here.
                 Err(_) if clocks.own.covers(sum.first) => {}

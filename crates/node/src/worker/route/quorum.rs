@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
@@ -126,7 +127,8 @@ impl Router<'_> {
         if is_write {
             regions.quorum.on_write(shards, steady_ms);
         }
-        if reads <= 1 {
+        let skips = if is_write { Defect::WriteSkipsBarrier } else { Defect::ReadSkipsBarrier };
+        if reads <= 1 || is_planted(skips) {
             return None;
         }
         if regions.quorum.is_leased(reads.into(), shards, steady_ms) {

@@ -1,6 +1,7 @@
 //! Records local writes in the CRDT metadata, and logs the details that other replicas need to
 //! merge them.
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Shards};
 
 use crate::collection::{Field, Placed, Score};
@@ -218,7 +219,7 @@ fn note_write(
     let KeyWrite { is_whole, is_expiry, .. } = write;
     let is_whole = is_whole && !is_narrow;
     let mut details = Vec::new();
-    if removal == Removal::Expiry {
+    if removal == Removal::Expiry && !is_planted(Defect::ExpiryIsFinal) {
         dots.expired.advance(dot);
         details.push((Place::Deadline, Scope::Expiry, Vec::new()));
     } else if removal == Removal::Emptied && dots.expired.ends().len() > 0 {
