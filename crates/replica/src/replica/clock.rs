@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClockInputs, ClockStatus, FeatureLevel};
 
 use super::Replica;
@@ -13,6 +14,7 @@ impl Replica {
     #[must_use]
     pub fn holds_expiry(&self) -> bool {
         self.clock.get().is_some_and(|clock| clock.holds_expiry())
+            && !is_planted(Defect::ExpiryNotHeld)
     }
 
     /// Whether writes are refused because peers would not merge their future timestamps.
@@ -48,7 +50,7 @@ impl Replica {
     }
 
     /// Steps the node's clock. The caller polls the clocks of `polled` peers.
-    pub fn step_clock(&self, polled: usize) {
+    pub(crate) fn step_clock(&self, polled: usize) {
         let Some(clock) = self.clock.get() else { return };
         let sequencer = self.keyspace.sequencer();
         let follows = self.replication.leader().is_some();
@@ -59,9 +61,14 @@ impl Replica {
             newest_stamp_ms: self.regions.as_ref().map(|_| sequencer.last().hlc.millis()),
             may_pace: self.feature_level.allows(FeatureLevel::V0_3),
         });
-        sequencer.pace_until(status.paced_until_ms);
+        if !is_planted(Defect::StampsNotPaced) {
+            sequencer.pace_until(status.paced_until_ms);
+        }
         if moved_ms != 0 {
             self.shift_pause(moved_ms);
+            if !is_planted(Defect::StalenessNotShifted) {
+                self.replication.on_time_moved(moved_ms);
+            }
         }
     }
 

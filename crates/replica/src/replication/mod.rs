@@ -366,6 +366,14 @@ impl Replication {
         self.on_change();
     }
 
+    /// The node's time has moved, which must not make the data look fresher.
+    pub(crate) fn on_time_moved(&self, moved_ms: i64) {
+        // A move forward is ignored: a concurrent update may already have used the new time.
+        let shift = |ms: u64| Some(ms.saturating_add_signed(moved_ms.min(0)));
+        _ = self.fresh_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, shift);
+        self.on_change();
+    }
+
     /// The record before the first one that the log still holds.
     #[must_use]
     pub fn log_floor(&self) -> Lsn {
