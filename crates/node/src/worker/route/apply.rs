@@ -216,6 +216,11 @@ fn discard(session: &mut Session) {
 pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Target) -> Flow {
     let Target { node, home, kind } = target;
     let queue = if kind == Kind::End { session.take_queue() } else { None };
+    // Its queue lacks the refused commands, so the target would run only a part of it.
+    debug_assert!(
+        queue.as_ref().is_none_or(|it| !it.is_broken()),
+        "a failed transaction stays here"
+    );
     let request = ForwardedRequest {
         to: node,
         home,

@@ -99,7 +99,7 @@ impl Router<'_> {
             Kind::Watch if session.term().is_some() => {}
             Kind::Watch if is_following => return Some(Route::refuse(LOCAL_WATCH)),
             Kind::Watch => return Some(Route::refuse(WATCH)),
-            Kind::End if entry.is_exec() => {}
+            Kind::End if super::kind::needs_leader(session, entry) => {}
             _ => return None,
         }
         if is_following {

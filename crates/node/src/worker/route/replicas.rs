@@ -18,6 +18,7 @@ use trefoil_store::walk::shard_of_cursor;
 use trefoil_wire::Args;
 
 use super::follower::first_slot;
+use super::kind::needs_leader;
 use super::quorum::WATCH;
 use super::slots::{has_foreign_pattern, request_policy};
 use super::{Command, Kind, Route, Scope};
@@ -55,7 +56,8 @@ impl Router<'_> {
             _ if command.is_queued || self.executor.is_nested() => return local(None),
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
             Kind::Read | Kind::Write | Kind::Scan => (shards_of(entry, args), false),
-            Kind::End if command.is_exec() => shards_of_queue(session),
+            // A transaction that has failed aborts here.
+            Kind::End if needs_leader(session, entry) => shards_of_queue(session),
             Kind::Watch if term.is_some() => (shards_of(entry, args), false),
             Kind::Watch => return Route::refuse(WATCH),
             _ => return local(None),

@@ -150,3 +150,18 @@ fn a_node_that_has_lost_only_the_primary_relays_and_does_not_depose_it() {
     replies.sort();
     assert_eq!(replies, ["Null", "OK"]);
 }
+
+#[test]
+fn a_failed_transaction_is_not_forwarded() {
+    // Some nodes are followers, or are not replicas of the key.
+    for (topology, members, hosts) in [(Topology::Regions, 2, 6), (Topology::Leaderless, 4, 4)] {
+        let mut script = Script::with_members(topology, members);
+        for host in 0..hosts {
+            let mut connection = script.send_with_quorums(host, "MULTI");
+            connection.send(&["SET key value", "SET key", "EXEC", "EXISTS key"].map(words));
+            let [.., exec, exists] = [(); 5].map(|()| script.reply(5_000, &mut connection));
+            assert!(exec.starts_with("EXECABORT"), "n{host}: {exec}");
+            assert_eq!(exists, "Integer(0)");
+        }
+    }
+}
