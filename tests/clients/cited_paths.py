@@ -3,7 +3,7 @@
 | Citation | Must exist |
 |---|---|
 | `crates/log/src/frame.rs`, also inside a command or a code block | From the root, or from a crate's folder |
-| `frame.rs`, `src/regions`, and other paths of source files | As the end of some path |
+| `frame.rs`, `src/world`, and other paths of source files | As the end of some path |
 | A path in a table row that starts with a crate's name | In that crate's `src` |
 | `log::frame`, `node::session::{clock, freshness}`, `Txn::put` | As a module or an item |
 

@@ -10,7 +10,7 @@ use trefoil_log::{BootId, FaultDisk, FaultPlan};
 use trefoil_replica::recovery::{Report, StartError};
 
 use crate::life::{Life, Setting, WORKERS};
-use crate::model::{Model, State, Transaction};
+use crate::model::{Model, Transaction, difference};
 use crate::panics;
 use crate::rng::Rng;
 
@@ -210,8 +210,6 @@ impl World {
             fsync: self.fsync,
             boot: Some(BootId::of(Some(&self.power_failures.to_string()))),
             now_ms: &self.now_ms,
-            region: None,
-            forgets_epochs: false,
         };
         Life::begin(&self.disk, setting, &mut self.rng)
     }
@@ -380,20 +378,4 @@ impl World {
     fn now(&self) -> u64 {
         self.now_ms.load(Relaxed)
     }
-}
-
-/// The first difference between two states.
-fn difference(expected: &State, found: &State) -> Option<String> {
-    for (db, (expected, found)) in expected.iter().zip(found).enumerate() {
-        for key in expected.keys().chain(found.keys()) {
-            let (wanted, got) = (expected.get(key), found.get(key));
-            if wanted != got {
-                return Some(format!(
-                    "key {} of database {db} should be {wanted:?}, is {got:?}",
-                    String::from_utf8_lossy(key),
-                ));
-            }
-        }
-    }
-    None
 }

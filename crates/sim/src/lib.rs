@@ -4,7 +4,6 @@
 //!   operator. PITFALLS.md says which known pitfall is tested where.
 //! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits,
 //!   compared with a model after every restart.
-//! * [`regions`]: a unit model of merging, on hand-driven nodes.
 //! * [`scale`]: the load of the control plane in a large, idle cluster.
 
 #![forbid(unsafe_code)]
@@ -15,7 +14,6 @@ mod invariants;
 mod life;
 mod model;
 mod panics;
-pub mod regions;
 mod rng;
 mod scenario;
 mod world;

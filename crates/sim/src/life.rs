@@ -2,13 +2,12 @@
 //! driver and its snapshots.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use trefoil_clock::{Hlc, Lsn, NodeId, Shards};
-use trefoil_config::region_map::RegionMap;
-use trefoil_config::settings::{Fsync, QUORUM, Settings};
+use trefoil_clock::{Hlc, Lsn, NodeId};
+use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{BootId, ClusterId, FaultDisk, Identity, WriterOptions};
 use trefoil_node::mail::{Mail, Post};
 use trefoil_node::node::Node;
@@ -16,37 +15,17 @@ use trefoil_replica::data_dir::stream;
 use trefoil_replica::recovery::{Loaded, Report, StartError, StartOptions, load_into};
 use trefoil_replica::snapshot::{Snapshot, Step};
 use trefoil_replica::wal::{LogDriver, LogFailure, LogHealth, LogQueue, Turn};
-use trefoil_store::crdt::{Resolver, Siblings, Write};
 use trefoil_store::expiry::{ExpiryCursor, expire_step};
 use trefoil_store::record::{Effect, LogBatch};
-use trefoil_store::txn::{StripeId, Txn, Writer, set_handler};
-use trefoil_store::walk::each_key;
-use trefoil_store::{KeyHasher, Keyspace, Kind, Sequencer};
+use trefoil_store::txn::{StripeId, Txn, Writer};
+use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
-use crate::data::{Lengths, Line, Shown, draw};
+use crate::data::{Line, Shown, contents, draw_line};
 use crate::model::{Change, DBS, State, Transaction};
 use crate::rng::Rng;
 
 /// The number of workers. Their records interleave in the log.
 pub(crate) const WORKERS: usize = 2;
-/// The number of keys of each type.
-const KEYS_OF_KIND: u64 = 5;
-
-/// A node's place in a deployment with several regions.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Place {
-    pub(crate) own: u32,
-    /// The number of regions, including a removed one.
-    pub(crate) count: u32,
-    /// The region that was removed and no longer writes.
-    pub(crate) gone: Option<u32>,
-    /// The replication factor. `None` means that every region has every key.
-    pub(crate) copies: Option<usize>,
-    /// This region joins a deployment that is already running.
-    pub(crate) joins: bool,
-    /// Sloppy quorums: other nodes stand in for unreachable replicas.
-    pub(crate) sloppy: bool,
-}
 
 /// How a node is set up.
 #[derive(Clone, Copy)]
@@ -56,21 +35,6 @@ pub(crate) struct Setting<'s> {
     pub(crate) boot: Option<BootId>,
     /// The node's simulated clock, in milliseconds.
     pub(crate) now_ms: &'s Arc<AtomicU64>,
-    /// The node's region, if several regions accept writes.
-    pub(crate) region: Option<Place>,
-    /// A deliberate defect: the node stays in its first epoch even if it has lost records.
-    pub(crate) forgets_epochs: bool,
-}
-
-/// A conflict handler that picks the value with the greatest length modulo its parameter, so that
-/// different handlers pick different values.
-struct Handler(usize);
-
-impl Resolver for Handler {
-    fn decide(&self, siblings: &Siblings<'_>) -> Option<Vec<u8>> {
-        let by_length = |write: &&Write| (write.value.len() % self.0, write.value.clone());
-        siblings.writes.iter().max_by_key(by_length).map(|write| write.value.to_vec())
-    }
 }
 
 struct NoPost;
@@ -91,40 +55,14 @@ pub(crate) struct Life {
     lost: bool,
 }
 
-/// Stores a region's settings, and prepares its keyspace for merging.
-fn configure_region(keyspace: Keyspace, settings: &Settings, place: Place) -> Keyspace {
-    let Place { own, count, gone, copies, joins, sloppy } = place;
-    let names = (0..count).map(|region| match gone == Some(region) {
-        true => format!("r{region}="),
-        false => format!("r{region}=host:{}", region + 1),
-    });
-    let set = |text: &RwLock<Vec<u8>>, value: String| {
-        *text.write().unwrap_or_else(PoisonError::into_inner) = value.into_bytes();
-    };
-    set(&settings.replication.region, format!("r{own}"));
-    set(&settings.replication.regions, names.collect::<Vec<_>>().join(","));
-    settings.replication.write_quorum.store(QUORUM, Relaxed);
-    let word = copies.map_or(0, |copies| copies as u8 - 1);
-    settings.replication.copies.store(word, Relaxed);
-    settings.replication.region_joins.store(joins, Relaxed);
-    settings.replication.sloppy.store(sloppy, Relaxed);
-    let map = RegionMap::configured(&settings.replication).expect("it fits");
-    let keyspace = map.expect("there are several").prepare(keyspace);
-    keyspace.with_handlers(Box::new(|source| Arc::new(Handler(source.len()))))
-}
-
 impl Life {
     /// Starts a node by recovering from `disk`.
     pub(crate) fn begin(
         disk: &FaultDisk,
-        Setting { fsync, boot, now_ms, region, forgets_epochs }: Setting<'_>,
+        Setting { fsync, boot, now_ms }: Setting<'_>,
         rng: &mut Rng,
     ) -> Result<(Life, Report), StartError> {
-        let number = region.map_or(0, |place| place.own);
-        let identity = Identity {
-            node: NodeId(7 + u128::from(number)),
-            cluster: ClusterId(8 + u128::from(number)),
-        };
+        let identity = Identity { node: NodeId(7), cluster: ClusterId(8) };
         let log = WriterOptions {
             segment_bytes: 2_048 << rng.below(4),
             buffer_bytes: 1_024 << rng.below(6),
@@ -138,20 +76,12 @@ impl Life {
         let keyspace = Keyspace::new(hasher, sequencer, options.tallies);
         let settings = Settings::default();
         settings.fsync.store(fsync as u8, Relaxed);
-        let keyspace = match region {
-            None => keyspace,
-            Some(place) => configure_region(keyspace, &settings, place),
-        };
         let mut loaded = load_into(&keyspace, disk.clone(), &options)?;
         loaded.lead()?;
         let Loaded { writer, report } = loaded;
         let queue = Arc::new(LogQueue::new(fsync, writer.appended(stream())));
         let (epoch, post) = (report.epoch, Arc::new(NoPost));
-        let mut epochs = report.epochs.clone();
-        if forgets_epochs && let Some(second) = epochs.entries().get(1) {
-            epochs.cut(Lsn(second.first_lsn.0 - 1));
-        }
-        let place = (identity, epochs);
+        let place = (identity, report.epochs.clone());
         trefoil_admin::install_commands();
         let node = Node::new(keyspace, Arc::clone(&queue), place, WORKERS, settings, post);
         node.replica.lead_alone();
@@ -174,17 +104,7 @@ impl Life {
 
     /// Returns the contents of all databases.
     pub(crate) fn contents(&self) -> State {
-        let mut state = State::default();
-        let keyspace = &self.node.replica.keyspace;
-        // This writer's clock is at zero, so it treats nothing as expired.
-        let reader = Writer::new(0, 1);
-        for (db, held) in state.iter_mut().enumerate() {
-            let mut keys = Vec::new();
-            each_key(keyspace, &reader, db as u8, Shards::ALL, |met| keys.push(met.key.to_vec()));
-            let show = |key: Vec<u8>| Shown::of(keyspace, db as u8, &key).map(|shown| (key, shown));
-            held.extend(keys.into_iter().filter_map(show));
-        }
-        state
+        contents(&self.node.replica.keyspace)
     }
 
     /// The last LSN that was assigned.
@@ -197,30 +117,8 @@ impl Life {
         self.node.replica.log.health() != LogHealth::Writing
     }
 
-    /// Empties a database.
-    pub(crate) fn flush(&mut self, now_ms: u64, db: u8) {
-        let writer = &mut self.writers[0];
-        writer.now_ms = now_ms;
-        let mut txn = Txn::exclusive(&self.node.replica.keyspace, writer, db);
-        txn.flush(db);
-        txn.commit();
-    }
-
-    /// Installs the handler that resolves concurrent writes from several regions.
-    pub(crate) fn set_handler(&mut self, now_ms: u64, source: &[u8]) {
-        let writer = &mut self.writers[0];
-        writer.now_ms = now_ms;
-        set_handler(&self.node.replica.keyspace, writer, (b"handler", source), None);
-    }
-
     /// Runs commands in one transaction on a random worker. Returns its LSN if it wrote a record.
-    pub(crate) fn run(
-        &mut self,
-        now_ms: u64,
-        db: u8,
-        lines: &[Line],
-        rng: &mut Rng,
-    ) -> Option<Lsn> {
+    fn run(&mut self, now_ms: u64, db: u8, lines: &[Line], rng: &mut Rng) -> Option<Lsn> {
         let writer = &mut self.writers[rng.below(WORKERS as u64) as usize];
         writer.now_ms = now_ms;
         let keyspace = &self.node.replica.keyspace;
@@ -230,16 +128,6 @@ impl Life {
         let mut txn = Txn::several(keyspace, writer, db, &mut stripes);
         lines.iter().for_each(|line| line.run(&mut txn, db));
         txn.commit().written
-    }
-
-    /// The text of a document, or `None` if the key does not exist.
-    pub(crate) fn text(&mut self, now_ms: u64, db: u8, name: &str) -> Option<String> {
-        let (keyspace, writer) = (&self.node.replica.keyspace, &mut self.writers[0]);
-        writer.now_ms = now_ms;
-        let mut txn = Txn::single(keyspace, writer, db, &keyspace.key(name.as_bytes()));
-        let text = Line::new(format!("DOC.GET {name}")).read(&mut txn, db);
-        txn.commit();
-        text.unwrap_or_else(|error| panic!("the document {name} is unreadable: {error:?}"))
     }
 
     /// Runs a random transaction on a random worker. Returns its LSN if it wrote a record, and the
@@ -259,7 +147,8 @@ impl Life {
             };
             return (txn.commit().written, vec![change]);
         }
-        let lines: Vec<Line> = (0..1 + rng.below(3)).map(|_| line(now_ms, rng)).collect();
+        let lines: Vec<Line> =
+            (0..1 + rng.below(3)).map(|_| Line::new(draw_line(now_ms, rng))).collect();
         let keys: BTreeSet<Vec<u8>> = lines.iter().flat_map(Line::keys).collect();
         let written = self.run(now_ms, db, &lines, rng);
         (written, keys.into_iter().map(|key| self.became(db, key)).collect())
@@ -372,26 +261,4 @@ impl Life {
     pub(crate) fn progress(&self) -> (Lsn, Lsn) {
         (self.node.replica.log.appended(), self.node.replica.log.durable())
     }
-}
-
-/// A random command, mostly on one key.
-pub(crate) fn line(now_ms: u64, rng: &mut Rng) -> Line {
-    let kinds: Vec<_> = crate::invariants::typed_keys().collect();
-    let (kind, name) = kinds[rng.below(kinds.len() as u64) as usize];
-    let (a, b) = (rng.below(KEYS_OF_KIND), rng.below(KEYS_OF_KIND));
-    if !rng.one_in(8) {
-        return Line::new(draw(kind, &format!("{name}:{a}"), now_ms, Lengths::Any, rng));
-    }
-    Line::new(match (kind, rng.below(4)) {
-        (_, 0) => format!("RENAME {name}:{a} {name}:{b}"),
-        (_, 1) => format!("COPY {name}:{a} {name}:{b} REPLACE"),
-        (Kind::List, _) => format!("LMOVE list:{a} list:{b} RIGHT LEFT"),
-        (Kind::Set, 2) => format!("SMOVE set:{a} set:{b} {}", rng.below(6)),
-        (Kind::Set, _) => format!("SUNIONSTORE set:{a} set:{a} set:{b}"),
-        (Kind::SortedSet, 2) => format!("ZUNIONSTORE sorted:{a} 2 set:{b} sorted:{b}"),
-        (Kind::SortedSet, _) => format!("ZRANGESTORE sorted:{a} sorted:{b} 0 3"),
-        (Kind::String | Kind::Hash | Kind::Other(_), _) => {
-            format!("MSET string:{a} {b} string:{b} {a}")
-        }
-    })
 }

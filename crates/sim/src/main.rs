@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use trefoil_check::linearizable::{Limits, check};
 use trefoil_clock::defect::Defect;
-use trefoil_sim::durability::{self, Failure, Sabotage};
-use trefoil_sim::{Coverage, Keep, Topology, regions, scale};
+use trefoil_sim::durability::{self, Sabotage};
+use trefoil_sim::{Coverage, Keep, Topology, scale};
 
 /// The simulated time that `--scale` measures. It includes one of the Raft leader's periodic
 /// commits.
@@ -67,14 +67,11 @@ enum Mode {
     Sharded,
     /// One node on a disk that loses unsynced writes.
     Durability,
-    /// Regions of several nodes, with live membership.
+    /// Regions of one or several nodes, whose members change.
     Regions,
-    /// A leaderless cluster with live membership.
+    /// A leaderless cluster whose members change.
     #[value(alias = "races")]
     Leaderless,
-    /// A model of the merging of all data types between two to nine replicas.
-    #[value(alias = "quorums")]
-    Merges,
 }
 
 /// The progress of all threads.
@@ -148,16 +145,17 @@ fn sweep(options: &Options, totals: &Mutex<Totals>, started: Instant) {
 }
 
 fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
-    let model = |failure: Option<Failure>| (failure.map(|it| it.what), Coverage::default());
     let topology = match options.mode {
         Mode::Cluster => Topology::Managed,
         Mode::Zones => Topology::Zones,
         Mode::Replicaof => Topology::Manual,
         Mode::Sharded => Topology::Sharded,
-        Mode::Durability => return model(durability::run(seed, Sabotage::Nothing).err()),
+        Mode::Durability => {
+            let failure = durability::run(seed, Sabotage::Nothing).err();
+            return (failure.map(|it| it.what), Coverage::default());
+        }
         Mode::Regions => Topology::Regions,
         Mode::Leaderless => Topology::Leaderless,
-        Mode::Merges => return model(regions::run(seed, regions::Defect::None).err()),
     };
     let outcome = trefoil_sim::run(
         topology,

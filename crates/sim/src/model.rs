@@ -85,3 +85,19 @@ fn apply(state: &mut State, change: &Change) {
         Change::Swap => state.swap(0, 1),
     }
 }
+
+/// The first difference between two states.
+pub(crate) fn difference(expected: &State, found: &State) -> Option<String> {
+    for (db, (expected, found)) in expected.iter().zip(found).enumerate() {
+        for key in expected.keys().chain(found.keys()) {
+            let (wanted, got) = (expected.get(key), found.get(key));
+            if wanted != got {
+                return Some(format!(
+                    "key {} of database {db} should be {wanted:?}, is {got:?}",
+                    String::from_utf8_lossy(key),
+                ));
+            }
+        }
+    }
+    None
+}

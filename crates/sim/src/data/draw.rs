@@ -8,8 +8,10 @@ use crate::rng::Rng;
 /// The number of distinct element, field and member names. It is small, so that commands often
 /// touch the same ones.
 const ELEMENTS: u64 = 12;
+/// The number of keys of each type that [`draw_line`] uses.
+const KEYS_OF_KIND: u64 = 5;
 /// A deadline beyond the end of every run.
-const FAR_MS: u64 = 1 << 40;
+const FAR_MS: u64 = 1 << 41;
 
 /// How long values may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +21,28 @@ pub(crate) enum Lengths {
     /// Some values are long enough that collections become trees and strings are shared with
     /// snapshots.
     Any,
+}
+
+/// A random command, mostly on one key.
+pub(crate) fn draw_line(now_ms: u64, rng: &mut Rng) -> String {
+    let kinds: Vec<_> = crate::invariants::typed_keys().collect();
+    let (kind, name) = kinds[rng.below(kinds.len() as u64) as usize];
+    let (a, b) = (rng.below(KEYS_OF_KIND), rng.below(KEYS_OF_KIND));
+    if !rng.one_in(8) {
+        return draw(kind, &format!("{name}:{a}"), now_ms, Lengths::Any, rng);
+    }
+    match (kind, rng.below(4)) {
+        (_, 0) => format!("RENAME {name}:{a} {name}:{b}"),
+        (_, 1) => format!("COPY {name}:{a} {name}:{b} REPLACE"),
+        (Kind::List, _) => format!("LMOVE list:{a} list:{b} RIGHT LEFT"),
+        (Kind::Set, 2) => format!("SMOVE set:{a} set:{b} {}", rng.below(6)),
+        (Kind::Set, _) => format!("SUNIONSTORE set:{a} set:{a} set:{b}"),
+        (Kind::SortedSet, 2) => format!("ZUNIONSTORE sorted:{a} 2 set:{b} sorted:{b}"),
+        (Kind::SortedSet, _) => format!("ZRANGESTORE sorted:{a} sorted:{b} 0 3"),
+        (Kind::String | Kind::Hash | Kind::Other(_), _) => {
+            format!("MSET string:{a} {b} string:{b} {a}")
+        }
+    }
 }
 
 /// A command on a key of this kind, or a script that runs several.

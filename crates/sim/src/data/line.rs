@@ -3,7 +3,8 @@
 use std::fmt;
 
 use trefoil_commands::{Call, Command, CommandError, DataHandler, Hold, families};
-use trefoil_store::txn::Txn;
+use trefoil_store::Keyspace;
+use trefoil_store::txn::{Txn, Writer};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use trefoil_wire::{Args, Span};
 
@@ -53,7 +54,7 @@ impl Line {
     }
 
     /// Runs a command that replies with a string. Returns `None` for a null.
-    pub(crate) fn read(&self, txn: &mut Txn<'_>, db: u8) -> Result<Option<String>, CommandError> {
+    fn read(&self, txn: &mut Txn<'_>, db: u8) -> Result<Option<String>, CommandError> {
         let (mut buf, mut reply) = (ReplyBuf::new(), Vec::new());
         run_handler(find(self.args()), self.args(), txn, db, &mut buf)?;
         while !buf.is_empty() {
@@ -65,6 +66,15 @@ impl Line {
         let body = reply.split_once("\r\n").and_then(|(_, body)| body.strip_suffix("\r\n"));
         Ok(body.map(str::to_owned))
     }
+}
+
+/// The text of a document in database 0, or `None` if the key does not exist.
+pub(crate) fn document_text(keyspace: &Keyspace, name: &str) -> Option<String> {
+    let mut writer = Writer::new(0, 1);
+    let mut txn = Txn::single(keyspace, &mut writer, 0, &keyspace.key(name.as_bytes()));
+    let text = Line::new(format!("DOC.GET {name}")).read(&mut txn, 0);
+    txn.commit();
+    text.unwrap_or_else(|error| panic!("the document {name} is unreadable: {error:?}"))
 }
 
 pub(super) fn find(args: Args<'_>) -> &'static Command<DataHandler> {

@@ -9,6 +9,6 @@ mod line;
 mod script;
 mod shown;
 
-pub(crate) use draw::{Lengths, draw};
-pub(crate) use line::Line;
-pub(crate) use shown::Shown;
+pub(crate) use draw::{Lengths, draw, draw_line};
+pub(crate) use line::{Line, document_text};
+pub(crate) use shown::{Shown, contents};

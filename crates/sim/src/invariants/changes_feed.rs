@@ -61,7 +61,14 @@ impl Mirror {
             };
             events = &events[length..];
             let fields: BTreeMap<_, _> = fields.iter().map(|(name, it)| (text(name), it)).collect();
-            summaries.push(self.apply_event(&fields));
+            // The merge workload's keys have a colon or another database, and are not mirrored.
+            let is_mirrored =
+                fields["db"].as_integer() != Some(1) && !text(fields["key"]).contains(':');
+            summaries.push(if is_mirrored {
+                self.apply_event(&fields)
+            } else {
+                "other".to_owned()
+            });
             coverage.note(match text(fields["cause"]) {
                 "snapshot" => "feed: snapshot events",
                 "sync" => "feed: sync events",

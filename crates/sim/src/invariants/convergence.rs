@@ -8,7 +8,7 @@ use super::state_is_history::typed_keys;
 use crate::data::Shown;
 
 /// Whether a node is one of a key's replicas, as far as the merging modes decide that.
-fn stores(node: &Node, name: &str) -> bool {
+pub(crate) fn stores(node: &Node, name: &str) -> bool {
     let shard = node.replica.keyspace.shard_of(node.replica.keyspace.key(name.as_bytes()).stripe());
     node.replica.regions.as_ref().is_none_or(|regions| regions.shards().includes(shard.into()))
 }

@@ -12,9 +12,9 @@ use crate::world::{Micros, SECOND};
 impl Checker {
     /// Whether a read that has just ended must show the writes up to `time`.
     pub(super) fn owes_freshness(&self, time: Micros, is_bounded: bool) -> bool {
-        // The simulated nodes have no timekeeper, so a step of the system clock reaches their
-        // timers.
-        let is_stepped = self.promises.clock_stepped_at.is_some_and(|at| at + 10 * SECOND > time);
+        // Without the timekeeper, a node does not notice a step of its system clock.
+        let is_stepped = self.promises.clock_stepped_at.is_some_and(|at| at + 10 * SECOND > time)
+            && !self.times.are_kept();
         // Without leases, a replaced leader cannot know that it is stale.
         let has_one_leader =
             self.promises.keeps_commits && self.leaders.stale_at.is_none_or(|at| at < time);

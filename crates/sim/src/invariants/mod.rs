@@ -19,6 +19,7 @@ mod honest_errors;
 mod honest_health;
 mod losses;
 mod lost_is_archived;
+mod merged;
 mod no_uncommitted_reads;
 mod observe;
 mod one_leader;
@@ -29,6 +30,7 @@ mod revocations;
 mod self_repair;
 mod sessions;
 mod state_is_history;
+mod time;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,11 +40,14 @@ use crate::world::{Coverage, Host, Micros, World};
 pub(crate) use changes_feed::{Mirror, client_keys};
 pub(crate) use conditional::{LEDGER, LOCK, QUEUE, Races};
 pub(crate) use convergence::diverged_key;
+#[cfg(test)]
+pub(crate) use convergence::stores;
 pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
 };
 pub(crate) use honest_errors::is_refusal;
 pub(crate) use honest_health::{alerts, status};
+pub(crate) use merged::{Act, RENEWED_MS, SET_MEMBERS, handler_source, merged_state, witness_key};
 pub(crate) use observe::group_of;
 pub(crate) use sessions::Session;
 pub(crate) use state_is_history::{digest, typed_keys};
@@ -55,6 +60,9 @@ pub(crate) struct Promises {
     pub(crate) is_sharded: bool,
     /// Several leaders merge their writes, so an element has no fixed place in its list.
     pub(crate) is_merging: bool,
+    /// Each member of a merging cluster is one node. Otherwise a deposed leader can look as if it
+    /// had lost data.
+    pub(crate) has_lone_members: bool,
     /// Reads and writes use majority quorums.
     pub(crate) has_quorums: bool,
     /// The members that have been removed while they were running.
@@ -89,7 +97,7 @@ pub(crate) struct Promises {
     pub(crate) restored: BTreeSet<NodeId>,
     /// When a node last ran below the newest feature level.
     pub(crate) below_level_at: Micros,
-    /// When a wall clock was last stepped.
+    /// When a node's time last jumped.
     pub(crate) clock_stepped_at: Option<Micros>,
 }
 
@@ -99,6 +107,8 @@ pub(crate) struct Checker {
     pub(crate) promises: Promises,
     pub(crate) history: History,
     pub(crate) races: Races,
+    pub(crate) times: time::Times,
+    merged: merged::Ledger,
     /// How many operations the checkers have checked, and how many of those they have excused.
     pub(crate) coverage: Coverage,
     nodes: Vec<observe::Observed>,
@@ -150,6 +160,7 @@ impl Checker {
         self.check_logged_survive(&lost, &survivors);
         self.check_archived(world, &lost);
         self.check_freshness(&lists);
+        self.check_merged(&leaders, &survivors);
         self.check_lock();
         self.check_ledger(&leaders);
         self.check_reported_losses(&survivors);

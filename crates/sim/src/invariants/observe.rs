@@ -114,6 +114,9 @@ impl Checker {
         if thread == Thread::Snapshots {
             self.check_scrub(world.now, host, &node);
         }
+        if thread == Thread::Clock {
+            self.check_time(world, host, &node);
+        }
         if !node.replica.feature_level.allows(FeatureLevel::SUPPORTED) {
             self.promises.below_level_at = world.now;
         }
@@ -205,6 +208,7 @@ impl Checker {
                 has_just_run || write.record == Some((epoch, before.next()))
             });
         }
+        self.observe_stamps(host, node, before > Lsn::ZERO && Thread::WORKERS.contains(&thread));
         let written = std::mem::replace(&mut self.epochs.entry(epoch).or_default().written, last);
         if last < written {
             self.fail("P9", format!("n{host} reuses the LSNs after {last} in epoch {}", epoch.0));

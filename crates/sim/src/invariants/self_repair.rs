@@ -71,6 +71,8 @@ impl Checker {
         let cannot_load = is_recovering || message.starts_with("this node's files are damaged");
         if message.starts_with("data mismatch") {
             self.fail("data mismatch", format!("n{host} says: {message}"));
+        } else if message.contains("has lost data that it had") && self.promises.has_lone_members {
+            self.fail("lost data", format!("n{host} says: {message}"));
         } else if cannot_load && !self.is_damaged(host) {
             self.fail("self-repair", format!("n{host} cannot start from sound files: {message}"));
         } else if is_recovering {

@@ -23,6 +23,8 @@ enum Level {
     Bounded(u64),
     Linearizable,
     Quorum,
+    /// Sloppy quorums, under which a read may miss a write and a lock can have two owners.
+    Sloppy,
 }
 
 /// One client with at most one connection.
@@ -53,6 +55,7 @@ impl Client {
         Client {
             number,
             level: match plan.topology {
+                Topology::Leaderless if plan.is_sloppy() => Level::Sloppy,
                 Topology::Leaderless => Level::Quorum,
                 Topology::Regions if plan.focus == Some(Focus::Races) => Level::Quorum,
                 _ if number > 0 && plan.focus == Some(Focus::LaggingFollowers) => Level::Eventual,
@@ -139,7 +142,7 @@ impl Client {
             Level::Session { .. } => "SESSION".to_owned(),
             Level::Bounded(ms) => format!("BOUNDED {ms}"),
             Level::Linearizable => "LINEARIZABLE".to_owned(),
-            Level::Quorum => "QUORUM".to_owned(),
+            Level::Quorum | Level::Sloppy => "QUORUM".to_owned(),
         };
         self.ask(Request::Other, &format!("CONSISTENCY {level}"), commands);
         // Without a token, a new connection covers what the leader has acknowledged and not lost.
@@ -329,6 +332,7 @@ impl Client {
         world.coverage.note("reads");
         let fresh_as_of = match self.level {
             Level::Eventual => self.import_at,
+            Level::Sloppy => None,
             Level::Session { .. } => {
                 checker.on_session_read(&mut self.session, host, key, &elements);
                 None
@@ -342,7 +346,7 @@ impl Client {
             Level::Session { .. } => "P7",
             Level::Bounded(_) => "P8",
             Level::Linearizable => "P6",
-            Level::Quorum => "P14",
+            Level::Quorum | Level::Sloppy => "P14",
         };
         let ended_at = world.now;
         checker.on_read(Read { host, key, fresh_as_of, ended_at, is_bounded, guarantee, elements });

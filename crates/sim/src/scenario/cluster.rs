@@ -36,6 +36,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(plan: Plan, mut world: World) -> Cluster {
         world.machines = plan.machines(&mut world.rng);
+        world.machines.iter_mut().for_each(|machine| plan.equip(machine));
         let mut network = world.network.lock();
         network.window_bytes = world.rng.one_of([512, 4_096, 1 << 20, 1 << 20]);
         network.datagram_losses = world.rng.one_of([0, 0, 5, 20]);
@@ -195,6 +196,9 @@ impl Cluster {
             true => self.plan.join_flag(),
             false => format!("replicaof {leader} {CLIENT_PORT}"),
         });
+        if self.plan.has_static_list() {
+            self.retire_from_static_list(host);
+        }
     }
 
     /// Handles a process that has ended by itself. An injected fault must explain its error.

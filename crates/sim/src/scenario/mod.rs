@@ -5,6 +5,7 @@ mod cluster;
 mod consumer;
 mod damage;
 mod entry_points;
+mod mergers;
 mod nemesis;
 mod operator;
 mod plan;
@@ -12,6 +13,7 @@ mod progress;
 pub mod scale;
 #[cfg(test)]
 mod script;
+mod variants;
 mod workload;
 
 use trefoil_clock::defect::{Defect, plant};
@@ -23,6 +25,7 @@ use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, W
 use client::Client;
 use cluster::Cluster;
 use consumer::Consumer;
+use mergers::Mergers;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
 use plan::Plan;
@@ -102,6 +105,7 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
         // The nodes' own comparison could preempt the checker that the defect is meant for.
         Some(_) => Plan { scrub_interval_s: 0, ..plan },
     };
+    let plan = plan.with_variants(seed, defect);
     let mut world = World::new(rng, keep);
     world.trace(format_args!("{plan:?}"));
     let mut run = Run::new(Cluster::new(plan, world));
@@ -141,6 +145,7 @@ struct Run {
     operator: Operator,
     clients: Vec<Client>,
     consumers: Vec<Consumer>,
+    mergers: Mergers,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -158,6 +163,7 @@ impl Run {
             operator,
             clients: Vec::new(),
             consumers: Vec::new(),
+            mergers: Mergers::default(),
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -170,6 +176,7 @@ impl Run {
         while self.cluster.checker.violation().is_none() && self.check_at != NEVER {
             let timers = [self.check_at, self.nemesis.deadline(), self.operator.due].into_iter();
             let timers = timers.chain(self.clients.iter().map(|client| client.due));
+            let timers = timers.chain(self.mergers.deadline());
             let deadline =
                 timers.chain(self.cluster.start_at.iter().copied()).fold(NEVER, Micros::min);
             let cluster = &mut self.cluster;
@@ -186,6 +193,9 @@ impl Run {
                 Happening::Logged(host, message) => self.on_logged(host, &message),
                 Happening::Exited(host, exit) => cluster.on_exit(host, &exit),
                 Happening::Readable(OPERATOR) => self.operator.on_readable(cluster),
+                Happening::Readable(owner) if Mergers::owns(owner) => {
+                    self.mergers.on_readable(cluster, owner);
+                }
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
                         &mut cluster.world,
@@ -226,9 +236,11 @@ impl Run {
                 false => client.on_due(&mut cluster.world, &mut cluster.checker),
             }
         }
+        self.mergers.on_due(cluster);
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
             cluster.checker.check_health(&cluster.world);
+            mergers::sample(cluster);
             self.advance_stage(now);
         }
     }
@@ -278,6 +290,7 @@ impl Run {
             self.clients = (0..cluster.plan.clients)
                 .map(|it| Client::new(it, &mut cluster.world, &cluster.plan))
                 .collect();
+            self.mergers = Mergers::start(cluster);
             self.nemesis
                 .begin(cluster.world.now + 200 * MS, cluster.world.now + cluster.plan.faults_for);
         }
@@ -299,6 +312,7 @@ impl Run {
         let missing = missing.or_else(|| self.unrepaired_file());
         if missing.is_none() && !self.advance_final_damage() && !self.fail_once_more() {
             self.healed_at = Some(self.cluster.world.now);
+            self.mergers.stop();
         }
         missing
     }
@@ -343,7 +357,9 @@ impl Run {
             Topology::Managed => is_automatic,
             Topology::Zones => return self.lose_zone_once_more(),
             Topology::Sharded => is_automatic && plan.shard_size >= 3,
-            Topology::Regions | Topology::Leaderless => true,
+            Topology::Regions | Topology::Leaderless => {
+                plan.tolerates_a_failure(cluster.active_hosts().count())
+            }
         };
         if !fails_over || std::mem::replace(&mut self.has_failed_again, true) {
             return false;
@@ -424,6 +440,7 @@ impl Run {
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
         let missing =
             missing.or_else(|| Some(format!("the replicas of {} differ", cluster.diverged_key()?)));
+        let missing = missing.or_else(|| self.mergers.converge(cluster));
         let missing =
             missing.or_else(|| self.consumers.iter_mut().find_map(|it| it.catch_up(cluster)));
         if missing.is_none() {

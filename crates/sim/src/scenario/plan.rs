@@ -7,6 +7,7 @@ use trefoil_log::{Allocate, WriterOptions};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 use super::Topology;
+use super::variants::{ClockSteps, Merges};
 use crate::invariants::Promises;
 use crate::rng::Rng;
 use crate::world::{
@@ -62,6 +63,9 @@ pub(super) struct Plan {
     pub(super) leader_zones: Option<&'static str>,
     /// A machine with another `replica-priority` than the default.
     pub(super) priority: Option<(Host, u64)>,
+    /// The nodes run the timekeeper.
+    pub(super) clock_steps: Option<ClockSteps>,
+    pub(super) merges: Option<Merges>,
 }
 
 /// A fault that a run injects much more often than the others, because it does harm only in rare
@@ -143,6 +147,8 @@ impl Plan {
             read_replicas: 0,
             leader_zones: None,
             priority: None,
+            clock_steps: None,
+            merges: None,
         }
     }
 
@@ -263,6 +269,7 @@ impl Plan {
             is_managed: self.is_managed(),
             is_sharded: self.topology == Topology::Sharded,
             is_merging: self.is_merging(),
+            has_lone_members: self.shard_size == 1,
             has_quorums: self.topology == Topology::Leaderless,
             keeps_commits: true,
             witness: self.witness,
@@ -368,6 +375,7 @@ impl Plan {
             drift_ppm: if self.drifts_most { extreme } else { usual },
             initial_uptime_ms: rng.within(1_000..1_000_000),
             offset_ms: rng.below(50) as i64,
+            ..Clock::default()
         }
     }
 }

@@ -19,11 +19,13 @@ impl Cluster {
             .find_map(|host| Some(format!("n{host}: {}", self.complaint_about(host)?)))
     }
 
-    /// An alert that a healed cluster must not have. Archives remain until an operator drops them.
+    /// An alert that a healed cluster must not have. Archives remain until an operator drops them,
+    /// and timestamps stay paced for a while.
     pub(super) fn lasting_alert(&self) -> Option<String> {
         let alerts = alerts(&self.world, self.active_hosts().next()?);
         alerts
             .into_iter()
+            .filter(|alert| !alert.text.ends_with("ahead after a fast clock"))
             .find(|alert| !alert.advice.contains("diverged list"))
             .map(|alert| alert.text)
     }

@@ -100,7 +100,7 @@ pub(super) fn draw_race(world: &mut World, races: &mut Races, host: Host) -> (Re
 
 /// Turns a drawn line into a command. `EVAL key a ; b ;` stands for a script that runs both
 /// commands.
-fn typed_command(line: &str) -> Vec<String> {
+pub(super) fn typed_command(line: &str) -> Vec<String> {
     let Some((key, commands)) = line.strip_prefix("EVAL ").and_then(|rest| rest.split_once(' '))
     else {
         return words(line);

@@ -9,6 +9,7 @@ use trefoil_replica::single_leader::Peers;
 
 use super::process::{Booting, Process, Rejoining};
 use super::threads::Schedule;
+use super::timekeeper::Timekeeper;
 use super::{Clock, Micros, Thread};
 
 /// How a node is started.
@@ -39,6 +40,9 @@ pub(crate) struct Machine {
     /// Until then, no sync completes.
     pub(crate) syncs_hang_until: Micros,
     pub(crate) clock: Clock,
+    /// Its processes run the timekeeper.
+    pub(crate) keeps_time: bool,
+    pub(super) timekeeper: Option<Timekeeper>,
     /// The number of times that the machine has lost power.
     pub(crate) boots: u64,
     /// The number of processes that have started on it.
@@ -58,6 +62,8 @@ impl Machine {
             sync_time,
             syncs_hang_until: 0,
             clock,
+            keeps_time: false,
+            timekeeper: None,
             boots: 0,
             starts: 0,
             booting: None,

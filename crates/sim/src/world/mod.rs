@@ -22,6 +22,7 @@ mod process;
 mod proxy;
 mod proxy_link;
 mod threads;
+mod timekeeper;
 mod trace;
 mod worker;
 
@@ -147,7 +148,13 @@ impl World {
         if self.proxy_at(host).is_some() {
             return self.run_proxy(thread);
         }
+        if thread == Thread::Clock {
+            return self.run_timekeeper(host);
+        }
         let (now, machine) = (self.now, &mut self.machines[host]);
+        if machine.awaits_clock_to_start() {
+            return machine.schedule.stall(thread, now + 5 * MS);
+        }
         let Some(process) = &mut machine.process else { return self.boot(host) };
         let syncs = match thread {
             Thread::Log => process.node.replica.log.needs_blocking_sync(),
@@ -329,6 +336,7 @@ impl World {
                 &mut self.rng,
             )?),
         };
+        machine.start_timekeeper(host)?;
         if let Some(next_ms) = booting.step()? {
             machine.booting = Some(booting);
             return Ok(Some(next_ms));
@@ -341,6 +349,7 @@ impl World {
             process.wakeups.wake(thread);
         }
         (machine.process, machine.starts) = (Some(Box::new(process)), machine.starts + 1);
+        machine.attach_timekeeper();
         // The other threads may run for a while before the node has a role.
         let peers_delay = self.rng.one_of([MS, MS, 20 * MS, 200 * MS]);
         machine.stall(&[Thread::Peers], self.now + self.rng.below(peers_delay));
@@ -373,6 +382,7 @@ impl World {
         let machine = &mut self.machines[host];
         (machine.booting, machine.process, machine.schedule) = (None, None, Schedule::default());
         machine.rejoining = None;
+        machine.stop_timekeeper();
         machine.plan_disk(|faults| (faults.power_off_after, faults.fail_sync) = (None, None));
     }
 

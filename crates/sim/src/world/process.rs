@@ -77,6 +77,8 @@ pub(super) struct Process {
     mailboxes: Arc<Mailboxes>,
     pub(super) wakeups: Wakeups,
     phase: Phase,
+    /// No client is accepted before the first check of the time.
+    pub(super) awaits_clock: bool,
     /// The reason for the shutdown in progress.
     pub(super) exit: Option<Exit>,
     workers: Vec<WorkerThread>,
@@ -104,7 +106,7 @@ impl Process {
     }
 
     pub(super) fn is_serving(&self) -> bool {
-        matches!(self.phase, Phase::Serving | Phase::HandingOver(_))
+        matches!(self.phase, Phase::Serving | Phase::HandingOver(_)) && !self.awaits_clock
     }
 
     /// Runs one step of a thread. Returns the time on the node's monotonic clock at which it must
@@ -121,6 +123,7 @@ impl Process {
             }
             Thread::ControlLog => self.run_control_log(now_ms)?,
             Thread::Main => self.run_shutdown(now_ms),
+            Thread::Clock => unreachable!("the timekeeper belongs to the machine"),
             _ if is_stopping => None,
             Thread::Snapshots => Some(self.run_snapshots(now_ms)),
             Thread::Applier => self.applier.step().map(|_| None).map_err(failed)?,

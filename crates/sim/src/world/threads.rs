@@ -27,6 +27,8 @@ pub(crate) enum Thread {
     Membership,
     /// Both ends of the links between a proxy and a node.
     ProxyLinks,
+    /// The timekeeper.
+    Clock,
     /// The graceful shutdown.
     Main,
 }
@@ -53,6 +55,7 @@ impl Thread {
         Thread::Receivers,
         Thread::Membership,
         Thread::ProxyLinks,
+        Thread::Clock,
         Thread::Main,
     ];
 }

@@ -25,6 +25,25 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
 const FEED_MOVES: &[&str] =
     &["feed: snapshots finished", "feed: changes of log", "feed: keys compared"];
 
+/// What the merge workload and the timekeeper must encounter in both merging modes.
+const MERGES: &[&str] = &[
+    "merged writes: checked",
+    "renewals: checked",
+    "document edits: checked",
+    "merges: edits concurrent with a delete",
+    "merges: values chosen by timestamp",
+    "merges: values chosen by a handler",
+    "merges: quorum operations on the register",
+    "merges: samples after a repeated state transfer",
+    "merges: restarts after convergence",
+    "members added to a static list",
+    "members retired from a static list",
+    "clocks: reboots with a wrong clock",
+    "times: right despite the system clock",
+    "times: following all system clocks",
+    "times: timestamps paced",
+];
+
 /// The parts of self-repair that even a short sweep must include.
 const REPAIRS: &[&str] =
     &["scrub: files verified", "repairs from memory", "restarts after damage to all nodes"];
@@ -67,6 +86,7 @@ const COMMON: &[&str] = &[
     "full disks",
     "clock steps back",
     "clock steps forward",
+    "times: right despite the system clock",
     "policies set",
     "members forgotten",
     "truncations",
@@ -157,6 +177,7 @@ fn regions_converge_through_failovers_and_membership_changes() {
             &["scrub: followers compared", "scrub: members compared"],
             &["locks through followers", "acknowledged writes through a proxy"],
             FEED_MOVES,
+            MERGES,
         ],
     );
 }
@@ -175,7 +196,11 @@ fn quorums_hold_through_membership_changes() {
                 "jobs popped",
                 "scrub: members compared",
                 "requests through nodes that are not replicas",
+                "merges: reads under a lease",
+                "merges: samples with hints",
+                "merges: samples with a moving shard",
             ],
+            MERGES,
             FEED_MOVES,
         ],
     );

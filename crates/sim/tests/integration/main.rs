@@ -2,5 +2,4 @@
 
 mod cluster;
 mod durability;
-mod regions;
 mod sweep;

@@ -54,7 +54,7 @@ impl Nemesis {
         !(is_promised && cluster.checker.promises.keeps_commits) || self.losses <= plan.losses_max()
     }
 
-    fn may_lose_power(&mut self, cluster: &Cluster, host: Host) -> bool {
+    pub(super) fn may_lose_power(&mut self, cluster: &Cluster, host: Host) -> bool {
         let plan = &cluster.plan;
         let may_ack_unsynced = plan.policy.level == AckLevel::Received || plan.alters_policy;
         let is_promised = plan.policy.acks != Acks::Async || plan.alters_policy;
@@ -80,7 +80,8 @@ impl Nemesis {
             // Removing a member by force needs a majority of the others.
             let is_whole = cluster.active_hosts().all(|host| cluster.is_running(host))
                 && host + 1 < cluster.plan.nodes;
-            return cluster.plan.topology == Topology::Leaderless
+            return (cluster.plan.topology == Topology::Leaderless || can_lose_region(cluster))
+                && !cluster.is_changing_static_list()
                 && is_whole
                 && self.take_loss(cluster);
         }
@@ -191,6 +192,13 @@ impl Nemesis {
             cluster.replace_disk(host, FaultDisk::new());
         }
     }
+}
+
+/// Whether regions of one node keep a majority if one of them is lost.
+fn can_lose_region(cluster: &Cluster) -> bool {
+    cluster.plan.shard_size == 1
+        && cluster.plan.shards > 2
+        && cluster.checker.promises.lost.is_empty()
 }
 
 /// Whether a majority of the voters keeps its disks if one more is lost.

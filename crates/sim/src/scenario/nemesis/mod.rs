@@ -3,6 +3,7 @@
 //! Every fault ends by itself. Some wait for a moment that a node announces in its log, such as a
 //! full sync.
 
+mod clocks;
 mod files;
 mod losses;
 mod network;
@@ -15,6 +16,8 @@ use trefoil_log::FaultDisk;
 use super::cluster::Cluster;
 use super::plan::Focus;
 use crate::world::{Host, MS, Micros, NEVER};
+#[cfg(test)]
+pub(super) use clocks::set_clock;
 #[cfg(test)]
 pub(super) use network::{isolate_until, partition_until, strand_until};
 
@@ -46,6 +49,7 @@ const AMBUSHES: [Ambush; 8] = [
 #[derive(Clone, Copy, Debug)]
 enum Delayed {
     Kill(Host),
+    CorrectClock(Host),
     FreeDisk(Host),
     EndCorruption(Host),
     RestoreSyncTime(Host, Micros),
@@ -101,6 +105,7 @@ impl Nemesis {
             match delayed {
                 Delayed::Kill(host) if cluster.is_running(host) => cluster.kill(host),
                 Delayed::Kill(_) => {}
+                Delayed::CorrectClock(host) => clocks::set_clock(cluster, host, 0),
                 Delayed::EndCorruption(host) => {
                     cluster.world.machines[host].disk.cancel_corruption();
                 }
@@ -141,6 +146,9 @@ impl Nemesis {
     fn inject(&mut self, cluster: &mut Cluster) {
         let any = cluster.any_host();
         let host = if cluster.world.rng.one_in(2) { cluster.leader_near(any) } else { any };
+        if cluster.is_running(host) {
+            self.step_clocks(cluster, host);
+        }
         if !cluster.is_running(host) {
             return;
         }

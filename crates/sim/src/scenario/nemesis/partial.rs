@@ -63,8 +63,8 @@ impl Nemesis {
                 self.delay(until, Delayed::FreeDisk(host));
                 "full disks"
             }
-            // The merging modes rely on the timekeeper, which is not simulated.
-            _ if cluster.plan.is_merging() => return,
+            // The merging modes need the timekeeper, whose runs have their own steps.
+            _ if cluster.plan.is_merging() || machine.keeps_time => return,
             _ => {
                 let offset_ms = rng.below(6_000) as i64 - 3_000;
                 let before = std::mem::replace(&mut machine.clock.offset_ms, offset_ms);

@@ -20,6 +20,10 @@ impl Operator {
         stage: Stage,
         acts: bool,
     ) -> Option<Order> {
+        if cluster.plan.has_static_list() {
+            cluster.tend_static_list(acts);
+            return None;
+        }
         let (host, spare) = (cluster.any_host(), cluster.plan.nodes - 1);
         let view = newest_table(cluster)?;
         let table = &view.table;
@@ -32,8 +36,9 @@ impl Operator {
                 .filter(|_| is_whole && cluster.plan.topology == Topology::Regions);
         }
         // The new node removes a predecessor whose name is recorded.
+        let lost = cluster.checker.promises.lost.iter();
         let mut unnamed =
-            cluster.checker.promises.lost.iter().filter(|it| !table.names.contains_key(it));
+            lost.filter(|it| !table.names.contains_key(it) || is_last_active_replica(table, **it));
         if let Some(order) = unnamed.find_map(|node| remove_lost(cluster, host, table, *node)) {
             cluster.world.coverage.note("members replaced");
             return Some(order);
@@ -65,6 +70,11 @@ impl Operator {
 
     /// Why the members are not those that the operator wants, if they are not.
     pub(in crate::scenario) fn unfinished_change(cluster: &Cluster) -> Option<String> {
+        if cluster.plan.has_static_list() {
+            return cluster
+                .is_changing_static_list()
+                .then(|| "the member list is changing".to_owned());
+        }
         let Some(view) = newest_table(cluster) else {
             return Some("there is no member table".to_owned());
         };
@@ -96,6 +106,16 @@ fn remove_lost(cluster: &Cluster, host: Host, table: &Table, node: NodeId) -> Op
         _ if member.is_some() => Some((host, format!("MEMBER REMOVE {node} FORCE"))),
         _ => Some((region?.0, format!("CLUSTER FORGET {node}"))),
     }
+}
+
+/// Whether the other replicas of one of a node's shards are all still joining. A new node then
+/// waits for the operator, instead of replacing it by name.
+fn is_last_active_replica(table: &Table, node: NodeId) -> bool {
+    let Some((id, _)) = table.member_of(node) else { return false };
+    let is_active =
+        |other: &u8| *other != id && table.members[usize::from(*other)].state >= State::Active;
+    let mut shards = table.placement.iter().flat_map(|placement| &placement.homes);
+    shards.any(|homes| homes.contains(&id) && !homes.iter().any(is_active))
 }
 
 /// The newest member table of any node.

@@ -8,6 +8,7 @@ mod managed;
 mod manual;
 mod members;
 mod sharded;
+mod static_list;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! Scripted runs: a test decides each fault and command, and the checkers watch as in a random run.
 
+mod bounded_reads;
 mod changes_feed;
 mod crashes;
 mod damaged_files;
@@ -7,6 +8,7 @@ mod deposed_primary;
 mod failover;
 mod forwarding;
 mod lost_records;
+mod merging;
 mod migration;
 mod partial;
 mod placement;

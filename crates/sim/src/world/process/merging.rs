@@ -17,7 +17,7 @@ use crate::world::{Service, Thread};
 /// The drivers that a member of a multi-leader or leaderless cluster has in addition.
 pub(super) struct Merging {
     disk: FaultDisk,
-    /// Taken when the membership driver is created.
+    /// Taken when the membership driver is created. A static member list needs none.
     admitted: Option<Admitted>,
     membership: Option<MembershipDriver<FaultDisk>>,
     datagrams: Datagrams,
@@ -40,10 +40,14 @@ impl ReceiverHost for Host {
 }
 
 impl Merging {
-    pub(super) fn new(disk: FaultDisk, admitted: Admitted, datagrams: Datagrams) -> Merging {
+    pub(super) fn new(
+        disk: FaultDisk,
+        admitted: Option<Admitted>,
+        datagrams: Datagrams,
+    ) -> Merging {
         Merging {
             disk,
-            admitted: Some(admitted),
+            admitted,
             membership: None,
             datagrams,
             input: MembershipInput::default(),
@@ -58,7 +62,7 @@ impl Merging {
             self.membership =
                 Some(MembershipDriver::new(replica, self.disk.clone(), admitted, now_ms));
         }
-        let driver = self.membership.as_mut().expect("it has just been created");
+        let Some(driver) = &mut self.membership else { return Ok(None) };
         driver
             .step(now_ms, &mut self.datagrams, std::mem::take(&mut self.input))
             .map_err(failed)?;

@@ -40,6 +40,7 @@ impl World {
                 return Err(error);
             };
             let (node, machine) = (NodeId(self.rng.roll().into()), &mut self.machines[host]);
+            machine.stop_timekeeper();
             let seeds = join_addresses(&member.settings)?;
             let driver = Rejoin::new(machine.disk.clone(), member.damage.clone(), seeds);
             self.directory.borrow_mut().insert(host, node);

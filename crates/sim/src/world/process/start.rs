@@ -64,7 +64,8 @@ pub(in crate::world) fn start(
     let mailboxes = Arc::new(Mailboxes::new(wakers, Box::new(wakeups.clone())));
     let Started { node, disk, loaded, options, peers, role, members, control, control_storage } =
         recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
-    let merging = admitted.map(|admitted| Merging::new(disk.clone(), admitted, datagrams.clone()));
+    let merging = (node.replica.regions.is_some())
+        .then(|| Merging::new(disk.clone(), admitted, datagrams.clone()));
     set_hooks(&node, &wakeups);
     let datagrams =
         Datagrams { plane: Plane::Control, generation: control.own.generation, ..datagrams };
@@ -100,6 +101,7 @@ pub(in crate::world) fn start(
         phase: Phase::Starting(Box::new(move |now_ms| {
             Peers::new(for_peers, disk, peers, (role, members), now_ms)
         })),
+        awaits_clock: false,
         exit: None,
         workers: (0..config.workers).map(worker).collect(),
         writes_inline: surroundings.writes_log,
