@@ -1,5 +1,5 @@
-//! The promises of docs/clocks.md: a wrong system clock raises an alert, and does not move a checked
-//! time unless all clocks share its error.
+//! The promises of docs/clocks.md: a wrong system clock raises an alert, and does not move a
+//! checked time unless all clocks share its error.
 
 use std::collections::BTreeMap;
 

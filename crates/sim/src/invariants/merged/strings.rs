@@ -15,8 +15,8 @@ use crate::world::{Coverage, Host, Micros};
 /// also be its name.
 pub(crate) fn handler_source(modulus: usize) -> String {
     format!(
-        "local best for _, it in ipairs(siblings) do if not best or #it.value % {modulus} > #best % \
-         {modulus} then best = it.value end end return best"
+        "local best for _, it in ipairs(siblings) do if not best or #it.value % {modulus} > \
+         #best % {modulus} then best = it.value end end return best"
     )
 }
 

@@ -40,12 +40,14 @@ impl ReceiverHost for Host {
 }
 
 impl Merging {
-    pub(super) fn new(
+    /// `None` in single-leader mode.
+    pub(super) fn of(
+        node: &Node,
         disk: FaultDisk,
         admitted: Option<Admitted>,
         datagrams: Datagrams,
-    ) -> Merging {
-        Merging {
+    ) -> Option<Merging> {
+        node.replica.regions.is_some().then(|| Merging {
             disk,
             admitted,
             membership: None,
@@ -53,7 +55,7 @@ impl Merging {
             input: MembershipInput::default(),
             receiver_set: ReceiverSet::default(),
             receivers: Vec::new(),
-        }
+        })
     }
 
     pub(super) fn run_membership(&mut self, node: &Node, now_ms: u64) -> Result<Option<u64>, Exit> {

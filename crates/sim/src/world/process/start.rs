@@ -64,8 +64,7 @@ pub(in crate::world) fn start(
     let mailboxes = Arc::new(Mailboxes::new(wakers, Box::new(wakeups.clone())));
     let Started { node, disk, loaded, options, peers, role, members, control, control_storage } =
         recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
-    let merging = (node.replica.regions.is_some())
-        .then(|| Merging::new(disk.clone(), admitted, datagrams.clone()));
+    let merging = Merging::of(&node, disk.clone(), admitted, datagrams.clone());
     set_hooks(&node, &wakeups);
     let datagrams =
         Datagrams { plane: Plane::Control, generation: control.own.generation, ..datagrams };

@@ -31,7 +31,7 @@ struct Pending {
     replies: usize,
 }
 
-/// A plan with members of one node. They do not compare their data, which would preempt the checkers.
+/// A plan with members of one node. Comparing their data would preempt the checkers.
 fn plan(topology: Topology, members: usize, merges: Merges) -> Plan {
     Plan {
         nodes: members + 1,
