@@ -46,10 +46,7 @@ impl Checker {
             let kept = write.keys.iter().filter(|key| lists[**key].contains(&id)).count();
             let has_run = |error: &str| {
                 write.record.is_some_and(|(epoch, _)| {
-                    // If two leaders have shared an epoch, a lost position looks like a forged one.
-                    let is_lost_branch =
-                        self.leaders.has_shared_epoch && error.contains("beyond the end");
-                    !(is_lost_branch || REFUSALS_OF_A_RETRY.iter().any(|code| error.contains(code)))
+                    !REFUSALS_OF_A_RETRY.iter().any(|code| error.contains(code))
                         || write.lsn_max <= Survivor::last_of(survivors, epoch)
                 })
             };
@@ -73,12 +70,10 @@ mod tests {
 
     use super::*;
 
-    /// A write ran as record 5 and got `error`, whose end can name a split brain. The surviving log
-    /// ends at `end`.
+    /// A write ran as record 5 and got `error`. The surviving log ends at `end`.
     fn passes(error: &str, end: u64, list: &[WriteId]) -> bool {
         let (mut checker, mut epochs) = (Checker::default(), EpochTable::default());
         epochs.push(EpochEntry { epoch: Epoch(1), leader: NodeId(1), first_lsn: Lsn(1) });
-        checker.leaders.has_shared_epoch = error.ends_with("split brain");
         let id = checker.history.begin_write(vec![0]);
         checker.history.writes[id].record = Some(((Epoch(1), NodeId(1)), Lsn(5)));
         checker.history.writes[id].lsn_max = Lsn(5);
@@ -92,9 +87,6 @@ mod tests {
         assert!(passes("NOREPLICAS", 4, &[]));
         assert!(!passes("NOREPLICAS", 5, &[]), "the record has survived");
         assert!(!passes("NOREPLICAS", 4, &[0]), "the element has survived");
-        assert!(passes("beyond the end, split brain", 4, &[]));
-        assert!(!passes("beyond the end, split brain", 5, &[]), "the record has survived");
-        assert!(!passes("beyond the end", 4, &[]), "each epoch had one leader");
         assert!(!passes("READONLY", 4, &[]), "a retry never gets this error");
     }
 }
