@@ -11,7 +11,7 @@ const FLAG: &str = "regions ";
 
 impl Cluster {
     /// Takes the next step of a change, or begins to add a member if the operator `acts`.
-    pub(super) fn tend_static_list(&mut self, acts: bool) {
+    pub(in crate::scenario) fn tend_static_list(&mut self, acts: bool) {
         if !self.active_hosts().all(|host| self.world.machines[host].is_serving()) {
             return;
         }

@@ -208,3 +208,37 @@ fn sloppy_quorums_take_writes_with_one_replica_and_hints_deliver_them() {
     script.start(writer);
     script.check_merges();
 }
+
+#[test]
+fn a_static_list_replaces_a_member_that_lost_its_disk() {
+    for (nodes, copies) in [(3, None), (4, Some(2)), (5, Some(3))] {
+        let script = &mut leaderless(nodes, copies, false);
+        let write = |script: &mut Script, round: usize| {
+            for host in script.cluster.active_hosts().collect::<Vec<_>>() {
+                let key = format!("m:{{{}}}", (host + round) % 8);
+                script.attempt(host, QUORUM, &key, Act::Count, 100);
+            }
+        };
+        (0..8).for_each(|round| write(script, round));
+        script.cluster.replace_disk(0, trefoil_log::FaultDisk::new());
+        // The operator retires the member, and then adds its machine under a new name.
+        for round in 0.. {
+            let cluster = &mut script.cluster;
+            let is_back = !cluster.parked.contains(&0);
+            if is_back && !cluster.is_changing_static_list() {
+                break;
+            }
+            assert!(round < 500, "the change does not finish: {:#?}", script.logged);
+            cluster.tend_static_list(!is_back);
+            script.run(100);
+            for host in script.cluster.active_hosts().collect::<Vec<_>>() {
+                if !script.cluster.is_running(host) {
+                    script.start(host);
+                }
+            }
+            script.run(50);
+            write(script, round);
+        }
+        script.check_merges();
+    }
+}
