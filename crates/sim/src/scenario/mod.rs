@@ -5,6 +5,7 @@ mod cluster;
 mod consumer;
 mod damage;
 mod entry_points;
+mod mergers;
 mod nemesis;
 mod operator;
 mod paths;
@@ -14,6 +15,7 @@ pub mod scale;
 #[cfg(test)]
 mod script;
 mod slots;
+mod variants;
 mod workload;
 
 use trefoil_clock::defect::{Defect, plant};
@@ -25,6 +27,7 @@ use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, W
 use client::Client;
 use cluster::Cluster;
 use consumer::Consumer;
+use mergers::Mergers;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
 use paths::Paths;
@@ -106,6 +109,7 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
         // The nodes' own comparison could preempt the checker that the defect is meant for.
         Some(_) => Plan { scrub_interval_s: 0, ..plan },
     };
+    let plan = plan.with_variants(seed, defect);
     let mut world = World::new(rng, keep);
     world.trace(format_args!("{plan:?}"));
     let mut run = Run::new(Cluster::new(plan, world));
@@ -113,10 +117,14 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
     if defect.is_none_or(|defect| defect == Defect::FeedReadsUncommitted) {
         run.consumers = Consumer::all(seed, &run.cluster.plan);
     }
-    run.paths = Paths::new(seed, defect, &mut run.cluster);
+    // The merge workload has flushes and sloppy quorums, which the other checkers do not model.
+    let is_plain = run.cluster.plan.merges.is_none();
+    if is_plain {
+        run.paths = Paths::new(seed, defect, &mut run.cluster);
+    }
     let has_slots = match defect {
         // Background eviction stops beside a slot without MAXLEN.
-        None => seed.is_multiple_of(SLOTS_EVERY) && !run.paths.evicts(),
+        None => is_plain && seed.is_multiple_of(SLOTS_EVERY) && !run.paths.evicts(),
         Some(defect) => matches!(defect, Defect::CheckpointIgnored | Defect::FailedBatchSkipped),
     };
     run.slots = has_slots.then(|| SlotOperator::new(seed));
@@ -154,6 +162,7 @@ struct Run {
     consumers: Vec<Consumer>,
     slots: Option<SlotOperator>,
     paths: Paths,
+    mergers: Mergers,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -173,6 +182,7 @@ impl Run {
             consumers: Vec::new(),
             slots: None,
             paths: Paths::default(),
+            mergers: Mergers::default(),
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -186,6 +196,7 @@ impl Run {
             let timers = [self.check_at, self.nemesis.deadline(), self.operator.due].into_iter();
             let timers = timers.chain(self.clients.iter().map(|client| client.due));
             let timers = timers.chain([self.paths.deadline()]);
+            let timers = timers.chain(self.mergers.deadline());
             let deadline =
                 timers.chain(self.cluster.start_at.iter().copied()).fold(NEVER, Micros::min);
             let cluster = &mut self.cluster;
@@ -207,6 +218,9 @@ impl Run {
                 }
                 Happening::Readable(owner) if self.paths.owns(owner) => {
                     self.paths.on_readable(cluster, owner);
+                }
+                Happening::Readable(owner) if Mergers::owns(owner) => {
+                    self.mergers.on_readable(cluster, owner);
                 }
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
@@ -250,6 +264,7 @@ impl Run {
             }
         }
         self.paths.on_due(cluster);
+        self.mergers.on_due(cluster);
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
             self.paths.on_check(cluster, self.stage);
@@ -257,6 +272,7 @@ impl Run {
             if let Some(slots) = self.slots.as_mut().filter(|_| self.stage != Stage::Forming) {
                 slots.on_tick(cluster);
             }
+            mergers::sample(cluster);
             self.advance_stage(now);
         }
     }
@@ -306,6 +322,7 @@ impl Run {
             self.clients = (0..cluster.plan.clients)
                 .map(|it| Client::new(it, &mut cluster.world, &cluster.plan))
                 .collect();
+            self.mergers = Mergers::start(cluster);
             self.nemesis
                 .begin(cluster.world.now + 200 * MS, cluster.world.now + cluster.plan.faults_for);
         }
@@ -327,6 +344,7 @@ impl Run {
         let missing = missing.or_else(|| self.unrepaired_file());
         if missing.is_none() && !self.advance_final_damage() && !self.fail_once_more() {
             self.healed_at = Some(self.cluster.world.now);
+            self.mergers.stop();
         }
         missing
     }
@@ -371,7 +389,9 @@ impl Run {
             Topology::Managed => is_automatic,
             Topology::Zones => return self.lose_zone_once_more(),
             Topology::Sharded => is_automatic && plan.shard_size >= 3,
-            Topology::Regions | Topology::Leaderless => true,
+            Topology::Regions | Topology::Leaderless => {
+                plan.tolerates_a_failure(cluster.active_hosts().count())
+            }
         };
         if !fails_over || std::mem::replace(&mut self.has_failed_again, true) {
             return false;
@@ -453,6 +473,7 @@ impl Run {
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
         let missing =
             missing.or_else(|| Some(format!("the replicas of {} differ", cluster.diverged_key()?)));
+        let missing = missing.or_else(|| self.mergers.converge(cluster));
         let missing =
             missing.or_else(|| self.consumers.iter_mut().find_map(|it| it.catch_up(cluster)));
         let missing = missing.or_else(|| self.slots.as_mut()?.catch_up(cluster));

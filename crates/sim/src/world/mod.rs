@@ -24,6 +24,7 @@ mod process;
 mod proxy;
 mod proxy_link;
 mod threads;
+mod timekeeper;
 mod trace;
 mod worker;
 
@@ -150,8 +151,14 @@ impl World {
         if self.proxy_at(host).is_some() {
             return self.run_proxy(thread);
         }
+        if thread == Thread::Clock {
+            return self.run_timekeeper(host);
+        }
         self.end_long_call(host, thread);
         let (now, machine) = (self.now, &mut self.machines[host]);
+        if machine.awaits_clock_to_start() {
+            return machine.schedule.stall(thread, now + 5 * MS);
+        }
         let Some(process) = &mut machine.process else { return self.boot(host) };
         let syncs = match thread {
             Thread::Log => process.node.replica.log.needs_blocking_sync(),
@@ -339,6 +346,7 @@ impl World {
                 &mut self.rng,
             )?),
         };
+        machine.start_timekeeper(host)?;
         if let Some(next_ms) = booting.step()? {
             machine.booting = Some(booting);
             return Ok(Some(next_ms));
@@ -351,6 +359,7 @@ impl World {
             process.wakeups.wake(thread);
         }
         (machine.process, machine.starts) = (Some(Box::new(process)), machine.starts + 1);
+        machine.attach_timekeeper();
         // The other threads may run for a while before the node has a role.
         let peers_delay = self.rng.one_of([MS, MS, 20 * MS, 200 * MS]);
         machine.stall(&[Thread::Peers], self.now + self.rng.below(peers_delay));
@@ -383,6 +392,7 @@ impl World {
         let machine = &mut self.machines[host];
         (machine.booting, machine.process, machine.schedule) = (None, None, Schedule::default());
         machine.rejoining = None;
+        machine.stop_timekeeper();
         machine.plan_disk(|faults| (faults.power_off_after, faults.fail_sync) = (None, None));
     }
 

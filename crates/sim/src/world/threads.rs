@@ -31,6 +31,8 @@ pub(crate) enum Thread {
     Changes,
     /// Long commands on detached keys.
     LongCalls,
+    /// The timekeeper.
+    Clock,
     /// The graceful shutdown.
     Main,
 }
@@ -59,6 +61,7 @@ impl Thread {
         Thread::ProxyLinks,
         Thread::Changes,
         Thread::LongCalls,
+        Thread::Clock,
         Thread::Main,
     ];
 }

@@ -17,7 +17,7 @@ use crate::world::{Service, Thread};
 /// The drivers that a member of a multi-leader or leaderless cluster has in addition.
 pub(super) struct Merging {
     disk: FaultDisk,
-    /// Taken when the membership driver is created.
+    /// Taken when the membership driver is created. A static member list needs none.
     admitted: Option<Admitted>,
     membership: Option<MembershipDriver<FaultDisk>>,
     datagrams: Datagrams,
@@ -40,16 +40,22 @@ impl ReceiverHost for Host {
 }
 
 impl Merging {
-    pub(super) fn new(disk: FaultDisk, admitted: Admitted, datagrams: Datagrams) -> Merging {
-        Merging {
+    /// `None` in single-leader mode.
+    pub(super) fn of(
+        node: &Node,
+        disk: FaultDisk,
+        admitted: Option<Admitted>,
+        datagrams: Datagrams,
+    ) -> Option<Merging> {
+        node.replica.regions.is_some().then(|| Merging {
             disk,
-            admitted: Some(admitted),
+            admitted,
             membership: None,
             datagrams,
             input: MembershipInput::default(),
             receiver_set: ReceiverSet::default(),
             receivers: Vec::new(),
-        }
+        })
     }
 
     pub(super) fn run_membership(&mut self, node: &Node, now_ms: u64) -> Result<Option<u64>, Exit> {
@@ -58,7 +64,7 @@ impl Merging {
             self.membership =
                 Some(MembershipDriver::new(replica, self.disk.clone(), admitted, now_ms));
         }
-        let driver = self.membership.as_mut().expect("it has just been created");
+        let Some(driver) = &mut self.membership else { return Ok(None) };
         driver
             .step(now_ms, &mut self.datagrams, std::mem::take(&mut self.input))
             .map_err(failed)?;
