@@ -12,6 +12,7 @@ pub mod backup_state;
 pub mod change_slots;
 pub mod changes;
 pub mod clock;
+pub mod clock_driver;
 pub mod committed_log;
 pub mod completions;
 pub mod control;

@@ -20,8 +20,8 @@ use trefoil_store::record::{Effect, LogBatch};
 use trefoil_store::txn::{StripeId, Txn, Writer};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
-use crate::data::{Line, Shown, contents, draw_line};
-use crate::model::{Change, DBS, State, Transaction};
+use crate::data::{Line, Shown, draw_line};
+use crate::model::{Change, DBS, State, Transaction, contents};
 use crate::rng::Rng;
 
 /// The number of workers. Their records interleave in the log.

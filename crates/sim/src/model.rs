@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_clock::Shards;
+use trefoil_store::Keyspace;
+use trefoil_store::txn::Writer;
+use trefoil_store::walk::each_key;
+
 use crate::data::Shown;
 
 /// The number of databases that the simulation uses.
@@ -100,4 +105,18 @@ pub(crate) fn difference(expected: &State, found: &State) -> Option<String> {
         }
     }
     None
+}
+
+/// Reads all databases of a node.
+pub(crate) fn contents(keyspace: &Keyspace) -> State {
+    let mut state = State::default();
+    // This writer's clock is at zero, so it treats nothing as expired.
+    let reader = Writer::new(0, 1);
+    for (db, held) in state.iter_mut().enumerate() {
+        let mut keys = Vec::new();
+        each_key(keyspace, &reader, db as u8, Shards::ALL, |met| keys.push(met.key.to_vec()));
+        let show = |key: Vec<u8>| Shown::of(keyspace, db as u8, &key).map(|shown| (key, shown));
+        held.extend(keys.into_iter().filter_map(show));
+    }
+    state
 }

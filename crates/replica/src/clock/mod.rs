@@ -2,7 +2,6 @@
 //!
 //! A replica without a [`NodeClock`] trusts the time that its caller passes in.
 
-mod driver;
 mod file;
 mod source;
 
@@ -16,7 +15,6 @@ use trefoil_clock::{
 use trefoil_log::Disk;
 
 use crate::sync::lock;
-pub use driver::{ClockDriver, ClockLinks};
 use file::ClockFile;
 pub use source::{MachineClocks, OsClocks, now_ms, now_us, system_us, uptime_us};
 

@@ -23,9 +23,14 @@ pub(crate) enum Lengths {
     Any,
 }
 
+/// The keys on which clients run random commands.
+pub(crate) fn typed_keys() -> impl Iterator<Item = (Kind, &'static str)> {
+    Kind::all().map(|kind| (kind, if kind == Kind::SortedSet { "sorted" } else { kind.name() }))
+}
+
 /// A random command, mostly on one key.
 pub(crate) fn draw_line(now_ms: u64, rng: &mut Rng) -> String {
-    let kinds: Vec<_> = crate::invariants::typed_keys().collect();
+    let kinds: Vec<_> = typed_keys().collect();
     let (kind, name) = kinds[rng.below(kinds.len() as u64) as usize];
     let (a, b) = (rng.below(KEYS_OF_KIND), rng.below(KEYS_OF_KIND));
     if !rng.one_in(8) {

@@ -54,7 +54,7 @@ impl Line {
     }
 
     /// Runs a command that replies with a string. Returns `None` for a null.
-    fn read(&self, txn: &mut Txn<'_>, db: u8) -> Result<Option<String>, CommandError> {
+    pub(crate) fn read(&self, txn: &mut Txn<'_>, db: u8) -> Result<Option<String>, CommandError> {
         let (mut buf, mut reply) = (ReplyBuf::new(), Vec::new());
         run_handler(find(self.args()), self.args(), txn, db, &mut buf)?;
         while !buf.is_empty() {

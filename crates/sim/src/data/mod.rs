@@ -9,6 +9,6 @@ mod line;
 mod script;
 mod shown;
 
-pub(crate) use draw::{Lengths, draw, draw_line};
+pub(crate) use draw::{Lengths, draw, draw_line, typed_keys};
 pub(crate) use line::{Line, document_text};
-pub(crate) use shown::{Shown, contents};
+pub(crate) use shown::Shown;

@@ -4,27 +4,9 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::ops::ControlFlow;
 
-use trefoil_clock::Shards;
 use trefoil_store::collection::Direction;
 use trefoil_store::txn::{Txn, Writer};
-use trefoil_store::walk::each_key;
 use trefoil_store::{Keyspace, Kind, Marks};
-
-use crate::model::State;
-
-/// The contents of all databases.
-pub(crate) fn contents(keyspace: &Keyspace) -> State {
-    let mut state = State::default();
-    // This writer's clock is at zero, so it treats nothing as expired.
-    let reader = Writer::new(0, 1);
-    for (db, held) in state.iter_mut().enumerate() {
-        let mut keys = Vec::new();
-        each_key(keyspace, &reader, db as u8, Shards::ALL, |met| keys.push(met.key.to_vec()));
-        let show = |key: Vec<u8>| Shown::of(keyspace, db as u8, &key).map(|shown| (key, shown));
-        held.extend(keys.into_iter().filter_map(show));
-    }
-    state
-}
 
 /// A key's type, encoding, deadline and elements. It includes expired keys and fields that have not
 /// been deleted yet, because nodes must agree on those too.

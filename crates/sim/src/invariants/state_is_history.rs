@@ -5,18 +5,14 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::Lsn;
 use trefoil_node::node::Node;
-use trefoil_store::{Keyspace, Kind};
+use trefoil_store::Keyspace;
 
 use super::Checker;
 use super::history::{KEYS, walk_back};
 use super::observe::EpochId;
 use crate::data::Shown;
+pub(crate) use crate::data::typed_keys;
 use crate::world::Host;
-
-/// The keys on which clients run random commands.
-pub(crate) fn typed_keys() -> impl Iterator<Item = (Kind, &'static str)> {
-    Kind::all().map(|kind| (kind, if kind == Kind::SortedSet { "sorted" } else { kind.name() }))
-}
 
 /// The digest of the data at a record, and the first node that had it.
 pub(super) type Digests = BTreeMap<(EpochId, Lsn), (u64, Host)>;

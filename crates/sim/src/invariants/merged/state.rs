@@ -3,9 +3,9 @@
 
 use trefoil_node::node::Node;
 
-use crate::data::contents;
 use crate::invariants::convergence::stores;
 use crate::model::State;
+use crate::model::contents;
 use crate::world::{MS, START_MS, World};
 
 /// No short deadline is further away than this when it is set.

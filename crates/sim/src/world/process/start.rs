@@ -73,8 +73,7 @@ pub(in crate::world) fn start(
     let replica = || Arc::clone(&node.replica);
     let tasks = LogTasks { replica: replica(), disk: disk.clone(), options };
     let (on_log, on_applied) = (Arc::clone(&mailboxes), Arc::clone(&mailboxes));
-    let wake = move |progress, waits| on_log.on_log(progress, waits);
-    let driver = tasks.driver(loaded.writer, &loaded.report, wake);
+    let driver = tasks.driver(loaded.writer, &loaded.report, move |at, by| on_log.on_log(at, by));
     let log = Rc::new(RefCell::new(LogWriter::new(driver, tasks)));
     let surroundings = Surroundings {
         node: Arc::clone(&node),
@@ -91,12 +90,12 @@ pub(in crate::world) fn start(
     let snapshotter =
         Snapshotter::new(replica(), disk.clone(), loaded.report.snapshot_lsn, wall_ms);
     let (for_peers, slots) = (replica(), SlotContext::new(replica()));
-    let slot_links = slot_carriers(&slots, &disk);
     Ok(Process {
         host,
         network,
         mailboxes,
         wakeups,
+        slot_links: slot_carriers(&slots, &disk),
         phase: Phase::Starting(Box::new(move |now_ms| {
             Peers::new(for_peers, disk, peers, (role, members), now_ms)
         })),
@@ -112,7 +111,6 @@ pub(in crate::world) fn start(
         links: None,
         merging,
         slots,
-        slot_links,
         proxy_links: Vec::new(),
         feed_threads: Default::default(),
         level_poller: Default::default(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{ClockInputs, ClockState};
 
-use super::{NodeClock, problem};
+use crate::clock::{NodeClock, problem};
 use crate::replica::Replica;
 
 /// In a larger cluster, each node polls a random choice of this many peers.
