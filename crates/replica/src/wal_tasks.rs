@@ -10,9 +10,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_log::{
-    ArchiveError, Disk, LOSS_ADVICE, OldData, OlderRecords, Replacement, Reseed, SnapshotReader,
-    WriteError, Writer, is_media_error, is_reseeding, list_snapshots, parse_segment_name,
-    seeded_until,
+    ArchiveError, Disk, LOSS_ADVICE, OldData, OlderRecords, Prepared, Replacement, Reseed,
+    SnapshotReader, WriteError, Writer, is_media_error, is_reseeding, list_snapshots,
+    parse_segment_name, seeded_until,
 };
 use trefoil_store::record::codec::TABLES;
 
@@ -25,6 +25,9 @@ use crate::wal::{LogDriver, LogFailure, Outcome, Progress, Task, Turn};
 
 /// With this many bytes in the log's queue, writes may be waiting for room.
 const CROWDED_BYTES: usize = 16 << 20;
+
+/// More than the frame that truncates the log.
+const TRUNCATION_BYTES: u64 = 256;
 
 /// What the log thread needs besides its driver.
 pub struct LogTasks<D: Disk> {
@@ -123,10 +126,19 @@ pub(crate) fn cut<D: Disk>(
     if !leaves_something && !rebuild {
         return Ok(Outcome::NeedsRebuild);
     }
+    // Before the archive, which would otherwise be written again at each attempt.
+    match reserve_for_truncation(driver.writer_mut()) {
+        Ok(()) => {}
+        Err(error @ WriteError::NoSpace { .. }) => {
+            return Ok(Outcome::NeedsRoom(error.to_string()));
+        }
+        Err(error) => return Ok(Outcome::Failed(error.to_string())),
+    }
     // The log that came with an abandoned seed has not diverged. If in doubt, archive it too.
     let seed_start = incomplete_seed_start(disk, driver.writer_mut().appended(stream()));
     match archive(to.max(seed_start.unwrap_or(to)), driver, replica, disk) {
         Ok(()) => {}
+        Err(error) if lacks_room(&error) => return Ok(Outcome::NeedsRoom(error.to_string())),
         Err(error) if !is_damage(&error) => return Ok(Outcome::Failed(error.to_string())),
         Err(_) if !rebuild => return Ok(Outcome::NeedsRebuild),
         Err(error) => {
@@ -166,6 +178,22 @@ fn start_empty<D: Disk>(
     let (identity, old) = (options.identity, OldData::Aside);
     let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
     replace(&with, driver, replica, disk, options)
+}
+
+/// Allocates a segment if the log has no room for the note that truncates it.
+fn reserve_for_truncation<D: Disk>(writer: &mut Writer<D>) -> Result<(), WriteError> {
+    while writer.room() < TRUNCATION_BYTES && writer.prepare()? == Prepared::More {}
+    Ok(())
+}
+
+fn lacks_room(error: &ArchiveError) -> bool {
+    match error {
+        ArchiveError::Write(error) => matches!(error, WriteError::NoSpace { .. }),
+        ArchiveError::Io { source, .. } => {
+            matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        }
+        ArchiveError::Damaged { .. } => false,
+    }
 }
 
 fn is_damage(error: &ArchiveError) -> bool {

@@ -65,7 +65,7 @@ impl<D: Disk> Peers<D> {
                     self.agreed.lacks_room = true;
                     again(Stage::Begun)
                 }
-                Some(Outcome::Failed(error)) => {
+                Some(Outcome::Failed(error) | Outcome::NeedsRoom(error)) => {
                     tracing::error!(
                         "cannot become the leader because starting a new epoch failed: {error}"
                     );

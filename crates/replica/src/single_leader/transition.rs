@@ -15,6 +15,9 @@ use crate::replica::Replica;
 use crate::replication::Role;
 use crate::wal::{Outcome, Task, Ticket};
 
+/// How often a truncation is tried while the disk is full.
+const ROOM_RETRY_MS: u64 = 2_000;
+
 /// A transition in progress.
 pub(super) enum Transition {
     /// Stop writes, drain the log queue, then follow `leader`.
@@ -25,6 +28,8 @@ pub(super) enum Transition {
     Depose,
     /// Truncate a diverged log tail.
     Cut { to: Lsn, rebuild: bool, stage: Stage },
+    /// Try a truncation again at this time, because the disk had no room for it.
+    AwaitRoom { to: Lsn, rebuild: bool, until_ms: u64 },
     /// Install a received snapshot, and archive any records after `fork`.
     Install { adopting: Option<ClusterId>, fork: Lsn, stage: Stage },
     /// Join another cluster with an empty log.
@@ -177,6 +182,8 @@ impl<D: Disk> Peers<D> {
                 Ok(())
             }
             Transition::Cut { to, rebuild, stage } => self.step_truncation(to, rebuild, stage),
+            Transition::AwaitRoom { until_ms, .. } if self.now_ms < until_ms => Err(change),
+            Transition::AwaitRoom { to, rebuild, .. } => Err(Transition::cut(to, rebuild)),
             Transition::Install { adopting, fork, stage } => {
                 self.step_install(adopting, fork, stage)
             }
@@ -262,6 +269,11 @@ impl<D: Disk> Peers<D> {
             Stage::Asked(ticket, _) => match ticket.take() {
                 None => again(Stage::Asked(ticket, None)),
                 Some(Outcome::Failed(error)) => self.stop_node(&error),
+                Some(Outcome::NeedsRoom(error)) => {
+                    tracing::error!("waiting for disk space to truncate diverged records: {error}");
+                    let until_ms = self.now_ms + ROOM_RETRY_MS;
+                    Err(Transition::AwaitRoom { to, rebuild, until_ms })
+                }
                 Some(Outcome::NeedsRebuild) => {
                     self.before_truncation(true);
                     Err(Transition::Cut { to, rebuild: true, stage: Stage::Begun })
@@ -321,7 +333,7 @@ impl<D: Disk> Peers<D> {
                     });
                     Ok(())
                 }
-                Some(Outcome::Done | Outcome::NeedsRebuild) => {
+                Some(Outcome::Done | Outcome::NeedsRebuild | Outcome::NeedsRoom(_)) => {
                     self.stop_node("the snapshot was not loaded")
                 }
                 Some(Outcome::Failed(error)) => {
@@ -357,7 +369,7 @@ impl<D: Disk> Peers<D> {
             Stage::Asked(ticket, _) => match ticket.take() {
                 None => again(Stage::Asked(ticket, None)),
                 Some(Outcome::Failed(error)) => self.stop_node(&error),
-                Some(Outcome::Done | Outcome::NeedsRebuild) => {
+                Some(Outcome::Done | Outcome::NeedsRebuild | Outcome::NeedsRoom(_)) => {
                     self.stop_node("the old data could not be set aside")
                 }
                 Some(Outcome::Reloaded(report)) => {

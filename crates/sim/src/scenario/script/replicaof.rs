@@ -81,6 +81,23 @@ fn a_truncation_survives_a_crash_after_each_disk_operation() {
 }
 
 #[test]
+fn a_truncation_waits_for_disk_space() {
+    let mut script = diverged();
+    let _connection = script.send(1, &follow_old_leader());
+    script.wait_for_log(15_000, 1, "archiving and truncating");
+    let machine = &mut script.cluster.world.machines[1];
+    let used = machine.disk.used_bytes();
+    machine.plan_disk(|faults| faults.capacity_bytes = Some(used));
+    script.wait_for_log(5_000, 1, "waiting for disk space");
+    script.run(5_000);
+    script.cluster.world.machines[1].plan_disk(|faults| faults.capacity_bytes = None);
+    script.wait(15_000, has_converged);
+    assert_eq!(script.call(1, "GET string"), "kept");
+    let archives = list_diverged(&script.cluster.world.machines[1].disk).expect("a healthy disk");
+    assert_eq!(archives.len(), 1);
+}
+
+#[test]
 fn a_restart_does_not_commit_what_a_promoted_leader_has_inherited() {
     for (leader, follower) in [(0, 1), (1, 0)] {
         let mut script = pair();
