@@ -24,5 +24,5 @@ mod world;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub use rng::Rng;
-pub use scenario::{Outcome, Topology, run, scale};
+pub use scenario::{DAMAGE_EVERY, Outcome, Topology, run, scale};
 pub use world::{Coverage, Keep};

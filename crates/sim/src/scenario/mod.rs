@@ -36,7 +36,7 @@ use slots::{SLOT_OPERATOR, SLOTS_EVERY, SlotOperator};
 
 const CHECK_INTERVAL: Micros = 50 * MS;
 /// The seeds that are multiples of this number damage files.
-const DAMAGE_EVERY: u64 = 4;
+pub const DAMAGE_EVERY: u64 = 4;
 
 /// Log messages that show that a run has reached a rare state, and their names in the coverage.
 const RARE_MESSAGES: [(&str, &str); 27] = [
