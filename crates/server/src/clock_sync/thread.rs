@@ -1,4 +1,4 @@
-//! The thread that runs the [`ClockDriver`].
+//! The thread that runs the `ClockDriver`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
