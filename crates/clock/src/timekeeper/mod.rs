@@ -315,14 +315,14 @@ impl Timekeeper {
             has_lasted && !self.is_system_refuted
         } else {
             let is_small = millis((system_us - self.offset_us).abs()) <= AUTOMATIC_MS_MAX;
+            let is_there = |peer: &Sample| peer.is_checked && peer.time.agrees_with(system_us);
             // A peer that has already moved is followed at once, to keep the two times close.
-            let has_moved = |peer: &Sample| {
-                peer.is_checked
-                    && peer.time.agrees_with(system_us)
-                    && !peer.time.agrees_with(self.offset_us)
-            };
+            let has_moved =
+                |peer: &Sample| is_there(peer) && !peer.time.agrees_with(self.offset_us);
             // A follower may receive readings only from its leader, so it lets the leader decide.
-            (has_lasted && is_small && !follows) || self.same_generation().any(has_moved)
+            // After a short step, the leader's time can agree with both the old and the new one.
+            let may_decide = !follows || self.same_generation().any(is_there);
+            (has_lasted && is_small && may_decide) || self.same_generation().any(has_moved)
         };
         if is_due {
             self.move_to(now_us, system_us);

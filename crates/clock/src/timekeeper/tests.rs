@@ -360,6 +360,19 @@ fn a_promoted_follower_does_not_return_to_the_clock_that_its_leader_refuted() {
 }
 
 #[test]
+fn a_follower_that_is_slightly_off_returns_to_the_time_of_all_system_clocks() {
+    let saved = SavedClock { offset_us: Some(START_US + 300_000), ..SavedClock::default() };
+    let mut keeper = Timekeeper::new(0, START_US, Some(saved));
+    let inputs = ClockInputs { peers: 1, follows: true, ..Default::default() };
+    for now_us in (0..7).map(|second| second * SECOND_US) {
+        let leader = Timekeeper::new(0, START_US, None).report(now_us);
+        keeper.on_report(now_us, now_us, NodeId(1), ClockReport { is_checked: true, ..leader });
+        keeper.step(now_us, START_US + now_us, inputs);
+    }
+    assert_eq!((keeper.status().state, keeper.status().offset_us), (ClockState::Ok, START_US));
+}
+
+#[test]
 fn a_follower_adopts_a_step_only_after_its_leader() {
     let mut keeper = Timekeeper::new(0, START_US, None);
     let inputs = ClockInputs { peers: 1, follows: true, ..Default::default() };
