@@ -26,7 +26,7 @@ const CLIENT_WORKERS_MAX: usize = 16;
 const GOLDEN_WRITERS: &str = "golden::write_golden_file";
 
 /// Name filter for the test of `trefoil-lab` that creates network namespaces.
-const NAMESPACE_TEST: &str = "hosts::tests::links_are_cut";
+const NAMESPACE_TEST: &str = "hosts::tests::cut_links_drop_packets";
 
 /// Makes cargo run a test as the root of new user, mount and network namespaces.
 const NAMESPACE_RUNNER: &str = r#"target.'cfg(unix)'.runner = [
