@@ -1,5 +1,5 @@
-//! Calls the handler of a data command. Every execution path does that here, whichever thread it
-//! runs on and whoever has opened the transaction.
+//! Calls the handler of a data command. Every execution path does that here, on any thread and in
+//! any transaction.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;

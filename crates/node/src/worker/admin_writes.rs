@@ -9,7 +9,7 @@ use trefoil_store::txn::{Txn, Writer, change_catalog_with};
 use trefoil_store::{Key, Keyspace};
 use trefoil_wire::resp::Reply;
 
-use super::executor::{Denial, Intent, Locks, Memory, Progress, Scope, Writes, log_reply};
+use super::executor::{Denial, Intent, Locks, Memory, Progress, Scope, Writes};
 use super::{Flow, NodeCall, Permit};
 use crate::journal::Recorded;
 use crate::node::Node;
@@ -140,7 +140,7 @@ impl NodeCall<'_> {
             reply(&changes, &mut Reply::new(out, protocol));
             change_catalog_with(keyspace, writer, namespace, &changes, |txn| {
                 if let Some(journal) = journal.filter(|_| out.position() > start) {
-                    log_reply(journal, txn, Recorded::Output(out, start));
+                    journal.record(txn, Recorded::Output(out, start));
                 }
             });
             Ok(())

@@ -73,9 +73,10 @@ impl Worker {
             self.replica.note_held(session.address.id);
             return Some(Flow::Retry);
         }
+        // A subscribed RESP2 client could not tell other replies from messages.
         if restrictions.has(Restrictions::SUBSCRIBED)
             && session.protocol == Protocol::Resp2
-            && !is_for_subscribers(entry)
+            && !entry.has(Traits::WHILE_SUBSCRIBED)
         {
             return Some(self.reject(session, &not_for_subscribers(entry), out));
         }
@@ -222,12 +223,6 @@ impl Worker {
         }
         flow
     }
-}
-
-/// Whether a subscribed RESP2 session may run the command. It could not tell other replies from
-/// messages.
-fn is_for_subscribers(entry: &Entry) -> bool {
-    entry.has(Traits::WHILE_SUBSCRIBED)
 }
 
 fn not_for_subscribers(entry: &Entry) -> String {

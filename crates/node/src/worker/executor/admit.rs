@@ -136,7 +136,7 @@ impl Executor {
     #[inline(always)]
     pub(crate) fn admit(&mut self, intent: Intent) -> Result<Admission, Denial> {
         if intent.writes == Writes::Catalog {
-            self.check_catalog_write()?;
+            self.check_can_commit()?;
         }
         self.check_pause(intent)?;
         if matches!(intent.writes, Writes::Perhaps | Writes::UnlessRepeated | Writes::Keys) {
@@ -171,7 +171,7 @@ impl Executor {
 
     /// Whether this node leads, and has the log and the followers to commit a record.
     #[cold]
-    pub(super) fn check_catalog_write(&self) -> Result<(), Refusal> {
+    pub(super) fn check_can_commit(&self) -> Result<(), Refusal> {
         self.check_log()?;
         if self.is_following() {
             return Err(Refusal::NotLeader);

@@ -43,7 +43,7 @@ pub use locks::Permit;
 pub(crate) use locks::{Locks, STRIPES_MAX};
 pub use reader::Reader;
 pub(crate) use slot_cache::{SlotCache, slots};
-pub(crate) use transact::{Progress, Scope, log_reply};
+pub(crate) use transact::{Progress, Scope};
 
 use crate::node::Node;
 use crate::worker::Flow;

@@ -60,7 +60,7 @@ impl Worker {
         if let Some(journal) = &mut session.journal
             && writes != Writes::Nothing
             && (txn.stamp().is_some()
-                || (executor.has_published() && executor.check_catalog_write().is_ok()))
+                || (executor.has_published() && executor.check_can_commit().is_ok()))
         {
             log_result(journal, &mut txn, &result, Recorded::Output(out, start));
         }

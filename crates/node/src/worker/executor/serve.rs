@@ -18,7 +18,7 @@ use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::{Executor, log_reply};
+use super::Executor;
 use crate::invoke::Invocation;
 use crate::journal::Recorded;
 use crate::mail::Mail;
@@ -166,7 +166,7 @@ fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
     }
     let (reply, written) = (out.into_bytes(), txn.stamp().map(|(lsn, _)| lsn));
     if let Some(journal) = waiter.journal.as_ref().filter(|_| written.is_some()) {
-        log_reply(&mut journal.clone(), txn, Recorded::Bytes(&reply));
+        journal.clone().record(txn, Recorded::Bytes(&reply));
     }
     Answer {
         reply,

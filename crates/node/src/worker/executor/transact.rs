@@ -136,12 +136,7 @@ pub(super) fn log_result<T>(
 ) {
     match result {
         Ok(Progress::Pending(_)) => {}
-        Ok(Progress::Replied) => log_reply(journal, txn, output),
-        Err(error) => log_reply(journal, txn, Recorded::Error(error)),
+        Ok(Progress::Replied) => journal.record(txn, output),
+        Err(error) => journal.record(txn, Recorded::Error(error)),
     }
-}
-
-/// Adds a forwarded command's reply to the record that holds its effects.
-pub(crate) fn log_reply(journal: &mut Journal, txn: &mut Txn<'_>, reply: Recorded<'_>) {
-    journal.record(txn, reply);
 }
