@@ -44,7 +44,6 @@ const TUNING: &[(&str, &str)] = &[
         "list-max-ziplist-entries list-max-ziplist-value hash-max-zipmap-* glueoutputbuf",
         "These are obsolete in Redis too.",
     ),
-    ("availability-zone", "`zone` sets a node's zone."),
     ("shutdown-on-sigint shutdown-on-sigterm", "A stopping node always syncs its log."),
     (
         "tls-session-* tls-auto-reload-interval",

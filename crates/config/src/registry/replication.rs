@@ -352,8 +352,9 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Place::Text(|s| &s.replication.zone),
         "",
         "This node's failure domain within its region. Voters, shards and replicas are spread \
-         over zones.",
+         over zones, and clients can prefer the nodes of their own.",
     )
+    .also(&["availability-zone"])
     .at_start(),
     parameter(
         "member-kind",
