@@ -53,6 +53,9 @@ const NOT_RESOLVED: CommandError = CommandError::Other(
      shows it; otherwise use JSON.SET",
 );
 
+/// The status report cuts longer keys and fields.
+const NAME_BYTES_MAX: usize = 256;
+
 const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 const FIELD: Arg = Arg { optional: true, ..Arg::required("field", ArgKind::String) };
 
@@ -244,7 +247,7 @@ const LOG: Command<NodeHandler> = Command::new(
     Spec {
         name: "log",
         arity: -2,
-        summary: "Lists values that lost to a concurrent write.",
+        summary: "Lists lost values, and elements or locks that were given out twice.",
         complexity: "O(N) where N is the number of entries returned",
         args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
         ..SUBCOMMAND
@@ -264,7 +267,7 @@ fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
-    let Conflict { table, key, name, kept, lost, types } = conflict;
+    let Conflict { table, key, name, kept, lost, types, .. } = conflict;
     let mut fields = Fields::default();
     fields.number("db", node.replica.keyspace.db_of(*table).into());
     fields.text("key", &**key);
@@ -278,19 +281,21 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
     let [kept_type, lost_type] = types.clone().unwrap_or_default();
     fields.text("kept-type", kept_type);
     fields.text("lost-type", lost_type);
+    fields.text("kind", conflict.kind());
     fields
 }
 
 /// The newest entries of the conflict log, without their values and with long names cut.
 pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
-    const NAME_BYTES_MAX: usize = 256;
     let (Some(regions), Some(conflicts)) =
         (&node.replica.regions, node.replica.keyspace.conflicts())
     else {
         return Vec::new();
     };
-    let row = |Conflict { table, key, name, kept, lost, .. }: &Conflict| {
+    let row = |conflict: &Conflict| {
+        let Conflict { table, key, name, kept, lost, .. } = conflict;
         let mut fields = Fields::default();
+        fields.text("kind", conflict.kind());
         fields.number("db", node.replica.keyspace.db_of(*table).into());
         fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
         fields.text("name", &name[..name.len().min(NAME_BYTES_MAX)]);
@@ -331,12 +336,14 @@ const HELP: Command<NodeHandler> = help(|call| {
              all).",
             "    Each entry has both values with their regions and times; `kept` hides `lost`.",
             "    If their types differ, `kept-type` and `lost-type` name them.",
+            "    The kinds `duplicate-pop` and `duplicate-lock` have no values: two replicas gave",
+            "    the same element or lock to their clients.",
             "SIBLINGS <key>",
             "    Return a key's concurrent values with their regions and timestamps.",
             "RESOLVE <key> [<field>] <value>",
             "    Replace the siblings with this value.",
             "RESET",
-            "    Clear the conflict log.",
+            "    Clear this node's conflict log, and its alert about duplicates.",
             "HELP",
             "    Show this help.",
         ],

@@ -133,7 +133,9 @@ impl Regions {
             let Conflict { table, key, name, kept, lost, .. } = conflict;
             let [kept, lost] = [kept, lost].map(|write| self.map().name(write.dot.origin.region()));
             let head = format!("kept={kept} lost={lost} db={} ", replica.keyspace.db_of(*table));
-            [head.as_bytes(), b"field=", name, b" key=", key].concat()
+            let kind = conflict.duplicate.map(|_| format!("kind={} ", conflict.kind()));
+            [kind.unwrap_or_default().as_bytes(), head.as_bytes(), b"field=", name, b" key=", key]
+                .concat()
         };
         conflicts.newest().take(new).map(message).collect()
     }

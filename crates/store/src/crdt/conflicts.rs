@@ -1,5 +1,7 @@
-//! A bounded log of write conflicts, so that operators can inspect the values that lost.
+//! A bounded log of write conflicts, so that operators can inspect the values that lost, the
+//! elements that were popped twice and the locks that were granted twice.
 
+mod duplicates;
 mod hidden;
 
 use std::collections::VecDeque;
@@ -8,13 +10,14 @@ use super::codec::{writes_of_bytes, writes_to_bytes};
 use super::{Place, Write};
 use crate::record::codec::Table;
 use crate::record::{DecodeError, Note};
+pub use duplicates::{Duplicate, DuplicatedKey, Duplicates};
 
 /// The size of a conflict, excluding its names and values.
 const HEAD_BYTES: usize = 200;
 /// A new conflict is checked for duplicates against this many recent ones.
 const REPEATED_MAX: usize = 64;
 
-/// A value that a concurrent write hides.
+/// A value that a concurrent write hides, or a [`Duplicate`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conflict {
     /// The key's table.
@@ -22,14 +25,16 @@ pub struct Conflict {
     /// The key.
     pub key: Box<[u8]>,
     /// The field, member, entry id or JSON path of the hidden value; empty for a string and a list
-    /// element.
+    /// element. For a duplicate, the start of the element.
     pub name: Box<[u8]>,
-    /// The write that hides it.
+    /// The write that hides it. For a duplicate, the earlier record, without a value.
     pub kept: Write,
-    /// The hidden value.
+    /// The hidden value. For a duplicate, the later record, without a value.
     pub lost: Write,
     /// The names of the kept and the lost type, if they differ.
     pub types: Option<[Box<[u8]>; 2]>,
+    /// Set if no value is hidden, but two clients have obtained the same thing.
+    pub duplicate: Option<Duplicate>,
 }
 
 /// The most recent conflicts.
@@ -40,6 +45,7 @@ pub struct Conflicts {
     bytes: usize,
     /// The number of conflicts recorded, including those no longer retained.
     total: u64,
+    duplicates: Duplicates,
 }
 
 impl Conflicts {
@@ -59,6 +65,7 @@ impl Conflicts {
     pub(crate) fn add(&mut self, conflict: Conflict) {
         self.bytes += conflict.size();
         self.total += 1;
+        self.duplicates.add(&conflict);
         self.last.push_back(conflict);
         while self.bytes > Conflicts::BYTES_MAX && self.last.len() > 1 {
             self.bytes -= self.last.pop_front().map_or(0, |oldest| oldest.size());
@@ -76,16 +83,23 @@ impl Conflicts {
         self.total
     }
 
+    /// The summary of the conflicts that are duplicates.
+    #[must_use]
+    pub fn duplicates(&self) -> &Duplicates {
+        &self.duplicates
+    }
+
     /// Estimated heap usage in bytes.
     #[must_use]
     pub fn memory(&self) -> u64 {
         self.bytes as u64
     }
 
-    /// Empties the log without resetting the total.
+    /// Empties the log and the list of keys with duplicates, without resetting the totals.
     pub fn clear(&mut self) {
         self.last = VecDeque::new();
         self.bytes = 0;
+        self.duplicates.forget_keys();
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -94,6 +108,12 @@ impl Conflicts {
 }
 
 impl Conflict {
+    /// The name of its kind, as clients see it.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        self.duplicate.map_or("value", |it| it.kind.conflict_name())
+    }
+
     /// The bytes that it counts for in the log.
     pub(crate) fn size(&self) -> usize {
         let Conflict { key, name, kept, lost, .. } = self;
@@ -102,11 +122,12 @@ impl Conflict {
 
     /// Appends it as a [`Note::Conflict`].
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let Conflict { table, key, name, kept, lost, types } = self;
+        let Conflict { table, key, name, kept, lost, types, duplicate } = self;
         // A type's name precedes its write, where release 0.2.0 ignores it.
         let [kept, lost] = [(0, kept), (1, lost)].map(|(side, write)| {
             let name = types.iter().map(|it| Write::new(write.dot, it[side].clone()));
-            writes_to_bytes(&name.chain([write.clone()]).collect::<Vec<_>>())
+            let duplicate = duplicate.filter(|_| side == 0).map(Duplicate::to_write);
+            writes_to_bytes(&name.chain(duplicate).chain([write.clone()]).collect::<Vec<_>>())
         });
         Note::Conflict { table: *table, key, name, kept: &kept, lost: &lost }.encode(out);
     }
@@ -118,9 +139,13 @@ impl Conflict {
         };
         let (mut kept, mut lost) = (writes_of_bytes(kept)?, writes_of_bytes(lost)?);
         let writes = kept.pop().zip(lost.pop()).ok_or(DecodeError::Truncated)?;
-        let types = kept.pop().zip(lost.pop()).map(|(kept, lost)| [kept.value, lost.value]);
+        let (types, duplicate) = match (kept.pop(), lost.pop()) {
+            (Some(kept), Some(lost)) => (Some([kept.value, lost.value]), None),
+            (Some(write), None) => (None, Some(Duplicate::of_write(&write)?)),
+            (None, _) => (None, None),
+        };
         let (kept, lost) = writes;
-        Ok(Conflict { table, key: key.into(), name: name.into(), kept, lost, types })
+        Ok(Conflict { table, key: key.into(), name: name.into(), kept, lost, types, duplicate })
     }
 }
 
@@ -140,13 +165,15 @@ mod tests {
     use trefoil_clock::Dot;
 
     use super::*;
-    use crate::record::Effect;
+    use crate::record::{ClaimKind, Effect};
 
     fn conflict(byte: u8, len: usize) -> Conflict {
         let write = |byte, len| Write::new(Dot::STABLE, vec![byte; len].into());
         let (key, name) = (b"k"[..].into(), b"n"[..].into());
         let types = (byte == 2).then(|| [b"hash"[..].into(), b"set"[..].into()]);
-        Conflict { table: 0, key, name, kept: write(byte, 1), lost: write(byte, len), types }
+        let duplicate = (byte == 3).then_some(Duplicate { kind: ClaimKind::Lock, found_ms: 77 });
+        let (kept, lost) = (write(byte, 1), write(byte, len));
+        Conflict { table: 0, key, name, kept, lost, types, duplicate }
     }
 
     #[test]

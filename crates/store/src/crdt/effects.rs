@@ -10,7 +10,7 @@ use trefoil_clock::{Dot, VersionVector};
 
 use super::codec::{clock_of_bytes, sums_of_bytes};
 use super::sketch::{places_of_string, places_of_updates};
-use super::{Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, Place, Write};
+use super::{Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeyClaim, Place, Write};
 use crate::Kind;
 use crate::collection::Content;
 use crate::collection::element::{
@@ -221,6 +221,8 @@ pub(crate) struct KeyDelta {
     pub(crate) seen: VersionVector,
     /// A client deleted or overwrote the key, as opposed to creating or editing it.
     pub(crate) replaces: bool,
+    /// The elements that clients have popped, and the locks that they have got.
+    pub(crate) claims: Vec<KeyClaim>,
     /// Details that apply to the next effect.
     details: Vec<Detail>,
     /// The [`Note::Term`] of the next effect.
@@ -252,6 +254,10 @@ impl RecordDelta {
                 }
                 (Effect::Note(Note::Term { term, .. }), Some((table, key))) => {
                     decoded.keys.entry((table, key.into())).or_default().term = Some(term);
+                }
+                (Effect::Note(Note::Claim(claim)), Some((table, key))) => {
+                    let claim = KeyClaim::new(name(key), claim);
+                    decoded.keys.entry((table, key.into())).or_default().claims.push(claim);
                 }
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
                     // The cells contain the dot, but replay learns of the record through `name`.

@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicU64;
 
 use trefoil_clock::{Dot, Hlc, Lsn, Origin, SHARDS, ShardId, Shards, VersionVector};
 
+use super::claims::RecentClaims;
 use super::deferred::DeferredWrites;
 use super::dot_store::DotStore;
 use super::resume_points::ResumePoints;
@@ -170,6 +171,7 @@ pub(crate) struct CrdtState {
     handler: Mutex<Handler>,
     pub(crate) compile: OnceLock<Compile>,
     conflicts: Mutex<Conflicts>,
+    claims: Mutex<RecentClaims>,
     /// Bit set of shards being handed off. Their new owners decide on expiry and eviction.
     leaving: AtomicU64,
     /// Lets log replay skip records that the loaded snapshot already reflects.
@@ -319,7 +321,7 @@ impl CrdtState {
         let (is_divided, holdings) = (holdings.is_some(), holdings.unwrap_or_default());
         let known = Mutex::new(CausalContext::new(origin, holdings));
         let (tables, handler, compile, conflicts, recalled) = Default::default();
-        let (leaving, usage, expiry) = Default::default();
+        let (claims, leaving, usage, expiry) = Default::default();
         CrdtState {
             is_divided,
             known,
@@ -327,6 +329,7 @@ impl CrdtState {
             handler,
             compile,
             conflicts,
+            claims,
             leaving,
             recalled,
             usage,
@@ -365,6 +368,7 @@ impl CrdtState {
         *lock(&self.recalled) = SnapshotLsns::default();
         *self.handler() = Handler::default();
         *self.conflicts() = Conflicts::default();
+        *self.claims() = RecentClaims::default();
     }
 
     pub(crate) fn handler(&self) -> MutexGuard<'_, Handler> {
@@ -373,6 +377,11 @@ impl CrdtState {
 
     pub(crate) fn conflicts(&self) -> MutexGuard<'_, Conflicts> {
         lock(&self.conflicts)
+    }
+
+    /// No other lock may be taken while this one is held.
+    pub(crate) fn claims(&self) -> MutexGuard<'_, RecentClaims> {
+        lock(&self.claims)
     }
 
     /// Applies a [`Note::Handler`] by last-writer-wins. Returns whether it won.
@@ -518,7 +527,10 @@ impl CrdtState {
             held.join(&known.ahead.clock);
             known.resume_points.add(lsn, held);
         }
+        let (held, stable) = (known.held.clone(), known.stable.clone());
         drop(known);
+        let shards = if self.is_divided { holdings.merges() } else { Shards::ALL };
+        self.claims().on_progress(&held, &stable, shards);
         let mut recalled = lock(&self.recalled);
         if lsn > Some(recalled.last) {
             *recalled = SnapshotLsns::default();

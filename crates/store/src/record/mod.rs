@@ -6,6 +6,7 @@
 
 mod buffer;
 mod catalog;
+mod claim;
 pub mod codec;
 mod completion;
 mod edits;
@@ -14,6 +15,7 @@ mod note;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
 pub use catalog::{CatalogEntries, CatalogEntry, Namespace};
+pub use claim::{Claim, ClaimKind};
 pub use codec::{Cause, DecodeError, Effect, Scope};
 pub use completion::{Completion, put_reply_header, take_reply};
 pub use edits::{Edit, Edits};

@@ -4,6 +4,7 @@
 use trefoil_clock::{Dot, Hlc, Origin, Shards};
 
 use super::catalog::CatalogEntries;
+use super::claim::{self, Claim};
 use super::codec::{
     DecodeError, Effect, Scope, Table, put_bytes, take_byte, take_bytes, take_origin,
 };
@@ -23,6 +24,8 @@ pub enum Note<'a> {
     },
     /// A forwarded command has run. It occurs in single-leader and multi-leader modes.
     Completed(Completion<'a>),
+    /// A client has popped an element or got a lock. It affects no merge.
+    Claim(Claim<'a>),
     /// CRDT details of this key's next effect.
     Detail {
         /// The key's table.
@@ -143,7 +146,7 @@ pub enum Note<'a> {
         /// The handler's source code. Empty for last-writer-wins.
         source: &'a [u8],
     },
-    /// An entry of the conflict log, in a snapshot or in a record whose merge hides an edit.
+    /// An entry of the conflict log, in a snapshot or in the record of the merge that found it.
     Conflict {
         /// The key's table.
         table: Table,
@@ -213,6 +216,7 @@ impl<'a> Note<'a> {
     pub fn key(&self) -> Option<(Table, &'a [u8])> {
         match *self {
             Note::Detail { table, key, .. }
+            | Note::Claim(Claim { table, key, .. })
             | Note::Seen { table, key, .. }
             | Note::Term { table, key, .. }
             | Note::Conflict { table, key, .. }
@@ -263,6 +267,7 @@ impl<'a> Note<'a> {
             }
             Note::Catalog { entries } => put_bytes(start(out, CATALOG, 0), entries.0),
             Note::Completed(completion) => completion.encode(out),
+            Note::Claim(claim) => claim.encode(out),
             Note::Holds { clock } => {
                 out.extend_from_slice(&[HOLDS, 0]);
                 put_all(out, &[clock]);
@@ -337,6 +342,7 @@ impl<'a> Note<'a> {
             }
             CATALOG => Note::Catalog { entries: CatalogEntries::parse(next()?)? },
             completion::OPCODE => Note::Completed(Completion::decode(input)?),
+            claim::OPCODE => Note::Claim(Claim::decode(table, input)?),
             HOLDS => Note::Holds { clock: next()? },
             PROGRESS => {
                 let (origin, clock) = (take_origin(input)?, take_bytes(input)?);
@@ -411,6 +417,16 @@ mod tests {
     use trefoil_clock::{SHARDS, ShardId};
 
     use super::*;
+    use crate::record::ClaimKind;
+
+    #[test]
+    fn a_claim_keeps_its_version_4_bytes() {
+        let (written, mut bytes) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Vec::new());
+        let kind = ClaimKind::Lock;
+        Note::Claim(Claim { table: 3, key: b"k", kind, id: 9, written, label: b"f" })
+            .encode(&mut bytes);
+        assert_eq!(bytes, [35, 3, 1, 9, 0, 0, 0, 0, 0, 0, 0, 7, 2, 1, b'k', 1, b'f']);
+    }
 
     #[test]
     fn a_term_keeps_its_version_4_bytes() {
@@ -434,6 +450,14 @@ mod tests {
         let others = [
             Note::Seen { table, key, clock },
             Note::Term { table, key, term: dot },
+            Note::Claim(Claim {
+                table,
+                key,
+                kind: ClaimKind::Pop,
+                id: 5,
+                written: dot,
+                label: key,
+            }),
             Note::Merged { dot, clock, effects },
             Note::State { table, stripe, clock, stable, unchanged, effects, is_new: true },
             Note::Digest { table, stripe, clock, keys: b"keys" },

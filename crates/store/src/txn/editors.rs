@@ -50,6 +50,13 @@ impl ListEditor<'_, '_> {
     pub fn remove(&mut self, start: u64, count: u64) {
         self.0.remove_range(start, count);
     }
+
+    /// Like [`ListEditor::remove`], for a client that expects to be the only one to get the
+    /// elements. If another replica does the same concurrently, that is logged as a conflict.
+    pub fn take(&mut self, start: u64, count: u64) {
+        self.0.claim_range(start, count);
+        self.0.remove_range(start, count);
+    }
 }
 
 /// A hash that is being changed.
@@ -94,6 +101,16 @@ impl HashEditor<'_, '_> {
     pub fn remove(&mut self, name: &[u8]) -> bool {
         self.0.remove(name)
     }
+
+    /// Like [`ListEditor::take`], for a field. Returns whether it existed.
+    pub fn take(&mut self, name: &[u8]) -> bool {
+        self.0.take(name)
+    }
+
+    /// Like [`Txn::note_granted`], for a field.
+    pub fn note_granted(&mut self, name: &[u8], value: &[u8]) {
+        self.0.claim_field(name, value);
+    }
 }
 
 /// A set that is being changed.
@@ -114,6 +131,11 @@ impl SetEditor<'_, '_> {
     /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member)
+    }
+
+    /// Like [`ListEditor::take`], for a member. Returns whether it existed.
+    pub fn take(&mut self, member: &[u8]) -> bool {
+        self.0.take(member)
     }
 }
 
@@ -140,6 +162,11 @@ impl SortedSetEditor<'_, '_> {
     /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member)
+    }
+
+    /// Like [`ListEditor::take`], for a member. Returns whether it existed.
+    pub fn take(&mut self, member: &[u8]) -> bool {
+        self.0.take(member)
     }
 }
 

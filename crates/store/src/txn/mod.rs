@@ -290,6 +290,8 @@ pub struct Txn<'a> {
     /// In multi-leader and leaderless modes: the number of list elements that its record has
     /// inserted.
     inserted: u32,
+    /// In multi-leader and leaderless modes: how many more pops and lock grants it may log.
+    claims_left: u16,
     /// The bytes that [`Txn::reserve`] has left, or `None` if nothing may be refused.
     headroom: Option<u64>,
     /// The newest version that the transaction has read.
@@ -314,6 +316,7 @@ impl<'a> Txn<'a> {
             spans: Shards::COMMON,
             is_common: false,
             inserted: 0,
+            claims_left: merged::RECORD_CLAIMS_MAX,
             headroom: Some(u64::MAX),
             seen: 0,
             rows_before: row_counter::rows(),

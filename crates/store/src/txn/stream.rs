@@ -247,7 +247,14 @@ impl StreamEditor<'_, '_> {
                 self.put_pending(group, Pending { id, consumer, delivered_ms, deliveries: 1 });
             }
         }
+        ids.iter().for_each(|id| self.note_delivery(group, *id));
         ids.len()
+    }
+
+    /// Declares that a consumer gets an entry. If another replica gives it to the same group
+    /// concurrently, that is logged as a conflict.
+    pub fn note_delivery(&mut self, group: &[u8], id: StreamId) {
+        self.editor.claim_entry(group, id);
     }
 
     /// Adds or replaces a pending entry.

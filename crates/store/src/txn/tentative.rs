@@ -29,7 +29,7 @@ use crate::types::Registered;
 use crate::types::stream::Stream;
 
 use super::elements::typed_of;
-use super::merged::{PendingWrite, Reach};
+use super::merged::{LocalClaim, Pending, Reach};
 use super::mutate::mutation;
 use super::{StripeId, Txn};
 
@@ -50,7 +50,7 @@ pub(super) struct UndoLog {
     /// meanwhile.
     log: Option<LogBuffer>,
     /// In the merging modes: the effects that the CRDT metadata does not have yet.
-    pending: Vec<PendingWrite>,
+    pending: Vec<Pending>,
     /// A large value was deleted or replaced, so a saved entry may be its last owner.
     has_large_garbage: bool,
 }
@@ -150,7 +150,7 @@ impl Txn<'_> {
     pub(super) fn on_tentative_effect(&mut self, effect: &Effect<'_>, reach: Reach<'_>) {
         let (_, name) = effect.key().expect("only an exclusive transaction changes whole tables");
         if self.keyspace.crdt().is_some() {
-            let pending = self.pending_write(effect, reach);
+            let pending = Pending::Write(self.pending_write(effect, reach));
             self.undo.as_mut().expect("the caller has checked").pending.push(pending);
         }
         // An editor changes a value before it logs, so it has saved its key already.
@@ -163,6 +163,12 @@ impl Txn<'_> {
         let undo = self.undo.as_mut().expect("the caller has checked");
         undo.has_large_garbage |= !matches!(effect, Effect::SetDeadline { .. })
             && entry.is_some_and(|entry| entry.memory() >= LazyFreeQueue::MEMORY_MIN);
+    }
+
+    /// Keeps a claim until the writes are confirmed.
+    pub(super) fn on_tentative_claim(&mut self, claim: LocalClaim) {
+        let pending = Pending::Claim(self.effects_since(0).len(), claim);
+        self.undo.as_mut().expect("the caller has checked").pending.push(pending);
     }
 
     /// Saves a key's current entry, unless a tentative write has changed it before.

@@ -82,7 +82,8 @@ impl Hidden {
             let winner = winner.filter(|winner| *winner != class);
             let types = winner.map(|winner| [winner, class].map(|it| type_name(it).into()));
             if let Some(kept) = if winner.is_some() { kept.clone() } else { sibling } {
-                record(Conflict { table, key: key.into(), name: name.into(), kept, lost, types });
+                let (key, name) = (key.into(), name.into());
+                record(Conflict { table, key, name, kept, lost, types, duplicate: None });
             }
         };
         let mut summary = Summary::default();

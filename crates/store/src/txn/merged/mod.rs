@@ -11,6 +11,7 @@
 //! * Remote records are merged in causal order, by one thread.
 
 pub(super) mod catalog;
+mod claims;
 mod conflict;
 mod digest;
 mod flush;
@@ -47,6 +48,7 @@ use crate::record::codec::Table;
 use crate::record::{DecodeError, Effect, Note};
 
 use super::{Mode, Outcome, StripeId, Txn, Writer};
+pub(super) use claims::{LocalClaim, RECORD_CLAIMS_MAX};
 pub use conflict::set_handler;
 pub use digest::{
     Comparison, KeyDigest, compare, encode_stripe_digest, key_digests, stripe_digest,
@@ -54,7 +56,7 @@ pub use digest::{
 pub use inspect::{InspectedKey, StripeLocked, ValueHash};
 pub(super) use local::{Addition, Reach, Removal};
 use local::{catch_up, note};
-pub(super) use pending::PendingWrite;
+pub(super) use pending::Pending;
 pub use prefetch::prefetch_received;
 pub(super) use prepared::Prepared;
 pub(crate) use progress::keep;
@@ -302,7 +304,7 @@ impl Txn<'_> {
         for &table in &record_delta.flushed {
             self.join_flush(crdt, table, shards, &record_delta, clocks);
         }
-        for ((table, key), KeyDelta { delta, seen, .. }) in record_delta.keys {
+        for ((table, key), KeyDelta { delta, seen, claims, .. }) in record_delta.keys {
             self.table = table;
             let mut theirs = clocks.theirs;
             let mut with = VersionVector::default();
@@ -312,6 +314,7 @@ impl Txn<'_> {
                 theirs = &with;
             }
             self.join(crdt, &key, delta, Clocks { theirs, ..clocks });
+            self.join_claims(crdt, &key, claims, theirs);
         }
         self.table = table;
         if let Some(handler) = &record_delta.handler

@@ -77,7 +77,8 @@ impl Txn<'_> {
                 });
                 let (key, name) = (key.bytes().into(), of.label(name).into());
                 let (kept, lost) = (kept.clone(), Write::new(dot, lost));
-                let conflict = Conflict { table: self.table, key, name, kept, lost, types: None };
+                let (table, types, duplicate) = (self.table, None, None);
+                let conflict = Conflict { table, key, name, kept, lost, types, duplicate };
                 room = room.saturating_sub(conflict.size());
                 conflicts.push(conflict);
             }

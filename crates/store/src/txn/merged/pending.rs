@@ -4,11 +4,18 @@
 //! enter the metadata when they are confirmed. The stripes stay locked until then, so no merge can
 //! come between a write and its dot.
 
-use super::{Addition, Reach, Removal, Stored};
+use super::{Addition, LocalClaim, Reach, Removal, Stored};
 use crate::crdt::effects::PlaceValue;
 use crate::crdt::{Place, StoredValue};
 use crate::record::Effect;
 use crate::txn::Txn;
+
+/// A step of a tentative transaction that the CRDT metadata does not have yet.
+pub(in crate::txn) enum Pending {
+    Write(PendingWrite),
+    /// It is logged after this many bytes of the temporary record's effects.
+    Claim(usize, LocalClaim),
+}
 
 /// The details of a tentative effect that its encoding lacks.
 pub(in crate::txn) struct PendingWrite {
@@ -44,11 +51,19 @@ impl Txn<'_> {
 
     /// Appends confirmed effects to the open record, and records those in `pending` in the CRDT
     /// metadata.
-    pub(in crate::txn) fn log_pending(&mut self, effects: &[u8], pending: &[PendingWrite]) {
+    pub(in crate::txn) fn log_pending(&mut self, effects: &[u8], pending: &[Pending]) {
         let mut logged = 0;
-        for PendingWrite { offset, is_narrow, added, removal, deadline } in pending {
+        for step in pending {
+            let (Pending::Write(PendingWrite { offset, .. }) | Pending::Claim(offset, _)) = step;
             self.writer.log.effects().extend_from_slice(&effects[logged..*offset]);
             logged = *offset;
+            let PendingWrite { is_narrow, added, removal, deadline, .. } = match step {
+                Pending::Write(write) => write,
+                Pending::Claim(_, claim) => {
+                    self.log_claim(claim);
+                    continue;
+                }
+            };
             let effect =
                 Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
             let reach =

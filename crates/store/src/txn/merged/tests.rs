@@ -1,6 +1,7 @@
 //! Convergence tests: regions write the same keys with real transactions, and they and their
 //! followers must end up equal.
 
+mod claims;
 mod conflicts;
 mod detached;
 mod expiry;
