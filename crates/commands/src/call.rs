@@ -32,6 +32,8 @@ pub struct Call<'c, 't> {
     pub hold: Hold,
     /// The key at index 1, if it has been computed already.
     pub first_key: Option<Key<'c>>,
+    /// A script has made the call.
+    pub is_in_script: bool,
     /// Set by a blocking command that found no data, to say what it would wait for. The reply that
     /// it has written is for clients that cannot block.
     pub wait: Option<Wait>,

@@ -24,6 +24,7 @@ mod glob;
 mod help;
 mod hold;
 mod index_range;
+mod key_access;
 mod numbers;
 mod properties;
 pub mod rdb;
@@ -43,6 +44,7 @@ pub use families::{Migrate, dumped, encoding_of};
 pub use fingerprint::Fingerprint;
 pub use glob::glob_match;
 pub use hold::Hold;
+pub use key_access::key_accesses;
 pub use numbers::{parse_f64, parse_i64, parse_u64};
 pub use properties::{AclExemption, Availability, ChannelUse, Conditional, RouteClass, Traits};
 pub use spec::{

@@ -484,6 +484,8 @@ pub struct KeySpec {
     pub keyword: Option<(&'static str, i8)>,
     /// Overrides `first` and `last` for keys whose positions depend on options.
     pub locate: Option<LocateKeys>,
+    /// The access of one call, if `access` only covers all that the options allow.
+    pub access_of: Option<fn(Args<'_>) -> Access>,
 }
 
 /// Returns the indexes of keys in a call. It must agree with the command's own parser.
@@ -501,27 +503,20 @@ impl KeySpec {
             access,
             keyword: None,
             locate: None,
+            access_of: None,
         }
     }
 
     /// Every `step`-th argument from `first` to the end.
     #[must_use]
     pub const fn to_end(first: u8, step: u8, access: Access) -> KeySpec {
-        KeySpec { first, counted: false, last: -1, step, access, keyword: None, locate: None }
+        KeySpec { last: -1, step, ..KeySpec::one(first, access) }
     }
 
     /// A `numkeys` argument at index `at`, followed by that many keys.
     #[must_use]
     pub const fn counted(at: u8, access: Access) -> KeySpec {
-        KeySpec {
-            first: at + 1,
-            counted: true,
-            last: 0,
-            step: 1,
-            access,
-            keyword: None,
-            locate: None,
-        }
+        KeySpec { counted: true, last: 0, ..KeySpec::one(at + 1, access) }
     }
 
     /// Like `counted`, but a value follows each key.
@@ -533,15 +528,7 @@ impl KeySpec {
     /// The keys from index `first` to the `from_end`-th argument from the end, where 1 is the last.
     #[must_use]
     pub const fn up_to(first: u8, from_end: i8, access: Access) -> KeySpec {
-        KeySpec {
-            first,
-            counted: false,
-            last: -from_end,
-            step: 1,
-            access,
-            keyword: None,
-            locate: None,
-        }
+        KeySpec { last: -from_end, ..KeySpec::one(first, access) }
     }
 
     /// A key that follows a keyword.

@@ -160,6 +160,7 @@ impl Server {
             string_len_max: self.string_len_max,
             hold: self.hold,
             first_key: None,
+            is_in_script: false,
             wait: None,
         };
         let result = (command.run)(&mut call);

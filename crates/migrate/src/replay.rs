@@ -285,6 +285,7 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
         string_len_max: STRING_LEN_MAX,
         hold: Hold::Long,
         first_key: None,
+        is_in_script: false,
         wait: None,
     })
 }

@@ -28,6 +28,7 @@ pub(crate) struct Invocation<'a> {
     pub(crate) hold: Hold,
     /// The command's only key, if it has been hashed already.
     pub(crate) first_key: Option<Key<'a>>,
+    pub(crate) is_in_script: bool,
 }
 
 impl<'a> Invocation<'a> {
@@ -35,7 +36,15 @@ impl<'a> Invocation<'a> {
     #[inline]
     pub(crate) fn new(entry: &'a Entry, args: Args<'a>, db: u8, settings: &Settings) -> Self {
         let string_len_max = string_len_max(settings);
-        Invocation { entry, args, db, string_len_max, hold: Hold::Long, first_key: None }
+        Invocation {
+            entry,
+            args,
+            db,
+            string_len_max,
+            hold: Hold::Long,
+            first_key: None,
+            is_in_script: false,
+        }
     }
 
     /// Runs the handler, and turns a panic into an error. Returns what the command would wait for,
@@ -46,7 +55,7 @@ impl<'a> Invocation<'a> {
         txn: &mut Txn<'_>,
         out: Reply<'_>,
     ) -> Result<Option<Wait>, CommandError> {
-        let Invocation { entry, args, db, string_len_max, hold, first_key } = self;
+        let Invocation { entry, args, db, string_len_max, hold, first_key, is_in_script } = self;
         let Run::Data(handler, _) = entry.run else {
             unreachable!("server commands do not run in a transaction")
         };
@@ -55,7 +64,17 @@ impl<'a> Invocation<'a> {
             if first_key.is_some() {
                 check_words(hold, entry, args)?;
             }
-            let mut call = Call { args, txn, out, db, string_len_max, hold, first_key, wait: None };
+            let mut call = Call {
+                args,
+                txn,
+                out,
+                db,
+                string_len_max,
+                hold,
+                first_key,
+                is_in_script,
+                wait: None,
+            };
             handler(&mut call).map(|()| call.wait)
         }))
         .unwrap_or(Err(PANICKED))

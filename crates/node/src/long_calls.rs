@@ -90,7 +90,15 @@ impl LongCall {
         out.allow(reply_len_max);
         let mut txn = detached.txn(&mut writer, db);
         let (entry, args, hold) = (request.entry, request.args(), Hold::Long);
-        let invocation = Invocation { entry, args, db, string_len_max, hold, first_key: None };
+        let invocation = Invocation {
+            entry,
+            args,
+            db,
+            string_len_max,
+            hold,
+            first_key: None,
+            is_in_script: false,
+        };
         let result = invocation.run(&mut txn, Reply::new(&mut out, protocol));
         let depends_on = txn.commit().depends_on;
         let result = result.map(|wait| wait.is_some());

@@ -219,6 +219,7 @@ fn run(keyspace: &Keyspace, name: &str, arguments: &[&[u8]]) -> Bytes {
         string_len_max: 512 << 20,
         hold: Hold::Long,
         first_key: None,
+        is_in_script: false,
         wait: None,
     });
     assert!(result.is_ok(), "{name}: {result:?}");

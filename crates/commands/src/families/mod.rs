@@ -11,6 +11,7 @@ mod set;
 mod sorted_set;
 mod string;
 
+pub(crate) use generic::sort_destination;
 pub use generic::{Migrate, dumped, encoding_of, put_value, value_of};
 pub use memcached::memcached_equivalents;
 

@@ -1,6 +1,6 @@
 //! The keys and channels that a call uses, and the permission that each of them needs.
 
-use trefoil_commands::{Access, ChannelUse, Flags, Group};
+use trefoil_commands::{Access, ChannelUse, Flags, Group, key_accesses};
 use trefoil_wire::Args;
 
 use crate::table::Entry;
@@ -52,26 +52,16 @@ pub(super) fn try_each<E>(
             }
         };
     }
-    for keys in spec.keys {
-        let rights = rights(keys.access, spec.group, args);
-        keys.indexes(args).try_for_each(|at| check(Need::Key(at, rights)))?;
-    }
-    if spec.flags.has(Flags::ELEMENTS) {
-        sort_options(args).into_iter().try_for_each(check)?;
-    }
-    Ok(())
+    key_accesses(spec, args).try_for_each(|(at, access)| check(Need::Key(at, rights(access))))?;
+    let option = spec.flags.has(Flags::ELEMENTS).then(|| sort_pattern(args)).flatten();
+    option.map_or(Ok(()), |option| check(Need::AllKeys(option)))
 }
 
-fn rights(access: Access, group: Group, args: Args<'_>) -> Rights {
-    let has = |from, word: &[u8]| args.iter().skip(from).any(|arg| arg.eq_ignore_ascii_case(word));
+/// The flag `access` needs `R`, and the flags `insert`, `update` and `delete` need `W`.
+fn rights(access: Access) -> Rights {
     match access {
         Access::Inspect | Access::Channel => Rights::NONE,
         Access::Read | Access::ReadCaching => Rights::READ,
-        // SET returns the old value only with GET.
-        Access::Variable if group == Group::String && !has(3, b"GET") => Rights::WRITE,
-        Access::Variable if group == Group::Bitmap && !has(2, b"SET") && !has(2, b"INCRBY") => {
-            Rights::READ
-        }
         Access::Variable
         | Access::ReadUpdate
         | Access::ReadDelete
@@ -89,18 +79,17 @@ fn rights(access: Access, group: Group, args: Args<'_>) -> Rights {
     }
 }
 
-fn sort_options(args: Args<'_>) -> Vec<Need> {
-    let (mut store, mut pattern, mut at) = (None, None, 2);
+/// The first option of SORT that can read any key.
+fn sort_pattern(args: Args<'_>) -> Option<&'static str> {
+    let mut at = 2;
     while at + 1 < args.len() {
         let is = |word: &str| args.get(at).eq_ignore_ascii_case(word.as_bytes());
-        if is("STORE") {
-            store = Some(Need::Key(at + 1, Rights::WRITE));
-        } else if is("GET") {
-            pattern.get_or_insert(Need::AllKeys("GET"));
+        if is("GET") {
+            return Some("GET");
         } else if is("BY") && args.get(at + 1).contains(&b'*') {
-            pattern.get_or_insert(Need::AllKeys("BY"));
+            return Some("BY");
         }
-        at += if is("STORE") || is("GET") || is("BY") { 2 } else { 1 };
+        at += if is("STORE") || is("BY") { 2 } else { 1 };
     }
-    store.into_iter().chain(pattern).collect()
+    None
 }

@@ -212,7 +212,10 @@ impl Worker {
                 Err(RECORD_TOO_LONG)
             }
             Run::Data(..) if session.db == call.db => {
-                let invocation = Invocation::new(entry, args, call.db, &self.replica.settings);
+                let invocation = Invocation {
+                    is_in_script: self.stats.is_in_script(),
+                    ..Invocation::new(entry, args, call.db, &self.replica.settings)
+                };
                 let reply = Reply::new(out, session.protocol);
                 let result = self.executor.invoke_nested(invocation, txn, reply);
                 if let Some(reads) = session.read_tracker() {

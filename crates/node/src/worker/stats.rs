@@ -85,6 +85,10 @@ impl Stats {
         self.now_ms = now_ms;
     }
 
+    pub(super) fn is_in_script(&self) -> bool {
+        self.is_in_script
+    }
+
     pub(super) fn set_in_script(&mut self, is_in_script: bool) {
         self.is_in_script = is_in_script;
     }

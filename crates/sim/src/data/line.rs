@@ -93,8 +93,18 @@ pub(super) fn run_handler(
     buf: &mut ReplyBuf,
 ) -> Result<(), CommandError> {
     let (out, string_len_max) = (Reply::new(buf, Protocol::Resp2), 1 << 20);
-    let (hold, first_key, wait) = (Hold::Long, None, None);
-    (command.run)(&mut Call { args, txn, out, db, string_len_max, hold, first_key, wait })
+    let (hold, first_key, is_in_script, wait) = (Hold::Long, None, false, None);
+    (command.run)(&mut Call {
+        args,
+        txn,
+        out,
+        db,
+        string_len_max,
+        hold,
+        first_key,
+        is_in_script,
+        wait,
+    })
 }
 
 impl fmt::Debug for Line {

@@ -2,6 +2,7 @@
 
 use trefoil_store::Key;
 use trefoil_store::txn::Deadline;
+use trefoil_wire::Args;
 
 use super::field::{Field, Overflow};
 use super::{KEY, bit_offset};
@@ -21,7 +22,7 @@ pub(super) const BITFIELD: Command<DataHandler> = Command::new(
         event: "setbit",
         arity: -2,
         flags: STORES,
-        keys: &[KeySpec::one(1, Access::Variable)],
+        keys: &[KeySpec { access_of: Some(access_of), ..KeySpec::one(1, Access::Variable) }],
         group: Group::Bitmap,
         since: "3.2.0",
         summary: "Reads and changes integers of any width within a string.",
@@ -41,6 +42,20 @@ pub(super) const BITFIELD: Command<DataHandler> = Command::new(
     },
     |call| bitfield(call, Kind::ReadsAndWrites),
 );
+
+/// A call only reads if it consists of complete GET and OVERFLOW operations.
+fn access_of(args: Args<'_>) -> Access {
+    let mut at = 2;
+    while at < args.len() {
+        let is = |word: &str| args.get(at).eq_ignore_ascii_case(word.as_bytes());
+        at += match () {
+            () if is("GET") => 3,
+            () if is("OVERFLOW") => 2,
+            () => return Access::ReadUpdate,
+        };
+    }
+    if at == args.len() { Access::Read } else { Access::ReadUpdate }
+}
 
 const WRITE: Arg = Arg::required(
     "write",

@@ -21,6 +21,7 @@ use crate::spec::{Arg, ArgKind, Command};
 pub use dump::{dumped, put_value, value_of};
 pub use migrate::Migrate;
 pub use object::encoding_of;
+pub(crate) use sort::sort_destination;
 
 /// The family's commands.
 pub(super) const COMMANDS: &[&Command<DataHandler>] = &[

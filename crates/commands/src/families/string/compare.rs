@@ -92,7 +92,10 @@ pub(super) const DELEX: Command<DataHandler> = Command::new(
         name: "delex",
         arity: -2,
         flags: WRITES_FAST,
-        keys: &[KeySpec::one(1, Access::VariableDelete)],
+        keys: &[KeySpec {
+            access_of: Some(|args| if args.len() > 3 { Access::Remove } else { Access::Delete }),
+            ..KeySpec::one(1, Access::VariableDelete)
+        }],
         group: Group::String,
         since: "8.4.0",
         summary: "Deletes a key, optionally only if its string or digest passes a comparison.",

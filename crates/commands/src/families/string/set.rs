@@ -1,6 +1,7 @@
 //! SET, and the older commands that its options supersede.
 
 use trefoil_store::txn::Deadline;
+use trefoil_wire::Args;
 
 use super::compare::{Comparison, IFDEQ, IFDNE, IFEQ, IFNE};
 use super::{reply_string, store};
@@ -19,7 +20,7 @@ pub(super) const SET: Command<DataHandler> = Command::new(
         name: "set",
         arity: -3,
         flags: STORES,
-        keys: &[KeySpec::one(1, Access::Variable)],
+        keys: &[KeySpec { access_of: Some(access_of_set), ..KeySpec::one(1, Access::Variable) }],
         group: Group::String,
         summary: "Stores a string, replacing any existing value.",
         args: &[
@@ -48,6 +49,16 @@ pub(super) const SET: Command<DataHandler> = Command::new(
     },
     set,
 );
+
+/// SET returns the old value only with GET. IFEQ follows Valkey, and the other comparisons Redis.
+fn access_of_set(args: Args<'_>) -> Access {
+    let has = |word: &str| args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+    match () {
+        () if has("GET") => Access::ReadUpdate,
+        () if has("IFNE") || has("IFDEQ") || has("IFDNE") => Access::Update,
+        () => Access::Overwrite,
+    }
+}
 
 fn set(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if call.len() > 3 {

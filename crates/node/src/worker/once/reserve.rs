@@ -82,8 +82,10 @@ impl Worker {
             let txn = &mut reader.unlocked(db);
             let mut unused = ReplyBuf::new();
             let (out, hold) = (Reply::new(&mut unused, session.protocol), Hold::Brief);
-            let (string_len_max, first_key, wait) = (0, None, None);
-            idempotence_key(&Call { args, txn, out, db, string_len_max, hold, first_key, wait })?
+            let (string_len_max, first_key, is_in_script, wait) = (0, None, false, None);
+            let call =
+                Call { args, txn, out, db, string_len_max, hold, first_key, is_in_script, wait };
+            idempotence_key(&call)?
         } else {
             return None;
         };

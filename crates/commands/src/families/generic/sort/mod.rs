@@ -25,6 +25,7 @@ use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, Form, KeySpec, S
 use crate::words::Words;
 
 use options::Options;
+pub(crate) use options::sort_destination;
 use order::in_order;
 
 /// The flags that both commands report in all forms.

@@ -1,5 +1,7 @@
 //! Parses the options of SORT.
 
+use trefoil_wire::Args;
+
 use super::Storing;
 use super::pattern::Pattern;
 use crate::call::Call;
@@ -20,6 +22,25 @@ pub(super) struct Options<'c> {
     pub(super) gets: Vec<Pattern<'c>>,
     /// STORE: the index of the argument that names the destination key.
     pub(super) store: Option<usize>,
+    /// A script has called the command.
+    pub(super) is_in_script: bool,
+}
+
+/// The index of the key after the last STORE. It agrees with [`Options::parse`] on valid calls.
+pub(crate) fn sort_destination(args: Args<'_>) -> Option<usize> {
+    let (mut found, mut at) = (None, 2);
+    while at + 1 < args.len() {
+        let is = |word: &str| args.get(at).eq_ignore_ascii_case(word.as_bytes());
+        if is("STORE") {
+            found = Some(at + 1);
+        }
+        at += match () {
+            () if is("LIMIT") => 3,
+            () if is("STORE") || is("GET") || is("BY") => 2,
+            () => 1,
+        };
+    }
+    found
 }
 
 impl<'c> Options<'c> {
@@ -35,6 +56,7 @@ impl<'c> Options<'c> {
             limit: (0, usize::MAX),
             gets: Vec::new(),
             store: None,
+            is_in_script: call.is_in_script,
         };
         let mut at = 2;
         while at < call.len() {

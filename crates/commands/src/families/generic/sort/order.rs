@@ -23,8 +23,9 @@ pub(super) fn in_order<'e>(
     options: &Options<'_>,
 ) -> Result<Vec<&'e [u8]>, CommandError> {
     let mut sorted: Vec<&[u8]> = elements.iter().collect();
-    // A set has no defined order, so it is sorted lexicographically before it is stored as a list.
-    let orders_set = options.is_unsorted && is_set && options.store.is_some();
+    // A set has no defined order, so it is sorted lexicographically for a stored list or a script.
+    let needs_order = options.store.is_some() || options.is_in_script;
+    let orders_set = options.is_unsorted && is_set && needs_order;
     let by = if orders_set { None } else { options.by };
     if options.is_unsorted && !orders_set {
         if options.is_descending && !is_set {
