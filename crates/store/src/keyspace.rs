@@ -287,6 +287,18 @@ impl Keyspace {
         u64::try_from(self.sum(|tally| tally.deadlines(table))).unwrap_or(0)
     }
 
+    /// The number of keys, and of keys with a deadline, in one stripe of a database. It takes no
+    /// lock.
+    #[must_use]
+    pub fn stripe_len(&self, db: u8, stripe: usize) -> (u64, u64) {
+        let Some(stripes) = self.tables[usize::from(self.table_of(db))].get() else {
+            return (0, 0);
+        };
+        let counts = &stripes[stripe].counts;
+        let unsigned = |count: &Count| u64::try_from(count.get()).unwrap_or(0);
+        (unsigned(&counts.keys), unsigned(&counts.deadlines))
+    }
+
     /// The bytes of data by the store's own accounting: entries, values and their index slots.
     #[must_use]
     pub fn memory(&self) -> u64 {

@@ -40,8 +40,10 @@ impl Node {
             self.replica.outbox.put_from(posted(), origin);
             self.post.wake_peers();
         }
-        if relay != Some(Relay::Peer) || self.replica.regions.is_some() {
+        if relay != Some(Relay::Peer) {
             self.taps.put(posted, origin);
+        } else if self.replica.regions.is_some() {
+            self.taps.put_relayed(posted);
         }
         let travels_on = match self.replica.replication.is_leading() {
             true => {
@@ -96,10 +98,9 @@ impl Node {
 
     /// Whether commands use quorums or a placement, so that no single node has all writes.
     pub fn is_leaderless(&self) -> bool {
-        self.replica.regions.as_ref().is_some_and(|regions| {
-            let quorums = self.replica.quorums();
-            quorums.reads.max(quorums.writes) > 1 || regions.map().copies().is_some()
-        })
+        let Some(regions) = &self.replica.regions else { return self.is_leaderless_proxy() };
+        let quorums = self.replica.quorums();
+        quorums.reads.max(quorums.writes) > 1 || regions.map().copies().is_some()
     }
 
     /// The number of regions or leaderless nodes that store each key. `None` with a single leader.

@@ -1,7 +1,7 @@
 //! The state that a proxy's workers share with the threads that watch its cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
 use trefoil_clock::{NodeId, RegionId, ShardId};
@@ -19,6 +19,8 @@ pub struct Proxy {
     pub(crate) users_asked_ms: AtomicU64,
     /// A client has subscribed, so the proxy needs the leaders' messages.
     pub(crate) wants_messages: AtomicBool,
+    /// The cluster is leaderless. This is decided before the proxy accepts clients.
+    pub(crate) is_leaderless: AtomicBool,
 }
 
 /// The cluster as a proxy sees it.
@@ -26,17 +28,23 @@ pub struct Proxy {
 pub struct ProxyView {
     /// The peer address of each known node.
     pub addresses: BTreeMap<NodeId, PeerAddress>,
-    /// The leader of each shard.
+    /// The leader of each shard. In a leaderless cluster, the one node that gets all commands.
     pub leaders: BTreeSet<NodeId>,
+    /// In a leaderless cluster, the members that respond and can serve.
+    pub members: BTreeSet<NodeId>,
+    /// The members that have recently had a quorum. Commands in flight there are not given up.
+    pub(crate) working: BTreeSet<NodeId>,
+    /// The cluster is leaderless, and a node does not receive the writes to all keys.
+    pub is_partitioned: bool,
     /// The shards that have slots, and whether the leader of each is reachable and has its lease.
     pub shards: Vec<(ShardId, bool)>,
-    /// The leaders that are sending their published messages.
+    /// The nodes that are sending their published messages.
     pub feeds: BTreeSet<NodeId>,
     /// The follower that serves reads.
     pub replica: Option<NodeId>,
     /// The region in the cluster's session tokens.
     pub region: RegionId,
-    /// The number of regions, in multi-leader mode.
+    /// The number of regions, or of a key's replicas in leaderless mode.
     pub replicas: Option<usize>,
     /// The watched addresses, and whether each has responded within the last second.
     pub links: Vec<(String, bool)>,
@@ -50,6 +58,17 @@ impl Proxy {
 }
 
 impl Node {
+    /// Whether this process is the proxy of a leaderless cluster.
+    #[must_use]
+    pub fn is_leaderless_proxy(&self) -> bool {
+        self.proxy.get().is_some_and(|proxy| proxy.is_leaderless.load(Relaxed))
+    }
+
+    /// On such a proxy, whether the commands in flight on a member can still be answered.
+    pub(crate) fn is_member_working(&self, member: NodeId) -> bool {
+        self.proxy.get().is_some_and(|proxy| proxy.view().working.contains(&member))
+    }
+
     /// Whether this node is a follower that a proxy may read from.
     pub(crate) fn serves_proxy_reads(&self) -> bool {
         let replication = &self.replica.replication;

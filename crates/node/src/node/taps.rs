@@ -1,7 +1,7 @@
 //! Copies a leader's pub/sub messages for the proxies that have subscribers.
 //!
 //! A proxy taps the leader of every shard, so each leader copies only the messages that entered the
-//! cluster through its own shard.
+//! cluster through its own shard. It likewise taps every leaderless node.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -22,6 +22,8 @@ pub struct Taps {
 pub struct Tap {
     /// The proxy's id.
     pub proxy: NodeId,
+    /// The proxy also taps the other members, so their messages are left out.
+    pub skips_relayed: AtomicBool,
     /// The bounded queue.
     pub queue: Outbox,
     /// Wakes the sender.
@@ -50,10 +52,19 @@ impl Taps {
 
     /// Queues a message for all proxies but the one on which it was published.
     pub(super) fn put(&self, posted: impl Fn() -> Posted, origin: Option<NodeId>) {
+        self.put_where(posted, |tap| Some(tap.proxy) != origin);
+    }
+
+    /// Queues a message that was published in another region or on another leaderless node.
+    pub(super) fn put_relayed(&self, posted: impl Fn() -> Posted) {
+        self.put_where(posted, |tap| !tap.skips_relayed.load(Relaxed));
+    }
+
+    fn put_where(&self, posted: impl Fn() -> Posted, takes: impl Fn(&Tap) -> bool) {
         if !self.is_tapped() {
             return;
         }
-        for tap in lock(&self.all).iter().filter(|tap| Some(tap.proxy) != origin) {
+        for tap in lock(&self.all).iter().filter(|tap| takes(tap)) {
             tap.queue.put(posted());
             (tap.wake)();
         }

@@ -43,7 +43,12 @@ impl Responder {
             node: Arc::clone(node),
             link_level,
             reporter: Reporter::default(),
-            tap: Arc::new(Tap { proxy, queue: Outbox::default(), wake }),
+            tap: Arc::new(Tap {
+                proxy,
+                skips_relayed: false.into(),
+                queue: Outbox::default(),
+                wake,
+            }),
             feed_generation: None,
             unsent: VecDeque::new(),
             heartbeat_due_ms: 0,

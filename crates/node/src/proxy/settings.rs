@@ -51,6 +51,7 @@ const PARAMETERS: &[&str] = &[
     "default-consistency",
     "session-scope",
     "tracking-table-max-keys",
+    "notify-keyspace-events",
     "loglevel",
     "logfile",
     "log-format",

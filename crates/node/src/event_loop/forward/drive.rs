@@ -216,7 +216,7 @@ impl EventLoop {
                 upstream.progress_ms = now_ms;
                 continue;
             }
-            let lane = &upstream.lanes[first.lane];
+            let (lane, node) = (&upstream.lanes[first.lane], &self.worker.node);
             if lane.has_failed {
                 // An inquiry has its own timeouts.
                 self.relay_to(key, None);
@@ -227,12 +227,12 @@ impl EventLoop {
             let is_due = timeout_ms != 0
                 && now_ms >= due_ms
                 && (lane.target != Target::Rerouted || lane.written == 0);
-            let is_former = lane.target == Target::Leader && leader.is_some_and(|it| it != lane.to);
+            let is_former = leader.is_some_and(|it| it != lane.to) && !outlasts_leader(lane, node);
             let is_deposed = lane.target == Target::Replica
                 && table
                     .as_ref()
                     .is_some_and(|it| it.leaders.values().all(|it| it.node != lane.to));
-            if lane.target == Target::Follower && self.worker.node.read_replica() != Some(lane.to) {
+            if lane.target == Target::Follower && node.read_replica() != Some(lane.to) {
                 self.relay_to(key, Some(LaneFailure::Gone("it no longer serves reads".into())));
             } else if is_deposed || (is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX)) {
                 self.relay_to(key, Some(LaneFailure::Gone("the leader changed".into())));
@@ -250,6 +250,16 @@ impl EventLoop {
         if idle && upstream.expected.is_empty() && !connection.session.needs_leader() {
             connection.upstream = None;
         }
+    }
+}
+
+/// Whether a lane's replies still arrive when its target is not this node's leader.
+fn outlasts_leader(lane: &Lane, node: &Node) -> bool {
+    match lane.target {
+        Target::Leader => false,
+        // A proxy also leaves a working node, for a better one.
+        Target::Coordinator => lane.written > 0 && node.is_member_working(lane.to),
+        Target::Follower | Target::Replica | Target::Rerouted | Target::Local => true,
     }
 }
 

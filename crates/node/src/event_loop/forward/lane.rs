@@ -10,6 +10,7 @@ use super::failure::LaneFailure;
 use super::stream::Stream;
 use crate::event_loop::Socket as _;
 use crate::journal::Mark;
+use crate::node::Node;
 use crate::session::ForwardedRequest;
 
 /// Settled bytes are removed from the buffer once there are this many.
@@ -21,6 +22,8 @@ pub(super) enum Target {
     Leader,
     /// The follower that serves a proxy's reads. Its position advances the session too.
     Follower,
+    /// The leaderless node that routes a proxy's commands. Its log says nothing about a session.
+    Coordinator,
     /// A leaderless replica or a shard's leader, which may be this node.
     Replica,
     /// A session on this node that finds other replicas for the commands of a failed lane.
@@ -30,10 +33,11 @@ pub(super) enum Target {
 }
 
 impl Target {
-    pub(super) fn of(forwarded: &ForwardedRequest) -> Target {
+    pub(super) fn of(forwarded: &ForwardedRequest, node: &Node) -> Target {
         match forwarded.home {
             Some(_) => Target::Replica,
             None if forwarded.is_follower_read => Target::Follower,
+            None if node.is_leaderless_proxy() => Target::Coordinator,
             None => Target::Leader,
         }
     }

@@ -263,7 +263,7 @@ impl Upstream {
 
     fn lane_to(&mut self, to: NodeId, target: Target, session: &Session) -> usize {
         let hops = match target {
-            Target::Leader => session.hops().to_leader,
+            Target::Leader | Target::Coordinator => session.hops().to_leader,
             Target::Replica => session.hops().to_members,
             _ => 0,
         };
@@ -329,7 +329,7 @@ impl Upstream {
         if self.since_position_request >= BATCH_MAX || forwarded.is_timeout_exempt {
             self.ask_position();
         }
-        let target = Target::of(&forwarded);
+        let target = Target::of(&forwarded, node);
         let lane = self.lane_to(forwarded.to, target, session);
         if session.needs_leader() && session.is_running(RouteClass::Watch) {
             self.watch_lane = Some(lane);
