@@ -89,7 +89,7 @@ fn hgetdel(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             Some(field) => call.out.bulk(field.value),
             None => call.out.null(),
         }
-        hash.remove(name);
+        hash.take(name);
     }
     Ok(())
 }
@@ -251,6 +251,9 @@ fn hsetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
                 hash.remove(name);
             } else {
                 hash.put(Field { name, value, deadline });
+                if conditions.no_field || conditions.no_key {
+                    hash.note_granted(name, value);
+                }
             }
         }
     }

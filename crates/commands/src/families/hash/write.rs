@@ -69,6 +69,7 @@ fn hsetnx(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let is_free = hash.view().get(name).is_none();
     if is_free {
         hash.set(name, value);
+        hash.note_granted(name, value);
     }
     call.out.integer(i64::from(is_free));
     Ok(())

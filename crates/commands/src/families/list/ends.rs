@@ -133,7 +133,7 @@ pub(super) fn pop_one(
             return Ok(());
         }
     }
-    list.remove(index, 1);
+    list.take(index, 1);
     Ok(())
 }
 
@@ -161,7 +161,7 @@ fn pop_several(
         });
     }
     let start = if end == End::Left { 0 } else { list.len() - count };
-    list.remove(start, count);
+    list.take(start, count);
     Ok(())
 }
 

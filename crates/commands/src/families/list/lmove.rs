@@ -65,12 +65,12 @@ pub(super) fn carry(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool,
     if source.bytes() == destination.bytes() {
         let mut list = call.txn.edit_list(&source)?;
         list.insert(to.push_index(), &value);
-        list.remove(from.index(list.len()), 1);
+        list.take(from.index(list.len()), 1);
     } else {
         let mut list = call.txn.edit_list(&destination)?;
         list.insert(to.push_index(), &value);
         drop(list);
-        call.txn.edit_list(&source)?.remove(index, 1);
+        call.txn.edit_list(&source)?.take(index, 1);
     }
     call.out.bulk(&value);
     Ok(true)

@@ -72,8 +72,12 @@ pub(super) const CAS: Command<DataHandler> = Command::new(
 fn store_if(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (key, options) = (call.key(1), options(call, 3)?);
     if options.mode == Some(b'E') {
-        let exists = call.txn.touch_key(&key);
-        return if exists { refuse(call, Refusal::NotStored) } else { overwrite(call, &options) };
+        if call.txn.touch_key(&key) {
+            return refuse(call, Refusal::NotStored);
+        }
+        overwrite(call, &options)?;
+        call.txn.note_granted(&key, call.arg(2));
+        return Ok(());
     }
     let (view, expected) = match (call.txn.peek_item(&key)?, options.cas) {
         (Some(view), Some(expected)) => (view, expected),

@@ -82,7 +82,7 @@ fn smove(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     // A destination of another type is an error, even if there is no member to move.
     call.txn.set(&destination)?;
     if is_there && source.bytes() != destination.bytes() {
-        call.txn.edit_set(&source)?.remove(member);
+        call.txn.edit_set(&source)?.take(member);
         call.txn.edit_set(&destination)?.add(member);
     }
     call.out.integer(i64::from(is_there));

@@ -55,7 +55,7 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if !drawn.is_empty() {
         let mut set = call.txn.edit_set(&key)?;
         drawn.iter().for_each(|member| {
-            set.remove(member);
+            set.take(member);
         });
     }
     match (count, drawn.first()) {

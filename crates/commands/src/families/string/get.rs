@@ -74,6 +74,7 @@ fn getdel(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let exists = value.is_some();
     reply_string(&mut call.out, value);
     if exists {
+        call.txn.note_taken(&key);
         call.txn.delete(&key);
     }
     Ok(())

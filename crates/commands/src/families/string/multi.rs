@@ -103,6 +103,10 @@ fn msetnx(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         }
     }
     put_pairs(call);
+    for at in (1..call.len()).step_by(2) {
+        let key = call.key(at);
+        call.txn.note_granted(&key, call.arg(at + 1));
+    }
     call.out.integer(1);
     Ok(())
 }
@@ -173,6 +177,9 @@ fn msetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     for at in (2..end).step_by(2) {
         let key = call.key(at);
         store(call.txn, &key, call.arg(at + 1), deadline);
+        if is_there == Some(false) {
+            call.txn.note_granted(&key, call.arg(at + 1));
+        }
     }
     call.out.integer(1);
     Ok(())

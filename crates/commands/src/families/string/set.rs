@@ -188,6 +188,9 @@ fn set_with_options(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     };
     if applies {
         store(call.txn, &key, value, deadline);
+        if options.condition == Condition::Absent {
+            call.txn.note_granted(&key, value);
+        }
     }
     match (options.get, applies) {
         (true, _) => {}
@@ -217,6 +220,7 @@ fn setnx(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let absent = call.txn.peek(&key).is_none();
     if absent {
         call.txn.put(&key, call.arg(2).into(), Deadline::None);
+        call.txn.note_granted(&key, call.arg(2));
     }
     call.out.integer(i64::from(absent));
     Ok(())

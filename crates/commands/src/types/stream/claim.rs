@@ -102,6 +102,7 @@ impl<'c> Claim<'c> {
         let delivered_ms = self.delivered_ms.unwrap_or(now_ms);
         stream.mark_active(group, consumer);
         stream.put_pending(group, Pending { id, consumer, delivered_ms, deliveries });
+        stream.note_delivery(group, id);
         Outcome::Claimed
     }
 

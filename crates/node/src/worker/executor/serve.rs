@@ -138,7 +138,10 @@ fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
 
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
-    let answer = run_for(node, txn, &waiter);
+    let answer = match waiter.term {
+        Some(_) => txn.without_claims(|txn| run_for(node, txn, &waiter)),
+        None => run_for(node, txn, &waiter),
+    };
     let notifies = event_classes::is_on(node.replica.settings.notify.load(Relaxed));
     let changes = if notifies { txn.effects_since(before) } else { &[] }.to_vec();
     Served { waiter, answer, changes }
