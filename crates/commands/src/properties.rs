@@ -138,6 +138,8 @@ pub enum Conditional {
     Never,
     /// Every call is conditional.
     Always,
+    /// Every call is conditional, but releases below feature level 4 take it for a plain write.
+    SinceLevel4,
     /// A call with one of these options is. A value that looks like an option only costs a hop.
     WithOptions {
         /// The index of the first argument that can be an option.
@@ -159,7 +161,7 @@ impl Conditional {
     pub fn applies_to(self, args: Args<'_>) -> bool {
         match self {
             Conditional::Never => false,
-            Conditional::Always => true,
+            Conditional::Always | Conditional::SinceLevel4 => true,
             Conditional::WithOptions { first, options } => {
                 let is_option = |arg: &[u8]| {
                     options.iter().any(|option| arg.eq_ignore_ascii_case(option.as_bytes()))

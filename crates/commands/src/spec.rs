@@ -156,6 +156,14 @@ impl Spec {
         if self.arity >= 0 { len == arity } else { len >= arity }
     }
 
+    /// Whether the command writes keys that it names. Under `ordered-writes all`, it then runs on
+    /// their primary.
+    #[inline]
+    #[must_use]
+    pub fn writes_keys(&self) -> bool {
+        self.flags.has(Flags::WRITE) && !self.keys.is_empty()
+    }
+
     /// Returns the keyspace notification events for a call.
     #[must_use]
     pub fn events(&self, args: Args<'_>) -> Events {

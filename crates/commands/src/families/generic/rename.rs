@@ -18,6 +18,7 @@ pub(super) const RENAME: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Overwrite)],
         summary: "Renames a key, replacing any key with the new name.",
         args: &[KEY, NEW_KEY],
+        conditional: Conditional::SinceLevel4,
         ..Spec::BASE
     },
     rename,
@@ -132,6 +133,7 @@ pub(super) const MOVE: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadUpdate)],
         summary: "Moves a key to another database unless it is there already.",
         args: &[KEY, Arg::required("db", ArgKind::Integer)],
+        conditional: Conditional::SinceLevel4,
         ..Spec::BASE
     },
     move_to,

@@ -10,6 +10,7 @@ use crate::error::CommandError;
 use crate::families::{READS, WRITES};
 use crate::hold::Hold;
 use crate::numbers::parse_i64;
+use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
 
 /// The parameters of a search for a value.
@@ -142,6 +143,7 @@ pub(super) const LREM: Command<DataHandler> = Command::new(
         summary: "Removes list elements equal to a value.",
         complexity: "O(N+M*log(N)) for M of N values",
         args: &[KEY, Arg::required("count", ArgKind::Integer), ELEMENT],
+        conditional: Conditional::SinceLevel4,
         ..about(&[KeySpec::one(1, Access::Remove)])
     },
     lrem,
