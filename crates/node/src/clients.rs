@@ -14,6 +14,7 @@ use std::sync::atomic::{
 };
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use trefoil_store::Count;
 use trefoil_wire::resp::Protocol;
 
 use crate::mail::Address;
@@ -133,6 +134,14 @@ pub struct ClientRecord {
     pub output_bytes: AtomicU64,
     /// All memory that the connection holds, in bytes, as of the last second.
     pub memory_bytes: AtomicU64,
+    /// Its buffers, as of the last second.
+    pub(crate) buffers: BufferSizes,
+    /// The bytes that it has sent to the server.
+    pub(crate) received: Count,
+    /// The bytes that the server has sent to it.
+    pub(crate) sent: Count,
+    /// The requests that it has completed, queued or forwarded.
+    pub(crate) commands: Count,
     /// When it last sent a command, in Unix seconds.
     last_seen_s: AtomicU32,
     /// The id of its last command in the table, or [`NO_COMMAND`].
@@ -145,6 +154,19 @@ pub struct ClientRecord {
     db: AtomicU8,
     resp: AtomicU8,
     labels: Mutex<Labels>,
+}
+
+/// The sizes of a connection's buffers in bytes, capped at 4 GiB.
+#[derive(Default)]
+pub(crate) struct BufferSizes {
+    /// Requests that are incomplete or have not run.
+    pub(crate) input: AtomicU32,
+    /// The unused capacity of their buffer.
+    pub(crate) input_free: AtomicU32,
+    /// The commands queued since MULTI.
+    pub(crate) queued: AtomicU32,
+    /// The capacity of the reply buffer.
+    pub(crate) output_capacity: AtomicU32,
 }
 
 /// The names attached to a connection.
@@ -256,6 +278,10 @@ impl ClientRecord {
             redirect: AtomicI64::new(-1),
             output_bytes: AtomicU64::new(0),
             memory_bytes: AtomicU64::new(0),
+            buffers: BufferSizes::default(),
+            received: Count::default(),
+            sent: Count::default(),
+            commands: Count::default(),
             last_seen_s: AtomicU32::new((now_ms / 1_000) as u32),
             last_command: AtomicU16::new(NO_COMMAND),
             marks: AtomicU16::new(0),
@@ -363,6 +389,13 @@ impl ClientRecord {
         size_of::<ClientRecord>() as u64 + measured
     }
 
+    /// The size of its buffer for requests, in bytes.
+    #[must_use]
+    pub fn input_memory(&self) -> u64 {
+        let BufferSizes { input, input_free, .. } = &self.buffers;
+        u64::from(input.load(Relaxed)) + u64::from(input_free.load(Relaxed))
+    }
+
     /// Changes the connection's labels.
     pub fn relabel(&self, change: impl FnOnce(&mut Labels)) {
         change(&mut self.labels.lock().unwrap_or_else(PoisonError::into_inner));
@@ -378,7 +411,7 @@ mod tests {
 
     #[test]
     fn ten_thousand_idle_connections_cost_little() {
-        assert!(size_of::<ClientRecord>() <= 216, "{}", size_of::<ClientRecord>());
+        assert!(size_of::<ClientRecord>() <= 256, "{}", size_of::<ClientRecord>());
     }
 
     #[test]

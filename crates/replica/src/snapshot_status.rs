@@ -26,6 +26,10 @@ pub struct SnapshotStatus {
     last_duration_ms: AtomicU64,
     covered: AtomicU64,
     covered_log_bytes: AtomicU64,
+    /// The keys that the running or last snapshot has written.
+    pub keys_written: AtomicU64,
+    /// The keys in the snapshot that was loaded last.
+    pub keys_loaded: AtomicU64,
     /// The `save` option: when to snapshot automatically, in addition to the trigger on log size.
     pub save_points: RwLock<Vec<SavePoint>>,
 }
@@ -141,6 +145,7 @@ impl SnapshotStatus {
         state.begun += 1;
         self.in_progress.store(true, Relaxed);
         self.last_attempt_ms.store(now_ms, Relaxed);
+        self.keys_written.store(0, Relaxed);
         true
     }
 
@@ -166,6 +171,11 @@ impl SnapshotStatus {
     pub fn on_start(&self, now_ms: u64, covered: Lsn) {
         self.covered.store(covered.0, Relaxed);
         self.last_success_s.store(now_ms / 1_000, Relaxed);
+    }
+
+    /// Records the number of keys in a snapshot that has been loaded.
+    pub fn on_loaded(&self, keys: u64) {
+        self.keys_loaded.store(keys, Relaxed);
     }
 
     /// Stops the snapshot thread, aborting a running snapshot unless a repair needs it.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use socket2::SockRef;
 use trefoil_replica::clock::uptime_us;
 use trefoil_replica::link::{Dial, Disconnect, Link, LinkDriver, Now};
+use trefoil_telemetry::links::ByteCounts;
 use trefoil_transport::PeerStream;
 use trefoil_transport::socket::Transport;
 
@@ -92,18 +93,20 @@ impl Connection {
     }
 
     /// Writes or reads once. Returns false if the link needs neither.
-    fn exchange(&mut self, link: &mut Link) -> bool {
+    fn exchange(&mut self, link: &mut Link, counts: &ByteCounts) -> bool {
         let result = if !link.unsent().is_empty() {
-            self.transport.write(link.unsent()).map(|count| link.on_sent(count))
+            let written = self.transport.write(link.unsent());
+            written.inspect(|count| counts.on_sent(*count)).map(|count| link.on_sent(count))
         } else if self.transport.has_buffered_output() {
             self.transport.push()
         } else if !link.wants_input() {
             return false;
         } else if !self.early.is_empty() {
+            counts.on_received(self.early.len());
             link.feed(&std::mem::take(&mut self.early));
             Ok(())
         } else {
-            self.read(link).map(|count| match count {
+            self.read(link).inspect(|count| counts.on_received(*count)).map(|count| match count {
                 0 => link.on_closed(Disconnect::Eof),
                 count => link.filled(count),
             })
@@ -122,6 +125,7 @@ pub(crate) fn carry(
     driver: &mut impl LinkDriver,
     mut connection: Option<Connection>,
     signal: &Signal,
+    counts: &ByteCounts,
     dial: impl Fn(Dial) -> io::Result<Connection>,
 ) {
     while !signal.is_stopped() && !driver.is_finished() {
@@ -137,7 +141,7 @@ pub(crate) fn carry(
                 }
                 Err(error) => link.on_closed(Disconnect::Failed(error.to_string())),
             }
-        } else if !connection.as_mut().is_some_and(|it| it.exchange(link))
+        } else if !connection.as_mut().is_some_and(|it| it.exchange(link, counts))
             && driver.deadline_us() > now.uptime_us
         {
             signal.sleep(driver.deadline_us(), || signal.wakes.load(SeqCst) != wakes);

@@ -28,7 +28,9 @@ struct Carrier {
 
 impl Carrier {
     fn run(&self, mut driver: impl LinkDriver, accepted: Option<Connection>) {
-        carry(&mut driver, accepted, &self.signal, |target| {
+        let traffic = &self.node.replica.traffic;
+        let counts = if accepted.is_some() { &traffic.slot_import } else { &traffic.slot_export };
+        carry(&mut driver, accepted, &self.signal, counts, |target| {
             let Dial::Shard(to) = target else { return Err(ErrorKind::Unsupported.into()) };
             let stream = dial_for(LinkKind::Shard, &self.connector, &self.node, to, DIAL_TIMEOUT);
             Connection::authenticated(stream.map_err(io::Error::other)?)

@@ -96,7 +96,8 @@ impl Carrier {
         let host = ThreadHost { carrier: self, ends };
         let replica = Arc::clone(&self.node.replica);
         let mut receiver = WalReceiver::new(replica, peer, self.client_port, host);
-        carry(&mut receiver, None, &self.signal, |target| self.dial(target, ends));
+        let counts = &self.node.replica.traffic.replication;
+        carry(&mut receiver, None, &self.signal, counts, |target| self.dial(target, ends));
         receiver.stop(now());
     }
 

@@ -3,12 +3,14 @@
 use std::io::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{ClientRecord, Mark};
+use trefoil_store::Count;
+
+use super::{BufferSizes, ClientRecord, Mark};
 use crate::table::TABLE;
 
 impl ClientRecord {
-    /// Appends the line without a line ending. Fields that have no equivalent here, such as query
-    /// buffers and the file descriptor, are 0.
+    /// Appends the line without a line ending. Arguments are not copied and replies have a single
+    /// buffer, so `argv-mem`, `rbp`, `obl` and `oll` are 0.
     pub fn describe(&self, now_ms: u64, line: &mut Vec<u8>) {
         let labels = self.labels();
         let (id, slot) = (self.address.id, self.address.slot);
@@ -26,12 +28,17 @@ impl ClientRecord {
         let redirect = self.redirect.load(Relaxed);
         let omem = self.output_bytes.load(Relaxed);
         let tot_mem = self.memory();
+        let BufferSizes { input, input_free, queued, output_capacity } = &self.buffers;
+        let [qbuf, qbuf_free, multi_mem, rbs] =
+            [input, input_free, queued, output_capacity].map(|bytes| bytes.load(Relaxed));
+        let events = if omem > 0 { "rw" } else { "r" };
         write_all(
             line,
             format_args!(
                 " capa={capa} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} \
-                 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={tot_mem} \
-                 events=r cmd={} user={} redir={redirect} resp={} lib-name=",
+                 qbuf={qbuf} qbuf-free={qbuf_free} argv-mem=0 multi-mem={multi_mem} rbs={rbs} rbp=0 \
+                 obl=0 oll=0 omem={omem} tot-mem={tot_mem} events={events} \
+                 cmd={} user={} redir={redirect} resp={} lib-name=",
                 self.last_command_name(),
                 printable(labels.user()),
                 self.resp.load(Relaxed),
@@ -40,6 +47,12 @@ impl ClientRecord {
         line.extend_from_slice(&labels.lib_name);
         line.extend_from_slice(b" lib-ver=");
         line.extend_from_slice(&labels.lib_version);
+        let [received, sent, commands] =
+            [&self.received, &self.sent, &self.commands].map(Count::get);
+        write_all(
+            line,
+            format_args!(" tot-net-in={received} tot-net-out={sent} tot-cmds={commands}"),
+        );
     }
 
     /// The `flags` field: one letter for each mark, or `N` if there are none.

@@ -7,6 +7,7 @@ use super::EventLoop;
 use super::connection::Connection;
 use crate::clients::Mark;
 use crate::mail::Mail;
+use crate::session::transaction::Queue;
 
 impl Connection {
     /// Publishes the connection's memory. Returns false if the state that its commands have left
@@ -16,6 +17,7 @@ impl Connection {
         let buffers =
             self.input.capacity() + self.out.memory().max(self.out.len()) + self.socket.memory();
         self.session.record.memory_bytes.store(state + buffers as u64, Relaxed);
+        self.publish_buffers();
         if state > state_bytes_max {
             tracing::warn!(
                 "closing client {}: {state} bytes of names, watches and subscriptions exceed \
@@ -24,6 +26,19 @@ impl Connection {
             );
         }
         state <= state_bytes_max
+    }
+
+    fn publish_buffers(&self) {
+        let record = &self.session.record;
+        record.output_bytes.store(self.out.len() as u64, Relaxed);
+        for (size, bytes) in [
+            (&record.buffers.input, self.input.len()),
+            (&record.buffers.input_free, self.input.capacity() - self.input.len()),
+            (&record.buffers.queued, self.session.queue().map_or(0, Queue::memory)),
+            (&record.buffers.output_capacity, self.out.memory()),
+        ] {
+            size.store(u32::try_from(bytes).unwrap_or(u32::MAX), Relaxed);
+        }
     }
 }
 

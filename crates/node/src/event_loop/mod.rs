@@ -256,7 +256,7 @@ impl EventLoop {
     }
 
     fn run_turn(&mut self) {
-        let begun = self.worker.replica.timing.is_on().then(Instant::now);
+        let begun = Instant::now();
         let now_ms = self.environment.wall_ms();
         self.worker.begin_turn(now_ms);
         self.check_role_generation();
@@ -288,9 +288,9 @@ impl EventLoop {
         self.flush();
         self.needs_turn |= self.can_relay();
         self.mark_ready();
-        if let Some(begun) = begun {
-            self.worker.replica.timing.on_event(Slow::EventLoop, begun.elapsed());
-        }
+        let took = begun.elapsed();
+        self.worker.node.counters.traffic(self.worker.index).turn_nanos.add(took.as_nanos() as i64);
+        self.worker.replica.timing.on_event(Slow::EventLoop, took);
     }
 
     /// Marks the connections that have more to read, so that an event does not list them twice.

@@ -2,6 +2,7 @@
 //! limits.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 
@@ -59,7 +60,7 @@ impl EventLoop {
         let released = by_shard.as_ref().map_or(released, |positions| released.cached(positions));
         let mut flush = std::mem::take(&mut self.flush);
         self.take_subscribers(&mut flush);
-        let (mut sent_bytes, mut has_released) = (0, false);
+        let (mut writes, mut sent_bytes, mut has_released) = (0, 0, false);
         for key in flush.drain(..) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             debug_assert!(connection.in_flush_list, "a connection is in the flush list once");
@@ -70,7 +71,9 @@ impl EventLoop {
             connection.in_flush_list = false;
             let before = connection.out.sent();
             let sent = connection.send(released);
-            sent_bytes += connection.out.sent() - before;
+            let written = connection.out.sent() - before;
+            connection.session.record.sent.add(written as i64);
+            (writes, sent_bytes) = (writes + i64::from(written > 0), sent_bytes + written);
             has_released |= connection.in_waiting_list && !connection.is_waiting();
             match sent {
                 Sent::All if !connection.congested => {}
@@ -86,7 +89,7 @@ impl EventLoop {
         }
         self.flush = flush;
         self.links.write();
-        self.count_traffic(sent_bytes);
+        self.count_traffic(writes, sent_bytes);
         if self.freed {
             self.forget_freed();
         }
@@ -124,12 +127,17 @@ impl EventLoop {
     }
 
     /// Adds this turn's traffic to the counters for INFO.
-    fn count_traffic(&mut self, sent_bytes: u64) {
-        let received_bytes = std::mem::take(&mut self.turn.received);
-        let traffic = self.worker.node.counters.traffic(self.worker.index);
+    fn count_traffic(&mut self, writes: i64, sent_bytes: u64) {
+        let (input, counters) = (std::mem::take(&mut self.turn.counts), &self.worker.node.counters);
+        let traffic = counters.traffic(self.worker.index);
         traffic.turns.add(1);
-        traffic.input_bytes.add(received_bytes as i64);
+        traffic.reads.add(input.reads as i64);
+        traffic.writes.add(writes);
+        traffic.input_bytes.add(input.bytes as i64);
         traffic.output_bytes.add(sent_bytes as i64);
+        if input.overflows > 0 {
+            counters.events.input_limit_disconnections.fetch_add(input.overflows, Relaxed);
+        }
     }
 
     /// Updates the backpressure of a connection that has unsent output, or had some until now.
@@ -144,6 +152,7 @@ impl EventLoop {
                 connection.session.address.id,
                 connection.out.len()
             );
+            self.worker.node.counters.events.output_limit_disconnections.fetch_add(1, Relaxed);
             return self.close(key);
         }
         if !was_slow && connection.backlog.is_some() {

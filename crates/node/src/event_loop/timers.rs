@@ -95,6 +95,9 @@ impl EventLoop {
                 send_mark(&mut connection.session, &mut *connection.socket, &self.worker.node);
             }
             let fits = connection.aborted || connection.measure(state_bytes_max);
+            if !fits {
+                self.worker.node.counters.events.input_limit_disconnections.fetch_add(1, Relaxed);
+            }
             if !fits || has_timed_out(connection, idle_s, timeout_s) {
                 self.abort(key);
             }

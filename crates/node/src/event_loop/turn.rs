@@ -44,8 +44,26 @@ pub(super) struct Turn {
     input_max: usize,
     /// The worker's clock, in seconds.
     now_s: u32,
-    /// The bytes read since this count was last taken for the statistics.
-    pub(super) received: usize,
+    pub(super) counts: InputCounts,
+}
+
+/// The input since these counts were last taken for the statistics.
+#[derive(Default)]
+pub(super) struct InputCounts {
+    pub(super) reads: usize,
+    pub(super) bytes: usize,
+    /// Connections that were closed because they exceeded `input_max`.
+    pub(super) overflows: u64,
+}
+
+impl InputCounts {
+    #[inline]
+    fn on_read(&mut self, connection: &mut Connection, len: usize) {
+        connection.session.on_received();
+        connection.session.record.received.add(len as i64);
+        self.reads += 1;
+        self.bytes += len;
+    }
 }
 
 /// The input of one connection that is being run in this turn.
@@ -56,6 +74,8 @@ struct Source {
     /// Their length, and how many of them were consumed.
     len: usize,
     consumed: usize,
+    /// The commands that were parsed from them, as a range of `commands`.
+    commands: std::ops::Range<usize>,
     /// Parsing stopped early, and continues after the parsed commands have run.
     stopped: bool,
 }
@@ -180,10 +200,9 @@ impl Turn {
         match connection.socket.read(room) {
             Ok(0) => hang_up(connection),
             Ok(len) => {
-                connection.session.on_received();
+                self.counts.on_read(connection, len);
                 let start = self.used;
                 self.used += len;
-                self.received += len;
                 self.parse(key, connection, Some(start), len);
                 return len == READ_BYTES || connection.reads_until_blocked;
             }
@@ -210,8 +229,7 @@ impl Turn {
         match read {
             Ok((0, _)) => hang_up(connection),
             Ok((len, full)) => {
-                connection.session.on_received();
-                self.received += len;
+                self.counts.on_read(connection, len);
                 let total = connection.input.len();
                 self.parse(key, connection, None, total);
                 return full || connection.reads_until_blocked;
@@ -274,7 +292,15 @@ impl Turn {
             stopped = is_unauthenticated && at < len;
         }
         connection.session.is_pipelined = self.commands.len() > before + 1;
-        self.sources.push(Source { connection: key, scratch, len, consumed: at, stopped });
+        let commands = before..self.commands.len();
+        self.sources.push(Source {
+            connection: key,
+            scratch,
+            len,
+            consumed: at,
+            commands,
+            stopped,
+        });
     }
 
     /// Runs the parsed commands.
@@ -369,12 +395,16 @@ impl Turn {
             let Some(connection) = connections.get_mut(source.connection) else { continue };
             keep_rest(&source, &self.scratch, connection);
             connection.session.publish(now_ms);
+            let parsed = &self.commands[source.commands];
+            let done = parsed.partition_point(|it| (it.frame as usize) < source.consumed);
+            connection.session.record.commands.add(done as i64);
             if connection.input.len() > self.input_max {
                 tracing::warn!(
                     "closing client {}: {} bytes of requests exceed client-query-buffer-limit",
                     connection.session.address.id,
                     connection.input.len()
                 );
+                self.counts.overflows += 1;
                 connection.abort();
             }
             if source.stopped && !connection.is_held() {

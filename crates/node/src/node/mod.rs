@@ -135,10 +135,13 @@ impl Node {
             monitors: Arc::clone(&monitors),
             taps: Arc::clone(&taps),
         });
+        let (id, acl) = (history.0.node, Acl::new(keyspace.catalog()));
+        let replica = Arc::new(Replica::new(keyspace, log, history, workers, settings, host));
+        let counters = Counters::new(workers, TABLE.len(), Arc::clone(&replica.traffic));
         Node {
-            id: history.0.node,
-            acl: Acl::new(keyspace.catalog()),
-            replica: Arc::new(Replica::new(keyspace, log, history, workers, settings, host)),
+            id,
+            acl,
+            replica,
             client_counts: ClientCounts::new(workers),
             clients: Arc::default(),
             post,
@@ -158,7 +161,7 @@ impl Node {
             waiters: Waiters::default(),
             streams: Streams::default(),
             http: std::sync::OnceLock::new(),
-            counters: Counters::new(workers, TABLE.len()),
+            counters,
             run_id: new_run_id(),
         }
     }

@@ -52,6 +52,8 @@ pub struct ScriptCache {
     state: Mutex<State>,
     /// Increases after scripts are removed, so that workers drop their compiled copies.
     generation: AtomicU64,
+    /// Scripts that were dropped to make room for others.
+    pub evicted: AtomicU64,
 }
 
 #[derive(Default)]
@@ -103,6 +105,7 @@ impl ScriptCache {
                 state.evictable_bytes -= evicted.script.source.len();
                 state.bytes -= evicted.script.source.len();
                 evicted.is_removed.store(true, Relaxed);
+                self.evicted.fetch_add(1, Relaxed);
                 self.generation.fetch_add(1, Release);
             }
         }

@@ -266,6 +266,7 @@ impl<D: Disk + 'static> Recovered<D> {
         let history = (options.identity, loaded.report.epochs.clone());
         let workers = environment.workers;
         let node = Node::new(self.keyspace, Arc::new(log), history, workers, settings, post);
+        node.replica.snapshots.on_loaded(loaded.report.snapshot_keys);
         node.replica.manifest.get_or_init(|| self.manifest);
         node.replica.load_feature_level()?;
         // A node that is about to join a cluster takes that cluster's feature level.

@@ -19,6 +19,7 @@ use std::sync::{Arc, PoisonError};
 
 use crossbeam_utils::CachePadded;
 use hashbrown::{DefaultHashBuilder, HashMap};
+use trefoil_commands::Flags;
 use trefoil_store::Kind;
 
 use crate::sync::{Mutex, MutexGuard};
@@ -135,6 +136,15 @@ impl Waiters {
     pub fn keys(&self) -> usize {
         let shards = self.shards.iter();
         shards.map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len()).sum()
+    }
+
+    /// The number of keys whose deletion ends a client's wait, as it does for XREADGROUP.
+    pub fn keys_that_must_exist(&self) -> usize {
+        let needs_key = |waiter: &Arc<Waiter>| {
+            waiter.blocking().is_some() && waiter.request.entry.spec.flags.has(Flags::WRITE)
+        };
+        let count = |queues: &Queues| queues.values().filter(|it| it.iter().any(needs_key)).count();
+        self.shards.iter().map(|it| count(&it.lock().unwrap_or_else(PoisonError::into_inner))).sum()
     }
 
     /// The sorted keys with blocked clients in these databases.

@@ -66,6 +66,7 @@ impl Worker {
         if let Some(queue) = session.queue_mut() {
             queue.push(entry, args, self.replica.keyspace.databases);
             if queue.memory() as u64 > bytes_max {
+                self.node.counters.events.input_limit_disconnections.fetch_add(1, Relaxed);
                 session.reset_transaction();
                 Reply::new(out, session.protocol).error(TOO_LONG);
                 return Flow::Close;

@@ -38,6 +38,7 @@ impl Worker {
             session.address.id,
             self.reply_len_max(session)
         );
+        self.node.counters.events.output_limit_disconnections.fetch_add(1, Relaxed);
         Flow::Close
     }
 }

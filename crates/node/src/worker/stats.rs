@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use trefoil_commands::Flags;
-use trefoil_telemetry::counters::Calls;
+use trefoil_telemetry::counters::{Calls, Gauges};
 use trefoil_telemetry::timing::redact::{Limits, shown};
 use trefoil_telemetry::timing::{Event, Lap, LogKind, LoggedCommand, Stopwatch};
 use trefoil_wire::Args;
@@ -77,7 +77,11 @@ impl Stats {
     fn sample(&mut self) {
         let replica = &self.node.replica;
         self.next_sample_ms = self.now_ms + SAMPLE_EVERY_MS;
-        self.node.counters.sample(self.now_ms, replica.keyspace.used_memory());
+        let (memory, limit) =
+            (replica.keyspace.used_memory(), replica.settings.maxmemory.load(Relaxed));
+        let is_over_limit = limit != 0 && memory > limit;
+        let is_defragmenting = self.node.memory.defrag_percent.load(Relaxed) > 0;
+        self.node.counters.sample(self.now_ms, Gauges { memory, is_over_limit, is_defragmenting });
         replica.timing.on_event(Event::Fsync, replica.log.syncs.take_longest());
     }
 

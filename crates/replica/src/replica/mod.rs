@@ -22,6 +22,7 @@ use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_store::Keyspace;
+use trefoil_telemetry::links::LinkTraffic;
 use trefoil_telemetry::timing::Timing;
 
 use crate::apply_queue::ApplyQueue;
@@ -97,6 +98,8 @@ pub struct Replica {
     pub vitals: Vitals,
     /// The slow log and latency events.
     pub timing: Timing,
+    /// The traffic on the links to other servers.
+    pub traffic: Arc<LinkTraffic>,
     /// Flags for conditions that put every command through extra checks, such as a pause. 0 means
     /// none.
     pub special: AtomicU64,
@@ -173,6 +176,7 @@ impl Replica {
             lookups: Lookups::default(),
             vitals: Vitals::new(workers),
             timing: Timing::default(),
+            traffic: Arc::default(),
             special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),
             outbox: Outbox::default(),
             admission_lock: Mutex::default(),

@@ -107,6 +107,8 @@ pub struct Replication {
     pub full_syncs: AtomicU64,
     /// Times that a follower resumed from its own log.
     pub partial_syncs: AtomicU64,
+    /// Times that a follower could not resume, because the log lacked the records that it needed.
+    pub refused_partial_syncs: AtomicU64,
     /// Times that a follower's lag went above a limit.
     pub lag_alerts: AtomicU64,
     /// See [`Replication::changes`].
@@ -167,6 +169,7 @@ impl Replication {
             lossy_archives: AtomicU64::new(0),
             full_syncs: AtomicU64::new(0),
             partial_syncs: AtomicU64::new(0),
+            refused_partial_syncs: AtomicU64::new(0),
             lag_alerts: AtomicU64::new(0),
             changes: AtomicU64::new(0),
             expects_change: AtomicBool::new(false),

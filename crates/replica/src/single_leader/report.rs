@@ -123,9 +123,13 @@ impl<D: Disk> Peers<D> {
 
     /// Counts such a follower's sync, which is partial if this log reaches back far enough.
     pub(super) fn count_welcomed(&self, link: LinkId) {
-        if matches!(self.row_state(link), Some(RowState::CatchingUp | RowState::Streaming)) {
-            self.replica.replication.partial_syncs.fetch_add(1, Relaxed);
-        }
+        let replication = &self.replica.replication;
+        let count = match self.row_state(link) {
+            Some(RowState::CatchingUp | RowState::Streaming) => &replication.partial_syncs,
+            Some(RowState::Snapshot { .. }) => &replication.refused_partial_syncs,
+            _ => return,
+        };
+        count.fetch_add(1, Relaxed);
     }
 
     fn row_state(&self, link: LinkId) -> Option<RowState> {

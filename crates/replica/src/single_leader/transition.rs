@@ -411,6 +411,7 @@ impl<D: Disk> Peers<D> {
         assert_eq!(replica.replication.role(), Role::Loading, "nothing is served during a reload");
         assert!(self.snapshots_held, "no snapshot runs during a reload");
         replica.snapshots.on_start((self.options.wall_ms)(), report.snapshot_lsn);
+        replica.snapshots.on_loaded(report.snapshot_keys);
         let end = replica.log.appended();
         replica.applier.clear(end);
         if replica.replication.cluster() != report.identity.cluster {

@@ -16,6 +16,7 @@ pub(crate) mod policy;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use trefoil_clock::Lsn;
@@ -225,6 +226,7 @@ impl<D: Disk> Snapshot<D> {
             return Ok(());
         }
         self.keys += u64::from(records);
+        self.replica.snapshots.keys_written.store(self.keys, Relaxed);
         // Beyond 4 GiB the encoded length does not fit its field; no string is that long.
         let raw_len = u32::try_from(payload.len())
             .map_err(|_| io::Error::other("a value is too long for a snapshot"))?;

@@ -28,6 +28,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::data_dir::{SavedMembers, SavedRole};
 use trefoil_replica::single_leader::{Peers, PeersOptions};
 use trefoil_replication::single_leader::LinkId;
+use trefoil_telemetry::links::LinkTraffic;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::tcp;
 use trefoil_transport::{Arrival, Connector, Ends};
@@ -79,6 +80,7 @@ impl PeersParts {
             attempt: 0,
             sockets: BTreeMap::new(),
             lingering: LingeringSockets::default(),
+            traffic: Arc::clone(&node.replica.traffic),
             epoch_ms,
             began,
         }
@@ -96,6 +98,7 @@ pub(crate) struct Links {
     attempt: u64,
     sockets: BTreeMap<LinkId, Socket>,
     lingering: LingeringSockets,
+    traffic: Arc<LinkTraffic>,
     /// The Unix time in milliseconds at `began`. The links' clock adds the monotonic time since
     /// then, so it never goes back.
     epoch_ms: u64,
@@ -183,6 +186,7 @@ impl Links {
             };
             space.copy_from_slice(&unread);
             self.peers.filled(link, unread.len());
+            self.traffic.replication.on_received(unread.len());
             let added = self.add(link, transport, Some(from));
             if let Err(error) = added {
                 tracing::warn!("cannot set up the connection from peer {from}: {error}");
@@ -239,7 +243,7 @@ impl Links {
     fn read(&mut self) {
         for (&link, socket) in &mut self.sockets {
             if socket.is_readable() {
-                socket.read(&mut self.peers, link);
+                socket.read(&mut self.peers, link, &self.traffic.replication);
             }
         }
     }
@@ -248,13 +252,14 @@ impl Links {
     /// with.
     fn write(&mut self) {
         let now = Instant::now();
-        let mut done = Vec::new();
+        let (mut done, mut unsent_bytes) = (Vec::new(), 0);
         for (&link, socket) in &mut self.sockets {
             let Some(out) = self.peers.outbound(link) else {
                 done.push(link);
                 continue;
             };
-            let written = socket.write(out);
+            let written = socket.write(out, &self.traffic.replication);
+            unsent_bytes += socket.from.map_or(0, |_| out.unsent().len() as u64);
             let is_over = out.is_closing() && socket.has_sent(out);
             if out.is_closing() {
                 socket.closes_by.get_or_insert(now + CLOSE_TIMEOUT);
@@ -263,6 +268,7 @@ impl Links {
                 done.push(link);
             }
         }
+        self.traffic.unsent_bytes.store(unsent_bytes, Relaxed);
         for link in done {
             self.close(link, now);
         }

@@ -8,6 +8,7 @@ use mio::net::TcpStream;
 use trefoil_log::FsDisk;
 use trefoil_replica::single_leader::{Outbound, Peers};
 use trefoil_replication::single_leader::LinkId;
+use trefoil_telemetry::links::ByteCounts;
 use trefoil_transport::TLS_ALERT;
 use trefoil_transport::socket::Transport;
 
@@ -72,7 +73,7 @@ impl Socket {
     }
 
     /// Reads the available input, as far as the driver has buffer space for it.
-    pub(super) fn read(&mut self, peers: &mut Peers<FsDisk>, link: LinkId) {
+    pub(super) fn read(&mut self, peers: &mut Peers<FsDisk>, link: LinkId, counts: &ByteCounts) {
         let mut total = 0;
         while total < READ_BYTES_MAX {
             let Some(space) = peers.space(link) else { return };
@@ -87,6 +88,7 @@ impl Socket {
                     }
                     let short = count < space.len();
                     peers.filled(link, count);
+                    counts.on_received(count);
                     total += count;
                     // After a short plaintext read, the poll reports any further input. Stopping
                     // here saves one system call per message.
@@ -124,11 +126,14 @@ impl Socket {
     }
 
     /// Writes the unsent output until the socket would block.
-    pub(super) fn write(&mut self, out: &mut Outbound) -> io::Result<()> {
+    pub(super) fn write(&mut self, out: &mut Outbound, counts: &ByteCounts) -> io::Result<()> {
         while self.writable && !out.unsent().is_empty() {
             match self.transport.write(out.unsent()) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(written) => out.advance(written),
+                Ok(written) => {
+                    counts.on_sent(written);
+                    out.advance(written);
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.writable = false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

@@ -137,7 +137,10 @@ impl Executor {
             while timer.elapsed() < slice && self.replica.keyspace.free_lazily(ROWS_PER_LOOK) {}
         }
         if self.expires() {
+            let started = Instant::now();
             self.expire_slice(commands);
+            let nanos = started.elapsed().as_nanos() as u64;
+            self.node.counters.events.expiry_nanos.fetch_add(nanos, Relaxed);
         }
         self.replica.timing.on_event(Event::ExpireCycle, begun.elapsed());
         let mut timer = self.start_slice();
@@ -160,6 +163,8 @@ impl Executor {
             let spent = timer.elapsed();
             if spent >= slice {
                 expiry.allowance = allowance.saturating_sub(spent);
+                let is_capped = u64::from(expiry.allowance.is_zero());
+                self.node.counters.events.expiry_time_caps.fetch_add(is_capped, Relaxed);
                 return;
             }
         }
