@@ -162,7 +162,7 @@ fn lrem(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         // Remove from the end first, so that the remaining indexes stay valid.
         found.sort_unstable();
         let mut list = call.txn.edit_list(&key)?;
-        found.iter().rev().for_each(|&index| list.remove(index, 1));
+        found.iter().rev().for_each(|&index| list.take(index, 1));
     }
     call.out.integer(found.len() as i64);
     Ok(())

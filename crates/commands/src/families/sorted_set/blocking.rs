@@ -52,7 +52,7 @@ fn pop(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandError
     let wait = Wait::parse(call.arg(last), call.txn.now_ms(), Kind::SortedSet)?;
     for at in 1..last {
         let key = call.key(at);
-        let gone = take_out(call, &key, direction, |_| Part { start: 0, count: 1 })?;
+        let gone = take_out(call, &key, direction, Part { start: 0, count: 1 })?;
         if let Some((member, score)) = gone.first() {
             call.out.array(3);
             call.out.bulk(key.bytes());

@@ -3,7 +3,8 @@
 use std::ops::Range as Indexes;
 
 use trefoil_store::Key;
-use trefoil_store::collection::{Direction, Score};
+use trefoil_store::collection::{Direction, Score, SortedView};
+use trefoil_store::txn::SortedSetEditor;
 use trefoil_wire::resp::Protocol;
 
 use super::bounds::{By, Range};
@@ -35,8 +36,12 @@ pub(super) const ZREM: Command<DataHandler> = Command::new(
 
 fn zrem(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let key = call.key(1);
+    // The count does not tell a client which of several members it has won, so it is cleaning up.
+    // A script has usually just read them.
+    let is_claim = call.len() == 3 || call.is_in_script;
     let mut sorted = call.txn.edit_sorted_set(&key)?;
-    let gone = call.args.skip(2).into_iter().filter(|member| sorted.remove(member)).count();
+    let remove = |it: &&[u8]| if is_claim { sorted.take(it) } else { sorted.remove(it) };
+    let gone = call.args.skip(2).into_iter().filter(remove).count();
     call.out.integer(gone as i64);
     Ok(())
 }
@@ -87,17 +92,29 @@ pub(super) const ZREMRANGEBYLEX: Command<DataHandler> = Command::new(
 fn remove_range(call: &mut Call<'_, '_>, by: By) -> Result<(), CommandError> {
     let range = Range::parse(call, 2, by, Direction::Forward)?;
     let key = call.key(1);
-    let gone = take_out(call, &key, Direction::Forward, |sorted| range.find(sorted))?;
+    let find = |sorted: SortedView<'_>| range.find(sorted);
+    let gone = remove_part(call, &key, Direction::Forward, find, |it, member| it.remove(member))?;
     call.out.integer(gone.len() as i64);
     Ok(())
 }
 
-/// Removes the members in the range that `find` selects, and returns them in `direction` order.
+/// Pops the members of `part`, and returns them in `direction` order.
 pub(super) fn take_out(
     call: &mut Call<'_, '_>,
     key: &Key<'_>,
     direction: Direction,
-    find: impl FnOnce(trefoil_store::collection::SortedView<'_>) -> Part,
+    part: Part,
+) -> Result<Vec<(Vec<u8>, Score)>, CommandError> {
+    remove_part(call, key, direction, |_| part, |sorted, member| sorted.take(member))
+}
+
+/// Removes the members in the range that `find` selects, and returns them in `direction` order.
+fn remove_part(
+    call: &mut Call<'_, '_>,
+    key: &Key<'_>,
+    direction: Direction,
+    find: impl FnOnce(SortedView<'_>) -> Part,
+    remove: fn(&mut SortedSetEditor<'_, '_>, &[u8]) -> bool,
 ) -> Result<Vec<(Vec<u8>, Score)>, CommandError> {
     let mut gone = Vec::new();
     let Some(sorted) = call.txn.sorted_set(key)? else { return Ok(gone) };
@@ -113,7 +130,7 @@ pub(super) fn take_out(
     if !gone.is_empty() {
         let mut sorted = call.txn.edit_sorted_set(key)?;
         gone.iter().for_each(|(member, _)| {
-            sorted.remove(member);
+            remove(&mut sorted, member);
         });
     }
     Ok(gone)
@@ -153,7 +170,7 @@ fn pop(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandError
     let count = if call.len() == 3 { Some(call.unsigned(2)?) } else { None };
     let key = call.key(1);
     let part = Part { start: 0, count: count.unwrap_or(1) };
-    let gone = take_out(call, &key, direction, |_| part)?;
+    let gone = take_out(call, &key, direction, part)?;
     // Without a count, the member and its score are not nested, even in RESP3.
     let nests = count.is_some() && call.out.protocol == Protocol::Resp3;
     call.out.array(if nests { gone.len() } else { gone.len() * 2 });
@@ -223,7 +240,7 @@ impl MultiPop {
     pub(super) fn pop(self, call: &mut Call<'_, '_>) -> Result<bool, CommandError> {
         for at in self.keys {
             let key = call.key(at);
-            let gone = take_out(call, &key, self.direction, |_| self.part)?;
+            let gone = take_out(call, &key, self.direction, self.part)?;
             if !gone.is_empty() {
                 call.out.array(2);
                 call.out.bulk(key.bytes());
