@@ -9,13 +9,15 @@ pub(crate) mod testing;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::PoisonError;
 
-use trefoil_clock::{Epoch, Lsn, NodeId, ShardId};
+use trefoil_clock::{Epoch, Lsn, NodeId, RegionId, ShardId};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{Granted, Member, PRIORITY, Preference, SlotSet};
 use trefoil_gossip::MemberState;
 use trefoil_node::node::Node;
 use trefoil_replica::control_plane::MemberStatus;
+use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::FollowerRow;
 use trefoil_status::is_master;
 
@@ -41,6 +43,8 @@ pub(crate) struct Instance {
     pub(crate) offset: Lsn,
     /// Its `replica-priority`, or 0 if it may not lead.
     pub(crate) priority: u64,
+    /// Its zone; empty if it has none, or if that is unknown.
+    pub(crate) zone: String,
 }
 
 /// The nodes of one shard that serve clients, with their addresses and roles.
@@ -146,6 +150,7 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
                 Preference::Allowed(_, priority) => priority,
                 Preference::Barred => 0,
             },
+            zone: if is_own { own_zone(node) } else { member.location.zone.clone() },
         }
     };
     Topology {
@@ -177,9 +182,11 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
             true => settings.replica_priority.load(std::sync::atomic::Ordering::Relaxed),
             false => PRIORITY,
         },
+        zone: String::new(),
     };
     let itself = Instance {
         peer_port: replication.peer_port.load(std::sync::atomic::Ordering::Relaxed),
+        zone: own_zone(node),
         ..instance(own, local.ip().to_canonical().to_string(), local.port(), applied(node))
     };
     let mut instances = vec![itself];
@@ -204,6 +211,21 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
     let (slots, failover_timeout_ms) =
         (SlotSet::ALL, node.replica.control_plane.timers().timeout_ms);
     Topology { own, slots, leader, epoch, is_granted, instances, voters: 1, failover_timeout_ms }
+}
+
+/// This node's zone, or an empty string.
+pub(crate) fn own_zone(node: &Node) -> String {
+    let zone =
+        node.replica.settings.replication.zone.read().unwrap_or_else(PoisonError::into_inner);
+    match &node.replica.regions {
+        Some(regions) if zone.is_empty() => member_zone(regions, regions.map().own()),
+        _ => String::from_utf8_lossy(&zone).into_owned(),
+    }
+}
+
+/// The zone in a leaderless member's name, such as `east` in `east/a`, or an empty string.
+pub(crate) fn member_zone(regions: &Regions, member: RegionId) -> String {
+    regions.map().name(member).split_once('/').map_or("", |(zone, _)| zone).to_owned()
 }
 
 fn applied(node: &Node) -> Lsn {

@@ -13,6 +13,7 @@ use trefoil_status::is_master;
 use trefoil_wire::resp::Protocol;
 
 use super::client;
+use crate::topology::own_zone;
 
 /// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[AUTH, HELLO];
@@ -166,8 +167,9 @@ fn introduce(call: &mut NodeCall<'_>) {
     let Presentation { mode, hides_role, .. } = call.session.presentation(&call.worker.node);
     let is_master = hides_role || is_master(&call.worker.replica.replication);
     let has_role = mode != ServerMode::Sentinel;
+    let zone = own_zone(&call.worker.node);
     let mut reply = call.reply();
-    reply.map(6 + usize::from(has_role));
+    reply.map(6 + usize::from(has_role) + usize::from(!zone.is_empty()));
     reply.bulk(b"server");
     reply.bulk(version::SERVER.as_bytes());
     reply.bulk(b"version");
@@ -184,6 +186,10 @@ fn introduce(call: &mut NodeCall<'_>) {
     }
     reply.bulk(b"modules");
     super::module::reply_modules(&mut reply);
+    if !zone.is_empty() {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use trefoil_replica::regions::Regions;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::SLOTS;
 
-use crate::topology::{Instance, Topology};
+use crate::topology::{Instance, Topology, member_zone};
 
 /// One shard's slots and replicas.
 pub(super) struct SlotRange {
@@ -85,5 +85,6 @@ fn peer_instance(regions: &Regions, member: RegionId) -> Option<Instance> {
         silent_ms: 0,
         offset: Lsn::ZERO,
         priority: trefoil_cluster::state::PRIORITY,
+        zone: member_zone(regions, member),
     })
 }

@@ -59,8 +59,16 @@ fn slot_range(reply: &mut Reply<'_>, slots: &RangeInclusive<u16>, instances: &[&
         reply.bulk(instance.host.as_bytes());
         reply.integer(i64::from(instance.port));
         reply.bulk(long_id(instance.node).as_bytes());
-        // No additional network metadata.
-        reply.map(0);
+        reply.map(usize::from(!instance.zone.is_empty()));
+        zone_field(reply, instance);
+    }
+}
+
+/// Writes one more pair of a map, if the node has a zone.
+fn zone_field(reply: &mut Reply<'_>, instance: &Instance) {
+    if !instance.zone.is_empty() {
+        reply.bulk(b"availability-zone");
+        reply.bulk(instance.zone.as_bytes());
     }
 }
 
@@ -124,7 +132,7 @@ fn shard_node(
     tls_port: Option<u16>,
 ) {
     let leads = master == Some(instance.node);
-    reply.map(7 + usize::from(tls_port.is_some()));
+    reply.map(7 + usize::from(tls_port.is_some()) + usize::from(!instance.zone.is_empty()));
     reply.bulk(b"id");
     reply.bulk(long_id(instance.node).as_bytes());
     reply.bulk(b"port");
@@ -143,4 +151,5 @@ fn shard_node(
     reply.integer(instance.offset.0.cast_signed());
     reply.bulk(b"health");
     reply.bulk(if instance.is_down { b"fail" } else { b"online" });
+    zone_field(reply, instance);
 }

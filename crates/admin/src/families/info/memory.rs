@@ -6,6 +6,7 @@ use trefoil_commands::{Command, CommandError, Group, Spec};
 use trefoil_node::node::{AllocatorStats, Node};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
+use trefoil_store::catalog::Namespace;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::INDEX_BYTES;
 use trefoil_telemetry::process;
@@ -65,7 +66,7 @@ fn percent(part: u64, whole: u64) -> f64 {
 
 /// Writes the Memory section of INFO.
 pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let Node { memory, scripting, .. } = seen.node;
+    let memory = &seen.node.memory;
     let Replica { settings, keyspace, log, applier, .. } = &*seen.node.replica;
     let usage @ Usage { data, metadata, used, peak, .. } = Usage::measure(seen.node);
     lines.bytes("used_memory", used);
@@ -79,9 +80,7 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("used_memory_dataset_perc", format_args!("{:.2}%", percent(data, used)));
     lines.bytes("used_memory_crdt_metadata", metadata);
     lines.bytes("total_system_memory", process::total_bytes());
-    lines.bytes("used_memory_lua", scripting.heap_bytes());
-    lines.bytes("used_memory_scripts", scripting.cache.memory());
-    lines.field("number_of_cached_scripts", scripting.cache.count());
+    scripts(seen.node, lines);
     lines.bytes("maxmemory", settings.maxmemory.load(Relaxed));
     lines.field("maxmemory_derived", u8::from(settings.limits.is_derived()));
     lines.bytes("cgroup_memory_limit", settings.limits.memory.load(Relaxed));
@@ -91,6 +90,11 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("mem_fragmentation_bytes", usage.fragmentation_bytes());
     // Followers are fed from the log on disk.
     lines.field("mem_replication_backlog", 0);
+    let unsent = seen.node.replica.traffic.unsent_bytes.load(Relaxed);
+    lines.field("mem_clients_slaves", unsent);
+    lines.field("mem_total_replication_buffers", unsent);
+    lines.field("mem_replicas_repl_buffer", applier.bytes());
+    lines.field("mem_not_counted_for_evict", unsent + log.bytes() as u64 + applier.bytes() as u64);
     lines.field("mem_clients_normal", usage.clients);
     lines.field("mem_client_sessions", seen.node.replica.sessions.memory());
     lines.field("mem_tracking_table", seen.node.tracking.table.memory());
@@ -108,10 +112,29 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("allocator_frag_bytes", stats.fragmentation_bytes());
     lines.field("allocator_rss_ratio", format_args!("{:.2}", percent(resident, active) / 100.0));
     lines.field("allocator_rss_bytes", resident.saturating_sub(active));
+    lines.field(
+        "rss_overhead_ratio",
+        format_args!("{:.2}", percent(usage.resident, resident) / 100.0),
+    );
+    lines.field("rss_overhead_bytes", usage.resident as i64 - resident as i64);
     lines.field("active_defrag_running", memory.defrag_percent.load(Relaxed));
     lines.field("eviction_backlog_bytes", seen.node.eviction_backlog());
     lines.field("lazyfree_pending_objects", keyspace.lazy_free().pending.load(Relaxed));
     lines.field("lazyfreed_objects", keyspace.lazy_free().freed.load(Relaxed));
+}
+
+fn scripts(node: &Node, lines: &mut Lines) {
+    let (heaps, cache) = (node.scripting.heap_bytes(), &node.scripting.cache);
+    let libraries = node.replica.keyspace.catalog().entries(Namespace::Functions);
+    let sources: u64 = libraries.iter().map(|(_, source)| source.len() as u64).sum();
+    lines.bytes("used_memory_lua", heaps);
+    lines.field("used_memory_vm_eval", heaps);
+    lines.bytes("used_memory_vm_total", heaps);
+    lines.bytes("used_memory_scripts", cache.memory());
+    lines.field("used_memory_scripts_eval", cache.memory());
+    lines.field("number_of_cached_scripts", cache.count());
+    lines.field("used_memory_functions", sources);
+    lines.field("number_of_libraries", libraries.len());
 }
 
 fn stats(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {

@@ -10,6 +10,7 @@ mod redis_links;
 mod replication;
 mod scrub;
 mod sections;
+mod stats;
 mod text;
 
 use std::sync::atomic::Ordering::Relaxed;

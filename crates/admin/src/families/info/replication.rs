@@ -96,6 +96,7 @@ fn as_slave(seen: &InfoContext<'_>, status: &NodeStatus, positions: &Positions, 
     lines.field("master_sync_in_progress", u8::from(matches!(state, LinkState::Loading { .. })));
     lines.field("slave_read_repl_offset", positions.written);
     lines.field("slave_repl_offset", positions.applied);
+    lines.field("replicas_repl_buffer_size", node.replica.applier.bytes());
     if let LinkState::Loading { received, bytes } = state {
         sync_progress(received, bytes, since_s, lines);
     }
@@ -226,6 +227,7 @@ pub(super) fn stats(node: &Node, lines: &mut Lines) {
     let replication = &node.replica.replication;
     lines.field("sync_full", replication.full_syncs.load(Relaxed));
     lines.field("sync_partial_ok", replication.partial_syncs.load(Relaxed));
+    lines.field("sync_partial_err", replication.refused_partial_syncs.load(Relaxed));
     lines.field("replies_unknown", replication.unknown.load(Relaxed));
     lines.field("replies_recovered", replication.recovered.load(Relaxed));
     lines.field("writes_acknowledged_degraded", replication.degraded_acks.load(Relaxed));

@@ -1,27 +1,27 @@
 //! The sections of INFO.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use trefoil_clock::FeatureLevel;
+use trefoil_config::settings::Settings;
 use trefoil_config::version;
-use trefoil_node::acl::log::Cause;
 use trefoil_node::clients::{ClientRecord, Mark};
 use trefoil_node::node::Node;
 use trefoil_node::session::ServerMode;
-use trefoil_replica::outbox::Kind;
 use trefoil_replica::wal::LogHealth;
 use trefoil_replica::{Held, Replica};
 use trefoil_telemetry::counters::Totals;
 use trefoil_telemetry::process;
-use trefoil_telemetry::timing::LogKind;
 
 use super::cluster::cluster;
 use super::commands::{commandstats, errorstats, latencystats};
 use super::memory::memory;
-use super::replication::{self, replication};
+use super::replication::replication;
+use super::stats::stats;
 use super::text::Lines;
 use crate::families::module::{JSON_NAME, JSON_VERSION};
+use crate::topology::own_zone;
 
 /// The inputs from which the sections are written.
 pub(super) struct InfoContext<'a> {
@@ -92,6 +92,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_git_dirty", u8::from(commit != version::GIT_COMMIT));
     lines.field("redis_build_id", format_args!("{}+{commit}", version::TREFOIL_VERSION));
     lines.field("redis_mode", seen.mode.name());
+    lines.field("server_mode", seen.mode.name());
     lines.field("os", process::kernel());
     lines.field("arch_bits", usize::BITS);
     lines.field("multiplexing_api", "epoll");
@@ -117,6 +118,30 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     let executable = std::env::current_exe().map(|path| path.display().to_string());
     lines.field("executable", executable.unwrap_or_default());
     lines.field("config_file", file.unwrap_or_default());
+    lines.field("availability_zone", own_zone(seen.node).replace(['\r', '\n'], " "));
+    listeners(settings, lines);
+}
+
+/// The listeners for Redis clients, each under the number that Valkey gives to its kind.
+fn listeners(settings: &Settings, lines: &mut Lines) {
+    let text = |setting: &RwLock<Vec<u8>>| {
+        let bytes = setting.read().unwrap_or_else(PoisonError::into_inner);
+        String::from_utf8_lossy(&bytes).replace(['\r', '\n'], " ")
+    };
+    let binds: Vec<String> =
+        text(&settings.bind).split_whitespace().map(|it| format!("bind={it}")).collect();
+    let tcp = |name: &str, port: u64| {
+        (port != 0).then(|| format!("name={name},{},port={port}", binds.join(",")))
+    };
+    let path = text(&settings.process.unixsocket);
+    let all = [
+        tcp("tcp", settings.port.load(Relaxed)),
+        (!path.is_empty()).then(|| format!("name=unix,bind={path}")),
+        tcp("tls", settings.tls_port.load(Relaxed)),
+    ];
+    for (index, listener) in all.iter().enumerate() {
+        listener.iter().for_each(|it| lines.field(&format!("listener{index}"), it));
+    }
 }
 
 fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
@@ -127,6 +152,8 @@ fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
     let longest = records.iter().map(|record| record.output_bytes.load(Relaxed)).max();
     lines.field("connected_clients", client_counts.open());
     lines.field("maxclients", settings.maxclients.load(Relaxed));
+    let largest = records.iter().map(|record| record.input_memory()).max();
+    lines.field("client_recent_max_input_buffer", largest.unwrap_or(0));
     lines.field("client_recent_max_output_buffer", longest.unwrap_or(0));
     lines.field(
         "blocked_clients",
@@ -139,6 +166,7 @@ fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("total_watched_keys", records.iter().map(watched).sum::<u64>());
     lines.field("monitor_clients", marked(Mark::MONITOR));
     lines.field("total_blocking_keys", seen.node.waiters.keys());
+    lines.field("total_blocking_keys_on_nokey", seen.node.waiters.keys_that_must_exist());
     let editors = &seen.node.editors;
     lines.field("websocket_clients", editors.connections.load(Relaxed));
     lines.field("websocket_documents", editors.documents.load(Relaxed));
@@ -174,6 +202,7 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
         snapshots.in_progress().then(|| seen.now_ms.saturating_sub(snapshots.last_attempt_ms()));
     lines.field("rdb_current_bgsave_time_sec", seconds(running));
     lines.field("rdb_saves", snapshots.attempts());
+    snapshot_keys(&seen.node.replica, lines);
     lines.field(
         "aof_enabled",
         u8::from(seen.node.replica.settings.memcache.persistence.load(Relaxed)),
@@ -203,52 +232,15 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
     super::backup::write(&seen.node.replica, seen.now_ms, lines);
 }
 
-fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let Node { counters, client_counts, hub, .. } = seen.node;
-    let keyspace = &seen.node.replica.keyspace;
-    let (totals, rates) = (seen.counters, counters.rates());
-    let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-    lines.field("total_connections_received", client_counts.accepted());
-    lines.field("total_commands_processed", totals.commands);
-    lines.field("instantaneous_ops_per_sec", rates.commands);
-    lines.field("total_net_input_bytes", totals.input_bytes);
-    lines.field("total_net_output_bytes", totals.output_bytes);
-    lines.field("instantaneous_input_kbps", kilobytes(rates.input_bytes));
-    lines.field("instantaneous_output_kbps", kilobytes(rates.output_bytes));
-    lines.field("rejected_connections", client_counts.refused());
-    lines.field("expired_keys", keyspace.sum(|tally| &tally.expired));
-    lines.field("expired_fields", keyspace.sum(|tally| &tally.expired_fields));
-    let memory = &seen.node.memory;
-    lines.field("expired_stale_perc", format_args!("{:.2}", memory.expired_ratio() * 100.0));
-    lines.field("active_defrag_hits", memory.defrag_hits.load(Relaxed));
-    lines.field("active_defrag_misses", memory.defrag_misses.load(Relaxed));
-    lines.field("evicted_keys", keyspace.sum(|tally| &tally.evicted));
-    lines.field("evicted_clients", seen.node.clients.evicted.load(Relaxed));
-    lines.field("keyspace_hits", keyspace.sum(|tally| &tally.hits));
-    lines.field("keyspace_misses", keyspace.sum(|tally| &tally.misses));
-    lines.field("exclusive_script_runs", seen.node.scripting.exclusive_runs.load(Relaxed));
-    lines.field("slow_script_restarts", seen.node.scripting.slow_restarts.load(Relaxed));
-    lines.field("script_lock_conflicts", seen.node.scripting.conflict_restarts.load(Relaxed));
-    lines.field("tracking_total_keys", seen.node.tracking.table.keys());
-    lines.field("tracking_total_items", seen.node.tracking.table.items());
-    lines.field("tracking_total_prefixes", seen.node.tracking.prefixes());
-    lines.field("pubsub_channels", hub.channels(Kind::Plain, None).len());
-    lines.field("pubsub_patterns", hub.patterns());
-    lines.field("pubsubshard_channels", hub.channels(Kind::Shard, None).len());
-    lines.field("latest_fork_usec", 0);
-    lines.field("total_forks", 0);
-    // MIGRATE closes its connection after each transfer.
-    lines.field("migrate_cached_sockets", 0);
-    lines.field("slowlog_len", seen.node.replica.timing.command_log(LogKind::Slow).len());
-    lines.field("eventloop_cycles", counters.turns());
-    lines.field("total_records_logged", keyspace.sum(|tally| &tally.records));
-    let errors: u64 = counters.errors().iter().map(|(_, count)| count).sum();
-    lines.field("total_error_replies", errors);
-    lines.field("acl_access_denied_auth", seen.node.acl.log.count(Cause::Auth));
-    lines.field("acl_access_denied_cmd", seen.node.acl.log.count(Cause::Command));
-    lines.field("acl_access_denied_key", seen.node.acl.log.count(Cause::Key));
-    lines.field("acl_access_denied_channel", seen.node.acl.log.count(Cause::Channel));
-    replication::stats(seen.node, lines);
+fn snapshot_keys(Replica { snapshots, keyspace, .. }: &Replica, lines: &mut Lines) {
+    let written = snapshots.keys_written.load(Relaxed);
+    let keys: u64 = (0..16).map(|db| keyspace.len(db)).sum();
+    // A snapshot also contains keys that were deleted after it had passed them.
+    let (written, keys) =
+        if snapshots.in_progress() { (written, keys.max(written)) } else { (0, 0) };
+    lines.field("current_save_keys_processed", written);
+    lines.field("current_save_keys_total", keys);
+    lines.field("rdb_last_load_keys_loaded", snapshots.keys_loaded.load(Relaxed));
 }
 
 fn cpu(_: &InfoContext<'_>, lines: &mut Lines) {
