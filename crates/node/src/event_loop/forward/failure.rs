@@ -333,7 +333,8 @@ impl Connection {
             // A rerouted write may reach this follower's leader without advancing the session.
             self.session.probe_again();
         }
-        if is_sharded && tries_again && upstream.reroute_part(at, failure, &mut self.session) {
+        let has_parts = is_sharded || node.replica.regions.is_some();
+        if has_parts && tries_again && upstream.reroute_part(at, failure, &mut self.session) {
             return Resolution::default();
         }
         let is_interleaved =
