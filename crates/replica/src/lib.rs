@@ -40,6 +40,7 @@ pub mod metadata;
 pub mod multi_leader;
 pub mod naming;
 pub mod notify;
+pub mod ordered_writes;
 pub mod outbox;
 pub mod policy;
 pub mod preflight;

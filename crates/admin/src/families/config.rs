@@ -7,6 +7,7 @@ use trefoil_commands::{
 };
 use trefoil_config::ConfigError;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::{ordered_writes, policy};
 
 use super::help::{container, help, reply_help};
 use super::keyspace;
@@ -103,8 +104,10 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let words: Vec<&[u8]> = call.args.skip(2).iter().collect();
     let pairs: Vec<(&[u8], &[u8])> =
         words.as_chunks::<2>().0.iter().map(|[name, value]| (*name, *value)).collect();
+    let replica = &call.worker.replica;
     let is_cluster_wide = |name: &[u8]| {
-        call.worker.replica.control_plane.is_managed() && keyspace::is_cluster_wide(name)
+        (replica.control_plane.is_managed() && keyspace::is_cluster_wide(name))
+            || (replica.regions.is_some() && policy::replicated(name) == Some(ordered_writes::NAME))
     };
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_cluster_wide(name)) {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -113,6 +116,8 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let error = ConfigError::Refused { name, reason };
         return Err(CommandError::Detailed(format!("ERR {error}")));
     }
+    policy::check_change(replica, &pairs)
+        .map_err(|reason| CommandError::Detailed(format!("ERR {reason}")))?;
     let sets_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
     if sets_password && !call.worker.node.users().default_account().uses_requirepass {
         let reason = "ACL rules set the default user's passwords; use ACL SETUSER default".into();

@@ -153,8 +153,17 @@ impl Mode {
 }
 
 /// The alterable options. While there is one keyspace, they are configuration parameters.
-const OPTIONS: &[&str] =
-    &["fsync", "acks", "ack-level", "on-lost-acks", "degrade-after", "r", "w", "sloppy"];
+const OPTIONS: &[&str] = &[
+    "fsync",
+    "acks",
+    "ack-level",
+    "on-lost-acks",
+    "degrade-after",
+    "r",
+    "w",
+    "sloppy",
+    "ordered-writes",
+];
 
 const ALTER: Command<NodeHandler> = Command::new(
     Spec {
@@ -177,7 +186,7 @@ const ALTER: Command<NodeHandler> = Command::new(
             },
         ],
         traits: Traits::NEEDS_PERSISTENCE,
-        level_options: &["failover-timeout", "leader-zones", "cross-zone"],
+        level_options: &["failover-timeout", "leader-zones", "cross-zone", "ordered-writes"],
         ..ABOUT
     },
     alter,
@@ -253,7 +262,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    failover automatic|manual, max-loss <records>|any,",
             "    failover-timeout <milliseconds> (on its own),",
             "    leader-zones <zone>[,<zone> ...]|any (on its own),",
-            "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no.",
+            "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no,",
+            "    ordered-writes conditional|all.",
             "HELP",
             "    Show this help.",
         ],
@@ -283,7 +293,12 @@ mod tests {
                 (
                     "KEYSPACE ALTER default mode x",
                     "-ERR 'mode' can't be altered; the policies are: fsync, acks, ack-level, on-lost-acks, \
-                     degrade-after, r, w, sloppy, failover, max-loss, failover-timeout, leader-zones",
+                     degrade-after, r, w, sloppy, ordered-writes, failover, max-loss, failover-timeout, \
+                     leader-zones",
+                ),
+                (
+                    "KEYSPACE ALTER default fsync no ordered-writes all",
+                    "-ERR ordered-writes all needs leaderless mode; a single leader orders all writes",
                 ),
                 (
                     "KEYSPACE ALTER default fsync no acks",

@@ -19,7 +19,7 @@ use crate::target::Target;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The options of `trefoil keyspace alter`. Some of them are also parameters.
-const POLICIES: [&str; 13] = [
+const POLICIES: [&str; 14] = [
     "acks",
     "ack-level",
     "on-lost-acks",
@@ -28,6 +28,7 @@ const POLICIES: [&str; 13] = [
     "r",
     "w",
     "sloppy",
+    "ordered-writes",
     "n",
     "failover",
     "failover-timeout",

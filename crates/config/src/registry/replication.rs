@@ -327,6 +327,15 @@ pub(super) const REPLICATION: &[Parameter] = &[
          the same value on all nodes.",
     ),
     parameter(
+        "ordered-writes",
+        Shape::Word(crate::settings::ReplicationSettings::ORDERED_WRITES),
+        Place::Word(|s| &s.replication.ordered_writes),
+        "conditional",
+        "The writes that run on their shard's primary in leaderless mode. With `all`, INCR, SADD \
+         and DEL reply as in Redis, but all writes pause when a primary fails. It needs majority \
+         quorums. KEYSPACE ALTER changes it.",
+    ),
+    parameter(
         "mode",
         Shape::Word(crate::settings::ReplicationSettings::MODES),
         Place::Word(|s| &s.replication.mode),

@@ -18,7 +18,7 @@ pub enum Uniformity {
     Region,
 }
 
-const QUORUM: &[&str] = &["w", "sloppy"];
+const QUORUM: &[&str] = &["w", "sloppy", "ordered-writes"];
 
 const CLUSTER: &[&str] = &[
     // A lower `r` affects only the clients of its own node.

@@ -85,6 +85,8 @@ pub struct ReplicationSettings {
     pub copies: AtomicU8,
     /// Enables sloppy quorums with hinted handoff.
     pub sloppy: AtomicBool,
+    /// The writes that go to a primary: an index into [`ReplicationSettings::ORDERED_WRITES`].
+    pub ordered_writes: AtomicU8,
     /// The read quorum R, including this node: an index into [`QUORUMS`].
     pub read_quorum: AtomicU8,
     /// The write quorum W, including this node: an index into [`QUORUMS`].
@@ -108,6 +110,14 @@ pub const MEMBER_KINDS: &[&str] = &["data", "witness", "read-replica"];
 impl ReplicationSettings {
     /// The values of `mode`.
     pub const MODES: &[&str] = &["single-leader", "multi-leader", "leaderless"];
+    /// The values of `ordered-writes`.
+    pub const ORDERED_WRITES: &[&str] = &["conditional", "all"];
+
+    /// Whether `ordered-writes` is `all`.
+    #[inline]
+    pub fn orders_all_writes(&self) -> bool {
+        self.ordered_writes.load(Relaxed) > 0
+    }
 
     /// The acknowledgement policy for writes.
     #[must_use]
@@ -251,6 +261,7 @@ impl Default for ReplicationSettings {
             move_bandwidth: AtomicU64::new(4 << 20),
             copies: AtomicU8::new(0),
             sloppy: AtomicBool::new(false),
+            ordered_writes: AtomicU8::new(0),
             read_quorum: AtomicU8::new(0),
             write_quorum: AtomicU8::new(0),
             zone: RwLock::default(),

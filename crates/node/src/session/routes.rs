@@ -26,6 +26,8 @@ pub struct Routes {
     /// The forwarded commands may use keys that the session has just written on this node. They
     /// must not be sent before those writes have reached their quorum.
     pub follows_local_writes: bool,
+    /// Under `ordered-writes all`: a write has been routed since nothing was last in flight.
+    pub(crate) has_ordered_writes: bool,
     /// Set if the session carries messages that were published on another node.
     pub relay: Option<Relay>,
     /// The session is a recorded stream of this node's follower, so it takes no command that needs

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use trefoil_commands::{
-    AclExemption, Availability, ChannelUse, Conditional, Group, RouteClass, Spec, Traits,
+    AclExemption, Availability, ChannelUse, Conditional, Flags, Group, RouteClass, Spec, Traits,
 };
 use trefoil_node::table::{Entry, Run, TABLE};
 
@@ -126,6 +126,7 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
          bzpopmin bzpopmax bzmpop xreadgroup xclaim xautoclaim changes.append json.arrpop \
          mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim eval evalsha fcall",
     ),
+    (Conditional::SinceLevel4, "zrem lrem rename move"),
     (
         Conditional::WithOptions {
             first: 3,
@@ -147,6 +148,9 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
         "hexpire hpexpire hexpireat hpexpireat",
     ),
 ];
+
+/// The writes that `ordered-writes all` leaves where they are, because they name no key.
+const KEYLESS_WRITES: &str = "flushall flushdb swapdb mc.expireall conflict|handler";
 
 const CHANNELS: &[(ChannelUse, &str)] = &[
     (ChannelUse::Publishes, "publish spublish"),
@@ -170,7 +174,7 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
 
 const LEVEL_OPTIONS: &[(&[&str], &str)] = &[
     (&["idmp", "idmpauto"], "xadd"),
-    (&["failover-timeout", "leader-zones", "cross-zone"], "keyspace|alter"),
+    (&["failover-timeout", "leader-zones", "cross-zone", "ordered-writes"], "keyspace|alter"),
 ];
 
 const ON_SENTINEL_PORT: &str = "acl acl|cat acl|deluser \
@@ -243,5 +247,19 @@ fn each_property_belongs_to_exactly_the_listed_commands() {
     for entry in TABLE.with_subcommands().filter(|entry| matches!(entry.run, Run::Node(_))) {
         let name = &entry.full_name;
         assert_eq!(entry.spec.is_available_on_proxy(), is_expected_on_proxy(entry), "{name}");
+    }
+}
+
+#[test]
+fn every_write_names_its_keys_or_is_known_to_have_no_primary() {
+    crate::install_commands();
+    check("keyless write", KEYLESS_WRITES, |spec| {
+        let changes_data = spec.flags.has(Flags::WRITE) && !spec.flags.has(Flags::CATALOG);
+        changes_data && !spec.writes_keys()
+    });
+    for entry in TABLE.with_subcommands() {
+        let is_conditional = entry.spec.conditional != Conditional::Never;
+        let mut specs = entry.forms.iter().chain([entry]).map(|form| form.spec);
+        assert!(!is_conditional || specs.any(|spec| spec.writes_keys()), "{}", entry.full_name);
     }
 }

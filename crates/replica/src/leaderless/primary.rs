@@ -22,6 +22,27 @@ impl Regions {
         majorities.contains(&quorums.reads) && majorities.contains(&quorums.writes) && !is_sloppy
     }
 
+    /// Whether `ordered-writes all` applies to commands with these quorums. The default quorums must
+    /// be majorities too, because only then do followers and proxies let this node forward any write.
+    #[must_use]
+    pub fn orders_all_writes(&self, replica: &Replica, quorums: impl FnOnce() -> Quorums) -> bool {
+        replica.settings.replication.orders_all_writes()
+            && self.serializes(replica, replica.quorums())
+            && self.serializes(replica, quorums())
+    }
+
+    /// The primary of `shard` if it serves `others` too, or else the next replica that does. It
+    /// starts no election.
+    #[must_use]
+    pub fn preferred_node(
+        &self,
+        replica: &Replica,
+        shard: ShardId,
+        others: Shards,
+    ) -> Option<RegionId> {
+        self.quorum_core().primaries.preferred_node(self.primary_view(replica), shard, others)
+    }
+
     /// Finds the node that runs conditional commands on `shards`, electing this one if necessary.
     /// `is_first` says that no other member has routed the command.
     pub fn route_conditional(

@@ -7,6 +7,7 @@ use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 
 use super::{ACK_POLICIES, Manifest, ManifestError, REPLICATED_POLICIES, given, legacy, live};
+use crate::ordered_writes;
 
 const TOPOLOGY: [&str; 4] = ["regions", "region", "n", "region-joins"];
 
@@ -40,6 +41,7 @@ pub fn reconcile<D: Disk>(
     if let Some(mode) = live::live_mode(settings).filter(|_| is_first && members.is_none()) {
         live::founding_n(settings, mode)?;
     }
+    let has_ordering_flag = settings.is_given(ordered_writes::NAME);
     for name in ACK_POLICIES.into_iter().chain(REPLICATED_POLICIES) {
         take_policy_flag(&mut manifest, settings, name)?;
     }
@@ -59,7 +61,22 @@ pub fn reconcile<D: Disk>(
     if RegionMap::configured(&settings.replication).map_err(ManifestError::Topology)?.is_some() {
         set(settings, "mode", manifest.mode())?;
     }
+    // A member's stored policies have been checked, and its flags cannot change them.
+    if has_ordering_flag && (is_first || manifest.mode() == "single-leader") {
+        check_ordered_writes(&manifest, settings)?;
+    }
     Ok(manifest)
+}
+
+fn check_ordered_writes(manifest: &Manifest, settings: &Settings) -> Result<(), ManifestError> {
+    let mut planned = manifest.clone();
+    planned.values.extend(given(settings, "mode").map(|mode| ("mode".into(), mode)));
+    planned.default_quorums();
+    // Without `n`, the number of replicas is not known yet.
+    let replicas = settings.replication.copies().unwrap_or(1);
+    let replicas = (planned.mode() != "single-leader").then_some(replicas);
+    ordered_writes::check(replicas, |name| planned.value(name).into())
+        .map_err(ManifestError::Topology)
 }
 
 /// With a static list, `--mode` only chooses the default quorums.

@@ -38,6 +38,27 @@ fn the_member_list_may_only_grow_retire_or_move() {
 }
 
 #[test]
+fn ordering_all_writes_needs_majorities() {
+    for (flags, refusal) in [
+        (LEADERLESS, ""),
+        ("mode leaderless", ""),
+        ("mode leaderless n 3 r 2 w all", ""),
+        ("mode leaderless n 5 r 2", "r would be 2"),
+        ("mode leaderless w local_quorum", "w would be local_quorum"),
+        ("mode leaderless sloppy yes", "sloppy would be yes"),
+        ("mode multi-leader region a", "r would be 1"),
+        ("region a regions a=h:1,b=h:2", "r would be 1"),
+        ("r quorum w quorum", "needs leaderless mode"),
+    ] {
+        let disk = FaultDisk::new();
+        let error = start(&disk, &format!("{flags} ordered-writes all")).err();
+        let error = error.map(|error| error.to_string()).unwrap_or_default();
+        assert!(error.contains(refusal) && error.is_empty() == refusal.is_empty(), "{error}");
+        assert_eq!(Manifest::read(&disk).expect("readable").is_some(), refusal.is_empty());
+    }
+}
+
+#[test]
 fn version_1_is_pinned_and_every_bit_flip_is_detected() {
     let manifest = start(&FaultDisk::new(), LEADERLESS).expect("a new directory");
     let manifest = Manifest { node: Some(NodeId(1)), ..manifest };

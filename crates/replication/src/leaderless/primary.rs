@@ -197,8 +197,8 @@ impl Primaries {
         had_dissent && !self.terms.is_empty()
     }
 
-    /// Routes a conditional command, and starts elections if this node is the candidate. There may
-    /// be several `shards` only if the data is fully replicated.
+    /// Routes a conditional command, and starts elections if this node is the candidate. Several
+    /// `shards` must have the same candidate, as they do if the data is fully replicated.
     pub fn on_command(
         &mut self,
         view: PrimaryView<'_>,
@@ -249,14 +249,23 @@ impl Primaries {
         term.shards.iter().all(|shard| self.terms.get(&shard).is_some_and(|it| *it <= term.number))
     }
 
-    /// The claimant while it is usable, or else the first usable node in order of preference. A
-    /// stalled node is the last resort.
     fn candidate(&self, view: PrimaryView<'_>, shard: ShardId) -> Option<RegionId> {
+        self.preferred_node(view, shard, Shards::NONE)
+    }
+
+    /// Among the nodes that serve `shard` and `others`: the claimant of `shard` while it is usable,
+    /// or else the first usable node in order of preference. A stalled node is the last resort.
+    #[must_use]
+    pub fn preferred_node(
+        &self,
+        view: PrimaryView<'_>,
+        shard: ShardId,
+        others: Shards,
+    ) -> Option<RegionId> {
         let PrimaryView { members, marks, steady_ms } = view;
-        let serves = |node| match node == members.own() {
-            true => marks.served().has(shard),
-            false => marks.served_by(node).has(shard),
-        };
+        let served_by =
+            |node| if node == members.own() { marks.served() } else { marks.served_by(node) };
+        let serves = |node| served_by(node).has(shard);
         let is_alive = |node| {
             let limit_ms =
                 if self.is_watched_closely(node) { CLAIMANT_SILENT_MS } else { SILENT_MS };
@@ -267,7 +276,9 @@ impl Primaries {
         let is_leaving =
             |node| !members.shards_of(node).has(shard) && members.homes_of(shard).all(serves);
         let is_usable = |&node: &RegionId| {
-            serves(node) && !is_leaving(node) && (node == members.own() || is_alive(node))
+            served_by(node).includes(others.with(shard.into()))
+                && !is_leaving(node)
+                && (node == members.own() || is_alive(node))
         };
         let first = |is_fit: &dyn Fn(&RegionId) -> bool| {
             if members.is_fully_replicated() {

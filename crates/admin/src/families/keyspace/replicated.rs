@@ -1,10 +1,10 @@
-//! The part of KEYSPACE ALTER that changes `fsync`, `r`, `w` and `sloppy`; see
-//! [`trefoil_replica::policy`].
+//! The part of KEYSPACE ALTER that changes the policies of [`trefoil_replica::policy`].
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
 use trefoil_node::worker::NodeCall;
 use trefoil_replica::manifest::store_policies;
-use trefoil_replica::policy;
+use trefoil_replica::{ordered_writes, policy};
 use trefoil_store::catalog::{Change, Namespace};
 
 use super::refused;
@@ -19,6 +19,13 @@ pub(super) fn alter(
         pairs.iter().filter_map(|pair| Some((policy::replicated(pair.0)?, *pair))).unzip();
     if names.is_empty() {
         return Ok(true);
+    }
+    let replica = &call.worker.replica;
+    policy::check_change(replica, &pairs)
+        .map_err(|reason| CommandError::Detailed(format!("ERR {reason}")))?;
+    if names.contains(&ordered_writes::NAME) {
+        let level = replica.feature_level.check(FeatureLevel::V0_4, ordered_writes::NAME);
+        level.map_err(CommandError::Detailed)?;
     }
     let stored = if policy::is_shared(&call.worker.replica) {
         let changes = names.iter().zip(&pairs).map(|(name, (_, value))| Change {

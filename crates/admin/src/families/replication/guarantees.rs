@@ -127,6 +127,17 @@ impl<'a> Guarantees<'a> {
                 .is_some_and(|it| it.serializes(&self.node.replica, self.quorums))
     }
 
+    /// P17 for every write to a key, under `ordered-writes all`.
+    pub(super) fn orders_all_writes(self) -> bool {
+        let replica = &self.node.replica;
+        self.has_one_winner()
+            && replica.feature_level.allows(FeatureLevel::V0_4)
+            && replica
+                .regions
+                .as_ref()
+                .is_some_and(|it| it.orders_all_writes(replica, || self.quorums))
+    }
+
     /// P19, for the commands that any node or proxy forwards to this group's leader.
     pub(super) fn recovers_replies(self) -> bool {
         let node = self.node;

@@ -62,6 +62,8 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
         fields.number("reachable", regions.quorum.reachable(regions.quorum.served()) as u64);
         fields.number("r", regions.quorum.need(reads).needed as u64);
         fields.number("w", regions.quorum.need(writes).needed as u64);
+        let ordered = if guarantees.orders_all_writes() { "all" } else { "conditional" };
+        fields.text("ordered-writes", if guarantees.has_one_winner() { ordered } else { "none" });
         let missed = |after_ms| regions.quorum_core().stale_reads(quorums, after_ms);
         fields.optional("stale-reads-per-million-at-once", missed(0));
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
@@ -168,6 +170,9 @@ fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
         Some(_) => sentences.push(OTHER_REGIONS.into()),
         None => {}
     }
+    if node.replica.settings.replication.orders_all_writes() && !guarantees.orders_all_writes() {
+        sentences.push(NOT_ORDERED.into());
+    }
     sentences.extend(guarantees.recovers_replies().then(|| exactly_once(guarantees)));
     sentences
 }
@@ -175,6 +180,9 @@ fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
 const OTHER_REGIONS: &str = "other regions receive writes asynchronously: losing this whole region \
                              loses the writes that they haven't received, and a conditional \
                              command such as SET NX can succeed in several regions";
+
+const NOT_ORDERED: &str = "ordered-writes all is not in force: it needs feature level 4, sloppy \
+                           no, and majorities for r and w by default and on this connection";
 
 fn exactly_once(guarantees: Guarantees<'_>) -> String {
     let node = guarantees.node;
@@ -266,6 +274,10 @@ fn of_quorums(guarantees: Guarantees<'_>, regions: &Regions) -> Vec<String> {
         }
     };
     let limits = match guarantees.has_one_winner() {
+        true if guarantees.orders_all_writes() => {
+            "; under ordered-writes all, every write to a key counts as one, so concurrent INCRs \
+             return different numbers; clients with smaller quorums are not ordered with them"
+        }
         true => "; plain writes and clients with smaller quorums are not ordered with them",
         false => "",
     };
@@ -329,7 +341,10 @@ fn reads_of_leader(node: &Node) -> Vec<String> {
         return vec![
             "r = 1: this replica's data, which may be stale".into(),
             "r > 1: includes every write that the r replicas held when the read began".into(),
-            NOT_LINEARIZABLE.into(),
+            match node.replica.settings.replication.orders_all_writes() {
+                true => "not linearizable: reads do not go through the primaries".into(),
+                false => NOT_LINEARIZABLE.into(),
+            },
         ];
     }
     [

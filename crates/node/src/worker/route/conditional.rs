@@ -1,17 +1,133 @@
 //! The conditional commands: writes that test or take a value, so that racing clients expect one
-//! winner. Counters and other writes that merge without loss are not among them.
+//! winner, and transactions that read what they write. Counters and other writes that merge without
+//! loss are among them only under `ordered-writes all`.
 
+use std::collections::BTreeMap;
+
+use trefoil_clock::Shards;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_commands::Traits;
+use trefoil_commands::{Access, Conditional, Flags, Traits};
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 
-use crate::table::Entry;
+use super::replicas::shards_of;
+use super::{Kind, is_about_connection};
+use crate::session::transaction::{Queue, QueuedCall};
+use crate::table::{Entry, Run};
 
-pub(super) fn is_conditional(entry: &Entry, args: Args<'_>) -> bool {
-    entry.spec.conditional.applies_to(args) && !is_planted(Defect::NoPrimary)
+/// Whether a command has to run on a primary.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    None,
+    /// It has to, but a node below feature level 4 may forward it to any replica.
+    SinceLevel4,
+    Always,
+}
+
+/// The writes that have to run on a primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ordered {
+    Conditional,
+    All,
+}
+
+impl Ordered {
+    pub(super) fn need_of(self, entry: &Entry, args: Args<'_>) -> Need {
+        let need = match entry.spec.conditional {
+            Conditional::SinceLevel4 => Need::SinceLevel4,
+            conditional if conditional.applies_to(args) => Need::Always,
+            _ if self == Ordered::All && entry.spec.writes_keys() => Need::SinceLevel4,
+            _ => return Need::None,
+        };
+        if is_planted(Defect::NoPrimary) { Need::None } else { need }
+    }
+
+    /// The need of a transaction, and the shards of the keys that cause it.
+    pub(super) fn need_of_queue(self, queue: &Queue) -> (Need, Shards) {
+        let first = match read_and_written(queue) {
+            Some(shards) if !is_planted(Defect::NoPrimary) => (Need::SinceLevel4, shards),
+            _ => (Need::None, Shards::NONE),
+        };
+        let (need, shards) = queue.calls().fold(first, |(most, shards), call| {
+            let QueuedCall { entry, args, .. } = call;
+            match self.need_of(entry, args) {
+                Need::None => (most, shards),
+                need => (most.max(need), shards.with(shards_of(entry, args))),
+            }
+        });
+        // A command such as CLIENT SETNAME must keep acting on the client's own connection.
+        let stays =
+            need == Need::SinceLevel4 && queue.calls().any(|call| is_about_connection(call.entry));
+        (if stays { Need::None } else { need }, shards)
+    }
 }
 
 /// Whether a read is memcached's `mg`, which becomes MC.CLAIM if it wins a recache token.
 pub(super) fn may_claim_token(entry: &Entry, args: Args<'_>) -> bool {
     entry.has(Traits::MAY_CLAIM_TOKEN) && args.len() > 2 && args.get(args.len() - 1) == b"W"
+}
+
+/// A set of databases, with one bit for each.
+type Databases = u64;
+
+/// The shards of the keys that a transaction both reads and writes, in either order, or `None` if
+/// there is no such key. The set is empty if the write names no key, as FLUSHDB does.
+fn read_and_written(queue: &Queue) -> Option<Shards> {
+    if !queue.flags().has(Flags::WRITE) {
+        return None;
+    }
+    let (mut reads, mut reads_of_any_key) = (BTreeMap::<&[u8], Databases>::new(), 0);
+    for call in queue.calls() {
+        if reads_unnamed_keys(&call) {
+            reads_of_any_key |= database(&call);
+        }
+        for (key, _) in keys(&call).filter(|(_, is_written)| !is_written) {
+            *reads.entry(key).or_default() |= database(&call);
+        }
+    }
+    let all_reads = reads.values().fold(reads_of_any_key, |all, databases| all | databases);
+    let mut found = None;
+    for call in queue.calls().filter(|call| all_reads != 0 && Kind::of(call.entry) == Kind::Write) {
+        // Such a command, like MOVE or FLUSHALL, may write to other databases than its own.
+        let is_exclusive = call.entry.spec.flags.has(Flags::EXCLUSIVE);
+        let written = if is_exclusive { Databases::MAX } else { database(&call) };
+        if has_no_keys(call.entry) && written & all_reads != 0 {
+            found.get_or_insert(Shards::NONE);
+        }
+        for (key, _) in keys(&call).filter(|(_, is_written)| *is_written) {
+            if written & (reads_of_any_key | reads.get(key).unwrap_or(&0)) != 0 {
+                let shard = shard_of_slot(slot_of(key));
+                found = Some(found.unwrap_or(Shards::NONE).with(shard.into()));
+            }
+        }
+    }
+    found
+}
+
+fn database(call: &QueuedCall<'_>) -> Databases {
+    1 << (u32::from(call.db) % Databases::BITS)
+}
+
+/// The keys that a call names, each with whether the call writes it.
+fn keys<'q>(call: &QueuedCall<'q>) -> impl Iterator<Item = (&'q [u8], bool)> + use<'q> {
+    let QueuedCall { entry, args, .. } = *call;
+    let specs = entry.spec.keys.iter().filter(|keys| keys.access != Access::Channel);
+    specs.flat_map(move |keys| {
+        let is_source = matches!(keys.access, Access::Read | Access::Inspect | Access::ReadCaching);
+        let is_written = Kind::of(entry) == Kind::Write && !is_source;
+        keys.indexes(args).map(move |at| (args.get(at), is_written))
+    })
+}
+
+/// Whether a data command concerns the whole keyspace.
+fn has_no_keys(entry: &Entry) -> bool {
+    matches!(entry.run, Run::Data(..)) && entry.spec.keys.is_empty()
+}
+
+/// Whether a call may read any key, as DBSIZE, a script and SORT with a pattern do.
+fn reads_unnamed_keys(&QueuedCall { entry, args, .. }: &QueuedCall<'_>) -> bool {
+    (has_no_keys(entry) && Kind::of(entry) != Kind::Write)
+        || entry.runs_script()
+        || (entry.has(Traits::KEY_PATTERNS) && args.iter().skip(2).any(|arg| arg.contains(&b'*')))
 }

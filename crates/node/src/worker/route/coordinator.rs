@@ -6,7 +6,7 @@
 
 use trefoil_clock::defect::{Defect, is_planted};
 
-use super::conditional::{is_conditional, may_claim_token};
+use super::conditional::{Need, Ordered, may_claim_token};
 use super::{Command, Kind};
 use crate::session::Session;
 use crate::worker::Router;
@@ -25,13 +25,14 @@ impl Router<'_> {
         if session.needs_replicas(self.node) != [true; 2] {
             return session.try_set_leader_forwards(false);
         }
+        // `ordered-writes all` applies only to leaderless nodes.
+        let ordered = Ordered::Conditional;
         let needs_primary = match (kind, session.queue()) {
-            (Kind::Write, _) => is_conditional(entry, args),
+            (Kind::Write, _) => ordered.need_of(entry, args) != Need::None,
             (Kind::Read, _) if may_claim_token(entry, args) => true,
             (Kind::Watch, None) => true,
             (Kind::End, Some(queue)) => {
-                session.needs_leader()
-                    || queue.calls().any(|call| is_conditional(call.entry, call.args))
+                session.needs_leader() || ordered.need_of_queue(queue).0 != Need::None
             }
             _ => return true,
         };

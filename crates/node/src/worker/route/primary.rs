@@ -3,22 +3,30 @@
 //! From WATCH to EXEC, all of a session's commands on the watched shard go there too, so that it
 //! reads the versions that it watches. If the primary changes meanwhile, EXEC returns nil.
 //!
+//! A command on several shards of a partitioned cluster has no single primary. It is split, or runs
+//! on the node that its first shard prefers among those that store all of its keys.
+//!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
-use trefoil_clock::Shards;
+use std::collections::BTreeMap;
+
+use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
+use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::multi_leader;
 use trefoil_replica::regions::Regions;
 use trefoil_replication::leaderless::PrimaryRoute;
 
-use super::conditional::{is_conditional, may_claim_token};
-use super::replicas::{AWAY, shards_of, shards_of_queue};
+use super::conditional::{Need, Ordered, may_claim_token};
+use super::replicas::{AWAY, shards_of, shards_of_queue, split};
+use super::slots::request_policy;
 use super::{Command, Kind, LOCAL, Route, Scope};
 use crate::mail::Mail;
 use crate::node::Node;
-use crate::session::Session;
 use crate::session::transaction::Queue;
+use crate::session::{Restrictions, Session};
+use crate::table::Run;
 use crate::waiters::{State, Waiter};
 use crate::worker::Router;
 
@@ -34,52 +42,58 @@ impl Router<'_> {
         session: &mut Session,
         command: Command<'_>,
     ) -> Route {
-        let Command { entry, args, kind, .. } = command;
+        let kind = command.kind;
         let is_routed = !self.executor.is_nested() && !command.is_queued;
         let Some(regions) = self.replica.regions.as_ref().filter(|_| is_routed) else {
             return LOCAL;
         };
-        let watched = session.watched_shards().map(|(shards, _)| shards);
-        let needs_primary = match (kind, session.queue()) {
-            // A replica refuses an `mg` that turns out to need a token, unless it is the primary.
-            (Kind::Read, _) => {
-                session.stays(self.executor.now_ms())
-                    && may_claim_token(entry, args)
-                    && !regions.quorum.served().includes(shards_of(entry, args))
-            }
-            (Kind::Write, _) => is_conditional(entry, args),
-            (Kind::Watch, None) => true,
-            (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
-                watched.is_some() || queue.calls().any(|call| is_conditional(call.entry, call.args))
-            }
-            (Kind::End, Some(_)) | (Kind::Unwatch, _) if !command.follows_forwarded => {
-                session.abandon_leader();
-                return LOCAL;
-            }
-            _ => return LOCAL,
+        let ordered = match regions.orders_all_writes(self.replica, || session.quorums(self.node)) {
+            true => Ordered::All,
+            false => Ordered::Conditional,
         };
-        if watched.is_none()
-            && !(needs_primary && regions.serializes(self.replica, session.quorums(self.node)))
+        let watched = session.watched_shards().map(|(shards, _)| shards);
+        if ordered == Ordered::All
+            && watched.is_none()
+            && let Some(route) = self.route_behind_writes(regions, session, command)
         {
+            return route;
+        }
+        let Some((need, contested)) = self.need_of(regions, session, command, ordered) else {
+            return LOCAL;
+        };
+        if watched.is_none() && !(need != Need::None && self.serializes(regions, session)) {
             return LOCAL;
         }
         let mut shards = fenced_shards(regions, session, command);
-        let has_one_primary = |it: Shards| it.len() <= 1 || regions.map().is_fully_replicated();
         if kind == Kind::Watch || (kind == Kind::End && watched.is_some()) {
             shards = shards.with(watched.unwrap_or_default());
-            if !has_one_primary(shards) {
+            if !has_one_primary(regions, shards) {
                 return Route::refuse(CROSS_SHARD);
             }
         }
-        if shards.is_empty() || !has_one_primary(shards) {
-            return LOCAL;
+        // The sender may be of an older release, which would not look for the primary.
+        let runs_here = need == Need::SinceLevel4
+            && session.hops_left() == 0
+            && self.replica.feature_level.required() < FeatureLevel::V0_4;
+        let is_redirected = kind == Kind::Write && self.redirects(regions, shards);
+        let needs_primary = need != Need::None && !runs_here && !is_redirected;
+        if !has_one_primary(regions, shards) {
+            return match needs_primary {
+                true if ordered == Ordered::All && may_split(command) => {
+                    self.split_by_primary(regions, session, command, shards)
+                }
+                true if watched.is_none() && !session.is_from_member() => {
+                    // Racing commands on the same keys meet on one node, which no term fences.
+                    let first = contested.iter().chain(shards.iter()).next();
+                    first
+                        .and_then(|it| self.route_to_preferred(regions, it, shards, kind))
+                        .unwrap_or(LOCAL)
+                }
+                _ => LOCAL,
+            };
         }
-        let is_redirected = self.replica.settings.freshness.follower_writes()
-            == FollowerWrites::Moved
-            && kind == Kind::Write
-            && !regions.quorum.served().includes(shards);
         let is_watched = watched.is_some_and(|it| !it.among(shards).is_empty());
-        if !is_watched && (!needs_primary || is_redirected) {
+        if shards.is_empty() || !(is_watched || needs_primary) {
             return LOCAL;
         }
         if session.is_peer() && session.routes().is_recovered_by_follower {
@@ -87,6 +101,133 @@ impl Router<'_> {
             return Route::Dismiss;
         }
         self.find_primary(session, command, shards)
+    }
+
+    /// A command's need for a primary and, in a transaction, the shards of the keys that cause it.
+    /// Returns `None` if it does not go to the primary even while the session watches keys.
+    fn need_of(
+        &self,
+        regions: &Regions,
+        session: &mut Session,
+        command @ Command { entry, args, kind, .. }: Command<'_>,
+        ordered: Ordered,
+    ) -> Option<(Need, Shards)> {
+        let need = match (kind, session.queue()) {
+            // A replica refuses an `mg` that turns out to need a token, unless it is the primary.
+            (Kind::Read, _)
+                if session.stays(self.executor.now_ms())
+                    && may_claim_token(entry, args)
+                    && !regions.quorum.served().includes(shards_of(entry, args)) =>
+            {
+                Need::Always
+            }
+            (Kind::Read, _) => Need::None,
+            (Kind::Write, _) => ordered.need_of(entry, args),
+            (Kind::Watch, None) => Need::Always,
+            (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
+                if session.watched_shards().is_none() {
+                    return self.serializes(regions, session).then(|| ordered.need_of_queue(queue));
+                }
+                Need::Always
+            }
+            (Kind::End, Some(_)) | (Kind::Unwatch, _) if !command.follows_forwarded => {
+                session.abandon_leader();
+                return None;
+            }
+            _ => return None,
+        };
+        Some((need, Shards::NONE))
+    }
+
+    fn serializes(&self, regions: &Regions, session: &Session) -> bool {
+        regions.serializes(self.replica, session.quorums(self.node))
+    }
+
+    /// Whether a client gets MOVED for a command on these shards.
+    fn redirects(&self, regions: &Regions, shards: Shards) -> bool {
+        self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved
+            && !regions.quorum.served().includes(shards)
+    }
+
+    /// Sends a read to the primary while the session's writes are in flight. On any other node, it
+    /// would stall the pipeline until they are answered.
+    fn route_behind_writes(
+        &self,
+        regions: &Regions,
+        session: &mut Session,
+        command @ Command { entry, kind, .. }: Command<'_>,
+    ) -> Option<Route> {
+        let follows_writes = session.restrictions.has(Restrictions::IN_FLIGHT)
+            && session.routes().has_ordered_writes;
+        session.routes().has_ordered_writes = follows_writes || kind == Kind::Write;
+        let may_move = follows_writes
+            && kind == Kind::Read
+            && matches!(entry.run, Run::Data(..))
+            && !entry.spec.keys.is_empty()
+            && !entry.spec.flags.has(Flags::BLOCKING)
+            && !entry.has(Traits::CURSOR)
+            && !session.is_tracking();
+        let shards = may_move.then(|| fenced_shards(regions, session, command))?;
+        if !has_one_primary(regions, shards) || self.redirects(regions, shards) {
+            return None;
+        }
+        self.route_to_preferred(regions, shards.iter().next()?, shards, kind)
+    }
+
+    /// Forwards a command to the node that `shard` prefers among those that serve all of `shards`.
+    /// Returns `None` if that is this node, or if there is none.
+    fn route_to_preferred(
+        &self,
+        regions: &Regions,
+        shard: ShardId,
+        shards: Shards,
+        kind: Kind,
+    ) -> Option<Route> {
+        let node = regions.preferred_node(self.replica, shard, shards);
+        let home = regions.member_home(node.filter(|it| *it != regions.map().own())?)?;
+        Some(Route::to_home(home, kind))
+    }
+
+    /// Sends each key of a command such as DEL or MSET to its own primary.
+    fn split_by_primary(
+        &mut self,
+        regions: &Regions,
+        session: &mut Session,
+        command: Command<'_>,
+        shards: Shards,
+    ) -> Route {
+        let (own, is_first) = (regions.map().own(), !session.is_from_member());
+        let (mut primaries, mut is_relayed) = (BTreeMap::<RegionId, Shards>::new(), false);
+        for shard in shards.iter().map(Shards::from) {
+            let route = regions.route_conditional(self.replica, shard, is_first);
+            is_relayed |= matches!(route, PrimaryRoute::Relay(_));
+            let primary = match route {
+                PrimaryRoute::Local(_) | PrimaryRoute::Electing => own,
+                PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => peer,
+                PrimaryRoute::Unreachable => return self.route_without_replicas(),
+            };
+            let part = primaries.entry(primary).or_default();
+            *part = part.with(shard);
+        }
+        if primaries.keys().eq([&own]) {
+            return self.find_primary(session, command, shards);
+        }
+        if session.hops_left() == 0 {
+            return Route::Dismiss;
+        }
+        if !session.try_set_relayed(is_relayed) {
+            return Route::Wait;
+        }
+        let homes = primaries.into_iter().map(|(it, part)| Some((regions.member_home(it)?, part)));
+        match homes.collect::<Option<Vec<_>>>() {
+            Some(mut homes) if homes.len() == 1 => Route::to_home(homes.remove(0).0, command.kind),
+            Some(homes) => split(command, homes),
+            None => Route::refuse(AWAY),
+        }
+    }
+
+    fn route_without_replicas(&mut self) -> Route {
+        if self.awaits_first_links() { Route::Wait } else { Route::refuse(AWAY) }
     }
 
     fn find_primary(
@@ -111,7 +252,7 @@ impl Router<'_> {
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
             PrimaryRoute::Electing if self.waits_for_others(session) => return Route::Wait,
             PrimaryRoute::Electing => return Route::refuse(NO_PRIMARY),
-            PrimaryRoute::Unreachable => return Route::refuse(AWAY),
+            PrimaryRoute::Unreachable => return self.route_without_replicas(),
         };
         let is_relayed = matches!(route, PrimaryRoute::Relay(_));
         if term.is_none() && session.hops_left() > 0 && !session.try_set_relayed(is_relayed) {
@@ -164,6 +305,17 @@ impl Router<'_> {
                 .for_each(|waiter| withdraw_if_deposed(self.node, waiter));
         }
     }
+}
+
+fn has_one_primary(regions: &Regions, shards: Shards) -> bool {
+    shards.len() <= 1 || regions.map().is_fully_replicated()
+}
+
+/// Whether a write can be divided by key, because no argument precedes the first key.
+fn may_split(Command { entry, args, kind, .. }: Command<'_>) -> bool {
+    kind == Kind::Write
+        && request_policy(entry) == Some("multi_shard")
+        && entry.key_indexes(args).next() == Some(1)
 }
 
 /// The shards whose primary has to run a command. Without `n`, all keys are in the common shard.

@@ -82,7 +82,9 @@ impl Router<'_> {
                 Route::moved(first_slot(command), &home.host, home.port)
             }
             Ok(home) => Route::to_home(home, kind),
-            Err(NoRoute::Scattered) if may_split => split(regions, command, shards),
+            Err(NoRoute::Scattered) if may_split => {
+                regions.spread(shards).map_or(Route::refuse(AWAY), |homes| split(command, homes))
+            }
             Err(NoRoute::Scattered) => Route::refuse(SCATTERED_KEYS),
             Err(NoRoute::Unreachable) if self.awaits_first_links() => Route::Wait,
             Err(NoRoute::Unreachable) => Route::refuse(AWAY),
@@ -110,9 +112,11 @@ impl Router<'_> {
     }
 }
 
-/// Splits a command whose keys are stored on several nodes.
-fn split(regions: &Regions, Command { entry, args, .. }: Command<'_>, shards: Shards) -> Route {
-    let Some(homes) = regions.spread(shards) else { return Route::refuse(AWAY) };
+/// Splits a command among nodes, each of which gets the keys in its shards.
+pub(super) fn split(
+    Command { entry, args, .. }: Command<'_>,
+    homes: Vec<(Arc<Home>, Shards)>,
+) -> Route {
     let keys: Vec<usize> = entry.key_indexes(args).collect();
     if keys.first().is_some_and(|first| *first != 1) {
         // The arguments before the first key apply to all keys, so the command cannot be split.
