@@ -148,7 +148,7 @@ impl Diff {
             while !bytes.is_empty() {
                 let effect = Effect::decode(&mut bytes)?;
                 let Some((table, key)) = effect.key() else {
-                    self.whole += u64::from(effect.completion().is_none());
+                    self.whole += u64::from(!effect.describes_command());
                     continue;
                 };
                 let db = (0..TABLES).find(|&db| keyspace.table_of(db) == table).unwrap_or(table);

@@ -130,7 +130,7 @@ impl Target<'_> {
                 .is_some_and(|(_, key)| self.writer.hides(keyspace.key(key).stripe() as u16))
         };
         let (foreign, effects): (Vec<&Effect<'_>>, Vec<_>) =
-            effects.iter().filter(|it| it.completion().is_none()).partition(is_foreign);
+            effects.iter().filter(|it| !it.describes_command()).partition(is_foreign);
         self.report.ignored += foreign.len() as u64;
         let keys = || effects.iter().filter_map(|effect| effect.key());
         let mut stripes: Vec<StripeId> = keys()

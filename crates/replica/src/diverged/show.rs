@@ -116,6 +116,14 @@ fn describe_note(note: &Note<'_>) -> String {
             let names = entries.iter().map(|it| format!("{:?} {}", it.namespace, quoted(it.name)));
             format!("# catalog change: {}", names.collect::<Vec<_>>().join(", "))
         }
+        (Note::Events(names), _) => {
+            let (change, removal) = (names.change.as_bytes(), names.removal.as_bytes());
+            format!(
+                "# end of a command, with the events {} and {}",
+                quoted(change),
+                quoted(removal)
+            )
+        }
         (Note::Completed(it), _) => {
             format!("# forwarded: command {} of stream {}", it.number, it.stream)
         }

@@ -324,13 +324,20 @@ fn shard_of(effect: &Effect<'_>) -> ShardId {
 /// Splits a record's effects by shard.
 fn by_shard(mut effects: &[u8]) -> Result<BTreeMap<ShardId, Vec<u8>>, DecodeError> {
     let mut by_shard: BTreeMap<ShardId, Vec<u8>> = BTreeMap::new();
+    // The shards that have effects since the last event names.
+    let mut unnamed = Shards::NONE;
     while !effects.is_empty() {
         let before = effects;
         let effect = Effect::decode(&mut effects)?;
         let bytes = &before[..before.len() - effects.len()];
         let shards = match effect {
             Effect::Flush { .. } => Shards::DATA,
+            Effect::Note(Note::Events(_)) => unnamed,
             _ => shard_of(&effect).into(),
+        };
+        unnamed = match effect {
+            Effect::Note(Note::Events(_)) => Shards::NONE,
+            _ => unnamed.with(shards),
         };
         shards.iter().for_each(|shard| by_shard.entry(shard).or_default().extend_from_slice(bytes));
     }
@@ -358,6 +365,7 @@ fn without_completions<'r>(
 mod tests {
     use trefoil_clock::Epoch;
     use trefoil_store::crdt::clock_to_bytes;
+    use trefoil_store::record::{Cause, EventNames};
 
     use super::*;
 
@@ -418,6 +426,22 @@ mod tests {
         let receiver_clock = clock(&[dot(0, 1, 3)]);
         let mut filter = LogFilter::new(dot(1, 1, 0).origin, 0b11, receiver_clock);
         assert_eq!(sent(&mut filter, &log), "S n3 r5 ");
+    }
+
+    #[test]
+    fn event_names_go_to_the_shards_of_their_command() {
+        let delete = |key: &'static [u8]| Effect::Delete { table: 0, key, cause: Cause::Command };
+        let named = |change| Effect::Note(Note::Events(EventNames { change, removal: "" }));
+        let encode = |effects: &[Effect<'_>]| {
+            let mut bytes = Vec::new();
+            effects.iter().for_each(|effect| effect.encode(&mut bytes));
+            bytes
+        };
+        let (a, b) = (delete(b"a"), delete(b"b"));
+        let split = by_shard(&encode(&[a, b, named("both"), b, named("one")]));
+        let of_a = (shard_of(&a), encode(&[a, named("both")]));
+        let of_b = (shard_of(&b), encode(&[b, named("both"), b, named("one")]));
+        assert_eq!(split, Ok(BTreeMap::from([of_a, of_b])));
     }
 
     #[test]

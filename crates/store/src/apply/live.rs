@@ -150,7 +150,8 @@ fn apply_any(
                 Note::Progress { .. }
                 | Note::Holds { .. }
                 | Note::Begins { .. }
-                | Note::Completed(_),
+                | Note::Completed(_)
+                | Note::Events(_),
             ) => {
                 continue;
             }

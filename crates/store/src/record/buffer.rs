@@ -64,20 +64,25 @@ pub struct LogBatch {
 impl LogBatch {
     /// The encoded effects of each record that starts at or after byte offset `from`.
     pub fn effects_from(&self, from: usize) -> impl Iterator<Item = &[u8]> {
+        self.records_from(from).map(|(_, effects)| effects)
+    }
+
+    /// Like [`LogBatch::effects_from`], with the timestamp of each record.
+    pub fn records_from(&self, from: usize) -> impl Iterator<Item = (Hlc, &[u8])> {
         let runs = self.runs.iter().filter(move |run| run.start + run.len > from);
         let records = runs.flat_map(|run| {
             let end = run.start + run.len;
-            let mut rest = &self.bytes[run.start..end];
+            let (mut rest, mut hlc) = (&self.bytes[run.start..end], run.base.hlc);
             std::iter::from_fn(move || {
                 let start = end - rest.len();
                 let len = usize::try_from(varint::take(&mut rest).ok()?).ok()?;
                 let (mut record, behind) = rest.split_at_checked(len)?;
                 rest = behind;
-                varint::take(&mut record).ok()?;
-                Some((start, record))
+                hlc.0 += varint::take(&mut record).ok()?;
+                Some((start, (hlc, record)))
             })
         });
-        records.filter(move |(start, _)| *start >= from).map(|(_, effects)| effects)
+        records.filter(move |(start, _)| *start >= from).map(|(_, record)| record)
     }
 
     /// The number of records in the batch.

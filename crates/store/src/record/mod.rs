@@ -10,6 +10,7 @@ mod claim;
 pub mod codec;
 mod completion;
 mod edits;
+mod event_names;
 mod joined;
 mod note;
 
@@ -19,5 +20,6 @@ pub use claim::{Claim, ClaimKind};
 pub use codec::{Cause, DecodeError, Effect, Scope};
 pub use completion::{Completion, put_reply_header, take_reply};
 pub use edits::{Edit, Edits};
+pub use event_names::EventNames;
 pub use joined::JoinedRun;
 pub use note::Note;

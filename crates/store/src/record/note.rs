@@ -9,6 +9,7 @@ use super::codec::{
     DecodeError, Effect, Scope, Table, put_bytes, take_byte, take_bytes, take_origin,
 };
 use super::completion::{self, Completion};
+use super::event_names::{self, EventNames};
 use crate::key::STRIPES;
 use crate::ownership::ShardOwnership;
 use crate::varint;
@@ -26,6 +27,8 @@ pub enum Note<'a> {
     Completed(Completion<'a>),
     /// A client has popped an element or got a lock. It affects no merge.
     Claim(Claim<'a>),
+    /// The keyspace events of the effects since the last such note. It affects no merge.
+    Events(EventNames<'a>),
     /// CRDT details of this key's next effect.
     Detail {
         /// The key's table.
@@ -229,6 +232,7 @@ impl<'a> Note<'a> {
             | Note::Handler { .. }
             | Note::Catalog { .. }
             | Note::Completed(_)
+            | Note::Events(_)
             | Note::Digest { .. }
             | Note::Spans { .. }
             | Note::Ownership { .. }
@@ -268,6 +272,7 @@ impl<'a> Note<'a> {
             Note::Catalog { entries } => put_bytes(start(out, CATALOG, 0), entries.0),
             Note::Completed(completion) => completion.encode(out),
             Note::Claim(claim) => claim.encode(out),
+            Note::Events(names) => names.encode(out),
             Note::Holds { clock } => {
                 out.extend_from_slice(&[HOLDS, 0]);
                 put_all(out, &[clock]);
@@ -343,6 +348,7 @@ impl<'a> Note<'a> {
             CATALOG => Note::Catalog { entries: CatalogEntries::parse(next()?)? },
             completion::OPCODE => Note::Completed(Completion::decode(input)?),
             claim::OPCODE => Note::Claim(Claim::decode(table, input)?),
+            event_names::OPCODE => Note::Events(EventNames::decode(input)?),
             HOLDS => Note::Holds { clock: next()? },
             PROGRESS => {
                 let (origin, clock) = (take_origin(input)?, take_bytes(input)?);

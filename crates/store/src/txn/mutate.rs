@@ -355,6 +355,9 @@ impl<'a> Txn<'a> {
         cause: Cause,
         removal: Removal,
     ) {
+        if removal == Removal::Expiry {
+            self.keep_deadline(key, Entry::from_pointer(found.entry));
+        }
         let reach = Reach { removal, ..Reach::default() };
         mutation(|| {
             let stamp = self.begin(key.bytes().len() + 16);

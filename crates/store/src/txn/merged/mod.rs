@@ -365,6 +365,9 @@ impl Txn<'_> {
         let ahead = keys.ahead.as_ref().map(|_| keys.clock(clocks.own));
         let clocks = Clocks { own: ahead.as_ref().unwrap_or(clocks.own), ..clocks };
         drop(keys);
+        if let Some((_, entry)) = found.filter(|_| clocks.theirs.includes(&dots.expired)) {
+            self.keep_deadline(&key, entry);
+        }
         let changes = self.noting_conflicts((bytes, delta), &mut dots, |dots| {
             join_dots(dots, clocks, &Stored::new(found, self.keyspace.hasher()))
         });

@@ -5,7 +5,7 @@
 //! its metadata is deferred as for a local write.
 
 use crate::keyspace::Keyspace;
-use crate::record::{DecodeError, Effect};
+use crate::record::{DecodeError, Effect, EventNames};
 use crate::txn::{Deadline, Outcome, Txn, Writer};
 
 use super::Foreign;
@@ -25,7 +25,7 @@ pub(super) fn take_over(
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
     let mut keys = crdt.keys(table, key.stripe());
-    if !rest.is_empty() || !keys.may_defer(key.bytes(), clock) {
+    if !EventNames::is_at_most(rest) || !keys.may_defer(key.bytes(), clock) {
         return Ok(None);
     }
     txn.begin_merged(crdt, foreign);

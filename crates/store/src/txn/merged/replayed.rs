@@ -6,7 +6,7 @@
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use crate::crdt::CrdtState;
-use crate::record::{Cause, DecodeError, Effect, Note};
+use crate::record::{Cause, DecodeError, Effect, EventNames, Note};
 use crate::txn::Txn;
 
 use super::{catch_up, note};
@@ -28,7 +28,7 @@ impl Txn<'_> {
                 Effect::Note(Note::Spans { shards }) if is_first => {
                     (spans, effects) = (Some(shards), rest);
                 }
-                Effect::Note(Note::Completed(_)) if !is_first => {}
+                effect if effect.describes_command() && !is_first => {}
                 effect if self.is_plain_and_new(crdt, stamp, &effect) => {}
                 _ => return Ok(false),
             }
@@ -79,7 +79,7 @@ impl Txn<'_> {
         let Effect::PutString { table, key, .. } = effect else { return Ok(false) };
         self.table = table;
         let is_new = crdt.known().end(dot.origin) < dot.stamp;
-        if !effects.is_empty() || !is_new || self.is_recalled(crdt, key) {
+        if !EventNames::is_at_most(effects) || !is_new || self.is_recalled(crdt, key) {
             return Ok(false);
         }
         let mut keys = crdt.keys(table, self.keyspace.key(key).stripe());

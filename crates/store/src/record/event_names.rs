@@ -1,0 +1,89 @@
+//! The names of a command's keyspace events, which other replicas cannot derive from its effects.
+
+use super::codec::{DecodeError, Effect, put_bytes, take_byte, take_bytes};
+use super::note::Note;
+
+pub(super) const OPCODE: u8 = 40;
+
+const HAS_CHANGE: u8 = 1;
+const HAS_REMOVAL: u8 = 2;
+const REMOVAL_IS_CHANGE: u8 = 4;
+
+/// Ends the effects of one command, and names their events. An empty name selects the default.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct EventNames<'a> {
+    /// The event for a created or changed value.
+    pub change: &'a str,
+    /// The event for removed elements.
+    pub removal: &'a str,
+}
+
+impl<'a> EventNames<'a> {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let change = if self.change.is_empty() { 0 } else { HAS_CHANGE };
+        let removal = match self.removal {
+            "" => 0,
+            name if name == self.change => REMOVAL_IS_CHANGE,
+            _ => HAS_REMOVAL,
+        };
+        out.extend_from_slice(&[OPCODE, 0, change | removal]);
+        if change == HAS_CHANGE {
+            put_bytes(out, self.change.as_bytes());
+        }
+        if removal == HAS_REMOVAL {
+            put_bytes(out, self.removal.as_bytes());
+        }
+    }
+
+    pub(super) fn decode(input: &mut &'a [u8]) -> Result<EventNames<'a>, DecodeError> {
+        let flags = take_byte(input)?;
+        let mut take = |flag: u8| match flags & flag {
+            0 => Ok(""),
+            _ => str::from_utf8(take_bytes(input)?).map_err(|_| DecodeError::NotAValue),
+        };
+        let (change, removal) = (take(HAS_CHANGE)?, take(HAS_REMOVAL)?);
+        let removal = if flags & REMOVAL_IS_CHANGE == 0 { removal } else { change };
+        Ok(EventNames { change, removal })
+    }
+
+    /// Whether the rest of a record is empty, or holds only event names.
+    #[inline]
+    pub(crate) fn is_at_most(mut rest: &[u8]) -> bool {
+        rest.is_empty()
+            || (rest[0] == OPCODE && Effect::decode(&mut rest).is_ok() && rest.is_empty())
+    }
+}
+
+impl Effect<'_> {
+    /// Whether the effect only describes the command before it: its reply or its event names.
+    #[must_use]
+    pub fn describes_command(&self) -> bool {
+        matches!(self, Effect::Note(Note::Completed(_) | Note::Events(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn event_names_keep_their_version_4_bytes() {
+        let cases: [(&str, &str, &[u8]); 5] = [
+            ("", "", b"\x28\0\0"),
+            ("copy_", "", b"\x28\0\x01\x05copy_"),
+            ("", "xtrim", b"\x28\0\x02\x05xtrim"),
+            ("hset", "hdel", b"\x28\0\x03\x04hset\x04hdel"),
+            ("lpop", "lpop", b"\x28\0\x05\x04lpop"),
+        ];
+        for (change, removal, expected) in cases {
+            let (note, mut bytes) = (Note::Events(EventNames { change, removal }), Vec::new());
+            note.encode(&mut bytes);
+            assert_eq!(bytes, expected);
+            assert_eq!(Effect::decode(&mut &bytes[..]), Ok(note.into()));
+            assert!(EventNames::is_at_most(&bytes));
+            assert!((1..bytes.len()).all(|len| !EventNames::is_at_most(&bytes[..len])));
+            assert!(!EventNames::is_at_most(&bytes.repeat(2)));
+        }
+        assert!(Effect::decode(&mut &b"\x28\0\x01\x01\xff"[..]).is_err(), "a name is text");
+    }
+}

@@ -1,0 +1,65 @@
+//! Keeps the facts that keyspace notifications need in the merging modes, beyond the effects.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::FeatureLevel;
+
+use super::Txn;
+use crate::entry::Entry;
+use crate::key::Key;
+use crate::record::codec::Table;
+use crate::record::{EventNames, Note};
+
+/// The earliest deadlines that keys had before a writer expired them or merged a write into them.
+/// Replicas that expire the same value or fields see the same deadline, so it identifies an expiry.
+///
+/// A merge leaves out a key that has already expired here without the remote writer's knowledge.
+#[derive(Default)]
+pub struct Deadlines(BTreeMap<(Table, u64), u64>);
+
+impl Deadlines {
+    /// The deadline of a key, in Unix milliseconds.
+    #[must_use]
+    pub fn of(&self, table: Table, key: &Key<'_>) -> Option<u64> {
+        self.0.get(&(table, key.place())).copied()
+    }
+
+    /// Forgets all deadlines.
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+impl Txn<'_> {
+    /// Whether the transaction has a record, and other replicas need its event names.
+    #[inline]
+    #[must_use]
+    pub fn needs_event_names(&self) -> bool {
+        self.stamp.is_some()
+            && self.keyspace.crdt().is_some()
+            && self.writer.feature_level >= FeatureLevel::V0_4
+    }
+
+    /// Logs the event names of the command that began when [`Txn::record_len`] was `start`, if it
+    /// has effects and other replicas need them.
+    pub fn log_event_names(&mut self, start: usize, names: EventNames<'_>) {
+        if self.needs_event_names() && !self.effects_since(start).is_empty() {
+            Note::Events(names).encode(self.writer.log.effects());
+        }
+    }
+
+    /// See [`super::Writer::deadlines`].
+    #[must_use]
+    pub fn deadlines(&self) -> Option<&Deadlines> {
+        self.writer.deadlines.as_ref()
+    }
+
+    /// Adds an entry to [`super::Writer::deadlines`].
+    pub(super) fn keep_deadline(&mut self, key: &Key<'_>, entry: Entry) {
+        if let Some(Deadlines(all)) = &mut self.writer.deadlines
+            && let Some(first_ms) = entry.deadline().into_iter().chain(entry.soonest()).min()
+        {
+            all.entry((self.table, key.place())).or_insert(first_ms);
+        }
+    }
+}
