@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits, parse_i64,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_telemetry::timing::LogKind;
 
@@ -17,6 +19,8 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         summary: "Commands that show slow commands, large requests and large replies.",
         complexity: "Depends on subcommand.",
         args: &[],
+        traits: Traits::NONE,
+        on_proxy: Availability::Default,
         ..SUBCOMMAND
     },
     run: container,
@@ -38,6 +42,8 @@ const SUBCOMMAND: Spec = Spec {
     group: Group::Server,
     since: "8.1.0",
     args: &[KIND],
+    traits: Traits::PROXY_ASKS_LEADER,
+    on_proxy: Availability::Yes,
     ..Spec::BASE
 };
 

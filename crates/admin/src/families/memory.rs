@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Availability, Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -22,6 +22,8 @@ pub(super) const DOCTOR: Command<NodeHandler> = Command::new(
     Spec {
         name: "doctor",
         summary: "Reports this node's memory problems and their remedies.",
+        traits: Traits::PROXY_ASKS_LEADER,
+        on_proxy: Availability::Yes,
         ..REPORT
     },
     |call| reply_text(call, &diagnose(&call.worker.node)),

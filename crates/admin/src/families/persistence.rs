@@ -53,6 +53,8 @@ const LASTSAVE: Command<NodeHandler> = Command::new(
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST).with(Flags::REVEALS),
         group: Group::Server,
         summary: "Returns the Unix time of the last successful snapshot, or of startup.",
+        traits: Traits::PROXY_ASKS_LEADER,
+        on_proxy: Availability::Yes,
         tips: &["nondeterministic_output"],
         ..Spec::BASE
     },

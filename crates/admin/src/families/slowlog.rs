@@ -1,6 +1,8 @@
 //! SLOWLOG: the most recent slow commands. It is one of the logs of COMMANDLOG.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+};
 use trefoil_node::worker::{NodeCall, NodeHandler};
 use trefoil_telemetry::timing::LogKind;
 
@@ -27,6 +29,8 @@ const SUBCOMMAND: Spec = Spec {
     flags: Flags::ADMIN.with(Flags::LOADING).with(Flags::STALE),
     group: Group::Server,
     since: "2.2.12",
+    traits: Traits::PROXY_ASKS_LEADER,
+    on_proxy: Availability::Yes,
     ..Spec::BASE
 };
 

@@ -40,7 +40,12 @@ const TRAITS: &[(Traits, &str)] = &[
     (Traits::ANY_NODE, "sunsubscribe"),
     (Traits::NEVER_FORWARDED, "ssubscribe"),
     (Traits::POLLS, "changes|read"),
-    (Traits::PROXY_ASKS_LEADER, "session|token config|get"),
+    (
+        Traits::PROXY_ASKS_LEADER,
+        "session|token config|get commandlog|get commandlog|len commandlog|reset lastsave \
+         latency|doctor latency|graph latency|histogram latency|history latency|latest \
+         latency|reset memory|doctor memory|stats slowlog|get slowlog|len slowlog|reset",
+    ),
     (Traits::LOGS_REPLY, "conflict|resolve"),
     (
         Traits::ABOUT_SESSION,
@@ -200,7 +205,8 @@ fn is_expected_on_proxy(entry: &Entry) -> bool {
         (_, "help") | ("config", "get" | "resetstat") | ("session", "token" | "resume") => true,
         // The presentation answers these as a standalone server does.
         ("cluster", "info" | "nodes" | "shards" | "slots" | "keyslot") | ("sentinel", _) => true,
-        ("acl", "save") | ("session", _) | ("function", "stats") => false,
+        ("acl", "save") | ("session", _) => false,
+        _ if entry.has(Traits::PROXY_ASKS_LEADER) => true,
         ("acl" | "command" | "info" | "module" | "role" | "shutdown" | "time", _) => true,
         _ => matches!(entry.spec.group, Group::Connection | Group::Pubsub | Group::Scripting),
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Command, CommandError, Group, Spec};
+use trefoil_commands::{Availability, Command, CommandError, Group, Spec, Traits};
 use trefoil_node::node::{AllocatorStats, Node};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
@@ -22,6 +22,8 @@ pub(in crate::families) const MEMORY_STATS: Command<NodeHandler> = Command::new(
         since: "4.0.0",
         summary: "Returns the memory usage of this node by category.",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+        traits: Traits::PROXY_ASKS_LEADER,
+        on_proxy: Availability::Yes,
         ..Spec::BASE
     },
     stats,

@@ -4,7 +4,7 @@ mod events;
 mod histogram;
 mod report;
 
-use trefoil_commands::{Command, Flags, Group, Spec};
+use trefoil_commands::{Availability, Command, Flags, Group, Spec, Traits};
 use trefoil_node::worker::NodeHandler;
 
 use super::help::{container, help, reply_help};
@@ -39,6 +39,8 @@ const SUBCOMMAND: Spec = Spec {
     group: Group::Server,
     since: "2.8.13",
     tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
+    traits: Traits::PROXY_ASKS_LEADER,
+    on_proxy: Availability::Yes,
     ..Spec::BASE
 };
 

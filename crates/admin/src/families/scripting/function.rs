@@ -1,7 +1,7 @@
 //! FUNCTION and its subcommands that only read.
 
 use trefoil_commands::{
-    Arg, ArgKind, Availability, Command, CommandError, Flags, RouteClass, Spec, glob_match, rdb,
+    Arg, ArgKind, Command, CommandError, Flags, RouteClass, Spec, glob_match, rdb,
 };
 use trefoil_node::scripting::Flavor;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -155,7 +155,6 @@ const STATS: Command<NodeHandler> = Command::new(
         name: "stats",
         summary: "Shows the running function and counts the libraries.",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-        on_proxy: Availability::No,
         ..KILL
     },
     stats,
