@@ -6,6 +6,7 @@
 pub mod acl;
 pub mod auth;
 pub mod cache_mode;
+pub mod certificates;
 pub mod changes;
 pub mod clients;
 pub mod control;

@@ -3,6 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use anyhow::Result;
+use rustls::pki_types::CertificateDer;
+use trefoil_node::certificates::{Certificate, Purpose};
+use x509_cert::der::Decode as _;
 
 static RELOADERS: Mutex<Vec<Box<dyn Fn() + Send>>> = Mutex::new(Vec::new());
 
@@ -38,6 +41,21 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     pub fn current(&self) -> Arc<T> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
+}
+
+/// Shows in INFO that these certificates are in use, by the one that expires first.
+pub fn report(purpose: Purpose, certificates: &[CertificateDer<'_>]) {
+    let describe = |der: &CertificateDer<'_>| {
+        let certificate = x509_cert::Certificate::from_der(der).ok()?;
+        let fields = certificate.tbs_certificate();
+        // The encoding puts a zero before a number whose highest bit is set.
+        let bytes = fields.serial_number().as_bytes();
+        let bytes = bytes.strip_prefix(&[0]).filter(|rest| !rest.is_empty()).unwrap_or(bytes);
+        let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02X}")).collect();
+        let expires_s = fields.validity().not_after.to_unix_duration().as_secs();
+        Some(Certificate { serial: digits.concat(), expires_s })
+    };
+    purpose.set_loaded(certificates.iter().filter_map(describe).min_by_key(|it| it.expires_s));
 }
 
 /// Has every [`reload_all`] call `reload`.

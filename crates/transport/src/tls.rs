@@ -15,9 +15,10 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 use trefoil_config::settings::Settings;
+use trefoil_node::certificates::Purpose;
 use webpki::EndEntityCert;
 
-use crate::certificates::Reloadable;
+use crate::certificates::{Reloadable, report};
 use crate::pem::NamedFile;
 use crate::socket::Transport;
 
@@ -72,6 +73,7 @@ impl PeerTls {
             .with_client_auth_cert(chain, key)
             .context(mismatch)?;
         dialling.resumption = Resumption::disabled();
+        report(Purpose::Peer, std::slice::from_ref(&certificate));
         Ok(Configs { certificate, accepting: Arc::new(accepting), dialling: Arc::new(dialling) })
     }
 

@@ -8,7 +8,8 @@ use anyhow::{Context, Result};
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use trefoil_config::settings::Settings;
-use trefoil_transport::certificates::Reloadable;
+use trefoil_node::certificates::Purpose;
+use trefoil_transport::certificates::{Reloadable, report};
 use trefoil_transport::pem::NamedFile;
 
 /// The stored values of `tls-auth-clients`.
@@ -43,7 +44,13 @@ fn load(
             if auth == AUTH_OPTIONAL { verifier.allow_unauthenticated() } else { verifier };
         builder.with_client_cert_verifier(verifier.build()?)
     };
-    builder.with_single_cert(chain, key).context("tls-key-file does not match tls-cert-file")
+    let own = chain[..1].to_vec();
+    let config = builder
+        .with_single_cert(chain, key)
+        .context("tls-key-file does not match tls-cert-file")?;
+    report(Purpose::Server, &own);
+    report(Purpose::Authority, &ca.and_then(|it| it.certificates().ok()).unwrap_or_default());
+    Ok(config)
 }
 
 fn authorities(ca: Option<&NamedFile>) -> Result<rustls::RootCertStore> {

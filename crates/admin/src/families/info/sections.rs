@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use trefoil_clock::FeatureLevel;
 use trefoil_config::settings::Settings;
 use trefoil_config::version;
+use trefoil_node::certificates::Purpose;
 use trefoil_node::clients::{ClientRecord, Mark};
 use trefoil_node::node::Node;
 use trefoil_node::session::ServerMode;
@@ -54,6 +55,7 @@ pub(super) const fn section(
 /// All sections, in Redis's order.
 pub(super) const ALL: &[Section] = &[
     section("Server", server),
+    section("TLS", tls),
     section("Clients", clients),
     section("Memory", memory),
     section("Persistence", persistence),
@@ -141,6 +143,20 @@ fn listeners(settings: &Settings, lines: &mut Lines) {
     ];
     for (index, listener) in all.iter().enumerate() {
         listener.iter().for_each(|it| lines.field(&format!("listener{index}"), it));
+    }
+}
+
+fn tls(seen: &InfoContext<'_>, lines: &mut Lines) {
+    let all = [("server", Purpose::Server), ("client", Purpose::Peer), ("ca", Purpose::Authority)];
+    for (name, purpose) in all {
+        let loaded = purpose.loaded();
+        let left_s =
+            loaded.as_ref().map_or(0, |it| it.expires_s.saturating_sub(seen.now_ms / 1_000));
+        lines.field(
+            &format!("tls_{name}_cert_serial"),
+            loaded.as_ref().map_or("none", |it| &it.serial),
+        );
+        lines.field(&format!("tls_{name}_cert_expires_in_seconds"), left_s);
     }
 }
 
