@@ -11,6 +11,7 @@ mod topology;
 use trefoil_commands::Command;
 use trefoil_node::worker::NodeHandler;
 
+pub use families::info::sections_for_proxy;
 use families::keyspace::Mode;
 pub use families::replication::status::status_report;
 

@@ -14,6 +14,7 @@ pub mod editor_login;
 pub mod editors;
 pub mod event_loop;
 pub mod fan_out;
+pub mod figures;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 mod invoke;

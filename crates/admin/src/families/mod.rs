@@ -18,7 +18,7 @@ mod fields;
 mod handshake;
 mod help;
 mod hints;
-mod info;
+pub(crate) mod info;
 pub(crate) mod keyspace;
 mod latency;
 mod member;

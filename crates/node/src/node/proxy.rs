@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use trefoil_clock::{NodeId, RegionId, ShardId};
 use trefoil_cluster::state::PeerAddress;
@@ -10,6 +10,7 @@ use trefoil_replica::replication::{LinkState, Role};
 use trefoil_replica::sync::lock;
 
 use super::Node;
+use crate::figures::FiguresView;
 
 /// What a proxy knows beyond a follower's leader link and slot table.
 #[derive(Default)]
@@ -21,6 +22,10 @@ pub struct Proxy {
     pub(crate) wants_messages: AtomicBool,
     /// The cluster is leaderless. This is decided before the proxy accepts clients.
     pub(crate) is_leaderless: AtomicBool,
+    /// The number of INFO commands that have asked for new figures.
+    pub(crate) figures_ticket: AtomicU64,
+    /// Each ends the pause of one polling link.
+    pollers: Mutex<Vec<Weak<dyn Fn() + Send + Sync>>>,
 }
 
 /// The cluster as a proxy sees it.
@@ -36,6 +41,10 @@ pub struct ProxyView {
     pub(crate) working: BTreeSet<NodeId>,
     /// The cluster is leaderless, and a node does not receive the writes to all keys.
     pub is_partitioned: bool,
+    /// Since when the proxy's leader has been unreachable, on the lease clock.
+    pub(crate) unled_since_ms: Option<u64>,
+    /// The input of INFO.
+    pub figures: FiguresView,
     /// The shards that have slots, and whether the leader of each is reachable and has its lease.
     pub shards: Vec<(ShardId, bool)>,
     /// The nodes that are sending their published messages.
@@ -54,6 +63,27 @@ impl Proxy {
     /// Locks the view. Every worker needs it, so hold it briefly.
     pub fn view(&self) -> MutexGuard<'_, ProxyView> {
         lock(&self.view)
+    }
+
+    /// Registers a polling link, for as long as `wake` exists.
+    pub(crate) fn add_poller(&self, wake: &Arc<dyn Fn() + Send + Sync>) {
+        let mut pollers = lock(&self.pollers);
+        pollers.retain(|it| it.strong_count() > 0);
+        pollers.push(Arc::downgrade(wake));
+    }
+
+    /// Has the nodes asked for their figures now. Returns the ticket that their answers will have.
+    pub(crate) fn request_figures(&self) -> u64 {
+        let ticket = self.figures_ticket.fetch_add(1, Relaxed) + 1;
+        lock(&self.pollers).iter().filter_map(Weak::upgrade).for_each(|wake| wake());
+        ticket
+    }
+}
+
+impl ProxyView {
+    /// The nodes through which published messages enter the cluster.
+    pub(crate) fn publishers(&self) -> impl Iterator<Item = NodeId> {
+        self.leaders.union(&self.members).copied()
     }
 }
 

@@ -2,8 +2,12 @@
 
 /// The proxy's request for the next report.
 pub(super) const POLL: &[u8] = b"poll";
-/// The proxy's request for all published messages from now on.
+/// Its request for the next report, with the node's figures.
+pub(super) const FIGURES: &[u8] = b"figures";
+/// Its request for all published messages from now on.
 pub(super) const MESSAGES: &[u8] = b"messages";
+/// The same, without those that were published on another leaderless node.
+pub(super) const OWN_MESSAGES: &[u8] = b"own-messages";
 
 /// The I/O that the carrier must complete before the next step.
 pub enum Action {

@@ -3,9 +3,12 @@
 //! A proxy has a follower's role and an empty keyspace, so its workers forward with the same code
 //! as any follower. The [`Watcher`] takes the place of replication and the control plane. It turns
 //! the nodes' [`Report`]s into the leader link, slot table, epochs and users that forwarding reads.
+//! In a leaderless cluster, it chooses one node to take the leader's place.
 
 pub mod feed;
+mod key_counts;
 mod link;
+mod members;
 mod report;
 mod requester;
 mod responder;

@@ -1,6 +1,6 @@
 //! The report with which a node answers each poll of a proxy (docs/formats/proxy.md).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -9,8 +9,11 @@ use trefoil_cluster::control::encode_state;
 use trefoil_cluster::feature_level::Levels;
 use trefoil_store::catalog::Namespace;
 
+use super::key_counts::count_keys;
+use super::members::{Fitness, Member};
 use crate::acl::{Account, password_hash};
 use crate::auth::read;
+use crate::figures::Figures;
 use crate::node::Node;
 use crate::table::TABLE;
 
@@ -33,9 +36,18 @@ pub struct Report {
     pub(super) control: Option<ControlUpdate>,
     /// Present if the node leads and holds its lease.
     pub(super) leading: Option<Leading>,
-    /// The number of regions. It is appended, because release 0.3.0 does not send it.
+    /// It is appended, because release 0.3.0 does not send it.
     #[serde(skip)]
+    pub(super) appendix: Option<Appendix>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Appendix {
+    /// The number of regions, or of a key's replicas.
     pub(super) replicas: Option<usize>,
+    member: Option<Member>,
+    /// Present if the proxy has asked for them, and the node serves data.
+    pub(super) figures: Option<Figures>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -70,8 +82,12 @@ impl Report {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Report> {
         let (report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
-        let replicas = if rest.is_empty() { None } else { postcard::from_bytes(rest).ok()? };
-        Some(Report { replicas, ..report })
+        let appendix = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
+        Some(Report { appendix, ..report })
+    }
+
+    pub(super) fn member(&self) -> Option<&Member> {
+        self.appendix.as_ref()?.member.as_ref()
     }
 
     pub(super) fn cluster_ids(&self) -> Vec<ClusterId> {
@@ -89,7 +105,13 @@ pub(super) struct Reporter {
 
 impl Reporter {
     /// Encodes the next report. The proxy adopts its levels, so they are capped at `link_level`.
-    pub(super) fn report(&mut self, node: &Node, link_level: FeatureLevel) -> Vec<u8> {
+    /// With `sections`, it includes the figures.
+    pub(super) fn report(
+        &mut self,
+        node: &Node,
+        link_level: FeatureLevel,
+        sections: Option<fn(&Node) -> String>,
+    ) -> Vec<u8> {
         let Levels { required, agreed } = node.replica.feature_level.report().levels;
         let report = Report {
             node: node.id,
@@ -108,10 +130,17 @@ impl Reporter {
             serves_reads: node.serves_proxy_reads(),
             control: self.control(node),
             leading: self.leading(node),
-            replicas: node.replica_count(),
+            appendix: None,
         };
-        postcard::to_extend(&(&report, report.replicas), Vec::new())
-            .expect("a vector takes any report")
+        let member = Member::of(node);
+        let has_data = report.leading.is_some()
+            && member.as_ref().is_none_or(|member| member.fitness != Fitness::Unfit);
+        let figures = sections.filter(|_| has_data || report.serves_reads).map(|sections| {
+            let shards = if has_data { count_keys(node) } else { BTreeMap::new() };
+            Figures { sections: sections(node), shards }
+        });
+        let appendix = Appendix { replicas: node.replica_count(), member, figures };
+        postcard::to_extend(&(report, appendix), Vec::new()).expect("a vector takes any report")
     }
 
     fn control(&mut self, node: &Node) -> Option<ControlUpdate> {

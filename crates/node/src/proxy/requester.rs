@@ -1,5 +1,6 @@
 //! A proxy's end of one link: it polls a node, or receives a leader's published messages.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use trefoil_clock::NodeId;
@@ -7,13 +8,15 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::sync::lock;
 
 use super::feed;
-use super::link::{Action, LinkEnd, MESSAGES, POLL};
+use super::link::{Action, FIGURES, LinkEnd, MESSAGES, OWN_MESSAGES, POLL};
 use super::report::{History, Report};
 use super::tracker::{Contact, Poll, Tracker};
 use crate::node::Node;
 
 /// The pause after a failed poll. A feed is retried sooner, because its messages are being lost.
 const RETRY_MS: u64 = 250;
+/// Figures are refreshed this often without any INFO, so that an outage finds recent ones.
+const FIGURES_MS: u64 = 10_000;
 
 /// One attempt to reach a contact. The contact is not dialed again until this is dropped.
 pub struct Requester {
@@ -29,6 +32,14 @@ pub struct Requester {
     shortest_round_trip_us: u64,
     /// The leader's history, which later reports leave out until it changes.
     history: Option<History>,
+    /// The polled node, if its release sends figures.
+    source: Option<NodeId>,
+    /// The ticket of the last request for figures, and whether that request is unanswered.
+    ticket: u64,
+    awaits_figures: bool,
+    figures_due_ms: u64,
+    /// Keeps the link registered with [`crate::node::Proxy`].
+    wake: Option<Arc<dyn Fn() + Send + Sync>>,
     /// The incomplete message at the end of a feed.
     input: Vec<u8>,
 }
@@ -44,6 +55,11 @@ impl Requester {
             due_ms: 0,
             shortest_round_trip_us: u64::MAX,
             history: None,
+            source: None,
+            ticket: 0,
+            awaits_figures: false,
+            figures_due_ms: 0,
+            wake: None,
             input: Vec::new(),
         }
     }
@@ -57,6 +73,12 @@ impl Requester {
     /// Records the peer address that was dialed. A polling link needs it before its first step.
     pub fn set_address(&mut self, address: PeerAddress) {
         self.address = Some(address);
+    }
+
+    /// Lets INFO end the carrier's [`Action::Sleep`] with `wake`.
+    pub fn set_waker(&mut self, wake: Arc<dyn Fn() + Send + Sync>) {
+        self.node.proxy.get().into_iter().for_each(|proxy| proxy.add_poller(&wake));
+        self.wake = Some(wake);
     }
 
     /// Records that the dial or the link has failed.
@@ -76,6 +98,8 @@ impl Requester {
         if let Some(history) = report.leading.as_mut().and_then(|it| it.history.take()) {
             self.history = Some(history);
         }
+        self.source = report.appendix.as_ref().map(|_| report.node);
+        let figures = report.appendix.as_mut().and_then(|it| it.figures.take());
         let mut tracker = lock(&self.tracker);
         self.due_ms = now_us / 1_000 + tracker.poll_interval_ms(report.node);
         let poll = Poll {
@@ -85,7 +109,35 @@ impl Requester {
             round_trip_us: self.shortest_round_trip_us,
         };
         tracker.on_report(&self.node, &self.contact, poll, self.history.as_ref());
+        if let (true, Some(source)) = (std::mem::take(&mut self.awaits_figures), self.source) {
+            if figures.is_some() {
+                self.figures_due_ms = now_us / 1_000 + FIGURES_MS;
+            }
+            let answer = figures.map(|figures| (figures, asked_us / 1_000));
+            self.node.proxy.get()?.view().figures.on_answer(source, self.ticket, answer);
+            self.node.replica.note_answer();
+        }
         Some(())
+    }
+
+    /// The ticket for a request for figures, if INFO describes the polled node.
+    fn current_ticket(&self) -> Option<u64> {
+        let (proxy, source) = (self.node.proxy.get()?, self.source?);
+        let is_source = proxy.view().figures.sources.iter().any(|(node, _)| *node == source);
+        is_source.then(|| proxy.figures_ticket.load(Relaxed))
+    }
+
+    fn next_request(&mut self, now_ms: u64) -> &'static [u8] {
+        let is_due = |ticket: &u64| *ticket > self.ticket || now_ms >= self.figures_due_ms;
+        match (&self.contact, self.current_ticket().filter(is_due)) {
+            (Contact::Feed(_), _) if self.node.is_leaderless_proxy() => OWN_MESSAGES,
+            (Contact::Feed(_), _) => MESSAGES,
+            (_, Some(ticket)) => {
+                (self.ticket, self.awaits_figures) = (ticket, true);
+                FIGURES
+            }
+            (_, None) => POLL,
+        }
     }
 
     fn on_piece(&mut self, leader: NodeId, piece: &[u8]) -> Option<()> {
@@ -109,12 +161,11 @@ impl LinkEnd for Requester {
             Action::Close
         } else if self.asked_us.is_some() {
             Action::Receive
-        } else if now_ms < self.due_ms {
+        } else if now_ms < self.due_ms && self.current_ticket().is_none_or(|it| it <= self.ticket) {
             Action::Sleep(self.due_ms - now_ms)
         } else {
             self.asked_us = Some(now_us);
-            let request = if matches!(self.contact, Contact::Feed(_)) { MESSAGES } else { POLL };
-            Action::Send(request.to_vec())
+            Action::Send(self.next_request(now_ms).to_vec())
         })
     }
 }

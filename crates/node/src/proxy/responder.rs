@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_replica::outbox::Outbox;
 
 use super::feed;
-use super::link::{Action, LinkEnd, MESSAGES, POLL};
+use super::link::{Action, FIGURES, LinkEnd, MESSAGES, OWN_MESSAGES, POLL};
 use super::report::Reporter;
 use crate::node::{Node, Tap};
 
@@ -23,6 +24,7 @@ pub struct Responder {
     node: Arc<Node>,
     link_level: FeatureLevel,
     reporter: Reporter,
+    sections: fn(&Node) -> String,
     tap: Arc<Tap>,
     /// The role generation in which the proxy asked for messages, if it has.
     feed_generation: Option<u64>,
@@ -31,18 +33,20 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// `wake` must end the carrier's [`Action::Sleep`].
+    /// `sections` writes the INFO sections of a node's figures. `wake` must end the carrier's [`Action::Sleep`].
     #[must_use]
     pub fn new(
         node: &Arc<Node>,
         proxy: NodeId,
         link_level: FeatureLevel,
+        sections: fn(&Node) -> String,
         wake: Box<dyn Fn() + Send + Sync>,
     ) -> Responder {
         Responder {
             node: Arc::clone(node),
             link_level,
             reporter: Reporter::default(),
+            sections,
             tap: Arc::new(Tap {
                 proxy,
                 skips_relayed: false.into(),
@@ -78,10 +82,13 @@ impl Responder {
 impl LinkEnd for Responder {
     fn step(&mut self, now_us: u64, received: Option<&[u8]>) -> Result<Action, String> {
         match received {
-            Some(POLL) => {
-                return Ok(Action::Send(self.reporter.report(&self.node, self.link_level)));
+            Some(request @ (POLL | FIGURES)) => {
+                let sections = (request == FIGURES).then_some(self.sections);
+                let report = self.reporter.report(&self.node, self.link_level, sections);
+                return Ok(Action::Send(report));
             }
-            Some(MESSAGES) => {
+            Some(request @ (MESSAGES | OWN_MESSAGES)) => {
+                self.tap.skips_relayed.store(request == OWN_MESSAGES, Relaxed);
                 self.node.taps.add(&self.tap);
                 self.feed_generation = Some(self.node.replica.replication.role_generation());
             }

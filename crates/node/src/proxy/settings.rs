@@ -86,9 +86,6 @@ pub fn configure(settings: &Settings) -> Result<Vec<Contact>, String> {
     if let Some(name) = given.find(|name| !has_parameter(name) && *name != "http") {
         return Err(format!("--{name} has no effect on a proxy; set it on the cluster's nodes"));
     }
-    if settings.is_given("zone") && !settings.proxy.reads_from_replica() {
-        return Err("--zone only chooses the replica to read from; add --read-from replica".into());
-    }
     let mut seeds = parse("cluster", &settings.proxy.cluster, Contact::Client)?;
     if !seeds.is_empty() && settings.is_given("peer-tls-cert-file") {
         return Err("--cluster asks for the nodes' peer ports in plaintext; with peer TLS, give \

@@ -17,14 +17,13 @@ use trefoil_cluster::state::{ControlState, FIRST_SHARD, PeerAddress};
 use trefoil_replica::health::{Cause, Problem};
 use trefoil_replica::replication::{LeaderLink, LinkState, Role};
 
+use super::members::{Fitness, Heard, Members, SILENCE_MS_MAX};
 use super::report::{ControlUpdate, History, Report};
 use crate::acl::Account;
 use crate::auth::read;
-use crate::node::Node;
+use crate::node::{Node, ProxyView};
 use crate::table::TABLE;
 
-/// A node that has not reported for this long counts as down.
-const SILENCE_MS_MAX: u64 = 1_000;
 /// The proxy is unready once a leader has not reported for this long.
 const LEADER_SILENCE_MS: u64 = 2_000;
 /// The pause between two polls, and that for a leader which is polled only for readiness.
@@ -32,6 +31,8 @@ const POLL_MS: u64 = 50;
 const HEALTH_POLL_MS: u64 = 250;
 /// The proxy's shard in its slot table. It owns no slots, so every key is forwarded.
 const NO_SHARD: ShardId = ShardId(u32::MAX);
+const OLD_MEMBER: &str =
+    "a proxy of a leaderless cluster needs release 0.4.0 or later on all nodes";
 
 /// A connection that the proxy keeps to a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -95,11 +96,14 @@ pub(super) struct Tracker {
     wanted: BTreeSet<Contact>,
     /// When a contact may be dialed again; `u64::MAX` while it has a connection.
     redial_ms: BTreeMap<Contact, u64>,
-    /// The ids in the first report.
+    /// The ids in the first report. In a leaderless cluster, those in all its members' reports.
     clusters: Vec<ClusterId>,
     /// `None` for a lone node, and for nodes that are linked by REPLICAOF.
     control: Option<Control>,
-    /// The leader of the shard with slot 0. It runs commands without keys and supplies the users.
+    /// Set if the cluster is leaderless.
+    members: Option<Members>,
+    /// The leader of the shard with slot 0, or the chosen leaderless node. It runs commands without
+    /// keys and supplies the users.
     leader: Option<NodeId>,
     /// That leader's position in the last report that was adopted.
     position: Option<(Epoch, Lsn)>,
@@ -124,6 +128,7 @@ impl Tracker {
             redial_ms: BTreeMap::new(),
             clusters: Vec::new(),
             control: None,
+            members: None,
             leader: None,
             position: None,
             history: None,
@@ -139,8 +144,11 @@ impl Tracker {
 
     /// Notes that a poll has failed.
     pub(super) fn on_failure(&mut self, contact: &Contact, error: String) {
-        if let (Some(Link::Up(poll)), true) = (self.links.get(contact), self.is_serving) {
-            tracing::warn!("lost the link to the node at {}: {error}", poll.address);
+        if let Some(Link::Up(poll)) = self.links.get(contact) {
+            self.members.iter_mut().for_each(|members| members.on_failure(&poll.address));
+            if self.is_serving {
+                tracing::warn!("lost the link to the node at {}: {error}", poll.address);
+            }
         }
         self.links.insert(contact.clone(), Link::Down(error));
     }
@@ -159,10 +167,11 @@ impl Tracker {
         history: Option<&History>,
     ) {
         let Poll { report, address, .. } = &poll;
-        if self.clusters.is_empty() {
-            self.clusters = report.cluster_ids();
+        if !self.is_serving && report.is_leaderless && report.appendix.is_none() {
+            self.links.insert(contact.clone(), Link::Down(OLD_MEMBER.into()));
+            return;
         }
-        if !report.cluster_ids().iter().any(|id| self.clusters.contains(id)) {
+        if !self.is_own_cluster(node, report) {
             if !matches!(self.links.insert(contact.clone(), Link::Foreign), Some(Link::Foreign)) {
                 tracing::warn!(
                     "the node at {address} belongs to another cluster and is ignored; restart the proxy if the cluster was recreated"
@@ -171,6 +180,8 @@ impl Tracker {
             return;
         }
         match poll.report.control.take() {
+            // A member's own control plane says nothing about the others.
+            _ if self.members.is_some() => self.on_member(node, &poll),
             Some(update) => self.on_control(node, update),
             None if self.control.is_none() => self.on_unmanaged(node, &poll),
             None => {}
@@ -179,6 +190,49 @@ impl Tracker {
             self.adopt(node, &poll, history);
         }
         self.links.insert(contact.clone(), Link::Up(Box::new(poll)));
+    }
+
+    /// The first report decides which cluster the proxy serves, and whether that is leaderless.
+    fn is_own_cluster(&mut self, node: &Node, report: &Report) -> bool {
+        let is_first = self.clusters.is_empty();
+        if is_first && report.member().is_some_and(|member| member.is_leaderless) {
+            self.members = Some(Members::default());
+            node.proxy.get().into_iter().for_each(|it| it.is_leaderless.store(true, Relaxed));
+        }
+        let mut ids = report.cluster_ids();
+        ids.extend(self.members.as_ref().and(report.member()).map(|member| member.cluster));
+        let is_own = is_first || ids.iter().any(|id| self.clusters.contains(id));
+        // The members' logs identify the cluster when a member table replaces a static list.
+        if is_first || is_own && self.members.is_some() {
+            ids.retain(|id| !self.clusters.contains(id));
+            self.clusters.extend(ids);
+        }
+        is_own
+    }
+
+    fn on_member(&mut self, node: &Node, poll: &Poll) {
+        let (Some(members), Some(member)) = (&mut self.members, poll.report.member()) else {
+            return;
+        };
+        let Poll { at_ms, round_trip_us, .. } = *poll;
+        let (member, address) = (member.clone(), poll.address.clone());
+        members.on_report(poll.report.node, Heard { member, address, at_ms, round_trip_us });
+        self.follow_best_member(node, at_ms);
+    }
+
+    /// Moves to another leaderless node, if one is better. Without any, the proxy stays.
+    fn follow_best_member(&mut self, node: &Node, now_ms: u64) {
+        let (Some(members), Some(proxy)) = (&mut self.members, node.proxy.get()) else { return };
+        members.update(&mut proxy.view(), now_ms);
+        let zone = read(&node.replica.settings.replication.zone);
+        let current = self.leader.filter(|_| self.is_serving);
+        let best = members.choose(node.id, &zone, current, now_ms);
+        if let Some((best, address)) = best.filter(|(best, _)| self.leader != Some(*best)) {
+            let address = (address.host(), address.port());
+            proxy.view().leaders = BTreeSet::from([best]);
+            self.follow(node, best, address);
+            node.replica.note_answer();
+        }
     }
 
     fn on_control(&mut self, node: &Node, update: ControlUpdate) {
@@ -244,7 +298,8 @@ impl Tracker {
         if self.leader.replace(leader) == Some(leader) {
             return;
         }
-        tracing::info!("forwarding to the leader {leader} at {host}:{port}");
+        let role = if self.members.is_some() { "the node" } else { "the leader" };
+        tracing::info!("forwarding to {role} {leader} at {host}:{port}");
         self.position = None;
         node.replica.replication.set_leader(Some(LeaderLink {
             host,
@@ -261,7 +316,7 @@ impl Tracker {
     fn adopt(&mut self, node: &Node, Poll { report, at_ms, .. }: &Poll, history: &History) {
         let (Some(leading), Some(proxy)) = (&report.leading, node.proxy.get()) else { return };
         let position = Some((leading.epoch, leading.last));
-        proxy.view().replicas = report.replicas;
+        proxy.view().replicas = report.appendix.as_ref().and_then(|it| it.replicas);
         if position < self.position {
             return;
         }
@@ -274,7 +329,8 @@ impl Tracker {
                 return tracing::error!("node {} has sent malformed ACL users", report.node);
             }
             let epochs = EpochTable::from_entries(history.epochs.clone());
-            let epochs = epochs.filter(|_| !node.replica.sharding.is_enabled());
+            let has_one_log = !node.replica.sharding.is_enabled() && self.members.is_none();
+            let epochs = epochs.filter(|_| has_one_log);
             node.replica.replication.set_epochs(epochs.unwrap_or_default());
             self.history = Some(history.clone());
         }
@@ -285,6 +341,7 @@ impl Tracker {
     /// Chooses the replica to read from, and returns the contacts to dial now.
     pub(super) fn step(&mut self, node: &Node, now_ms: u64) -> Vec<Contact> {
         let Some(proxy) = node.proxy.get() else { return Vec::new() };
+        self.follow_best_member(node, now_ms);
         let mut wanted = self.members_to_watch();
         if !self.is_serving || wanted.iter().all(|it| self.recent_poll(it, now_ms).is_none()) {
             wanted.extend(self.seeds.iter().cloned());
@@ -294,8 +351,9 @@ impl Tracker {
         view.replica = self.choose_replica(node, view.replica, now_ms);
         let state = |it: &Contact| (it.to_string(), self.recent_poll(it, now_ms).is_some());
         view.links = wanted.iter().map(state).collect();
+        self.choose_sources(&mut view, now_ms);
         if proxy.wants_messages.load(Relaxed) {
-            wanted.extend(view.leaders.iter().copied().map(Contact::Feed));
+            wanted.extend(view.publishers().map(Contact::Feed));
         }
         self.redial_ms.retain(|_, at_ms| *at_ms > now_ms);
         let due: Vec<_> =
@@ -305,9 +363,24 @@ impl Tracker {
         due
     }
 
+    /// Publishes the nodes that INFO describes.
+    fn choose_sources(&self, view: &mut ProxyView, now_ms: u64) {
+        let recent = self.links.values().filter_map(|link| link.within(SILENCE_MS_MAX, now_ms));
+        let up: BTreeSet<_> =
+            recent.filter(|it| it.report.appendix.is_some()).map(|it| it.report.node).collect();
+        let mut nodes = view.leaders.clone();
+        nodes.extend(self.members.iter().flat_map(Members::nodes).chain(view.replica));
+        let mut sources: Vec<_> = nodes.iter().map(|node| (*node, up.contains(node))).collect();
+        sources.sort_by_key(|(node, _)| self.leader != Some(*node));
+        view.figures.set_sources(sources);
+    }
+
     /// Whether routing depends on a member's reports. A failover needs a majority of the voters,
     /// so one of them always knows the new leader.
     fn informs_routing(&self, member: NodeId) -> bool {
+        if self.members.is_some() {
+            return self.leader == Some(member);
+        }
         self.control.as_ref().is_none_or(|Control { voters, state, .. }| {
             !state.sharding.is_enabled() || voters.contains(&member) || self.leader == Some(member)
         })
@@ -319,6 +392,9 @@ impl Tracker {
     }
 
     fn members_to_watch(&self) -> BTreeSet<Contact> {
+        if let Some(members) = &self.members {
+            return members.peers().cloned().map(Contact::Peer).collect();
+        }
         let Some(Control { state, .. }) = &self.control else { return BTreeSet::new() };
         let leaders = state.shards.values().filter_map(|shard| state.members.get(&shard.leader));
         let members = state.members.values().filter(|member| self.informs_routing(member.node));
@@ -335,12 +411,21 @@ impl Tracker {
             None => vec![(FIRST_SHARD, self.leader)],
         };
         let recent = self.links.values().filter_map(|link| link.within(LEADER_SILENCE_MS, now_ms));
-        let leading: BTreeSet<_> =
-            recent.filter(|it| it.report.leading.is_some()).map(|it| it.report.node).collect();
-        let is_up = |leader: Option<NodeId>| leader.is_some_and(|it| leading.contains(&it));
+        let leading: BTreeMap<_, _> = recent
+            .filter(|it| it.report.leading.is_some())
+            .map(|it| (it.report.node, self.member_problem(&it.report).is_none()))
+            .collect();
+        let is_up = |leader: Option<NodeId>| leader.and_then(|it| leading.get(&it)) == Some(&true);
         let mut view = node.proxy.get()?.view();
+        let is_led = self.leader.is_some_and(|it| leading.contains_key(&it));
+        view.unled_since_ms = (!is_led).then_some(view.unled_since_ms.unwrap_or(now_ms));
         view.shards = leaders.iter().map(|&(shard, leader)| (shard, is_up(leader))).collect();
         let (ShardId(shard), leader) = leaders.into_iter().find(|(_, it)| !is_up(*it))?;
+        if self.members.is_some() {
+            let outcomes = self.describe(self.links.keys());
+            let text = format!("the proxy cannot reach a node that is ready ({outcomes})");
+            return Some(Cause::NoLeader.because(text));
+        }
         let address = leader.and_then(|leader| view.addresses.get(&leader));
         let contacts = match address.map(|it| Contact::Peer(it.clone())) {
             Some(contact) if self.wants(&contact) => vec![contact],
@@ -352,11 +437,22 @@ impl Tracker {
         )))
     }
 
+    /// Why commands fail on a leaderless node, if they do.
+    fn member_problem<'a>(&self, report: &'a Report) -> Option<&'a str> {
+        let member = self.members.as_ref().and(report.member())?;
+        let problem = member.problem.as_deref().unwrap_or("it does not serve data");
+        (member.fitness > Fitness::Draining).then_some(problem)
+    }
+
     /// Says for each contact why it is not a reachable leader.
     fn describe<'a>(&self, contacts: impl IntoIterator<Item = &'a Contact>) -> String {
         let outcome = |contact: &Contact| match self.links.get(contact) {
             Some(Link::Down(error)) => format!("{contact}: {error}"),
             Some(Link::Foreign) => format!("{contact}: it is in another cluster"),
+            Some(Link::Up(poll)) if self.members.is_some() => {
+                let problem = self.member_problem(&poll.report);
+                format!("{contact}: {}", problem.unwrap_or("it has not responded"))
+            }
             Some(Link::Up(poll))
                 if poll.report.leading.is_none() || self.is_deposed(poll.report.node) =>
             {
@@ -391,7 +487,7 @@ impl Tracker {
         best.filter(|it| !is_leader(it)).map(|it| it.report.node)
     }
 
-    /// Decides whether the proxy can start serving. `Ok(Some(reason))` means not yet. Seeds that
+    /// Decides whether the proxy can start serving. `Ok(Some(reason))` means not yet. Nodes that
     /// have not answered are waited for only while `is_early`.
     ///
     /// # Errors
@@ -400,6 +496,7 @@ impl Tracker {
         &mut self,
         node: &Node,
         is_early: bool,
+        now_ms: u64,
     ) -> Result<Option<String>, String> {
         let reports = || {
             self.links.values().filter_map(|link| match link {
@@ -407,32 +504,31 @@ impl Tracker {
                 Link::Down(_) | Link::Foreign => None,
             })
         };
-        if reports().any(|report| report.is_leaderless) {
-            return Err("the cluster is leaderless, which a proxy does not support; connect the \
-                        application to its nodes"
-                .into());
-        }
         let is_foreign = |seed: &&Contact| matches!(self.links.get(seed), Some(Link::Foreign));
         if let Some(seed) = self.seeds.iter().find(is_foreign) {
             return Err(format!(
                 "{seed} is not in the same cluster or region as the other nodes; a proxy serves one"
             ));
         }
-        let is_waiting = is_early && self.seeds.iter().any(|seed| !self.links.contains_key(seed));
+        let members = self.members_to_watch();
+        let is_waiting =
+            is_early && self.seeds.iter().chain(&members).any(|it| !self.links.contains_key(it));
         let leader = reports().find(|report| self.leader == Some(report.node));
         let Some(leader) = leader.filter(|_| self.position.is_some() && !is_waiting) else {
             let outcomes = self.describe(&self.wanted);
-            return Ok(Some(format!("cannot reach the cluster's leader ({outcomes})")));
+            let whom = self.members.as_ref().map_or("the cluster's leader", |_| "a member");
+            return Ok(Some(format!("cannot reach {whom} ({outcomes})")));
         };
         check_settings(node, leader)?;
         let level = node.replica.feature_level.agreed();
-        if level < FeatureLevel::V0_3 {
+        let needed = if self.members.is_some() { FeatureLevel::V0_4 } else { FeatureLevel::V0_3 };
+        if level < needed {
             return Ok(Some(format!(
-                "a proxy needs feature level {}, but the cluster is at level {level}; upgrade all \
-                 its nodes",
-                FeatureLevel::V0_3
+                "a proxy needs feature level {needed}, but the cluster is at level {level}; upgrade \
+                 all its nodes"
             )));
         }
+        node.proxy.get().into_iter().for_each(|it| self.choose_sources(&mut it.view(), now_ms));
         self.is_serving = true;
         Ok(None)
     }
@@ -449,8 +545,12 @@ fn check_settings(node: &Node, leader: &Report) -> Result<(), String> {
         let count = leader.databases;
         return Err(format!("the cluster has {count} databases; add --databases {count}"));
     }
-    if node.replica.settings.proxy.reads_from_replica() && node.replica.sharding.is_enabled() {
-        return Err("--read-from replica does not work in a sharded cluster; remove it".into());
+    let settings = &node.replica.settings;
+    let (uses_replica, is_leaderless) =
+        (settings.proxy.reads_from_replica(), node.is_leaderless_proxy());
+    if uses_replica && (is_leaderless || node.replica.sharding.is_enabled()) {
+        let kind = if is_leaderless { "leaderless" } else { "sharded" };
+        return Err(format!("--read-from replica does not work in a {kind} cluster; remove it"));
     }
     Ok(())
 }

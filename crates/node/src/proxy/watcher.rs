@@ -10,7 +10,7 @@ use super::requester::Requester;
 use super::tracker::{Contact, Tracker};
 use crate::node::Node;
 
-/// How long the start waits for all seeds, to notice one that belongs to another cluster.
+/// How long the start waits for all nodes, to notice a seed that belongs to another cluster.
 const SEEDS_WAIT_MS: u64 = 1_000;
 
 /// Follows a cluster on behalf of a proxy's workers. Its times are those of the lease clock.
@@ -53,7 +53,7 @@ impl Watcher {
     pub fn try_start(&self, now_ms: u64) -> Result<Option<String>, String> {
         let waited_ms = now_ms - self.started_ms;
         let timeout_ms = self.node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
-        match lock(&self.tracker).try_start(&self.node, waited_ms < SEEDS_WAIT_MS)? {
+        match lock(&self.tracker).try_start(&self.node, waited_ms < SEEDS_WAIT_MS, now_ms)? {
             Some(reason) if waited_ms >= timeout_ms.max(2 * SEEDS_WAIT_MS) => Err(reason),
             reason => Ok(reason),
         }

@@ -46,6 +46,8 @@ pub struct Routes {
     pub(crate) watch: Option<SlotWatch>,
     /// The PUBSUB command that waits for other nodes.
     pub(super) census: Option<PendingCensus>,
+    /// On a proxy: the ticket of the figures that INFO waits for, and when it was drawn.
+    pub(crate) figures: Option<(u64, u64)>,
     /// The search that SESSION OUTCOME waits for.
     pub(crate) lookup: Option<Arc<Lookup>>,
 }

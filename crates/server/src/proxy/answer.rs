@@ -9,6 +9,7 @@ use trefoil_node::proxy::Responder;
 use trefoil_transport::{Connector, LinkKind};
 
 use super::carry;
+use crate::clock::wall_ms;
 use crate::polling;
 
 /// Further links are closed. A proxy has at most two to a node once it is serving.
@@ -20,7 +21,9 @@ pub(crate) fn answer_proxies(node: &Arc<Node>, connector: &Connector) {
     polling::answer(connector, LinkKind::Proxy, "proxy-answer", LINKS_MAX, move |stream| {
         let (proxy, level) = (stream.peer.node, FeatureLevel(stream.peer.version));
         let this = thread::current();
-        let mut responder = Responder::new(&node, proxy, level, Box::new(move || this.unpark()));
+        let sections = |node: &Node| trefoil_admin::sections_for_proxy(node, wall_ms());
+        let wake = Box::new(move || this.unpark());
+        let mut responder = Responder::new(&node, proxy, level, sections, wake);
         if let Err(error) = carry(&mut responder, stream) {
             tracing::debug!("the link from proxy {proxy} has ended: {error}");
         }

@@ -49,6 +49,8 @@ fn step(watcher: &mut Watcher, node: &Arc<Node>, connector: &Connector) {
     for mut requester in watcher.step(uptime_ms()) {
         let (node, connector) = (Arc::clone(node), connector.clone());
         polling::detach("proxy-link", move || {
+            let this = std::thread::current();
+            requester.set_waker(Arc::new(move || this.unpark()));
             let stream = dial(&mut requester, &node, &connector);
             if let Err(error) = stream.and_then(|stream| carry(&mut requester, stream)) {
                 requester.on_failure(error, uptime_ms());

@@ -44,7 +44,15 @@ impl Feeds {
         if node.replica.sharding.tracks_other_shards.load(Relaxed) {
             missing.extend(node.other_shard_leaders());
         }
-        if node.proxy.get().is_some() {
+        if let Some(proxy) = node.proxy.get() {
+            // A feed reports only the keys that its node stores.
+            let view = proxy.view();
+            let members = view.members.iter().filter(|_| view.is_partitioned);
+            missing.extend(members.filter_map(|&node| {
+                let address = view.addresses.get(&node)?;
+                Some(Arc::new(Home { node, host: address.host(), port: address.port() }))
+            }));
+            drop(view);
             missing.extend(node.replica.replication.leader().and_then(|leader| {
                 Some(Arc::new(Home { node: leader.node?, host: leader.host, port: leader.port }))
             }));

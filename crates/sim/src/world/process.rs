@@ -341,7 +341,9 @@ impl Process {
             }
             Service::Proxy { from } => {
                 let wake = self.wakeups.waker(Thread::ProxyLinks);
-                let responder = Responder::new(&self.node, from, FeatureLevel::SUPPORTED, wake);
+                // INFO has figures of the real process, which would make a run irreproducible.
+                let (level, sections) = (FeatureLevel::SUPPORTED, |_: &Node| String::new());
+                let responder = Responder::new(&self.node, from, level, sections, wake);
                 self.proxy_links.push(ProxyLink::new(responder, socket));
             }
             Service::Forward { from: node, .. } => {

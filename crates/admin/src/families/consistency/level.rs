@@ -97,7 +97,9 @@ fn read(node: &Node, args: Args<'_>) -> Result<Options, CommandError> {
         let level = match word.to_ascii_lowercase().as_slice() {
             b"eventual" => Consistency::Eventual,
             b"session" => Consistency::Session,
-            b"linearizable" if Mode::of(node) == Mode::Leaderless => return Err(LEADERLESS),
+            b"linearizable" if Mode::of(node) == Mode::Leaderless || node.is_leaderless_proxy() => {
+                return Err(LEADERLESS);
+            }
             b"linearizable" => Consistency::Linearizable,
             b"bounded" => {
                 let millis = parse_i64(next()?).and_then(|millis| u64::try_from(millis).ok());

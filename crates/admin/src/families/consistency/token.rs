@@ -107,7 +107,8 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let token = decode(&call.worker.node, call.args.get(2))?;
     let (worker, session) = (&mut *call.worker, &mut *call.session);
-    let result = match session.names.is_stream() {
+    // Only a proxy of a leaderless cluster passes on a client's own token, which has a vector.
+    let result = match session.names.is_stream() && token.clock.ends().len() == 0 {
         true => check_for_follower(worker, session, &token),
         false => resume_from(worker, session, &token),
     };

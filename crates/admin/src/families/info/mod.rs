@@ -3,6 +3,7 @@
 
 mod backup;
 mod cluster;
+mod combine;
 mod commands;
 mod memory;
 mod proxy;
@@ -43,6 +44,10 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let asked: Vec<&[u8]> = call.args.skip(1).iter().collect();
+    let needs_figures = proxy::from_nodes().any(|section| is_requested(section, &asked));
+    if needs_figures && call.worker.router().awaits_figures(call.session) {
+        return Ok(Flow::Retry);
+    }
     let (node, now_ms) = (&call.worker.node, call.worker.now_ms());
     let Presentation { mode, hides_role, .. } = call.session.presentation(node);
     let is_for_sentinel = super::redis_sentinel::is_sender(call);
@@ -64,6 +69,15 @@ pub(super) fn status_sections(node: &Node, now_ms: u64) -> String {
     text(&context(node, now_ms), |section| titles.contains(&section.title))
 }
 
+/// The sections that a node sends to a proxy, which combines those of several nodes.
+#[must_use]
+pub fn sections_for_proxy(node: &Node, now_ms: u64) -> String {
+    // The keys are counted by shard instead.
+    text(&context(node, now_ms), |section| {
+        section.title != "Keyspace" && proxy::from_nodes().any(|it| it.title == section.title)
+    })
+}
+
 fn context(node: &Node, now_ms: u64) -> InfoContext<'_> {
     let tracks_latency = node.replica.settings.timing.tracks_latency.load(Relaxed);
     let counters = node.counters.totals();
@@ -73,11 +87,11 @@ fn context(node: &Node, now_ms: u64) -> InfoContext<'_> {
 
 fn text(seen: &InfoContext<'_>, is_wanted: impl Fn(&Section) -> bool) -> String {
     let mut lines = Lines::default();
-    let all: Vec<&Section> = match seen.node.proxy.get() {
-        Some(_) => proxy::all().collect(),
-        None => sections::ALL.iter().collect(),
-    };
-    for section in all.into_iter().filter(|section| is_wanted(section)) {
+    if let Some(proxy) = seen.node.proxy.get() {
+        proxy::write(seen, proxy, is_wanted, &mut lines);
+        return lines.into_text();
+    }
+    for section in sections::ALL.iter().filter(|section| is_wanted(section)) {
         lines.section(section.title);
         (section.write)(seen, &mut lines);
     }
@@ -115,6 +129,7 @@ mod tests {
         };
         let default = [
             "Server",
+            "TLS",
             "Clients",
             "Memory",
             "Persistence",

@@ -1,23 +1,52 @@
-//! INFO on a proxy. It leaves out the sections about data, which would describe an empty server.
+//! INFO on a proxy. Its own sections describe the process, and the others the cluster behind it.
 
+use trefoil_node::node::Proxy;
+
+use super::combine::Cluster;
 use super::sections::{self, InfoContext, Section};
 use super::text::Lines;
 
-/// The sections that describe the process itself.
-const KEPT: [&str; 5] = ["Server", "Clients", "Stats", "CPU", "Modules"];
+/// The sections that need the nodes' figures.
+const FROM_NODES: [&str; 7] =
+    ["Memory", "Persistence", "Stats", "Commandstats", "Errorstats", "Latencystats", "Keyspace"];
 
-const OWN: &[Section] = &[
-    sections::section("Persistence", |_, lines| lines.field("loading", 0)),
-    sections::section("Replication", |_, lines| {
-        lines.field("role", "master");
-        lines.field("connected_slaves", 0);
-    }),
-    sections::section("Cluster", |_, lines| lines.field("cluster_enabled", 0)),
-    sections::section("Proxy", proxy),
-];
+const PROXY: Section = sections::section("Proxy", proxy);
 
-pub(super) fn all() -> impl Iterator<Item = &'static Section> {
-    sections::ALL.iter().filter(|section| KEPT.contains(&section.title)).chain(OWN)
+pub(super) fn from_nodes() -> impl Iterator<Item = &'static Section> {
+    sections::ALL.iter().filter(|section| FROM_NODES.contains(&section.title))
+}
+
+pub(super) fn write(
+    seen: &InfoContext<'_>,
+    proxy: &Proxy,
+    is_wanted: impl Fn(&Section) -> bool,
+    lines: &mut Lines,
+) {
+    let figures = proxy.view().figures.clone();
+    let cluster = Cluster::of(&figures);
+    for section in sections::ALL.iter().chain([&PROXY]).filter(|section| is_wanted(section)) {
+        lines.section(section.title);
+        match section.title {
+            "Memory" => cluster.memory(lines),
+            "Persistence" => {
+                lines.field("loading", 0);
+                cluster.persistence(lines);
+            }
+            "Stats" | "Commandstats" | "Errorstats" => {
+                let mut own = Lines::default();
+                (section.write)(seen, &mut own);
+                cluster.add_counters(section.title, &own.into_text(), lines);
+            }
+            "Latencystats" => cluster.latencystats(lines),
+            "Keyspace" => cluster.keyspace(lines),
+            "Replication" => {
+                lines.field("role", "master");
+                lines.field("connected_slaves", 0);
+            }
+            "Cluster" => lines.field("cluster_enabled", 0),
+            _ => (section.write)(seen, lines),
+        }
+    }
 }
 
 fn proxy(seen: &InfoContext<'_>, lines: &mut Lines) {
@@ -29,6 +58,9 @@ fn proxy(seen: &InfoContext<'_>, lines: &mut Lines) {
         lines.field(name, address.map(ToString::to_string).unwrap_or_default());
     }
     lines.field("proxy_shards", view.leaders.len());
+    let now_ms = seen.node.replica.control_plane.lease.now_ms();
+    let age_ms = Cluster::of(&view.figures).oldest_ms().map(|it| now_ms.saturating_sub(it));
+    lines.field("proxy_data_age_ms", age_ms.map_or(-1, u64::cast_signed));
     for (at, (address, is_up)) in view.links.iter().enumerate() {
         let state = if *is_up { "up" } else { "down" };
         lines.field(&format!("proxy_link{at}"), format_args!("address={address},state={state}"));

@@ -18,6 +18,9 @@ use crate::worker::Router;
 
 const NO_FEED: &str =
     "MASTERDOWN the proxy cannot receive messages from every leader; nothing was done";
+const UNREACHABLE: &str = "MASTERDOWN cannot forward to the leader: it is not responding";
+/// How long INFO waits for the nodes' figures, before it uses their last ones.
+const FIGURES_WAIT_MS: u64 = 500;
 const FOREIGN_TOKEN: &str =
     "ERR the session token is from another cluster or region, which a proxy cannot wait for";
 
@@ -58,12 +61,16 @@ impl Router<'_> {
             }
             return Some(self.await_feeds(proxy, session));
         }
-        if entry.full_name == "session|resume" && self.is_foreign_token(proxy, command.args.get(2))
-        {
-            return Some(Route::refuse(FOREIGN_TOKEN));
+        if entry.full_name == "session|resume" {
+            if self.node.is_leaderless_proxy() {
+                return Some(self.resume_on_member(command));
+            }
+            if self.is_foreign_token(proxy, command.args.get(2)) {
+                return Some(Route::refuse(FOREIGN_TOKEN));
+            }
         }
-        if entry.has(Traits::PROXY_ASKS_LEADER) {
-            return Some(self.route_to_leader(Kind::Asks));
+        if entry.has(Traits::PROXY_ASKS_LEADER) && !asks_for_zone(command) {
+            return Some(self.ask_leader(proxy));
         }
         if !self.may_read_from_follower(session, command) {
             return None;
@@ -73,11 +80,52 @@ impl Router<'_> {
         is_in_order.then_some(Route::Forward(Target { node, home: None, kind: Kind::FollowerRead }))
     }
 
+    /// After `leader-wait` of an outage, such commands fail at once. A monitoring agent sends
+    /// several in a row, and would time out before it reported the outage.
+    fn ask_leader(&mut self, proxy: &Proxy) -> Route {
+        let wait_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        let unled_since_ms = proxy.view().unled_since_ms;
+        match unled_since_ms.map(|since_ms| since_ms.saturating_add(wait_ms)) {
+            Some(due_ms) if self.replica.control_plane.lease.now_ms() >= due_ms => {
+                Route::refuse(UNREACHABLE)
+            }
+            _ => self.route_to_leader(Kind::Asks),
+        }
+    }
+
+    /// A leaderless node waits until it has the token's writes. It would close the stream after a
+    /// malformed token, so that gets its error here.
+    fn resume_on_member(&mut self, command: Command<'_>) -> Route {
+        match Token::decode(command.args.get(2)) {
+            Ok(token) if token.clock.ends().len() > 0 => self.route_to_leader(Kind::Asks),
+            Ok(token) if token.position.lsn > Lsn::ZERO => Route::refuse(FOREIGN_TOKEN),
+            _ if command.follows_forwarded => Route::Wait,
+            _ => LOCAL,
+        }
+    }
+
+    /// On a proxy, asks the nodes for the figures of INFO. Returns true while the command must be
+    /// retried to wait for them.
+    pub fn awaits_figures(&mut self, session: &mut Session) -> bool {
+        let Some(proxy) = self.node.proxy.get() else { return false };
+        let now_ms = self.replica.control_plane.lease.now_ms();
+        // An older request belongs to a command that was refused or held while it waited.
+        let pending =
+            session.routes().figures.take_if(|(_, at_ms)| now_ms < *at_ms + 2 * FIGURES_WAIT_MS);
+        let (ticket, at_ms) = pending.unwrap_or_else(|| (proxy.request_figures(), now_ms));
+        let waits = now_ms < at_ms + FIGURES_WAIT_MS && proxy.view().figures.awaits(ticket);
+        session.routes().figures = waits.then_some((ticket, at_ms));
+        if waits {
+            self.retry_later();
+        }
+        waits
+    }
+
     /// Delays a subscription until the leaders send their messages, so that it misses none.
     fn await_feeds(&mut self, proxy: &Proxy, session: &mut Session) -> Route {
         proxy.wants_messages.store(true, Relaxed);
         let view = proxy.view();
-        if view.leaders.is_subset(&view.feeds) {
+        if view.publishers().all(|node| view.feeds.contains(&node)) {
             session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
             return LOCAL;
         }
@@ -121,4 +169,10 @@ impl Router<'_> {
                 Consistency::Bounded(_) | Consistency::Linearizable => false,
             }
     }
+}
+
+/// Whether the command is a CONFIG GET of only the zone, which is the proxy's own.
+fn asks_for_zone(Command { entry, args, .. }: Command<'_>) -> bool {
+    let is_zone = |name| trefoil_config::find(name).is_some_and(|it| it.name == "zone");
+    entry.full_name == "config|get" && args.iter().skip(2).all(is_zone)
 }
