@@ -42,6 +42,7 @@ fn run(writer: &mut Writer, words: &[&[u8]]) -> Result<Vec<u8>, String> {
         string_len_max: 1 << 20,
         hold: Hold::Long,
         first_key: None,
+        is_in_script: false,
         wait: None,
     });
     txn.commit();
