@@ -34,6 +34,7 @@ mod scan;
 mod spec;
 #[cfg(test)]
 mod testing;
+mod timeout;
 pub mod types;
 mod wait;
 mod words;
@@ -50,5 +51,6 @@ pub use properties::{AclExemption, Availability, ChannelUse, Conditional, RouteC
 pub use spec::{
     Access, Arg, ArgKind, Command, Events, Flags, Form, Group, KeySpec, LocateKeys, Spec,
 };
+pub use timeout::Timeout;
 pub use wait::Wait;
 pub use words::Words;

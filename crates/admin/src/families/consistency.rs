@@ -6,12 +6,13 @@ mod outcome;
 mod reads;
 mod token;
 
-use trefoil_clock::{NodeId, Shards};
+use trefoil_clock::{Hlc, NodeId, RegionId, Shards};
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Group, RouteClass,
     Spec, Traits, parse_u64,
 };
 use trefoil_node::auth;
+use trefoil_node::session::IdleMark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::replication::FollowerRow;
 
@@ -37,6 +38,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
         run: container,
         subcommands: &[
             HELP,
+            IDLE,
             LEADER,
             outcome::OUTCOME,
             reads::READS,
@@ -234,6 +236,23 @@ fn shards(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
+const IDLE: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "idle",
+        arity: 4,
+        summary: "Internal: states that the next blocking pop was idle on a lost primary.",
+        args: &[Arg::required("member", ArgKind::Integer), Arg::required("time", ArgKind::Integer)],
+        ..SHARDS.spec
+    },
+    |call| {
+        let number = |at| parse_u64(call.args.get(at)).ok_or(CommandError::NotInteger);
+        let member = u32::try_from(number(2)?).map_err(|_| CommandError::NotInteger)?;
+        let mark = IdleMark { member: RegionId(member), until: Hlc(number(3)?) };
+        call.session.announce_doubt(mark);
+        ok(call)
+    },
+);
+
 fn leader(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let replication = &call.worker.replica.replication;
     let own = replication.identity().node.to_string();
@@ -262,6 +281,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Hosts and ports of the nodes that this user should read from, the best one first.",
             "ROUTING (REDIRECT|FORWARD)",
             "    Choose what happens to this connection's commands for other shards.",
+            "IDLE <member> <time>",
+            "    Internal: state that the next blocking pop was idle on a lost primary.",
             "LEADER <node-id>",
             "    Internal: bind a forwarding connection to the leader with this ID.",
             "READS (START|STOP)",

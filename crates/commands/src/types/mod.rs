@@ -34,11 +34,14 @@ pub fn all() -> impl Iterator<Item = &'static dyn TypeSpec> {
 /// Whether a call may wait. The reads of registered types do so only if an option asks for it.
 #[must_use]
 pub fn may_block(spec: &Spec, args: Args<'_>) -> bool {
-    if !spec.flags.has(Flags::BLOCKING) {
-        return false;
-    }
+    spec.flags.has(Flags::BLOCKING)
+        && blocking_of(spec).is_none_or(|blocking| (blocking.timeout_at)(args).is_some())
+}
+
+/// How a command waits, if it belongs to a registered type.
+pub(crate) fn blocking_of(spec: &Spec) -> Option<Blocking> {
     let owner = all().find(|it| it.commands().iter().any(|command| command.spec.name == spec.name));
-    owner.and_then(TypeSpec::blocking).is_none_or(|blocking| (blocking.is_requested)(args))
+    owner.and_then(TypeSpec::blocking)
 }
 
 /// The type that reads the RDB value with this type byte at the start of `input`.

@@ -39,8 +39,8 @@ pub struct Quoting {
 /// How a type's blocking reads wait. Every reader of a key is checked when the key changes.
 #[derive(Clone, Copy)]
 pub struct Blocking {
-    /// Whether a call of one of the type's blocking commands asks to wait.
-    pub is_requested: fn(Args<'_>) -> bool,
+    /// The index of the timeout in milliseconds, if a call of a blocking command asks to wait.
+    pub timeout_at: fn(Args<'_>) -> Option<usize>,
     /// The arguments of a call that is about to wait, with "from now on" replaced by a position.
     pub pin: fn(&mut Txn<'_>, Args<'_>) -> Words,
     /// Whether a pinned call would now get an answer because of this key, whose stripe is held.

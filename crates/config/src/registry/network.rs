@@ -97,6 +97,15 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         "Present the node to clients as a writable server without replicas, whatever its role.",
     ),
     parameter(
+        "outage-errors",
+        Shape::Word(PresentationSettings::EMULATIONS),
+        Place::Word(|s| &s.presentation.outage_errors),
+        "auto",
+        "Reply with errors such as MASTERDOWN and UNKNOWN. With `no`, a command waits if it has \
+         not run, and otherwise its connection is closed. `auto` does that for connections that \
+         have sent a blocking command.",
+    ),
+    parameter(
         "publish-across-regions",
         YES_NO,
         Place::Flag(|s| &s.network.publish_across_regions),

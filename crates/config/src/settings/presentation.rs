@@ -4,15 +4,16 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 
 use super::{FollowerWrites, Settings};
 
-/// `emulate-topology` and `load-balanced`.
+/// `emulate-topology`, `load-balanced` and `outage-errors`.
 #[derive(Default, Debug)]
 pub struct PresentationSettings {
     pub(crate) emulation: AtomicU8,
     pub(crate) is_load_balanced: AtomicBool,
+    pub(crate) outage_errors: AtomicU8,
 }
 
 impl PresentationSettings {
-    /// The values of `emulate-topology`.
+    /// The values of `emulate-topology` and `outage-errors`.
     pub const EMULATIONS: &[&str] = &["auto", "yes", "no"];
 
     /// The command after which a connection sees the true role of a load-balanced node.
@@ -22,6 +23,12 @@ impl PresentationSettings {
     #[must_use]
     pub fn hides_role_from(&self, library: &[u8]) -> bool {
         self.is_load_balanced.load(Relaxed) && library != Self::REVEAL_ROLE[3].as_bytes()
+    }
+
+    /// Whether clients get the errors of an outage. `None` if that depends on the client.
+    #[must_use]
+    pub fn reports_outages(&self) -> Option<bool> {
+        Some(self.outage_errors.load(Relaxed)).filter(|word| *word != 0).map(|word| word == 1)
     }
 
     /// Whether the node answers Cluster and Sentinel discovery. `None` if that depends on the

@@ -72,6 +72,8 @@ pub(super) struct Connection {
     pub(super) closing: bool,
     /// To be closed without sending `out`.
     pub(super) aborted: bool,
+    /// It is closing in place of a reply, so it must not get any later one.
+    pub(super) is_muted: bool,
 }
 
 const _: () = assert!(size_of::<Connection>() <= 512, "an idle connection must be cheap");
@@ -216,6 +218,7 @@ impl Connection {
             write_blocked: false,
             closing: false,
             aborted: false,
+            is_muted: false,
         }
     }
 
@@ -282,6 +285,25 @@ impl Connection {
         }
     }
 
+    /// Replies with an error, unless the connection is closed instead.
+    pub(super) fn reply_error(&mut self, node: &Node, error: &str) {
+        if self.session.closes_on(node, error) {
+            self.close_instead(node, error);
+        }
+        if !self.is_muted {
+            Reply::new(&mut self.out, self.session.protocol).error(error);
+            self.count_reply();
+        }
+    }
+
+    /// Closes the connection after its earlier replies, in place of `error`.
+    pub(super) fn close_instead(&mut self, node: &Node, error: &str) {
+        self.closing = true;
+        if !std::mem::replace(&mut self.is_muted, true) && !self.session.is_peer() {
+            self.session.on_closed_by_outage(node, error);
+        }
+    }
+
     /// Forgets the newest replies, which have been taken out of the output.
     pub(super) fn uncount_replies(&mut self, mut count: u32) {
         for wait in self.waits.iter_mut().rev() {
@@ -300,6 +322,7 @@ impl Connection {
     /// with -UNKNOWN. Returns their number.
     pub(super) fn fail_overdue_replies(
         &mut self,
+        node: &Node,
         released: Released<'_>,
         now_ms: u64,
         timeout_ms: u64,
@@ -310,17 +333,10 @@ impl Connection {
             return 0;
         }
         self.forget_released(released);
-        let is_deposed = |wait: &Wait| {
-            released
-                .node
-                .zip(wait.holders)
-                .is_some_and(|((node, _), it)| node.replica.is_deposed(it))
-        };
+        let is_deposed = |wait: &Wait| wait.holders.is_some_and(|it| node.replica.is_deposed(it));
         let is_unwritten = |wait: &Wait| {
-            released.node.is_some_and(|(node, _)| {
-                node.replica.log.health() == LogHealth::Stalled
-                    && wait.lsn > node.replica.log.appended()
-            })
+            node.replica.log.health() == LogHealth::Stalled
+                && wait.lsn > node.replica.log.appended()
         };
         let is_late = |wait: &Wait| {
             let waited_ms = wait.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
@@ -328,29 +344,26 @@ impl Connection {
         };
         let Some(first) = self.waits.iter().position(is_late) else { return 0 };
         let error = if is_unwritten(&self.waits[first]) { UNWRITTEN } else { UNKNOWN };
-        self.give_up_replies(first, error)
+        self.give_up_replies(node, first, error)
     }
 
     /// Replaces the replies from wait number `first` on with an error, and returns their number. A
     /// recorded stream ends instead, so that its node asks for their outcome.
-    fn give_up_replies(&mut self, first: usize, error: &str) -> u64 {
+    fn give_up_replies(&mut self, node: &Node, first: usize, error: &str) -> u64 {
         self.discard_output(self.waits[first].position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();
         if self.session.journal.is_some() {
             self.closing = true;
             return 0;
         }
-        for _ in 0..unknown {
-            Reply::new(&mut self.out, self.session.protocol).error(error);
-            // An earlier wait may be given up later, and these errors with it.
-            self.count_reply();
-        }
+        // An earlier wait may be given up later, and these errors with it.
+        (0..unknown).for_each(|_| self.reply_error(node, error));
         unknown
     }
 
     /// Replaces the waiting replies with -UNKNOWN, unless their records were committed before the
     /// role changed. Returns their number.
-    pub(super) fn fail_uncommitted_replies(&mut self, committed: Lsn) -> u64 {
+    pub(super) fn fail_uncommitted_replies(&mut self, node: &Node, committed: Lsn) -> u64 {
         let has_lease = committed > Lsn::ZERO;
         self.forget_released(Released { usual: committed, has_lease, node: None, by_shard: None });
         if self.waits.is_empty() {
@@ -362,7 +375,7 @@ impl Connection {
             self.abort();
             return 0;
         }
-        self.give_up_replies(0, UNKNOWN)
+        self.give_up_replies(node, 0, UNKNOWN)
     }
 
     fn forget_released(&mut self, released: Released<'_>) {
@@ -511,7 +524,8 @@ mod tests {
         connection.discard_output(forwarded);
         let released = Released { usual: Lsn(1), has_lease: true, node: None, by_shard: None };
         assert_eq!(connection.send(released), Sent::All);
-        assert_eq!(connection.fail_uncommitted_replies(Lsn(1)), 0);
+        let node = TestNode::with_workers(1).node;
+        assert_eq!(connection.fail_uncommitted_replies(&node, Lsn(1)), 0);
         assert_eq!((connection.out.sent(), connection.is_waiting()), (forwarded, false));
     }
 }

@@ -283,6 +283,7 @@ impl EventLoop {
             }
         }
         self.write_log();
+        self.send_idle_marks();
         self.send_upstream();
         self.receive();
         self.flush();
@@ -374,7 +375,7 @@ impl EventLoop {
         self.retry_all_blocked();
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            let unknown = connection.fail_uncommitted_replies(final_commit);
+            let unknown = connection.fail_uncommitted_replies(&self.worker.node, final_commit);
             self.worker.replica.replication.unknown.fetch_add(unknown, Relaxed);
             connection.enlist(key, &mut self.flush);
         }

@@ -65,6 +65,9 @@ impl EventLoop {
                 self.worker.node.tracking.on_tick(&self.worker.replica);
                 self.evict_for_memory();
             }
+            if self.worker.replica.regions.is_some() {
+                self.blocked.idle_marks.advance(&self.worker.node);
+            }
             self.sweep(now_ms);
             self.environment.on_tick();
             self.check_slow_peers();
@@ -93,6 +96,7 @@ impl EventLoop {
             // A closing stream may have dropped a command that has run.
             if !connection.closing {
                 send_mark(&mut connection.session, &mut *connection.socket, &self.worker.node);
+                self.blocked.idle_marks.request(key, connection);
             }
             let fits = connection.aborted || connection.measure(state_bytes_max);
             if !fits {
@@ -120,7 +124,7 @@ impl EventLoop {
         let released = Released::of(node, self.role_generation, released);
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            let unknown = connection.fail_overdue_replies(released, now_ms, timeout_ms);
+            let unknown = connection.fail_overdue_replies(node, released, now_ms, timeout_ms);
             if unknown > 0 {
                 node.replica.replication.unknown.fetch_add(unknown, Relaxed);
             }

@@ -122,7 +122,7 @@ impl Lists<'_> {
         let is_interrupted = connection.peer_ended && connection.session.interrupt_wait();
         *self.needs_turn |= is_interrupted;
         if flow == Flow::Wait && !is_interrupted {
-            self.blocked.add(key, &connection.session);
+            self.blocked.add(key, connection);
         } else {
             self.parked.push(key);
         }

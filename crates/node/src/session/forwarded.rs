@@ -9,7 +9,7 @@ use trefoil_replica::regions::Home;
 use crate::fan_out::ScatterGather;
 use crate::node::Relay;
 use crate::session::transaction::Queue;
-use crate::session::{Restrictions, Session};
+use crate::session::{BlockingCall, Restrictions, Session};
 use crate::table::{Entry, TABLE};
 
 /// How a command is forwarded, and how its reply is handled.
@@ -26,6 +26,8 @@ pub struct ForwardedRequest {
     pub is_recorded: bool,
     /// The forwarding timeout does not apply, as for WAIT.
     pub is_timeout_exempt: bool,
+    /// Set if it is a data command that may block.
+    pub blocking: Option<Box<BlockingCall>>,
     /// For EXEC: the locally queued commands, which are sent to the target first.
     pub queue: Option<Box<Queue>>,
     /// For EXEC: it depends on a WATCH made over the current forwarding connection.
@@ -38,6 +40,18 @@ pub struct ForwardedRequest {
     pub selects: Option<u8>,
     /// The previously selected database, in case the reply is taken back.
     pub deselected: Option<u8>,
+}
+
+impl ForwardedRequest {
+    /// Whether it is a blocking command that takes an element.
+    pub(crate) fn is_blocking_pop(&self) -> bool {
+        self.writes && self.blocking.is_some()
+    }
+
+    /// Whether an earlier attempt may have taken an element.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.blocking.as_ref().is_some_and(|call| call.doubt.is_some())
+    }
 }
 
 impl Session {

@@ -9,6 +9,7 @@ use trefoil_replica::sessions::{ProbeState, ProbeTicket, Probes};
 use trefoil_replication::leaderless::Term;
 use trefoil_replication::single_leader::Consistency;
 
+use super::IdleMark;
 use super::clock::ConnectionClock;
 use super::forwarded::ForwardedRequest;
 use super::retry::RetryBackoff;
@@ -35,6 +36,8 @@ pub struct Freshness {
     pub(crate) reads_on_follower: bool,
     /// The command that is about to be forwarded.
     pub(crate) forwarded: Option<ForwardedRequest>,
+    /// Set by SESSION IDLE, for the next blocking command.
+    pub(super) announced_doubt: Option<IdleMark>,
     /// The number of forwarded commands without a reply.
     pub(crate) in_flight: u32,
     /// The bytes of forwarded commands that are kept in case they must be sent again.
@@ -246,10 +249,30 @@ impl Session {
 
     /// Starts a backoff after node `by` did not execute a command. Returns whether to retry.
     pub fn try_back_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
+        self.expects_successor(node) && self.back_off(node, by, now_ms)
+    }
+
+    /// Whether another node takes over by itself when a forwarding target fails.
+    fn expects_successor(&self, node: &Node) -> bool {
         let is_placed = node.replica.regions.as_ref().is_some_and(|it| {
             it.map().copies().is_some() || it.serializes(&node.replica, self.quorums(node))
         });
-        (node.replica.control_plane.is_managed() || is_placed) && self.back_off(node, by, now_ms)
+        node.replica.control_plane.is_managed() || is_placed
+    }
+
+    /// Starts a backoff that does not end. It is overdue where [`Session::try_back_off`] gives up.
+    pub(crate) fn back_off_indefinitely(&mut self, node: &Node, by: NodeId, now_ms: u64) {
+        let timeout_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        let timeout_ms = if self.expects_successor(node) { timeout_ms } else { 0 };
+        let freshness = self.freshness.get_or_insert_default();
+        freshness.stays_until_ms = now_ms + STAYS_MS;
+        freshness.backoff = Some(RetryBackoff::next(freshness.backoff, by, now_ms, timeout_ms));
+    }
+
+    /// Whether the session backs off from this node, and has been retrying for `leader-wait`.
+    pub(crate) fn is_overdue(&self, node: NodeId, now_ms: u64) -> bool {
+        let backoff = self.freshness.as_ref().and_then(|freshness| freshness.backoff);
+        backoff.is_some_and(|it| it.is_overdue && it.holds(node, now_ms))
     }
 
     /// Like [`Session::try_back_off`], also without automatic failover, for when a leader is known

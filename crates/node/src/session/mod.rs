@@ -2,6 +2,7 @@
 //!
 //! Idle connections must be cheap, so rarely used state is boxed.
 
+mod blocking;
 mod cancel;
 mod census;
 pub mod change_reads;
@@ -11,6 +12,7 @@ mod freshness;
 mod hops;
 pub(crate) mod invalidation;
 mod login;
+mod outage;
 mod presentation;
 mod retry;
 mod routes;
@@ -39,10 +41,12 @@ use crate::session::transaction::Transaction;
 use crate::table::Names;
 use crate::waiters::Waiter;
 
+pub use blocking::{BlockingCall, IdleMark};
 pub use forwarded::ForwardedRequest;
 pub use freshness::Freshness;
 pub(crate) use hops::CLIENT_HOPS;
 pub use login::{Caller, Identity, Login};
+pub(crate) use outage::Outage;
 pub use presentation::{Presentation, ServerMode};
 pub use routes::Routes;
 pub(crate) use routes::SlotWatch;
@@ -121,6 +125,8 @@ pub struct Session {
     pub silence: Silence,
     /// Several commands arrived together.
     pub is_pipelined: bool,
+    /// It has sent a blocking data command.
+    is_consumer: bool,
     /// The state of a command that runs in several steps.
     pub suspended: Option<Suspended>,
     /// The state of a pending WAIT, WAITAOF, BLPOP or other waiting command.
@@ -162,6 +168,8 @@ pub struct Waiting {
     pub asked_ms: u64,
     /// Set if it is blocked on keys; goes with [`Restrictions::WAITS`].
     pub(crate) waiter: Option<Arc<Waiter>>,
+    /// It waits for the end of an outage; goes with [`Restrictions::WAITS`].
+    pub(crate) is_held_back: bool,
     /// How long the command ran before it blocked on keys.
     pub(crate) ran: Duration,
     /// The count of waiting sessions, including this one.
@@ -195,6 +203,7 @@ impl Waiting {
             asked,
             asked_ms: 0,
             waiter,
+            is_held_back: false,
             ran: Duration::ZERO,
             counted,
             record,
@@ -272,6 +281,7 @@ impl Session {
             published: (NO_COMMAND, 0),
             silence: Silence::None,
             is_pipelined: false,
+            is_consumer: false,
             suspended: None,
             waiting: None,
             change_reads: None,

@@ -4,6 +4,8 @@ use trefoil_clock::NodeId;
 
 /// The minimum time between attempts on the same leader, in milliseconds.
 const PAUSE_MS: u64 = 20;
+/// The same after the timeout, for connections that wait through an outage.
+const OVERDUE_PAUSE_MS: u64 = 100;
 /// The backoff resets after this many milliseconds without a refusal.
 const FORGOTTEN_MS: u64 = 1_000;
 
@@ -14,6 +16,8 @@ pub(crate) struct RetryBackoff {
     by: NodeId,
     since_ms: u64,
     again_ms: u64,
+    /// The timeout has passed.
+    pub(super) is_overdue: bool,
 }
 
 impl RetryBackoff {
@@ -24,15 +28,23 @@ impl RetryBackoff {
         now_ms: u64,
         timeout_ms: u64,
     ) -> Option<RetryBackoff> {
+        Some(RetryBackoff::next(before, by, now_ms, timeout_ms)).filter(|it| !it.is_overdue)
+    }
+
+    /// Schedules another retry, even after the timeout.
+    pub(crate) fn next(
+        before: Option<RetryBackoff>,
+        by: NodeId,
+        now_ms: u64,
+        timeout_ms: u64,
+    ) -> RetryBackoff {
         // A clock that steps back must not extend the wait.
         let goes_on =
             |it: &RetryBackoff| it.since_ms <= now_ms && now_ms <= it.again_ms + FORGOTTEN_MS;
         let since_ms = before.filter(goes_on).map_or(now_ms, |it| it.since_ms);
-        (now_ms - since_ms < timeout_ms).then_some(RetryBackoff {
-            by,
-            since_ms,
-            again_ms: now_ms + PAUSE_MS,
-        })
+        let is_overdue = now_ms - since_ms >= timeout_ms;
+        let again_ms = now_ms + if is_overdue { OVERDUE_PAUSE_MS } else { PAUSE_MS };
+        RetryBackoff { by, since_ms, again_ms, is_overdue }
     }
 
     /// The last retry took this long, which is not idle time.

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use trefoil_replica::diverged::{Diff, Reapply};
 
+use super::BlockingCall;
 use crate::long_calls::Completion;
 use crate::mail::transfer::Migration;
 
 /// How far the session's current command has got. It is dropped when the command ends.
 pub enum Suspended {
+    /// A blocking data command waits for a node to run on, or for its keys.
+    Blocking(Box<BlockingCall>),
     /// A script has given up its stripe locks or its turn, and starts again.
     Script(ScriptRestart),
     /// A long command runs on detached keys; goes with [`super::Restrictions::WAITS`].

@@ -130,6 +130,7 @@ impl Worker {
         if let Run::Node(_) = entry.run {
             return self.run_node(session, command, out);
         }
+        session.begin_blocking(entry, args, self.now_ms());
         match self.executor.admit(self.executor.intent_of(entry, args, session.address.id)) {
             Ok(admission) => {
                 let hold = if self.may_detach(entry) { self.first_hold } else { Hold::Long };

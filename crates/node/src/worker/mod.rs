@@ -19,6 +19,7 @@ mod long;
 mod memcached;
 mod migrate;
 mod once;
+mod outage;
 mod outcome;
 mod overlong;
 mod policy;

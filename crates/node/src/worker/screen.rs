@@ -87,13 +87,15 @@ impl Worker {
     pub(super) fn screen_for_data(
         &mut self,
         session: &mut Session,
-        Command { entry, args }: Command<'_>,
+        command @ Command { entry, args }: Command<'_>,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
+        session.begin_blocking(entry, args, self.now_ms());
         if let Some(text) =
             self.refusal_after_removal(entry).or_else(|| self.refusal_in_region(entry))
         {
-            return Some(self.reject(session, text, out));
+            let withheld = self.withhold(session, text, out);
+            return Some(withheld.unwrap_or_else(|| self.reject(session, text, out)));
         }
         if let Some(flow) = self.route_command(session, entry, args, out) {
             return Some(flow);
@@ -102,6 +104,7 @@ impl Worker {
             return Some(self.queue(session, entry, args, out));
         }
         self.await_quorum(session, entry, out)
+            .or_else(|| self.settle_doubt(session, command, out))
             .or_else(|| self.prepare_on_primary(session, entry, args, out))
     }
 

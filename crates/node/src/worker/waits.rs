@@ -35,12 +35,17 @@ pub(super) fn begin_to_wait(
     wait: Wait,
     now_ms: u64,
 ) {
-    assert!(session.suspended.is_none(), "a command that blocks has no other state");
+    assert!(
+        matches!(session.suspended, None | Some(Suspended::Blocking(_))),
+        "a command that blocks has no other state"
+    );
     assert!(
         session.waiting.as_ref().is_none_or(|waiting| waiting.waiter.is_none()),
         "a client is withdrawn from its queues before it blocks again"
     );
     let until_ms = wait.timeout_ms.map_or(u64::MAX, |timeout_ms| now_ms.saturating_add(timeout_ms));
+    let earlier = session.blocking_call().filter(|call| call.is_interrupted);
+    let until_ms = earlier.map_or(until_ms, |call| call.until_ms().min(until_ms));
     let mut waiter = Waiter::new((session.address, session.db, session.protocol), request, wait);
     waiter.term = session.term();
     waiter.is_noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
@@ -101,6 +106,9 @@ impl Worker {
             return Some(Flow::Retry);
         }
         match &session.suspended {
+            _ if session.waiting.as_ref().is_some_and(|waiting| waiting.is_held_back) => {
+                self.resume_held_back(session, out)
+            }
             Some(Suspended::Migration(_)) => Some(self.resume_migration(session, command, out)),
             Some(Suspended::Long(completion)) => {
                 let completion = Arc::clone(completion);
@@ -145,7 +153,10 @@ impl Worker {
                 }
                 self.pass_on(session, &answer, out)
             }
-            (State::Withdrawn, None) => return None,
+            (State::Withdrawn, None) => {
+                session.blocking_call()?.is_interrupted = true;
+                return None;
+            }
             (State::Refused, None) => self.refuse(session, UNBLOCKED_BY_CLIENT, out),
             (_, None) => {
                 Reply::new(out, session.protocol).null_array();
@@ -157,14 +168,16 @@ impl Worker {
     }
 
     /// Delivers a reply from another worker, unless its record may have been lost in a role change.
-    fn pass_on(&mut self, session: &Session, answer: &Answer, out: &mut ReplyBuf) -> Flow {
+    fn pass_on(&mut self, session: &mut Session, answer: &Answer, out: &mut ReplyBuf) -> Flow {
         let replication = &self.replica.replication;
         let is_of_now = answer.role_generation == replication.role_generation();
         if !is_of_now && answer.depends_on > replication.final_commit(answer.role_generation) {
             return match session.journal {
                 // The forwarding node asks the next leader.
                 Some(_) => Flow::Close,
-                None => self.refuse(session, UNKNOWN, out),
+                None => self
+                    .withhold(session, UNKNOWN, out)
+                    .unwrap_or_else(|| self.refuse(session, UNKNOWN, out)),
             };
         }
         out.extend(&answer.reply);

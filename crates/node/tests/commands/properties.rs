@@ -50,7 +50,7 @@ const TRAITS: &[(Traits, &str)] = &[
     (
         Traits::ABOUT_SESSION,
         "consistency session|help session|leader session|outcome session|reads session|resume \
-         session|route session|routing session|shards session|token session|user",
+         session|route session|routing session|shards session|token session|user session|idle",
     ),
     (
         Traits::WHILE_SUBSCRIBED,
@@ -99,12 +99,12 @@ const TRAITS: &[(Traits, &str)] = &[
     (
         Traits::SETS_STREAM_CONTEXT,
         "hello select consistency session|resume session|shards session|routing session|reads \
-         multi",
+         session|idle multi",
     ),
     (
         Traits::STREAM_PROTOCOL,
         "hello select consistency session|resume session|shards session|routing session|reads \
-         session|token session|outcome ping client|tracking replication|promise",
+         session|idle session|token session|outcome ping client|tracking replication|promise",
     ),
     (Traits::FOLLOWER_HANDSHAKE, "replication|peer session|user"),
     (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
@@ -165,7 +165,10 @@ const CHANNELS: &[(ChannelUse, &str)] = &[
 
 const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
     (AclExemption::Always, "session|leader"),
-    (AclExemption::Peer, "session|token session|resume session|shards session|reads multi"),
+    (
+        AclExemption::Peer,
+        "session|token session|resume session|shards session|reads session|idle multi",
+    ),
     (AclExemption::Stream, "session|outcome"),
     (AclExemption::PeerOrDelegated, "session|routing"),
     (AclExemption::SlotAppender, "changes|slot"),

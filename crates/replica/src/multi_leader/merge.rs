@@ -50,6 +50,7 @@ impl Merger {
         wall_ms: u64,
     ) -> Result<Delivery, DecodeError> {
         self.writer.now_ms = wall_ms;
+        regions.queue_changes.begin(replica);
         let (before, mut ahead) = (records.len(), records.len());
         for _ in 0..SLICE_RECORDS {
             if records.len() == ahead {
@@ -131,6 +132,7 @@ impl Merger {
                 self.has_ownership_changed |=
                     self.rebalancer.peers.on_transfer(&clock, &keyspace.clock());
                 hold(keyspace, &mut self.writer, &clock);
+                regions.queue_changes.forget(replica);
                 link.on_transfer_end();
                 self.rebalancer.on_transfer_end(peer);
                 self.counts.states += 1;
@@ -293,6 +295,7 @@ impl Merger {
         record: &Foreign<'_>,
     ) -> Result<bool, DecodeError> {
         let (keyspace, origin) = (&replica.keyspace, record.dot.origin);
+        regions.queue_changes.on_record(record);
         let merge = |writer: &mut Writer, is_exclusive| {
             let last = || keyspace.sequencer().last_lsn();
             let merge = || merge(keyspace, writer, record, is_exclusive);

@@ -8,6 +8,7 @@ mod conflict_handler;
 mod merger;
 pub(crate) mod passes;
 mod pressure;
+mod queue_changes;
 mod redial;
 mod unowned_keys;
 pub(crate) mod verify;
@@ -29,6 +30,7 @@ use crate::sync::lock;
 pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
 pub(crate) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
+pub use queue_changes::QueueChanges;
 pub use redial::Redial;
 pub(crate) use unowned_keys::UnownedKeys;
 pub use verify::Verified;
@@ -48,6 +50,8 @@ pub struct Regions {
     pub quorum: Arc<Watermarks>,
     /// Write admission while CRDT metadata exceeds `maxmemory`.
     pub pressure: Pressure,
+    /// When other members last changed the keys that clients can block on.
+    pub queue_changes: QueueChanges,
     /// Ends a receiver's reconnect delay early.
     pub redial: Redial,
     /// Called between two tries for the exclusive gate. A process with threads lets its workers
@@ -97,6 +101,7 @@ impl Regions {
             quorum: quorum.watermarks(),
             quorum_core: Mutex::new(quorum),
             pressure: Pressure::default(),
+            queue_changes: QueueChanges::default(),
             redial: Redial::default(),
             on_gate_busy: Hook::default(),
             links: Mutex::default(),

@@ -99,6 +99,10 @@ pub struct Replication {
     pub unknown: AtomicU64,
     /// Lost replies to forwarded commands that were found in a leader's log.
     pub recovered: AtomicU64,
+    /// Blocked pops that were sent again after the loss of their primary.
+    pub resumed_pops: AtomicU64,
+    /// Connections that were closed instead of getting the error of an outage.
+    pub outage_disconnections: AtomicU64,
     /// Writes that were acknowledged while degraded.
     pub degraded_acks: AtomicU64,
     /// Diverged archives written that may hold acknowledged writes.
@@ -165,6 +169,8 @@ impl Replication {
             fresh_at_ms: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             recovered: AtomicU64::new(0),
+            resumed_pops: AtomicU64::new(0),
+            outage_disconnections: AtomicU64::new(0),
             degraded_acks: AtomicU64::new(0),
             lossy_archives: AtomicU64::new(0),
             full_syncs: AtomicU64::new(0),

@@ -145,7 +145,7 @@ pub(super) const READ: Command<DataHandler> = Command::new(
 );
 
 pub(super) const BLOCKING: Blocking =
-    Blocking { is_requested: |args| args.len() > 3, pin, is_ready };
+    Blocking { timeout_at: |args| (args.len() > 4).then_some(4), pin, is_ready };
 
 fn read_updates(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let kind = Kind::Other(Registered::Document);

@@ -353,10 +353,10 @@ fn redeliver(
     stream.put_pending(group, Pending { id, consumer, delivered_ms, deliveries });
 }
 
-/// Whether a call of XREAD or XREADGROUP has the BLOCK option.
+/// The index of the value of XREAD's or XREADGROUP's BLOCK option.
 #[must_use]
-pub(super) fn stream_read_blocks(args: Args<'_>) -> bool {
-    keywords(args).any(|(keyword, _)| keyword == Keyword::Block)
+pub(super) fn stream_read_timeout_at(args: Args<'_>) -> Option<usize> {
+    keywords(args).filter(|(keyword, _)| *keyword == Keyword::Block).last().map(|(_, at)| at + 1)
 }
 
 /// The arguments of a read that is about to block, with `$` and `+` replaced by the ids that they

@@ -35,7 +35,7 @@ impl TypeSpec for StreamSpec {
 
     fn blocking(&self) -> Option<Blocking> {
         Some(Blocking {
-            is_requested: read::stream_read_blocks,
+            timeout_at: read::stream_read_timeout_at,
             pin: read::pin_stream_read,
             is_ready: read::is_stream_read_ready,
         })

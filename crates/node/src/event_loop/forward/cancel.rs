@@ -118,8 +118,10 @@ impl Connection {
         match cancel {
             // As on a single node, the commands pipelined after it are dropped too.
             Cancel::Disconnected => self.closing = true,
-            _ if !forwarded.heard => {}
-            Cancel::Timeout if forwarded.writes => reply.null_array(),
+            _ if !forwarded.heard || self.is_muted => {}
+            Cancel::Timeout if forwarded.writes || forwarded.blocking.is_some() => {
+                reply.null_array();
+            }
             // Only the leader knows the count that WAIT would have returned.
             Cancel::Timeout | Cancel::Error => reply.error(UNBLOCKED),
         }

@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use trefoil_clock::NodeId;
+use trefoil_cluster::sharding::SlotTable;
+use trefoil_replica::regions::Regions;
 use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
@@ -20,6 +22,8 @@ const IDLE_MS_MAX: u64 = 60_000;
 const FORMER_MS_MAX: u64 = 50;
 /// How often timeouts and retries are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+const LEADER_CHANGED: &str = "the leader changed";
 
 /// The keys of the clients whose lanes need attention.
 #[derive(Default)]
@@ -42,6 +46,30 @@ impl Upstreams {
     pub(in crate::event_loop) fn timeout(&self, has_retries: bool) -> Option<Duration> {
         (has_retries || !self.waiting.is_empty()).then_some(CHECK_INTERVAL)
     }
+
+    /// Whether the lanes are due to be checked. If so, schedules the next check.
+    fn take_check(&mut self, now_ms: u64) -> bool {
+        let interval_ms = CHECK_INTERVAL.as_millis() as u64;
+        // The second condition keeps the checks running after the clock has been set back.
+        let is_due = now_ms >= self.check_due_ms || now_ms + 2 * interval_ms <= self.check_due_ms;
+        if is_due {
+            self.check_due_ms = now_ms + interval_ms;
+        }
+        is_due
+    }
+}
+
+/// For how long a value has been `current`. `seen` holds the last value and when it was first seen.
+fn age_ms<T: PartialEq>(seen: &mut (T, u64), current: T, now_ms: u64) -> u64 {
+    if seen.0 != current {
+        *seen = (current, now_ms);
+    }
+    now_ms.saturating_sub(seen.1)
+}
+
+/// Whether the cluster is sharded, and `node` leads no shard.
+fn is_deposed(table: Option<&SlotTable>, node: NodeId) -> bool {
+    table.is_some_and(|table| table.leaders.values().all(|leader| leader.node != node))
 }
 
 impl EventLoop {
@@ -53,8 +81,13 @@ impl EventLoop {
         };
         let Some(connection) = self.connections.get_mut(key) else { return };
         let Some(upstream) = &mut connection.upstream else { return };
+        if matches!(event, Event::Marked(_)) {
+            upstream.update_marks();
+            if upstream.lanes.iter().all(|lane| lane.idle.is_none()) {
+                return;
+            }
+        }
         let (is_listed, list) = match event {
-            Event::Marked(_) => return upstream.update_marks(),
             Event::Writable(_) => (&mut upstream.touched, &mut self.upstreams.touched),
             _ => (&mut upstream.readable, &mut self.upstreams.readable),
         };
@@ -179,25 +212,17 @@ impl EventLoop {
 
     /// Gives up lanes whose replies are overdue or whose leader has been replaced.
     pub(in crate::event_loop) fn check_upstreams(&mut self, now_ms: u64) {
-        let interval_ms = CHECK_INTERVAL.as_millis() as u64;
-        let due_ms = self.upstreams.check_due_ms;
-        // The second condition keeps the checks running after the clock has been set back.
-        if now_ms < due_ms && now_ms + 2 * interval_ms > due_ms {
+        if !self.upstreams.take_check(now_ms) {
             return;
         }
-        self.upstreams.check_due_ms = now_ms + interval_ms;
         let timeout_ms = self.worker.replica.settings.freshness.forward_timeout_ms.load(Relaxed);
         let leader = known_leader(&self.worker.node);
-        if self.upstreams.leader.0 != leader {
-            self.upstreams.leader = (leader, now_ms);
-        }
-        let led_ms = now_ms.saturating_sub(self.upstreams.leader.1);
+        let led_ms = age_ms(&mut self.upstreams.leader, leader, now_ms);
         let sharding = &self.worker.replica.sharding;
-        if self.upstreams.routes.0 != sharding.version() {
-            self.upstreams.routes = (sharding.version(), now_ms);
-        }
-        let is_settled = now_ms.saturating_sub(self.upstreams.routes.1) >= FORMER_MS_MAX;
-        let table = sharding.table().filter(|_| is_settled);
+        let routed_ms = age_ms(&mut self.upstreams.routes, sharding.version(), now_ms);
+        let table = sharding.table().filter(|_| routed_ms >= FORMER_MS_MAX);
+        let (regions, own) = (self.worker.replica.regions.as_ref(), self.worker.node.id);
+        let reachable = regions.map(Regions::reachable_peers);
         let mut waiting = std::mem::take(&mut self.upstreams.waiting);
         waiting.sort_unstable();
         waiting.dedup();
@@ -227,15 +252,22 @@ impl EventLoop {
             let is_due = timeout_ms != 0
                 && now_ms >= due_ms
                 && (lane.target != Target::Rerouted || lane.written == 0);
-            let is_former = leader.is_some_and(|it| it != lane.to) && !outlasts_leader(lane, node);
-            let is_deposed = lane.target == Target::Replica
-                && table
+            let gone = match lane.target {
+                Target::Follower => (self.worker.node.read_replica() != Some(lane.to))
+                    .then_some("it no longer serves reads"),
+                Target::Leader => (leader.is_some_and(|it| it != lane.to)
+                    && (lane.written == 0 || led_ms >= FORMER_MS_MAX))
+                    .then_some(LEADER_CHANGED),
+                Target::Replica if is_deposed(table.as_deref(), lane.to) => Some(LEADER_CHANGED),
+                // No timeout would end the wait for a member that hangs.
+                Target::Replica if upstream.blocked.is_some() && lane.to != own => reachable
                     .as_ref()
-                    .is_some_and(|it| it.leaders.values().all(|it| it.node != lane.to));
-            if lane.target == Target::Follower && node.read_replica() != Some(lane.to) {
-                self.relay_to(key, Some(LaneFailure::Gone("it no longer serves reads".into())));
-            } else if is_deposed || (is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX)) {
-                self.relay_to(key, Some(LaneFailure::Gone("the leader changed".into())));
+                    .filter(|homes| homes.iter().all(|home| home.node != lane.to))
+                    .map(|_| "its replication link is down"),
+                Target::Replica | Target::Rerouted | Target::Local => None,
+            };
+            if let Some(reason) = gone {
+                self.relay_to(key, Some(LaneFailure::Gone(reason.into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
                 self.relay_to(key, Some(LaneFailure::TimedOut));
             }

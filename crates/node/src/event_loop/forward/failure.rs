@@ -5,15 +5,16 @@
 //! [`super::inquiry`] comes first, and usually leaves no command in doubt.
 
 use trefoil_clock::{NodeId, Position, Shards};
+use trefoil_wire::resp::Parser;
 use trefoil_wire::resp::client::encode_command;
-use trefoil_wire::resp::{Parser, Reply};
 
 use super::super::connection::Connection;
 use super::cancel::Cancel;
+use super::idle::resume_idle_pop;
 use super::{Expected, Incoming, ReplyKind, Split, Target, Upstream, naming};
 use crate::fan_out::ScatterGather;
 use crate::node::Node;
-use crate::session::{ForwardedRequest, Session, Silence};
+use crate::session::{ForwardedRequest, Outage, Session, Silence, Suspended};
 use crate::table::Names;
 use crate::worker::{BEYOND_LOG, LOST};
 
@@ -166,6 +167,13 @@ impl Upstream {
             ReplyKind::Part => self.split.as_ref().map(|split| &split.forwarded),
             _ => None,
         }
+    }
+
+    fn has_blocking_pop(&self) -> bool {
+        self.expected
+            .iter()
+            .filter_map(|it| self.request(it))
+            .any(ForwardedRequest::is_blocking_pop)
     }
 
     fn owes_only_position(&self, at: usize) -> bool {
@@ -326,8 +334,9 @@ impl Connection {
             return Resolution::default();
         }
         let cancel = upstream.cancelled();
-        let tries_again =
-            cancel.is_none() && self.schedule_retry(failure, upstream.lanes[at].to, node, now_ms);
+        let tries_again = cancel.is_none()
+            && !(upstream.has_blocking_pop() && self.relays_pops(node))
+            && self.schedule_retry(failure, upstream.lanes[at].to, node, now_ms);
         let is_sharded = node.replica.sharding.is_enabled();
         if is_sharded {
             // A rerouted write may reach this follower's leader without advancing the session.
@@ -343,9 +352,13 @@ impl Connection {
             let unknown = upstream.reroute(at, failure, tries_again, &mut self.session);
             return Resolution { unknown, again: false };
         }
-        let commands = upstream.take_unsettled(failure, &mut self.session);
+        let idle = upstream.idle_mark().filter(|_| self.session.waits_out_outages(node));
+        let mut commands = upstream.take_unsettled(failure, &mut self.session);
+        if let (Some(mark), [pop], true) = (idle, &mut commands[..], tries_again) {
+            resume_idle_pop(pop, mark, node);
+        }
         self.session.on_forwarded_lost(commands.len());
-        self.answer_or_retry(cancel, commands, failure, tries_again)
+        self.answer_or_retry(cancel, commands, failure, tries_again, node)
     }
 
     /// Starts the backoff for the commands that `target` has not run. Returns false if they fail
@@ -357,8 +370,17 @@ impl Connection {
         node: &Node,
         now_ms: u64,
     ) -> bool {
+        let may_pass = match failure {
+            LaneFailure::Fatal(_) => false,
+            LaneFailure::Rejected(error) => Outage::of(error) == Some(Outage::Unavailable),
+            _ => true,
+        };
         match failure {
             _ if self.closing => false,
+            _ if may_pass && self.session.waits_out_outages(node) => {
+                self.session.back_off_indefinitely(node, target, now_ms);
+                true
+            }
             LaneFailure::Fatal(_) | LaneFailure::Rejected(_) => false,
             LaneFailure::Resolved { is_late, .. } => {
                 !is_late && self.session.back_off(node, target, now_ms)
@@ -394,9 +416,17 @@ impl Connection {
         commands: Vec<(Stage, ForwardedRequest, Vec<u8>)>,
         failure: &LaneFailure,
         tries_again: bool,
+        node: &Node,
     ) -> Resolution {
-        let stages: Vec<_> =
-            commands.iter().map(|(stage, forwarded, _)| (*stage, forwarded.writes)).collect();
+        // A pop that is in doubt can be sent again with its mark, but not be reported as failed.
+        let is_final = !tries_again && !self.session.is_peer();
+        let stage = |(stage, forwarded, _): &(Stage, ForwardedRequest, Vec<u8>)| {
+            (
+                if is_final && forwarded.is_in_doubt() { Stage::Sent } else { *stage },
+                forwarded.writes,
+            )
+        };
+        let stages: Vec<_> = commands.iter().map(stage).collect();
         let (mut resolution, mut frames) = (Resolution::default(), Vec::new());
         for (disposition, (_, forwarded, frame)) in
             dispositions(&stages, tries_again).into_iter().zip(commands)
@@ -409,12 +439,16 @@ impl Connection {
             }
             match disposition {
                 Disposition::Again => self.put_back(forwarded, &frame, &mut frames),
+                // The client's node has the mark with which the pop can be sent again.
+                Disposition::Unknown if forwarded.is_blocking_pop() && self.relays_pops(node) => {
+                    self.close_instead(node, &failure.doubt());
+                }
                 Disposition::Unknown => {
                     resolution.unknown += 1;
-                    self.reply_with_error(&forwarded, &failure.doubt());
+                    self.reply_with_error(&forwarded, &failure.doubt(), node);
                 }
                 Disposition::Failed => {
-                    self.reply_with_error(&forwarded, &failure.error(&forwarded));
+                    self.reply_with_error(&forwarded, &failure.error(&forwarded), node);
                 }
             }
         }
@@ -428,10 +462,9 @@ impl Connection {
         resolution
     }
 
-    fn reply_with_error(&mut self, forwarded: &ForwardedRequest, text: &str) {
+    fn reply_with_error(&mut self, forwarded: &ForwardedRequest, text: &str, node: &Node) {
         if forwarded.heard {
-            Reply::new(&mut self.out, self.session.protocol).error(text);
-            self.count_reply();
+            self.reply_error(node, text);
         }
     }
 
@@ -442,6 +475,11 @@ impl Connection {
         }
         if let Some(queue) = forwarded.queue {
             self.session.put_queue_back(*queue);
+        }
+        // The session keeps the state of its next command only.
+        if let Some(mut call) = forwarded.blocking.filter(|_| frames.is_empty()) {
+            call.is_interrupted = !self.session.is_peer();
+            self.session.suspended = Some(Suspended::Blocking(call));
         }
         if !forwarded.heard && self.session.silence != Silence::Always {
             let start = frames.len();
@@ -457,6 +495,7 @@ mod tests {
     use super::Disposition::{Again, Failed, Unknown};
     use super::Stage::{Answered, NotRun, Sent};
     use super::*;
+    use crate::testing::TestNode;
 
     const READ: bool = false;
     const WRITE: bool = true;
@@ -512,7 +551,11 @@ mod tests {
     fn replies_that_were_taken_back_get_no_error_of_their_own() {
         let (mut connection, mut upstream) = with_held_replies();
         connection.take_back_replies(&mut upstream);
-        assert_eq!(connection.fail_uncommitted_replies(trefoil_clock::Lsn(1)), 1);
+        assert_eq!(
+            connection
+                .fail_uncommitted_replies(&TestNode::with_workers(1).node, trefoil_clock::Lsn(1)),
+            1
+        );
         assert!(!connection.closing);
     }
 
@@ -520,7 +563,7 @@ mod tests {
     fn a_role_change_closes_a_connection_whose_lost_reply_precedes_held_ones() {
         let (mut connection, upstream) = with_held_replies();
         connection.upstream = Some(Box::new(upstream));
-        connection.fail_uncommitted_replies(trefoil_clock::Lsn(1));
+        connection.fail_uncommitted_replies(&TestNode::with_workers(1).node, trefoil_clock::Lsn(1));
         assert!(connection.aborted);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The logged replies are then relayed as if the lane had delivered them, and the lane fails once
 //! more, with the certainty that its remaining commands have not run. If no leader answers, its
-//! writes end in `-UNKNOWN`.
+//! writes end in `-UNKNOWN`. For a consumer, the inquiry lasts as long as the outage.
 //!
 //! Invariant: the client forwards nothing from the failure until its lane has been reset.
 
@@ -20,8 +20,9 @@ use super::scan::ReplyScan;
 use super::{Expected, Lane, ReplyKind, Target, Upstream};
 use crate::node::Node;
 
-/// The pause before the same node is asked again.
+/// The pause before the same node is asked again. It grows during a long outage.
 const RETRY_MS: u64 = 20;
+const RETRY_MS_MAX: u64 = 100;
 const READ_LOST: &str =
     "MASTERDOWN the reply to the forwarded command was lost; nothing was changed";
 
@@ -132,6 +133,8 @@ impl Upstream {
     ) -> Result<bool, LaneFailure> {
         let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
         let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        let is_endless = client.session.waits_out_outages(node)
+            && !(client.closing || client.peer_ended || self.cancelled().is_some());
         match inquiry.read() {
             Ok(Some(answer)) => {
                 self.replay(&inquiry, &answer, client, node);
@@ -139,14 +142,14 @@ impl Upstream {
             }
             Ok(None) => {}
             // Without automatic failover, no other leader is about to appear.
-            Err(LaneFailure::Gone(_)) if node.replica.control_plane.is_managed() => {
+            Err(LaneFailure::Gone(_)) if is_endless || node.replica.control_plane.is_managed() => {
                 (inquiry.attempt, inquiry.failed_ms) = (None, now_ms);
             }
             Err(cause) => {
                 return Err(LaneFailure::Gone(cause.reason().trim_start_matches("ERR ").into()));
             }
         }
-        if now_ms.abs_diff(inquiry.since_ms) >= wait_ms || client.aborted {
+        if (now_ms.abs_diff(inquiry.since_ms) >= wait_ms && !is_endless) || client.aborted {
             return Err(LaneFailure::Gone("no leader has answered within leader-wait".into()));
         }
         inquiry.follow_leader(node, now_ms);
@@ -200,8 +203,9 @@ impl Inquiry {
             Some((shard, table)) => table.leaders.get(&shard).map(|leader| leader.node),
         };
         let is_current = self.attempt.as_ref().map(|attempt| attempt.to) == leader;
+        let pause_ms = (now_ms.abs_diff(self.since_ms) / 50).clamp(RETRY_MS, RETRY_MS_MAX);
         let Some(leader) =
-            leader.filter(|_| !is_current && now_ms.abs_diff(self.failed_ms) >= RETRY_MS)
+            leader.filter(|_| !is_current && now_ms.abs_diff(self.failed_ms) >= pause_ms)
         else {
             return;
         };

@@ -7,6 +7,7 @@ use trefoil_clock::{NodeId, Position, Shards};
 use trefoil_wire::resp::Protocol;
 
 use super::failure::LaneFailure;
+use super::idle::IdleFrame;
 use super::stream::Stream;
 use crate::event_loop::Socket as _;
 use crate::journal::Mark;
@@ -83,12 +84,16 @@ pub(super) struct Lane {
     /// Replies, of which the first `consumed` bytes have been relayed.
     pub(super) input: Vec<u8>,
     pub(super) consumed: usize,
+    /// The bytes of replies that have been consumed since the stream opened.
+    pub(super) replied: u64,
     /// The number of the next command. Both ends count the commands of a stream from 0.
     pub(super) number: u64,
     /// Set if the target logs replies. It covers all unsettled commands.
     pub(super) mark: Option<Mark>,
     /// A newer mark, which may cover only the later ones.
     next_mark: Option<Mark>,
+    /// The target's last mark for a blocked pop.
+    pub(super) idle: Option<IdleFrame>,
     /// The stream has failed, and no other takes its place.
     pub(super) has_failed: bool,
     /// The failure to report after the recovered replies in `input`.
@@ -118,9 +123,11 @@ impl Lane {
             answered: 0,
             input: Vec::new(),
             consumed: 0,
+            replied: 0,
             number: 0,
             mark: None,
             next_mark: None,
+            idle: None,
             has_failed: false,
             verdict: None,
         }
@@ -145,8 +152,12 @@ impl Lane {
 
     /// Takes in the target's marks, given the number of the first unsettled command.
     pub(super) fn update_mark(&mut self, unsettled: u64) {
-        let received = self.stream.as_ref().and_then(Stream::take_mark);
-        let received = received.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+        let bytes = self.stream.as_ref().and_then(Stream::take_mark);
+        let received = bytes.as_ref().and_then(|bytes| postcard::from_bytes(bytes).ok());
+        if let (Some(bytes), None) = (&bytes, &received) {
+            // It is too short to be the mark of a recorded stream.
+            self.idle = postcard::from_bytes(bytes).ok();
+        }
         for mark in [self.next_mark.take(), received].into_iter().flatten() {
             let slot = if mark.number <= unsettled { &mut self.mark } else { &mut self.next_mark };
             *slot = Some(mark);

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Lsn;
 use trefoil_replica::WriteQuorum;
 use trefoil_wire::Args;
-use trefoil_wire::resp::Reply;
 
 use super::super::connection::{Connection, UNKNOWN, awaited_record};
 use super::{Expected, ReplyKind, Target, Upstream};
@@ -71,11 +70,14 @@ impl Upstream {
     ) {
         let LocalReply { end, waits_for, role_generation } = reply;
         debug_assert!(self.local.sent() < end, "local replies are passed on once and in order");
-        if waits_for.is_some() && role_generation != node.replica.replication.role_generation() {
+        let is_lost =
+            waits_for.is_some() && role_generation != node.replica.replication.role_generation();
+        if is_lost || client.is_muted {
             self.local.advance((end - self.local.sent()) as usize);
-            Reply::new(&mut client.out, client.session.protocol).error(UNKNOWN);
-            node.replica.replication.unknown.fetch_add(1, Relaxed);
-        } else if let Some((lsn, holders)) = waits_for {
+            node.replica.replication.unknown.fetch_add(is_lost.into(), Relaxed);
+            return client.reply_error(node, UNKNOWN);
+        }
+        if let Some((lsn, holders)) = waits_for {
             client.wait_for(client.out.position(), lsn, holders);
         }
         while self.local.sent() < end {

@@ -19,6 +19,7 @@ mod drive;
 mod failure;
 mod follower_read;
 mod header;
+mod idle;
 mod inbound;
 mod inquiry;
 mod lane;
@@ -44,8 +45,8 @@ use trefoil_wire::resp::{Protocol, ReplyBuf};
 use crate::fan_out::{Part, ScatterGather};
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
-use crate::session::{ForwardedRequest, Identity, Session};
-use crate::table::Names;
+use crate::session::{BlockingCall, ForwardedRequest, Identity, Session};
+use crate::table::{Names, TABLE};
 use crate::worker::Worker;
 use cancel::Blocked;
 use inquiry::Inquiry;
@@ -57,6 +58,7 @@ pub(super) use bus::Bus;
 pub(super) use census::CensusStreams;
 pub(super) use drive::Upstreams;
 pub use header::{Purpose, StreamHeader, stream_names};
+pub(super) use idle::IdleMarks;
 pub(super) use inbound::{count_command, send_mark};
 pub(super) use links::Links;
 
@@ -187,7 +189,14 @@ pub(super) fn enqueue(
     }
     if forwarded.is_timeout_exempt {
         upstream.blocked = Some(Blocked::new(session.block_remotely(&worker.node)));
+        // A command behind others in flight has no state yet.
+        forwarded.blocking = forwarded.blocking.take().or_else(|| {
+            let call = BlockingCall::new(TABLE.by_id(session.command)?, args, upstream.used_ms)?;
+            Some(session.with_announced_doubt(call))
+        });
     }
+    let shortened = forwarded.blocking.as_ref().and_then(|it| it.shortened(args, upstream.used_ms));
+    let args = shortened.as_ref().map_or(args, |command| command.args());
     match forwarded.spread.take() {
         Some(gather) => upstream.scatter(session, args, *gather, forwarded, &worker.node),
         None => upstream.push(session, args, forwarded, &worker.node),
@@ -337,6 +346,11 @@ impl Upstream {
         self.set_context(lane, session, Shards::NONE);
         self.resume_on_leader(lane, session, node);
         self.resume_on_follower(lane, session, node);
+        if let Some(mark) = forwarded.blocking.as_ref().and_then(|call| call.doubt) {
+            let (member, until) = (mark.member.0.to_string(), mark.until.0.to_string());
+            let words = ["SESSION", "IDLE", &member, &until];
+            self.put_words(lane, ReplyKind::Own, &words.map(str::as_bytes));
+        }
         let declared = session.take_declared_reads();
         if declared.is_some() {
             self.put_words(lane, ReplyKind::Own, &[b"SESSION", b"READS", b"START"]);

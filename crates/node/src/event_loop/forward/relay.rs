@@ -13,6 +13,7 @@ use super::{Expected, Held, ReplyKind, Split, Upstream};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
+use crate::session::Outage;
 use crate::worker::NOT_DONE;
 
 /// The longest reply to a command that this node sends for itself.
@@ -40,8 +41,7 @@ impl Upstream {
                 continue;
             }
             if let ReplyKind::Lost(text) = &first.kind {
-                Reply::new(&mut client.out, client.session.protocol).error(text);
-                client.count_reply();
+                client.reply_error(node, text);
                 self.expected.pop_front();
                 continue;
             }
@@ -51,6 +51,7 @@ impl Upstream {
             let used = self.on_bytes(&input[self.lanes[at].consumed..], client, node)?;
             let lane = &mut self.lanes[at];
             lane.consumed += used;
+            lane.replied += used as u64;
             if lane.consumed < input.len() {
                 lane.input = input;
             }
@@ -62,6 +63,7 @@ impl Upstream {
         if client.session.login.changes_users {
             node.await_users_on_proxy();
         }
+        self.on_idle_mark(client);
         self.end_blocking(&mut client.session);
         for at in 0..self.lanes.len() {
             if self.lanes[at].is_idle() && !self.lanes[at].is_reusable() {
@@ -90,7 +92,21 @@ impl Upstream {
         let (used, outcome) = self.reply.scan.feed(bytes).map_err(|_| fatal(MALFORMED))?;
         let begins = !std::mem::replace(&mut self.reply.has_begun, outcome.is_none());
         if let ReplyKind::Reply(forwarded) = &self.expected[0].kind {
-            self.on_piece(&bytes[..used], begins, outcome, forwarded.heard, client)?;
+            let (piece, heard) = (&bytes[..used], forwarded.heard && !client.is_muted);
+            if !self.reply.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
+                // An error is buffered first, because it may not be for the client.
+                self.collect(piece, BUFFERED_BYTES_MAX)?;
+                if outcome.is_some() {
+                    self.on_error(heard, client, node)?;
+                }
+            } else if outcome.is_some_and(|it| begins && self.on_cancelled_reply(it, client)) {
+                // The client was answered here.
+            } else if heard {
+                self.pass_on(piece, outcome.is_some(), client);
+            }
+            if let Some(outcome) = outcome {
+                self.on_replied(outcome, client);
+            }
         } else if let Some(value) = self.take_own(&bytes[..used], outcome)? {
             self.on_own(value, client, node)?;
         }
@@ -108,35 +124,31 @@ impl Upstream {
         Some(expected)
     }
 
-    /// Handles a piece of a reply for the client. An error is buffered first, because it may be
-    /// NOTDONE.
-    fn on_piece(
+    /// Handles the buffered error reply to one of the client's commands.
+    fn on_error(
         &mut self,
-        piece: &[u8],
-        begins: bool,
-        outcome: Option<Outcome>,
         heard: bool,
         client: &mut Connection,
+        node: &Node,
     ) -> Result<(), LaneFailure> {
-        if !self.reply.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
-            self.collect(piece, BUFFERED_BYTES_MAX)?;
-            if outcome.is_none() {
-                return Ok(());
-            }
-            let whole = std::mem::take(&mut self.reply.own);
-            if let Some(refused) = refusal(&whole[1..]) {
-                return Err(refused);
-            }
-            if heard {
-                self.pass_on(&whole, true, client);
-            }
-        } else if outcome.is_some_and(|it| begins && self.on_cancelled_reply(it, client)) {
-            // The client was answered here.
-        } else if heard {
-            self.pass_on(piece, outcome.is_some(), client);
+        let whole = std::mem::take(&mut self.reply.own);
+        if let Some(refused) = refusal(&whole[1..]) {
+            return Err(refused);
         }
-        if let Some(outcome) = outcome {
-            self.on_replied(outcome, client);
+        let text = String::from_utf8_lossy(whole[1..].trim_ascii_end());
+        let blocking = self.request(&self.expected[0]).filter(|it| it.blocking.is_some());
+        // No command follows a blocking one, so it can be sent again without changing the order.
+        if blocking.is_some()
+            && matches!(Outage::of(&text), Some(Outage::Unavailable | Outage::Leaving))
+            && client.session.waits_out_outages(node)
+        {
+            return Err(LaneFailure::Refused(None));
+        }
+        let is_in_doubt = blocking.is_some_and(|it| it.is_in_doubt() && !client.session.is_peer());
+        if heard && (is_in_doubt || client.session.closes_on(node, &text)) {
+            client.close_instead(node, &text);
+        } else if heard {
+            self.pass_on(&whole, true, client);
         }
         Ok(())
     }
@@ -234,11 +246,20 @@ impl Upstream {
         if forwarded.writes && gather.is_partial() {
             node.replica.replication.unknown.fetch_add(1, Relaxed);
         }
-        if forwarded.heard {
-            gather
-                .reply(forwarded.writes, &mut Reply::new(&mut client.out, client.session.protocol));
-            client.count_reply();
+        if !forwarded.heard || client.is_muted {
+            return;
         }
+        let start = client.out.position();
+        gather.reply(forwarded.writes, &mut Reply::new(&mut client.out, client.session.protocol));
+        if client.session.waits_out_outages(node) {
+            let mut reply = Vec::new();
+            client.out.copy_from(start, &mut reply);
+            if let Some(error) = reply.strip_prefix(b"-") {
+                client.out.truncate_to(start);
+                return client.reply_error(node, String::from_utf8_lossy(error).trim_end());
+            }
+        }
+        client.count_reply();
     }
 
     /// Appends a piece of a reply to the client's output. The last piece of a leader's reply is

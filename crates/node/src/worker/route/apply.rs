@@ -89,8 +89,18 @@ impl Worker {
         let follows_forwarded = session.restrictions.has(Restrictions::IN_FLIGHT);
         let last = session.freshness.as_ref().and_then(|it| Some((it.at?, it.reads_on_follower)));
         let stream_of = |target: &Target| (target.node, target.kind == Kind::FollowerRead);
+        let is_interrupted = session.blocking_call().is_some_and(|call| call.is_interrupted);
         Some(match route {
             Route::Local(_) => return None,
+            // The client's node may have been told that the command is blocked on this member.
+            Route::Forward(_) if is_interrupted && session.is_peer() => {
+                self.refuse_peer_commands(session, out)
+            }
+            Route::Forward(target)
+                if !follows_forwarded && session.is_overdue(target.node, self.now_ms()) =>
+            {
+                self.hold_back(session, out)
+            }
             // Commands in flight on another stream must be answered or returned first. After a
             // failover, a proxy's follower and its leader can briefly be the same node.
             Route::Forward(target)
@@ -108,7 +118,9 @@ impl Worker {
             // No reply may overtake those of forwarded commands.
             _ if follows_forwarded => Flow::Retry,
             Route::Split(parts) => self.router().send_parts(session, entry, parts),
-            Route::Redirect(text) => self.refuse_command(session, entry, &text, out),
+            Route::Redirect(text) => self
+                .withhold(session, &text, out)
+                .unwrap_or_else(|| self.refuse_command(session, entry, &text, out)),
             Route::Refuse(text) => self.refuse_or_abort(session, entry, &text, out),
             Route::AbortWatched => {
                 discard(session);
@@ -119,7 +131,7 @@ impl Worker {
     }
 
     /// Refuses a command, and marks an open transaction as failed. A refused EXEC ends its
-    /// transaction.
+    /// transaction. A consumer may wait or be disconnected instead.
     pub(in crate::worker) fn refuse_or_abort(
         &mut self,
         session: &mut Session,
@@ -127,6 +139,9 @@ impl Worker {
         text: &str,
         out: &mut ReplyBuf,
     ) -> Flow {
+        if let Some(flow) = self.withhold(session, text, out) {
+            return flow;
+        }
         if !entry.is_exec() {
             return self.refuse_command(session, entry, text, out);
         }
@@ -176,6 +191,7 @@ impl Router<'_> {
             writes: entry.spec.flags.has(Flags::WRITE),
             is_recorded: true,
             is_timeout_exempt: entry.spec.flags.has(Flags::BLOCKING),
+            blocking: None,
             queue: None,
             watched: false,
             is_follower_read: false,
@@ -233,6 +249,7 @@ pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Tar
             None => is_recorded(entry) || own.can_repeat_admin_write(entry),
         },
         is_timeout_exempt: entry.spec.flags.has(Flags::BLOCKING),
+        blocking: session.take_blocking_call(),
         selects: queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db),
         deselected: None,
         queue,

@@ -1,0 +1,149 @@
+//! Lets a forwarded pop outlive the leaderless primary on which it is blocked (ADR 62).
+//!
+//! The primary keeps telling the client's node up to which timestamp the pop is idle. If the stream
+//! fails, that node sends the pop again with the last such mark, and the next primary runs it only
+//! if the keys have not changed since (`worker::outage`).
+//!
+//! Invariant: each attempt can run on one member only, which its marks name. So a node that relays
+//! a pop never sends it a second time, and leaves that to the client's node.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::{FeatureLevel, Hlc, Lsn, RegionId};
+
+use super::super::EventLoop;
+use super::super::connection::Connection;
+use super::failure::Stage;
+use super::{ReplyKind, Upstream};
+use crate::node::Node;
+use crate::session::{ForwardedRequest, IdleMark};
+use crate::waiters::State;
+
+/// The payload of a Mark frame on a stream that is not recorded (docs/formats/forward.md).
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct IdleFrame {
+    /// The bytes of replies before that of the blocked pop, which identify it.
+    replied: u64,
+    member: u32,
+    until: u64,
+}
+
+/// The primary's side: the streams that are owed a mark, and the timestamp for it.
+#[derive(Default)]
+pub(in crate::event_loop) struct IdleMarks {
+    /// Their keys. Once they have a mark, also the record that a newer one should cover.
+    due: Vec<(usize, Option<Lsn>)>,
+    /// All records up to this one are complete. A record gets its timestamp before it serves a
+    /// blocked client, so the newest timestamp would not do.
+    complete: (Lsn, Hlc),
+    /// The next value of `complete`, once the log has that record.
+    pending: (Lsn, Hlc),
+}
+
+impl IdleMarks {
+    /// Schedules a mark, if the connection is a stream with a pop that is blocked in a term.
+    pub(in crate::event_loop) fn request(&mut self, key: usize, connection: &Connection) {
+        if is_idle_on_primary(connection) {
+            self.due.push((key, None));
+        }
+    }
+
+    /// Moves `complete` on as far as the log allows. Returns the last LSN.
+    pub(in crate::event_loop) fn advance(&mut self, node: &Node) -> Lsn {
+        let last = node.replica.keyspace.sequencer().last();
+        let appended = node.replica.log.appended();
+        if last.lsn <= appended {
+            self.pending = (last.lsn, last.hlc);
+        }
+        if self.pending.0 <= appended {
+            self.complete = std::mem::replace(&mut self.pending, (last.lsn, last.hlc));
+        }
+        last.lsn
+    }
+}
+
+fn is_idle_on_primary(connection: &Connection) -> bool {
+    let session = &connection.session;
+    let waiter = session.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref());
+    waiter.is_some_and(|waiter| waiter.term.is_some() && waiter.state() == State::Waiting)
+        && session.is_peer()
+}
+
+impl EventLoop {
+    /// Sends the marks that are due, after the turn's records have gone to the log.
+    pub(in crate::event_loop) fn send_idle_marks(&mut self) {
+        let (node, marks) = (&self.worker.node, &mut self.blocked.idle_marks);
+        let Some(regions) = node.replica.regions.as_ref().filter(|_| !marks.due.is_empty()) else {
+            return;
+        };
+        if !node.replica.feature_level.allows(FeatureLevel::V0_4) {
+            return marks.due.clear();
+        }
+        let before = marks.complete;
+        // In this order: a blocked command is claimed before the record that serves it is written.
+        let last = marks.advance(node);
+        let complete = marks.complete;
+        let mark = IdleMark { member: regions.map().own(), until: complete.1 };
+        marks.due.retain_mut(|(key, awaited)| {
+            let connection = self.connections.get_mut(*key);
+            let Some(connection) = connection.filter(|it| is_idle_on_primary(it)) else {
+                return false;
+            };
+            let is_first = awaited.is_none();
+            let is_covered = complete.0 >= *awaited.get_or_insert(last);
+            if is_first || is_covered || complete != before {
+                connection.send_idle_mark(mark);
+            }
+            !is_covered
+        });
+    }
+}
+
+impl Connection {
+    fn send_idle_mark(&mut self, IdleMark { member, until }: IdleMark) {
+        let frame = IdleFrame { replied: self.out.position(), member: member.0, until: until.0 };
+        self.socket
+            .mark(&postcard::to_extend(&frame, Vec::new()).expect("a vector takes any mark"));
+    }
+
+    /// Whether this is a stream whose blocking pops only the client's node may send again.
+    pub(super) fn relays_pops(&self, node: &Node) -> bool {
+        self.session.is_peer() && node.replica.feature_level.allows(FeatureLevel::V0_4)
+    }
+}
+
+impl Upstream {
+    /// The mark of the blocked pop, if all earlier commands are settled.
+    pub(super) fn idle_mark(&self) -> Option<IdleMark> {
+        let first = self.expected.front().filter(|_| self.answered.is_empty())?;
+        let lane = &self.lanes[first.lane];
+        let frame = lane.idle.filter(|frame| frame.replied == lane.replied)?;
+        matches!(&first.kind, ReplyKind::Reply(it) if it.is_blocking_pop() && it.heard)
+            .then_some(IdleMark { member: RegionId(frame.member), until: Hlc(frame.until) })
+    }
+
+    /// Acts on a mark that has arrived. It shows that the primary has settled any earlier doubt.
+    pub(super) fn on_idle_mark(&mut self, client: &mut Connection) {
+        let Some(mark) = self.idle_mark() else { return };
+        let first = &mut self.expected[0];
+        if let ReplyKind::Reply(ForwardedRequest { blocking: Some(call), .. }) = &mut first.kind {
+            call.doubt = None;
+        }
+        if client.session.is_peer() {
+            client.send_idle_mark(mark);
+        }
+    }
+}
+
+/// Makes a pop that was idle on a lost primary one that is sent again, with its `mark`.
+pub(super) fn resume_idle_pop(
+    (stage, forwarded, _): &mut (Stage, ForwardedRequest, Vec<u8>),
+    mark: IdleMark,
+    node: &Node,
+) {
+    if let (Stage::Sent, Some(call)) = (*stage, &mut forwarded.blocking) {
+        (*stage, call.doubt) = (Stage::NotRun, Some(mark));
+        node.replica.replication.resumed_pops.fetch_add(1, Relaxed);
+    }
+}

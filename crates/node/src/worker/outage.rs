@@ -1,0 +1,131 @@
+//! Holds a consumer's command back while this node would refuse it because of an outage, and checks
+//! a pop that was blocked on a lost primary. [`crate::session::Outage`] decides who waits.
+
+use trefoil_clock::Lsn;
+use trefoil_commands::RouteClass;
+use trefoil_replication::single_leader::Consistency;
+use trefoil_wire::resp::{Reply, ReplyBuf};
+
+use super::dispatch::Command;
+use super::waits::UNBLOCKED_BY_CLIENT;
+use super::{Flow, Worker};
+use crate::clients::Wait;
+use crate::session::{Outage, Restrictions, Session, Waiting};
+
+/// How often a command that is held back is routed again.
+const RETRY_MS: u64 = 50;
+
+const MAY_HAVE_POPPED: &str = "UNKNOWN the primary was lost while the command was blocked; it may \
+    or may not have taken an element";
+const TIMED_OUT: &str =
+    "MASTERDOWN no leader could confirm that the keys are empty; nothing was done";
+
+impl Worker {
+    /// Returns what happens to a command instead of getting `error`, or `None` if it gets the error.
+    #[cold]
+    pub(super) fn withhold(
+        &mut self,
+        session: &mut Session,
+        error: &str,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        if self.is_in_exec() || session.restrictions.has(Restrictions::IN_FLIGHT) {
+            return None;
+        }
+        let is_in_doubt = is_in_doubt(session) && !session.is_peer();
+        if !is_in_doubt && !session.waits_out_outages(&self.node) {
+            return None;
+        }
+        let is_exec = session.is_running(RouteClass::Exec);
+        let closes = match Outage::of(error) {
+            // Routing may have failed the open transaction already.
+            Some(Outage::Unavailable)
+                if session.queue().is_none_or(|queue| is_exec && !queue.is_broken()) =>
+            {
+                return Some(self.hold_back(session, out));
+            }
+            Some(Outage::Leaving) => session.blocking_call().is_some_and(|it| it.is_interrupted),
+            _ => session.closes_on(&self.node, error),
+        };
+        (closes || is_in_doubt).then(|| self.close_instead(session, error))
+    }
+
+    /// Lets the current command wait for the end of an outage, or of its own timeout.
+    pub(super) fn hold_back(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Flow {
+        let (now_ms, is_in_doubt) = (self.now_ms(), is_in_doubt(session));
+        let timeout_ms = session.blocking_call().map(|call| {
+            call.is_interrupted = true;
+            call.until_ms()
+        });
+        if !is_in_doubt && timeout_ms.is_some_and(|until_ms| now_ms >= until_ms) {
+            if session.consistency(&self.replica.settings) == Consistency::Linearizable {
+                // Nil would claim that the keys are empty.
+                return self.close_instead(session, TIMED_OUT);
+            }
+            Reply::new(out, session.protocol).null_array();
+            return Flow::Continue;
+        }
+        // A WAIT that was in progress starts again.
+        session.waiting = None;
+        let mut waiting = Waiting::new(now_ms + RETRY_MS, Lsn::ZERO, &self.node.counters.waiting);
+        waiting.is_held_back = true;
+        if timeout_ms.is_some() {
+            waiting = waiting.unblockable_through(&session.record);
+        }
+        session.waiting = Some(Box::new(waiting));
+        session.restrictions.set(Restrictions::WAITS);
+        Flow::Wait
+    }
+
+    /// Ends one pause of [`Worker::hold_back`]. Returns `None` if the command must be routed again.
+    pub(super) fn resume_held_back(
+        &mut self,
+        session: &mut Session,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        let how = session.record.end_waiting();
+        session.waiting = None;
+        session.restrictions.clear(Restrictions::WAITS);
+        match how {
+            Wait::None | Wait::Waits => None,
+            _ if is_in_doubt(session) => Some(self.close_instead(session, MAY_HAVE_POPPED)),
+            Wait::Refused => Some(self.refuse(session, UNBLOCKED_BY_CLIENT, out)),
+            Wait::TimedOut => {
+                Reply::new(out, session.protocol).null_array();
+                Some(Flow::Continue)
+            }
+        }
+    }
+
+    /// Lets a pop that was blocked on a lost primary run here only if that primary has not changed
+    /// its keys. This node's term began with all writes that earlier primaries had confirmed.
+    pub(super) fn settle_doubt(
+        &mut self,
+        session: &mut Session,
+        Command { entry, args }: Command<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        let mark = session.blocking_call()?.doubt?;
+        let is_idle = self.replica.regions.as_ref().is_some_and(|regions| {
+            let keys = entry.key_indexes(args).map(|at| args.get(at));
+            // The first attempt may still be blocked here, on a stream that seems to be alive.
+            session.term().is_some()
+                && mark.member != regions.map().own()
+                && regions.queue_changes.are_unchanged(&self.replica, mark.member, mark.until, keys)
+        });
+        if is_idle {
+            session.blocking_call()?.doubt = None;
+            return None;
+        }
+        Some(self.refuse_or_abort(session, entry, MAY_HAVE_POPPED, out))
+    }
+
+    fn close_instead(&self, session: &Session, error: &str) -> Flow {
+        session.on_closed_by_outage(&self.node, error);
+        Flow::Close
+    }
+}
+
+fn is_in_doubt(session: &mut Session) -> bool {
+    session.blocking_call().is_some_and(|call| call.doubt.is_some())
+}

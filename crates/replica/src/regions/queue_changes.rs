@@ -1,0 +1,96 @@
+//! Remembers when other members last changed the keys that clients can block on.
+//!
+//! A new primary uses this to decide whether its predecessor may have served a blocked pop
+//! (ADR 62). Invariant: a key that has changed is never reported as unchanged. The reverse can
+//! happen, because keys share slots and only this process's merges are remembered.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Mutex;
+
+use trefoil_clock::{Hlc, RegionId, VersionVector};
+use trefoil_store::Kind;
+use trefoil_store::record::Effect;
+use trefoil_store::txn::Foreign;
+
+use crate::replica::Replica;
+use crate::sync::lock;
+
+/// The table takes 256 KiB once it is used.
+const SLOTS: usize = 32 << 10;
+
+/// The newest merged change of each list, sorted set and stream, by the member that made it.
+#[derive(Default)]
+pub struct QueueChanges(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The role generation in which this node has merged all records after `unknown`.
+    role_generation: Option<u64>,
+    /// The records that have arrived in another way: by recovery, from a leader or as state.
+    unknown: VersionVector,
+    slots: Vec<Hlc>,
+}
+
+impl QueueChanges {
+    /// Must precede the merges of a role generation.
+    pub(crate) fn begin(&self, replica: &Replica) {
+        let current = Some(replica.replication.role_generation());
+        if lock(&self.0).role_generation != current {
+            self.forget(replica);
+        }
+    }
+
+    /// Treats all records that the node has by now as unknown.
+    pub(crate) fn forget(&self, replica: &Replica) {
+        let (current, clock) = (replica.replication.role_generation(), replica.keyspace.clock());
+        let mut state = lock(&self.0);
+        (state.role_generation, state.unknown) = (Some(current), clock);
+    }
+
+    /// Notes a record that is about to be merged.
+    pub(crate) fn on_record(&self, record: &Foreign<'_>) {
+        let (mut rest, member) = (record.effects, record.dot.origin.region());
+        while !rest.is_empty()
+            && let Ok(effect) = Effect::decode(&mut rest)
+        {
+            if let Some((_, key)) = effect.key().filter(|_| may_be_pop(&effect)) {
+                let mut state = lock(&self.0);
+                state.slots.resize(SLOTS, Hlc::default());
+                let slot = &mut state.slots[slot_of(member, key)];
+                *slot = record.dot.stamp.max(*slot);
+            }
+        }
+    }
+
+    /// Whether this node has no record in which `member` changed one of `keys` after `since`.
+    pub fn are_unchanged<'k>(
+        &self,
+        replica: &Replica,
+        member: RegionId,
+        since: Hlc,
+        mut keys: impl Iterator<Item = &'k [u8]>,
+    ) -> bool {
+        let role_generation = replica.replication.role_generation();
+        let state = lock(&self.0);
+        let mut unknown = state.unknown.ends().filter(|end| end.origin.region() == member);
+        state.role_generation == Some(role_generation)
+            && unknown.all(|end| end.stamp <= since)
+            && keys.all(|key| state.slots.get(slot_of(member, key)).is_none_or(|it| *it <= since))
+    }
+}
+
+fn may_be_pop(effect: &Effect<'_>) -> bool {
+    let is_queue = |kind| !matches!(kind, Kind::Hash | Kind::Set);
+    match effect {
+        Effect::Edit { edits, .. } => is_queue(edits.kind()),
+        Effect::PutCollection { content, .. } => is_queue(content.kind()),
+        Effect::Delete { .. } => true,
+        _ => false,
+    }
+}
+
+fn slot_of(member: RegionId, key: &[u8]) -> usize {
+    let mut hasher = DefaultHasher::new();
+    (member, key).hash(&mut hasher);
+    hasher.finish() as usize % SLOTS
+}
