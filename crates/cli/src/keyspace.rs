@@ -12,6 +12,7 @@ use crate::connection::{AskError, Connection};
 use crate::output::print;
 use crate::paint::{Look, Tone, usual};
 use crate::reply_json::{json, lines};
+use crate::status::{Survey, warn_about_cross_slot};
 use crate::target::{AskOptions, Target};
 
 /// The timeout of KEYSPACE ALTER, which waits until the change is in force.
@@ -131,12 +132,19 @@ fn alter(options: &AlterOptions) -> Result<String> {
     let policies = policies(&options.policies)?;
     let mut connection = target.connect()?;
     let before = info(&mut connection, target, name)?;
+    let n = policies.iter().find(|(policy, _)| policy.eq_ignore_ascii_case("n"));
+    if let Some(n) = n.and_then(|(_, value)| value.parse::<u64>().ok())
+        && let Ok(Survey { status, .. }) = Survey::of_cluster(target)
+        && n < status.group_count()
+    {
+        warn_about_cross_slot(&status);
+    }
     let mut words = vec!["KEYSPACE", "ALTER", name];
     words.extend(policies.iter().flat_map(|(policy, value)| [*policy, *value]));
     connection
         .ask_within(ALTER_TIMEOUT, &words)
         .map_err(|error: AskError| target.explain(error))?;
-    if policies.iter().any(|(policy, _)| policy.eq_ignore_ascii_case("n")) {
+    if n.is_some() {
         crate::member_table::follow(&mut connection, target)?;
     }
     // A follower applies a replicated policy at its next tick, after the leader has replied.

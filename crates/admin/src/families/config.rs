@@ -168,6 +168,7 @@ const RESETSTAT: Command<NodeHandler> = Command::new(
 fn resetstat(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     node.counters.reset();
+    node.cross_slot.reset();
     node.acl.log.reset_counts();
     for count in [&node.clients.evicted, &node.memory.defrag_hits, &node.memory.defrag_misses] {
         count.store(0, Relaxed);

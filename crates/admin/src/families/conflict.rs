@@ -12,7 +12,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::regions::check_handler;
 use trefoil_store::Kind;
 use trefoil_store::collection::Field;
-use trefoil_store::crdt::{Conflict, Write};
+use trefoil_store::crdt::{Conflict, DuplicatedKey, Write};
 use trefoil_store::txn::{Deadline, WrongType, set_handler};
 use trefoil_store::types::Registered;
 
@@ -293,7 +293,7 @@ pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
         return Vec::new();
     };
     let row = |conflict: &Conflict| {
-        let Conflict { table, key, name, kept, lost, .. } = conflict;
+        let (Conflict { table, key, kept, lost, .. }, name) = (conflict, conflict.public_name());
         let mut fields = Fields::default();
         fields.text("kind", conflict.kind());
         fields.number("db", node.replica.keyspace.db_of(*table).into());
@@ -304,6 +304,21 @@ pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
         fields
     };
     conflicts.newest().take(count).map(row).collect()
+}
+
+/// The keys that had a duplicate pop or lock grant recently, with long names cut.
+pub(super) fn duplicates(node: &Node, now_ms: u64) -> Vec<Fields> {
+    let Some(conflicts) = node.replica.keyspace.conflicts() else { return Vec::new() };
+    let row = |DuplicatedKey { table, key, count, last }: &DuplicatedKey| {
+        let mut fields = Fields::default();
+        fields.text("kind", last.kind.conflict_name());
+        fields.number("db", node.replica.keyspace.db_of(*table).into());
+        fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
+        fields.number("count", *count);
+        fields.number("age-ms", now_ms.saturating_sub(last.found_ms));
+        fields
+    };
+    conflicts.duplicates().recent(now_ms).map(row).collect()
 }
 
 const RESET: Command<NodeHandler> = Command::new(

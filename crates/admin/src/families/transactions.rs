@@ -111,6 +111,7 @@ fn watch(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let key = reader.keyspace().key(name);
         transaction.watch(&mut reader.key(db, &key), db, name);
     }
+    call.worker.note_keys("watch", call.args.skip(1).iter());
     call.session.record.watched.store(call.session.watched() as u32, Relaxed);
     call.reply().ok();
     Ok(Flow::Continue)

@@ -5,6 +5,8 @@ use std::fmt;
 use trefoil_replica::leaderless::Hint;
 use trefoil_replica::replication::Role;
 use trefoil_status::Peer;
+use trefoil_store::crdt::Duplicates;
+use trefoil_store::record::ClaimKind;
 
 use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};
 
@@ -49,12 +51,28 @@ pub(super) const METRICS: &[Metric] = &[
     .bytes(),
     counter(
         "trefoil_region_conflicts",
-        "Values that lost a conflict with a concurrent write.",
+        "Values that lost to a concurrent write, and duplicate pops and lock grants.",
         |seen, out| match seen.node.replica.keyspace.conflicts() {
             Some(conflicts) => out.put(conflicts.total()),
             None => Ok(()),
         },
     ),
+    counter(
+        "trefoil_region_duplicates",
+        "Elements that two replicas both popped, and locks that both granted.",
+        |seen, out| by_kind(seen, out, Duplicates::total),
+    )
+    .labels(&["kind"]),
+    gauge(
+        "trefoil_region_duplicate_keys",
+        "Keys that had such a duplicate in the last 10 minutes, up to 10 of each kind.",
+        |seen, out| {
+            by_kind(seen, out, |duplicates, kind| {
+                duplicates.recent(seen.now_ms).filter(|it| it.last.kind == kind).count() as u64
+            })
+        },
+    )
+    .labels(&["kind"]),
     counter(
         "trefoil_region_conflict_handler_failures",
         "Conflict handler runs that failed or exceeded a limit.",
@@ -72,6 +90,18 @@ pub(super) const METRICS: &[Metric] = &[
         },
     ),
 ];
+
+fn by_kind(
+    seen: &Seen<'_>,
+    out: &mut Samples<'_>,
+    number: impl Fn(&Duplicates, ClaimKind) -> u64,
+) -> fmt::Result {
+    let Some(conflicts) = seen.node.replica.keyspace.conflicts() else { return Ok(()) };
+    let put = |kind: ClaimKind| {
+        out.put_for(&[kind.conflict_name()], number(conflicts.duplicates(), kind))
+    };
+    ClaimKind::ALL.into_iter().try_for_each(put)
+}
 
 fn sum_hints(seen: &Seen<'_>, out: &mut Samples<'_>, number: fn(&Hint) -> u64) -> fmt::Result {
     let Some(regions) = &seen.node.replica.regions else { return Ok(()) };

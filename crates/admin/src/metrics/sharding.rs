@@ -1,4 +1,5 @@
-//! The node's shard and the rebalance in a sharded single-leader cluster.
+//! The node's shard and the rebalance in a sharded single-leader cluster, and the calls that stand
+//! in the way of sharding.
 
 use std::fmt;
 
@@ -6,7 +7,7 @@ use trefoil_clock::ShardId;
 use trefoil_cluster::sharding::plan;
 use trefoil_cluster::state::{Sharding, SlotSet};
 
-use super::metric::{Metric, Samples, Seen, gauge};
+use super::metric::{Metric, Samples, Seen, counter, gauge, seconds};
 
 pub(super) const METRICS: &[Metric] = &[
     gauge("trefoil_shard_id", "The number of this node's shard.", |seen, out| {
@@ -34,6 +35,19 @@ pub(super) const METRICS: &[Metric] = &[
             })
         },
     ),
+    counter(
+        "trefoil_cross_slot_calls",
+        "Commands, transactions and scripts that ran here, but that a partitioned cluster may refuse.",
+        |seen, out| out.put(seen.node.cross_slot.total(seen.now_ms).0),
+    ),
+    gauge(
+        "trefoil_cross_slot_last_call_age",
+        "Time since the last such call; absent if there was none.",
+        |seen, out| {
+            seen.node.cross_slot.total(seen.now_ms).1.map_or(Ok(()), |ms| out.put(seconds(ms)))
+        },
+    )
+    .seconds(),
 ];
 
 /// Reports nothing in an unsharded cluster.

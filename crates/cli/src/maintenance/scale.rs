@@ -12,7 +12,7 @@ use super::steps::{await_connection, checked, survivor};
 use super::{ScaleOptions, drain, notice, remove};
 use crate::progress::say;
 use crate::sharding::{remove_shards, request};
-use crate::status::Survey;
+use crate::status::{Survey, warn_about_cross_slot};
 use crate::target::Target;
 
 pub(super) fn run(options: &ScaleOptions) -> Result<()> {
@@ -26,6 +26,10 @@ pub(super) fn run(options: &ScaleOptions) -> Result<()> {
         check(&survey, goal, &plan)?;
         Ok((survey, entries, plan))
     })?;
+    let outgrows_n = survey.status.placement.as_ref().is_some_and(|it| goal.nodes > it.n);
+    if outgrows_n || plan.starts_rebalance {
+        warn_about_cross_slot(&survey.status);
+    }
     // An interrupted run towards another size may have left a node half removed.
     let is_leaving = |entry: &&Entry| {
         let drain = survey.report(&entry.id).and_then(|it| it.drain.as_deref());

@@ -19,6 +19,7 @@ use crate::connection::Connection;
 use crate::output::print;
 use crate::paint::{Look, usual};
 use crate::progress::{Progress, say};
+use crate::status::{Survey, warn_about_cross_slot};
 use crate::target::Target;
 use crate::view::{View, view};
 use watch::Watch;
@@ -63,6 +64,9 @@ pub(crate) struct AddOptions {
     /// shard, or 3]
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=64))]
     nodes: Option<u8>,
+    /// Only show the calls that the nodes have run and that a sharded cluster would refuse.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -179,8 +183,27 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// Prints the calls that stand in the way of sharding. Returns whether it has printed a warning.
+fn warn(target: &Target) -> bool {
+    match Survey::of_cluster(target) {
+        Ok(survey) => warn_about_cross_slot(&survey.status),
+        Err(error) => {
+            say(&format!("Warning: cannot tell whether calls use several slots: {error:#}"));
+            true
+        }
+    }
+}
+
 fn add_shard(options: &AddOptions) -> Result<()> {
     let mut cluster = Cluster::connect(&options.target)?;
+    let has_warned = warn(&options.target);
+    if options.dry_run {
+        if !has_warned {
+            say("No node that answered has counted a call with keys in different slots.");
+        }
+        say("Nothing was changed.");
+        return Ok(());
+    }
     let was_sharded = cluster.view.slot_map().is_some();
     let size = options.nodes.map(|nodes| nodes.to_string());
     let words: Vec<&str> = ["ADD-SHARD"].into_iter().chain(size.as_deref()).collect();
@@ -289,6 +312,7 @@ fn rebalance(options: &RebalanceOptions) -> Result<()> {
         return print_shards(&map);
     }
     print_plan(&map)?;
+    warn(&options.target);
     if options.dry_run {
         let refusal = match cluster.change(&["REBALANCE", "CHECK"]).map_err(|it| it.to_string()) {
             Err(text) if text.contains("would not fit") => Some(text),

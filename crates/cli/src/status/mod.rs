@@ -17,6 +17,7 @@ use trefoil_status::cluster::{Health, Status};
 
 use crate::output::{Reader, print};
 use crate::paint::{Look, Tone};
+use crate::progress::say;
 use crate::target::Target;
 use gather::{Scope, gather};
 pub(crate) use gather::{all_answers, all_nodes, named_nodes, nodes, report};
@@ -105,8 +106,22 @@ fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
         true => format!("{}\n", serde_json::to_string_pretty(&status)?),
         false => page::page(&status, look),
     };
-    // A wait for more nodes or for a rebalance can time out on a healthy cluster.
-    Ok((if is_done { status.health } else { status.health.max(Health::Degraded) }, text))
+    let health = match (options.wait, is_done) {
+        (false, _) => status.health,
+        (true, true) => Health::Healthy,
+        // A wait for more nodes or for a rebalance can time out on a healthy cluster.
+        (true, false) => status.health.max(Health::Degraded),
+    };
+    Ok((health, text))
+}
+
+/// Prints the calls that partitioning the cluster would break. Returns whether there are any.
+pub(crate) fn warn_about_cross_slot(status: &Status) -> bool {
+    let Some(cross_slot) = &status.cross_slot else { return false };
+    for (at, line) in cross_slot.lines().iter().enumerate() {
+        say(&format!("{}{line}", if at == 0 { "Warning: " } else { "  " }));
+    }
+    true
 }
 
 /// Prepares a page to overwrite the previous one on a terminal, or to follow it in a pipe.

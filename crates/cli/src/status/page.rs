@@ -48,11 +48,10 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     section(
         "CONFLICTS",
         conflicts.map(|total| {
-            line(format!(
-                "values that lost to a concurrent write: {total}; CONFLICT LOG lists them"
-            ))
+            line(format!("conflicts between concurrent writes: {total}; CONFLICT LOG lists them"))
         }),
     );
+    section("CROSS-SLOT CALLS", cross_slot(status, look));
     section("CHANGES SLOTS", tables::changes_slots(status, look));
     section("FAULT TOLERANCE", tables::tolerance(status, look));
     section("FAILOVERS", tables::failovers(status, look));
@@ -84,6 +83,7 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
         format!("KEYSPACES IN SHARD {}", number(local)),
         Some(keyspaces(local, &status.names, look)),
     );
+    section("CROSS-SLOT CALLS".into(), cross_slot(status, look));
     section("CHANGES SLOTS".into(), tables::changes_slots(status, look));
     section("FAULT TOLERANCE".into(), tables::tolerance(status, look));
     section("FAILOVERS".into(), tables::failovers(status, look));
@@ -100,6 +100,11 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
     section("BACKUPS".into(), Some(status.shard_groups.iter().filter_map(backup).collect()));
     let title = format!("CURRENT GUARANTEES OF SHARD {}", number(local));
     section(title, local.promise.as_ref().map(|it| said(it, &status.names)));
+}
+
+fn cross_slot(status: &Status, look: Look) -> Option<String> {
+    let lines = status.cross_slot.as_ref()?.lines();
+    Some(lines.iter().map(|line| look.paint(Tone::Usual, line) + "\n").collect())
 }
 
 fn heading(look: Look, title: &str, text: &mut String) {

@@ -58,7 +58,9 @@ fn obstacle(survey: &Survey, nodes: usize) -> Option<String> {
     if status.nodes.len() < nodes {
         return Some(format!("the cluster has {} of {nodes} nodes", status.nodes.len()));
     }
-    if let Some(alert) = status.alerts.iter().find(|alert| alert.health != Health::Healthy) {
+    // Waiting would not change what the clients do.
+    let mut alerts = status.alerts.iter().filter(|alert| !alert.is_about_clients());
+    if let Some(alert) = alerts.find(|alert| alert.health != Health::Healthy) {
         return Some(alert.text.clone());
     }
     if let Some(map) = status.sharding.as_ref().filter(|map| map.rebalance.running) {

@@ -79,11 +79,22 @@ impl Nodes {
         self.nodes[node].dir.with_extension("faults")
     }
 
-    /// Fails with the output of `trefoil status` unless that is HEALTHY.
+    /// Fails with the output of `trefoil status` unless that is HEALTHY. Duplicate pops and lock
+    /// grants do not count: the workloads race on purpose, and the checkers judge the results.
     pub(super) fn check_status(&self, node: usize) -> Result<()> {
         let port = self.client_port(node).to_string();
-        let output = Command::new(&self.binary).args(["status", "--port", &port]).output()?;
-        if !output.status.success() {
+        let status = |more: &[&str]| {
+            Command::new(&self.binary).args(["status", "--port", &port]).args(more).output()
+        };
+        let json: serde_json::Value =
+            serde_json::from_slice(&status(&["--json"])?.stdout).unwrap_or_default();
+        let is_harmless = |alert: &serde_json::Value| {
+            let is_duplicate =
+                alert["kind"].as_str().is_some_and(|it| it.starts_with("duplicate-"));
+            alert["health"] == "healthy" || is_duplicate
+        };
+        if !json["alerts"].as_array().is_some_and(|alerts| alerts.iter().all(is_harmless)) {
+            let output = status(&[])?;
             bail!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
         }
         Ok(())

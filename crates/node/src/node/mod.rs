@@ -2,6 +2,7 @@
 
 mod broadcast;
 mod census;
+mod cross_slot;
 mod gossip;
 mod host;
 mod memory;
@@ -35,6 +36,7 @@ use crate::tracking::Tracking;
 use crate::waiters::{State, Waiters};
 
 pub use broadcast::Relay;
+pub use cross_slot::{CrossSlotCalls, CrossSlotSample};
 pub use memory::{Allocator, AllocatorStats, MemoryState};
 pub use proxy::{Proxy, ProxyView};
 pub use slot_errors::SlotErrors;
@@ -80,6 +82,8 @@ pub struct Node {
     pub editors: crate::editors::EditorCounts,
     /// The errors of the changes slots that this node appends for.
     pub slot_errors: SlotErrors,
+    /// The calls that a partitioned cluster may refuse.
+    pub cross_slot: CrossSlotCalls,
     /// The background runner of long commands.
     pub long_calls: LongCalls,
     /// The script cache and the running scripts.
@@ -155,6 +159,7 @@ impl Node {
             tracking: Arc::default(),
             editors: crate::editors::EditorCounts::default(),
             slot_errors: SlotErrors::default(),
+            cross_slot: CrossSlotCalls::new(workers),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
             memory: MemoryState::default(),

@@ -197,6 +197,10 @@ impl Transaction {
         self.queue.take()
     }
 
+    pub(crate) fn watched_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.watched.iter().map(|watched| &*watched.key)
+    }
+
     /// Appends the stripes of the watched keys.
     pub(crate) fn watched_stripes(&self, keyspace: &Keyspace, stripes: &mut Vec<StripeId>) {
         for watched in &self.watched {

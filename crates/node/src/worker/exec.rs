@@ -109,6 +109,10 @@ impl Worker {
         let mut transaction = session.transaction.take().expect("it has a queue");
         session.reset_transaction();
         let queue = transaction.take_queue().expect("it has a queue");
+        let keys = queue.calls().flat_map(|QueuedCall { entry, args, .. }| {
+            entry.key_indexes(args).map(move |at| args.get(at))
+        });
+        self.note_keys("multi", transaction.watched_keys().chain(keys));
         let is_lost = transaction.has_lost_watch(self.replica.replication.role_generation());
         let (db, mut flow) = (session.db, Flow::Continue);
         self.transact_nested(permit, db, Scope { session, out }, |worker, txn, scope| {

@@ -130,7 +130,8 @@ impl Regions {
         let Some(conflicts) = replica.keyspace.conflicts() else { return Vec::new() };
         let new = conflicts.total().saturating_sub(before) as usize;
         let message = |conflict: &Conflict| {
-            let Conflict { table, key, name, kept, lost, .. } = conflict;
+            let (Conflict { table, key, kept, lost, .. }, name) =
+                (conflict, conflict.public_name());
             let [kept, lost] = [kept, lost].map(|write| self.map().name(write.dot.origin.region()));
             let head = format!("kept={kept} lost={lost} db={} ", replica.keyspace.db_of(*table));
             let kind = conflict.duplicate.map(|_| format!("kind={} ", conflict.kind()));

@@ -28,9 +28,10 @@ pub(super) struct Outage {
 
 pub(super) type Outages = BTreeMap<Host, Outage>;
 
-/// The alerts that `trefoil status` would show on a node.
+/// The alerts that `trefoil status` would show on a node, without those about jobs that ran twice.
+/// Such an alert admits no outage, and outlasts the fault that allowed it.
 pub(crate) fn alerts(world: &World, asked: Host) -> Vec<Alert> {
-    status(world, asked).alerts
+    status(world, asked).alerts.into_iter().filter(|alert| !alert.is_about_clients()).collect()
 }
 
 /// The result of `trefoil status` on a node.

@@ -51,6 +51,8 @@ pub(super) enum Kind {
     ChangesSlotAtRisk,
     ChangesSlotLost,
     Scrub,
+    DuplicatePop,
+    DuplicateLock,
 }
 
 /// Something that the operator should know.
@@ -64,6 +66,14 @@ pub struct Alert {
     pub advice: String,
     /// The command to run first. It changes nothing.
     pub command: String,
+}
+
+impl Alert {
+    /// Whether it is about how clients use the cluster, so that it says nothing about its nodes.
+    #[must_use]
+    pub fn is_about_clients(&self) -> bool {
+        matches!(self.kind, Kind::DuplicatePop | Kind::DuplicateLock)
+    }
 }
 
 /// Collects alerts.
@@ -144,6 +154,7 @@ fn command(kind: Kind, address: &str) -> String {
         Kind::Clock => redis_cli("REPLICATION CLOCK"),
         Kind::OpenNode => redis_cli("ACL GETUSER default"),
         Kind::Scrub => redis_cli("REPLICATION SCRUB STATUS"),
+        Kind::DuplicatePop | Kind::DuplicateLock => redis_cli("CONFLICT LOG"),
         Kind::Hints => redis_cli("HINTS"),
         Kind::Backup => redis_cli("INFO persistence"),
     }

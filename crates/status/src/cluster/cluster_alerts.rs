@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Status;
 use super::alerts::{Alert, Found, Health, Kind};
 use super::changes_slots::about_changes_slots;
+use super::duplicates::about_duplicates;
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
 use super::naming::explain_generated;
@@ -54,6 +55,7 @@ pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> 
     open_nodes(answers, &mut found);
     about_parameters(status, answers, &mut found);
     found.alerts.iter_mut().for_each(|alert| explain_generated(&mut alert.text, &status.nodes));
+    about_duplicates(&status.mode, answers, &mut found);
     found.alerts.sort_by_key(|alert| std::cmp::Reverse(alert.health));
     found.alerts
 }

@@ -4,19 +4,21 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
+use super::duplicates::duplicated_keys;
 use super::topology::Topology;
 use crate::answer::{Answer, local_group};
-use crate::report::{Conflict, Failover, Receipt};
+use crate::report::{Conflict, DuplicatedKey, Failover, Receipt};
 
 /// The most conflicts that are listed.
 const CONFLICTS_MAX: usize = 20;
 
-/// Values that lost to a concurrent write.
+/// Values that lost to a concurrent write, and duplicate pops and lock grants.
 #[derive(Debug, Serialize)]
 pub struct Conflicts {
     /// The highest count of any node, because several nodes record the same conflict.
     pub total: u64,
     recent: Vec<Conflict>,
+    duplicates: Vec<DuplicatedKey>,
 }
 
 /// Each group's history as its leader has it. Any node that saw a failover may know its time.
@@ -78,9 +80,10 @@ pub(super) fn receipts(
 
 pub(super) fn conflicts(answers: &[&Answer]) -> Conflicts {
     let mut recent: Vec<_> = answers.iter().flat_map(|it| it.report.conflicts.clone()).collect();
+    recent.iter_mut().filter(|it| it.kind.is_empty()).for_each(|it| it.kind = "value".into());
     recent.sort_by(|a, b| b.cmp(a));
     recent.dedup();
     recent.truncate(CONFLICTS_MAX);
     let total = answers.iter().map(|answer| answer.report.process.region_conflicts).max();
-    Conflicts { total: total.unwrap_or(0), recent }
+    Conflicts { total: total.unwrap_or(0), recent, duplicates: duplicated_keys(answers) }
 }

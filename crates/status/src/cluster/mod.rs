@@ -8,7 +8,9 @@ mod backup;
 mod changes_slots;
 mod clock;
 mod cluster_alerts;
+mod cross_slot;
 mod discovery;
+mod duplicates;
 mod group;
 mod group_alerts;
 mod history;
@@ -32,6 +34,7 @@ use crate::report::{ChangesSlot, Failover, MemberTable, OtherGroup, Receipt, Slo
 pub use alerts::{Alert, Health};
 use changes_slots::changes_slots;
 use cluster_alerts::alerts;
+pub use cross_slot::CrossSlot;
 pub use discovery::NodeFilter;
 use group::GroupSummary;
 pub use group::{Group, Keyspace, Member};
@@ -68,6 +71,7 @@ pub struct Status {
     pub failovers: Vec<Failover>,
     pub receipts: Vec<Receipt>,
     pub conflicts: Option<Conflicts>,
+    pub cross_slot: Option<CrossSlot>,
     pub hints: Vec<Hints>,
     /// The slots of the changes feed, ordered by name.
     pub changes_slots: Vec<ChangesSlot>,
@@ -140,6 +144,7 @@ impl Status {
             receipts: receipts(&topology, &answers, &failovers),
             failovers,
             conflicts: (!local_name.is_empty()).then(|| conflicts(&answers)),
+            cross_slot: None,
             hints: hints(&topology, &answers),
             changes_slots: changes_slots(&groups, &answers),
             placement: source.and_then(|source| placement(&topology, source)),
@@ -156,6 +161,7 @@ impl Status {
         };
         let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);
         status.summary = status.headline(&quorums);
+        status.cross_slot = CrossSlot::of(&status, &answers);
         // The size of a local quorum depends on the node that is asked.
         let is_global = status.mode == "leaderless" && !status.has_local_quorums;
         let promise = status.local.promise.as_ref().filter(|it| is_global && it.w > 0);

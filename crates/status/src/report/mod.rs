@@ -70,6 +70,9 @@ pub struct Report {
     pub(crate) failovers: Vec<Failover>,
     pub(crate) receipts: Vec<Receipt>,
     pub(crate) conflicts: Vec<Conflict>,
+    /// Releases before 0.4.0 report neither of these.
+    pub(crate) duplicates: Vec<DuplicatedKey>,
+    pub(crate) cross_slot: Vec<CrossSlotSample>,
     pub(crate) upgrade_waits_for: Vec<Holdout>,
     pub(crate) groups: Vec<OtherGroup>,
     pub(crate) placement: Option<ShardReplicas>,
@@ -258,7 +261,7 @@ pub struct Receipt {
     pub(crate) dropped_at_ms: Option<u64>,
 }
 
-/// A value that lost to a concurrent write. The fields are in sort order.
+/// An entry of the conflict log. The fields are in sort order.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct Conflict {
@@ -272,6 +275,31 @@ pub(crate) struct Conflict {
     key: String,
     #[serde(rename(deserialize = "name"))]
     field: String,
+    /// Empty before release 0.4.0, which has only the kind `value`.
+    pub(crate) kind: String,
+}
+
+/// A key of which two replicas have recently popped the same element, or granted the same lock.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct DuplicatedKey {
+    pub(crate) kind: String,
+    pub(crate) db: u64,
+    pub(crate) key: String,
+    pub(crate) count: u64,
+    /// The time since the last duplicate was found.
+    pub(crate) age_ms: u64,
+}
+
+/// The calls of one command whose keys were in different slots, with the keys of a recent one.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct CrossSlotSample {
+    pub(crate) command: String,
+    pub(crate) calls: u64,
+    /// The time since the last call.
+    pub(crate) age_ms: u64,
+    pub(crate) keys: Vec<String>,
 }
 
 /// A member that keeps the feature level from rising.

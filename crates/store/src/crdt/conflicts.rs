@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::codec::{writes_of_bytes, writes_to_bytes};
 use super::{Place, Write};
 use crate::record::codec::Table;
-use crate::record::{DecodeError, Note};
+use crate::record::{ClaimKind, DecodeError, Note};
 pub use duplicates::{Duplicate, DuplicatedKey, Duplicates};
 
 /// The size of a conflict, excluding its names and values.
@@ -114,6 +114,13 @@ impl Conflict {
         self.duplicate.map_or("value", |it| it.kind.conflict_name())
     }
 
+    /// Its name for those who may see keys but no values. A popped element is a value.
+    #[must_use]
+    pub fn public_name(&self) -> &[u8] {
+        let is_pop = self.duplicate.is_some_and(|it| it.kind == ClaimKind::Pop);
+        if is_pop { b"" } else { &self.name }
+    }
+
     /// The bytes that it counts for in the log.
     pub(crate) fn size(&self) -> usize {
         let Conflict { key, name, kept, lost, .. } = self;
@@ -165,7 +172,7 @@ mod tests {
     use trefoil_clock::Dot;
 
     use super::*;
-    use crate::record::{ClaimKind, Effect};
+    use crate::record::Effect;
 
     fn conflict(byte: u8, len: usize) -> Conflict {
         let write = |byte, len| Write::new(Dot::STABLE, vec![byte; len].into());

@@ -103,7 +103,8 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("mem_log_buffer", log.bytes());
     lines.field("mem_aof_buffer", log.bytes());
     lines.field("mem_apply_queue", applier.bytes());
-    lines.field("mem_conflict_log", keyspace.conflicts().map_or(0, |log| log.memory()));
+    let conflict_log = keyspace.conflicts().map_or(0, |log| log.memory());
+    lines.field("mem_conflict_log", conflict_log + keyspace.claims_memory());
     lines.field("mem_document_cache", keyspace.caches().memory());
     lines.field("mem_allocator", memory.allocator.get().map_or("libc", |it| it.name()));
     let stats @ AllocatorStats { allocated, active, resident } = memory.allocator_stats();

@@ -11,6 +11,7 @@ use trefoil_replica::good_followers;
 use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
 use trefoil_status::{NodeStatus, Peer, Positions};
+use trefoil_store::record::ClaimKind;
 
 use super::redis_links;
 use super::sections::InfoContext;
@@ -209,6 +210,10 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("region_unsettled_keys", node.replica.keyspace.unsettled());
     let conflicts = node.replica.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
     lines.field("region_conflicts", conflicts);
+    let duplicates =
+        |kind| node.replica.keyspace.conflicts().map_or(0, |it| it.duplicates().total(kind));
+    lines.field("region_duplicate_pops", duplicates(ClaimKind::Pop));
+    lines.field("region_duplicate_locks", duplicates(ClaimKind::Lock));
     lines.field("region_conflict_handler_failures", trefoil_replica::regions::handler_failures());
 }
 

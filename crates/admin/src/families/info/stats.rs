@@ -36,6 +36,9 @@ pub(super) fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("exclusive_script_runs", seen.node.scripting.exclusive_runs.load(Relaxed));
     lines.field("slow_script_restarts", seen.node.scripting.slow_restarts.load(Relaxed));
     lines.field("script_lock_conflicts", seen.node.scripting.conflict_restarts.load(Relaxed));
+    let (cross_slot_calls, age_ms) = seen.node.cross_slot.total(seen.now_ms);
+    lines.field("cross_slot_calls", cross_slot_calls);
+    lines.field("cross_slot_last_ms_ago", age_ms.map_or(-1, |ms| ms as i64));
     lines.field("tracking_total_keys", seen.node.tracking.table.keys());
     lines.field("tracking_total_items", seen.node.tracking.table.items());
     lines.field("tracking_total_prefixes", seen.node.tracking.prefixes());

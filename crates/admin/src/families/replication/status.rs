@@ -14,7 +14,7 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_commands::{Command, Spec};
 use trefoil_config::Uniformity;
 use trefoil_log::list_diverged;
-use trefoil_node::node::Node;
+use trefoil_node::node::{CrossSlotSample, Node};
 use trefoil_node::worker::{Flow, NodeHandler};
 use trefoil_replica::change_slots::SlotStatus;
 use trefoil_replica::diverged;
@@ -100,6 +100,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
         node.replica.change_slot_statuses().iter().map(changes_slot).collect(),
     );
     fields.maps("parameters", parameters(node));
+    fields.maps("cross-slot", cross_slot(node, now_ms));
     let holdouts = node.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
     fields.maps("upgrade-waits-for", holdouts.iter().map(holdout).collect());
     if let Some(regions) = &node.replica.regions {
@@ -110,6 +111,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
         fields.map("placement", placement(regions));
         fields.maps("hints", hints::rows(node));
         fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
+        fields.maps("duplicates", conflict::duplicates(node, now_ms));
     }
     if let Some(disk) = is_persistent.then(|| diverged::disk(&node.replica.settings).ok()).flatten()
     {
@@ -149,6 +151,20 @@ fn parameters(node: &Node) -> Vec<Fields> {
         fields
     })
     .collect()
+}
+
+/// The cross-slot calls of each command that has had any.
+fn cross_slot(node: &Node, now_ms: u64) -> Vec<Fields> {
+    let row = |sample: &CrossSlotSample| {
+        let mut fields = Fields::default();
+        fields.text("command", sample.command);
+        fields.number("calls", sample.calls);
+        fields.number("age-ms", now_ms.saturating_sub(sample.last_ms));
+        let keys = sample.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned());
+        fields.list("keys", keys.collect());
+        fields
+    };
+    node.cross_slot.samples().iter().map(row).collect()
 }
 
 fn problem(problem: &Problem) -> Fields {

@@ -100,6 +100,7 @@ impl Worker {
             Ok(permit) => permit,
             Err(denial) => return Ok(self.deny(entry, session, denial, out)),
         };
+        self.note_keys("once", entry.key_indexes(args).map(|at| args.get(at)));
         let scope = Scope { session, out };
         let result = self.transact_nested(permit, db, scope, |worker, txn, scope| {
             let admitted = worker.admit_once();

@@ -57,6 +57,8 @@ pub(super) struct ScriptHost<'h, 't> {
     started: Lap,
     next_check: Duration,
     published_bytes: u64,
+    /// Set, with sample keys, once it is known that a partitioned cluster may refuse the script.
+    stray_keys: Option<Vec<Vec<u8>>>,
 }
 
 impl<'h, 't> ScriptHost<'h, 't> {
@@ -77,6 +79,10 @@ impl<'h, 't> ScriptHost<'h, 't> {
             started: worker.stats.last_lap(),
             next_check: SLOW_AFTER,
             published_bytes: 0,
+            stray_keys: match script.has_flag(ScriptFlags::NO_CLUSTER) {
+                true => Some(Vec::new()),
+                false => worker.find_stray_declared(script.keys()),
+            },
             worker,
             session,
             script,
@@ -96,6 +102,9 @@ impl<'h, 't> ScriptHost<'h, 't> {
         }
         if self.restart.is_some() {
             self.worker.executor.discard_script_messages(self.txn);
+        } else if let Some(keys) = &self.stray_keys {
+            let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
+            self.worker.count_cross_slot(self.script.entry.spec.name, &keys);
         }
         self.restart
     }
@@ -297,6 +306,9 @@ impl Host for ScriptHost<'_, '_> {
                 self.check_killed()?;
             }
             self.has_written = true;
+        }
+        if self.stray_keys.is_none() {
+            self.stray_keys = self.worker.find_stray_keys(self.script.keys().next(), entry, args);
         }
         self.session.protocol = reply.protocol;
         let (start, begun) = (reply.buf.position(), self.worker.stats.last_lap());

@@ -24,6 +24,8 @@ use crate::txn::{Mode, Txn};
 pub(in crate::txn) const RECORD_CLAIMS_MAX: u16 = 1_000;
 const KEY_BYTES_MAX: usize = 1 << 10;
 const LABEL_BYTES_MAX: usize = 64;
+/// A lock holds the name of its owner. A longer value is a cache entry, which may be filled twice.
+const OWNER_BYTES_MAX: usize = 256;
 
 /// A claim that has no record yet.
 pub(in crate::txn) struct LocalClaim {
@@ -93,8 +95,8 @@ impl Txn<'_> {
     }
 
     fn claim_lock(&mut self, key: &Key<'_>, field: &[u8], value: &[u8]) {
-        // Rate limiters create their counters this way, and the increments merge without loss.
-        if value != b"0" {
+        // Rate limiters create their counters with 0, and the increments merge without loss.
+        if value != b"0" && value.len() <= OWNER_BYTES_MAX {
             self.claim(LocalClaim::new(self, key, ClaimKind::Lock, field, field));
         }
     }

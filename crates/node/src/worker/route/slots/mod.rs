@@ -4,6 +4,7 @@
 //! Invariant: a command runs under the table that admitted it. A freeze takes the exclusive gate,
 //! and the worker reloads its table whenever it has been outside the gate.
 
+mod cross_slot;
 mod keys;
 mod scatter;
 mod transaction;

@@ -1,0 +1,100 @@
+//! The calls that a partitioned cluster may refuse, from all nodes. They are information for an
+//! operator who wants to grow the cluster, and never affect its health.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::Status;
+use crate::answer::Answer;
+use crate::report::CrossSlotSample;
+use crate::text::span;
+
+/// The most commands that are listed.
+const SAMPLES_MAX: usize = 5;
+
+/// The calls that have run with keys in different slots, since each node started.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct CrossSlot {
+    calls: u64,
+    /// The time since the last call.
+    age_ms: u64,
+    /// The cluster has several shards, or more nodes than `n`.
+    partitioned: bool,
+    /// The most recent command first.
+    samples: Vec<CrossSlotSample>,
+    text: String,
+    advice: String,
+}
+
+impl CrossSlot {
+    /// `None` if no node has counted a call.
+    pub(super) fn of(status: &Status, answers: &[&Answer]) -> Option<CrossSlot> {
+        let mut merged = BTreeMap::<&str, CrossSlotSample>::new();
+        for row in answers.iter().flat_map(|answer| &answer.report.cross_slot) {
+            let all = merged.entry(&row.command).or_default();
+            let calls = all.calls.saturating_add(row.calls);
+            if all.calls == 0 || row.age_ms < all.age_ms {
+                all.clone_from(row);
+            }
+            all.calls = calls;
+        }
+        let mut samples = Vec::from_iter(merged.into_values());
+        samples.sort_by_key(|sample| sample.age_ms);
+        let age_ms = samples.first()?.age_ms;
+        let calls = samples.iter().map(|sample| sample.calls).fold(0, u64::saturating_add);
+        samples.truncate(SAMPLES_MAX);
+
+        let is_leaderless = status.mode == "leaderless";
+        let partitioned = status.sharding.is_some() || status.has_more_members_than_n();
+        let outlook = match (is_leaderless, partitioned) {
+            (true, false) => {
+                "with more nodes than n, such calls would fail with CROSSSLOT or have several winners"
+            }
+            (true, true) => {
+                "the cluster has more nodes than n, so such calls fail with CROSSSLOT or have \
+                 several winners"
+            }
+            (false, false) => "with a second shard, such calls would fail",
+            (false, true) => "the cluster is sharded, so such calls fail, or will once slots move",
+        };
+        let (count, age) = (call_count(calls), span(age_ms));
+        let text = format!("{count} had keys in different slots, the last {age} ago; {outlook}");
+        let other = match is_leaderless {
+            true => ", or store every key on every node (n all, or at most n nodes)",
+            false => "",
+        };
+        let advice =
+            format!("give their keys a common {{tag}}{other}; see docs/applications.md#hash-tags");
+        Some(CrossSlot { calls, age_ms, partitioned, samples, text, advice })
+    }
+
+    /// The finding, one line for each sample, and the remedy.
+    #[must_use]
+    pub fn lines(&self) -> Vec<String> {
+        let sample = |CrossSlotSample { command, calls, age_ms, keys }: &CrossSlotSample| {
+            let keys: String = keys.iter().map(|key| format!(" {key:?}")).collect();
+            let (command, calls, age) = (command.to_uppercase(), call_count(*calls), span(*age_ms));
+            format!("  {command}{keys}: {calls}, the last {age} ago")
+        };
+        let samples = self.samples.iter().map(sample);
+        [self.text.clone()].into_iter().chain(samples).chain([self.advice.clone()]).collect()
+    }
+}
+
+impl Status {
+    fn has_more_members_than_n(&self) -> bool {
+        self.placement.as_ref().is_some_and(|placement| self.group_count() > placement.n)
+    }
+
+    /// The number of shards, regions or leaderless nodes.
+    #[must_use]
+    pub fn group_count(&self) -> u64 {
+        self.groups.len() as u64
+    }
+}
+
+fn call_count(calls: u64) -> String {
+    if calls == 1 { "1 call".into() } else { format!("{calls} calls") }
+}

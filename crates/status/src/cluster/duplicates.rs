@@ -1,0 +1,73 @@
+//! The alerts about jobs that were popped twice and locks that were granted twice.
+
+use std::collections::BTreeMap;
+
+use super::alerts::{Found, Health, Kind};
+use crate::answer::Answer;
+use crate::report::DuplicatedKey;
+use crate::text::span;
+
+/// The most keys that an alert names, and the most characters of each.
+const NAMED_MAX: usize = 5;
+const KEY_CHARS_MAX: usize = 100;
+
+/// The keys that any node reports, the most recent first. Several nodes find the same duplicate,
+/// so each key has the highest count.
+pub(super) fn duplicated_keys(answers: &[&Answer]) -> Vec<DuplicatedKey> {
+    let mut merged = BTreeMap::new();
+    for row in answers.iter().flat_map(|answer| &answer.report.duplicates) {
+        let all = merged.entry((&row.kind, row.db, &row.key)).or_insert_with(|| row.clone());
+        (all.count, all.age_ms) = (all.count.max(row.count), all.age_ms.min(row.age_ms));
+    }
+    let mut keys = Vec::from_iter(merged.into_values());
+    keys.sort_by_key(|key| key.age_ms);
+    keys
+}
+
+pub(super) fn about_duplicates(mode: &str, answers: &[&Answer], found: &mut Found) {
+    let kinds = [
+        (
+            Kind::DuplicatePop,
+            "duplicate-pop",
+            "popped the same elements, so jobs may have run twice",
+        ),
+        (Kind::DuplicateLock, "duplicate-lock", "granted the same locks"),
+    ];
+    let (replicas, advice) = match mode {
+        "leaderless" => (
+            "nodes",
+            "use majority quorums (r and w quorum, sloppy no), and give the keys of one command a \
+             common {tag}; see docs/applications.md",
+        ),
+        _ => (
+            "regions",
+            "consume and lock these keys in one region, or use majority quorums; see \
+             docs/applications.md#one-region",
+        ),
+    };
+    let all = duplicated_keys(answers);
+    for (kind, name, what) in kinds {
+        let keys = Vec::from_iter(all.iter().filter(|key| key.kind == name));
+        let reports = |it: &&&Answer| it.report.duplicates.iter().any(|key| key.kind == name);
+        let Some((newest, reporter)) = keys.first().zip(answers.iter().find(reports)) else {
+            continue;
+        };
+        let named = Vec::from_iter(keys.iter().take(NAMED_MAX).map(|key| describe(key))).join(", ");
+        let more = if keys.len() > NAMED_MAX { " and more" } else { "" };
+        let age = span(newest.age_ms);
+        let text = format!("two {replicas} {what}: {named}{more}; last found {age} ago");
+        found.at(&reporter.contact.address).add_verbatim(
+            kind,
+            Health::Degraded,
+            text,
+            advice.into(),
+        );
+    }
+}
+
+fn describe(DuplicatedKey { db, key, count, .. }: &DuplicatedKey) -> String {
+    let shown: String = key.chars().take(KEY_CHARS_MAX).collect();
+    let cut = if shown.len() < key.len() { "..." } else { "" };
+    let db = if *db == 0 { String::new() } else { format!(" in db {db}") };
+    format!("{shown:?}{cut}{db} ({count})")
+}
