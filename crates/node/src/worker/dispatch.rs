@@ -212,6 +212,9 @@ impl Worker {
             Ok(permit) => permit,
             Err(denial) => return self.deny(entry, session, denial, out),
         };
+        if key.is_none() {
+            self.note_command(entry, args);
+        }
         session.history.has_used_data = true;
         let invocation = Invocation {
             hold: if locks == Locks::Gate { Hold::Long } else { hold },

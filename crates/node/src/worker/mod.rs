@@ -140,6 +140,7 @@ impl Worker {
         self.router().reroute_blocked_clients();
         if self.index == 0 {
             self.sync_policies();
+            self.warn_of_cross_slot_calls();
             self.executor.limit_caches();
             self.replica.retain_for_slots();
         }
