@@ -92,9 +92,11 @@ pub(crate) enum Merge {
     Min,
     /// Success if all parts succeeded.
     Succeeded,
+    /// Success if any part succeeded. NOTBUSY counts only if there is no other error.
+    OneSucceeded,
     /// The elements of all replies, in the order of the keys if the command has keys.
     All,
-    /// Any non-nil reply.
+    /// A reply that has found something, or else the first.
     Any,
 }
 
@@ -106,6 +108,7 @@ impl Merge {
             Some("agg_sum") => Merge::Sum,
             Some("agg_min") => Merge::Min,
             Some("all_succeeded") => Merge::Succeeded,
+            Some("one_succeeded") => Merge::OneSucceeded,
             None => Merge::All,
             Some(_) => Merge::Any,
         }
@@ -167,6 +170,11 @@ impl ScatterGather {
 
     /// Writes the combined reply. `writes` means that the command changes data.
     pub fn reply(mut self, writes: bool, out: &mut Reply<'_>) {
+        if self.merge == Merge::OneSucceeded {
+            let rank = |answer: &Value| error(answer).map(|text| text.starts_with(b"NOTBUSY"));
+            self.answers.sort_by_key(|(_, answer)| rank(answer));
+            self.answers.truncate(1);
+        }
         if let Some(text) = self.first_error().map(String::from_utf8_lossy) {
             if writes && self.is_partial() && !text.starts_with("UNKNOWN ") {
                 let cause = text.trim_end_matches("; nothing was done");
@@ -176,14 +184,14 @@ impl ScatterGather {
         }
         let answers = self.answers.drain(..);
         match self.merge {
-            Merge::Succeeded => out.ok(),
+            Merge::Succeeded | Merge::OneSucceeded => out.ok(),
             Merge::Sum => out.integer(answers.filter_map(|(_, answer)| integer(&answer)).sum()),
             Merge::Min => {
                 show(&answers.map(|(_, answer)| answer).reduce(min).unwrap_or(Value::Null), out);
             }
             Merge::Any => {
-                let mut answers = answers.map(|(_, answer)| answer);
-                show(&answers.find(|answer| *answer != Value::Null).unwrap_or(Value::Null), out);
+                let best = answers.map(|(_, answer)| answer).min_by_key(has_found_nothing);
+                show(&best.unwrap_or(Value::Null), out);
             }
             Merge::All => {
                 let mut all: Vec<(usize, Value)> = Vec::new();
@@ -197,6 +205,15 @@ impl ScatterGather {
                 all.iter().for_each(|(_, value)| show(value, out));
             }
         }
+    }
+}
+
+/// Whether a reply is nil, or a map whose first value is, like that of an idle FUNCTION STATS.
+fn has_found_nothing(answer: &Value) -> bool {
+    match answer {
+        Value::Map(pairs) => pairs.first().is_some_and(|(_, value)| *value == Value::Null),
+        Value::Array(values) => values.get(1) == Some(&Value::Null),
+        answer => *answer == Value::Null,
     }
 }
 
@@ -232,6 +249,10 @@ fn show(value: &Value, out: &mut Reply<'_>) {
         Value::Array(values) => {
             out.array(values.len());
             values.iter().for_each(|value| show(value, out));
+        }
+        Value::Map(pairs) => {
+            out.map(pairs.len());
+            pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|it| show(it, out));
         }
         _ => out.null(),
     }
@@ -286,6 +307,10 @@ mod tests {
         assert_eq!(reply(&["response_policy:all_succeeded"], vec![failed, ok()]), "-OOM no ");
         let any = vec![(Vec::new(), Value::Null), (Vec::new(), bulk("k"))];
         assert_eq!(reply(&["response_policy:special"], any), "$1 k ");
+        let failed = |text: &str| (Vec::new(), Value::Error(text.into()));
+        let kill =
+            |other| reply(&["response_policy:one_succeeded"], vec![failed("NOTBUSY no"), other]);
+        assert_eq!([kill(ok()), kill(failed("UNKILLABLE no"))], ["+OK ", "-UNKILLABLE no "]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ pub(crate) mod cache;
 mod plan;
 mod slow;
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crossbeam_utils::CachePadded;
 use trefoil_commands::{Flags, Group};
@@ -28,8 +28,19 @@ pub struct Scripting {
     pub slow_restarts: AtomicU64,
     /// Runs that were restarted because another thread held the stripe of an undeclared key.
     pub conflict_restarts: AtomicU64,
+    /// A client of this node has flushed the cache.
+    was_flushed: AtomicBool,
     /// The size of each worker's Lua heap.
     heap_bytes: Box<[CachePadded<AtomicU64>]>,
+}
+
+/// The sender of a SCRIPT FLUSH.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FlushedBy {
+    /// A client of this node.
+    Client,
+    /// Another node, on behalf of its client.
+    Peer,
 }
 
 impl Scripting {
@@ -40,8 +51,19 @@ impl Scripting {
             exclusive_runs: CachePadded::default(),
             slow_restarts: AtomicU64::new(0),
             conflict_restarts: AtomicU64::new(0),
+            was_flushed: AtomicBool::new(false),
             heap_bytes: (0..workers).map(|_| CachePadded::default()).collect(),
         }
+    }
+
+    /// Empties the cache.
+    pub fn flush(&self, by: FlushedBy) {
+        self.was_flushed.fetch_or(by == FlushedBy::Client, Relaxed);
+        self.cache.flush();
+    }
+
+    pub(crate) fn was_flushed(&self) -> bool {
+        self.was_flushed.load(Relaxed)
     }
 
     /// The total size of the workers' Lua heaps.

@@ -163,6 +163,14 @@ const STATS: Command<NodeHandler> = Command::new(
 fn stats(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let running =
         call.worker.node.scripting.slow.oldest().filter(|script| script.flavor == Flavor::Function);
+    // A follower without a leader still counts its own libraries.
+    let is_alone = call.worker.executor.is_following() && !call.worker.follower().is_linked;
+    if running.is_none()
+        && !is_alone
+        && let Some(flow) = call.worker.forward_to_script_runners(call.session, call.args, call.out)
+    {
+        return Ok(flow);
+    }
     let sizes: Vec<usize> = call.worker.with_runtime(|worker, runtime| {
         runtime.libraries(&worker.node).values().map(|library| library.functions.len()).collect()
     });

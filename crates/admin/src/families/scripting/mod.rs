@@ -145,7 +145,7 @@ const KILL: Spec = Spec {
 
 fn kill(call: &mut NodeCall<'_>, flavor: Flavor) -> Result<Flow, CommandError> {
     if call.worker.node.scripting.slow.oldest().is_none()
-        && let Some(flow) = call.worker.forward_to_script_runner(call.session, call.out)
+        && let Some(flow) = call.worker.forward_to_script_runners(call.session, call.args, call.out)
     {
         return Ok(flow);
     }

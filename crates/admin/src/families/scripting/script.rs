@@ -1,7 +1,7 @@
 //! SCRIPT: manages this node's script cache.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
-use trefoil_node::scripting::{Flavor, Retention, parse_sha};
+use trefoil_node::scripting::{Flavor, FlushedBy, Retention, parse_sha};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::{BASE, FLUSH_MODE, KILL, has_valid_flush_mode, help, kill, ok};
@@ -111,8 +111,9 @@ fn flush(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if !has_valid_flush_mode(call) {
         return Err(CommandError::Other("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    call.worker.node.scripting.cache.flush();
-    match call.worker.forward_to_script_runner(call.session, call.out) {
+    let by = if call.session.is_peer() { FlushedBy::Peer } else { FlushedBy::Client };
+    call.worker.node.scripting.flush(by);
+    match call.worker.forward_to_script_runners(call.session, call.args, call.out) {
         Some(flow) => Ok(flow),
         None => ok(call),
     }

@@ -79,7 +79,7 @@ impl Worker {
         self.apply(session, entry, route, out).expect("a command for the leader does not run here")
     }
 
-    fn apply(
+    pub(super) fn apply(
         &mut self,
         session: &mut Session,
         entry: &Entry,

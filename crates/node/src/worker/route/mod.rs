@@ -26,6 +26,7 @@ mod quorum;
 mod read_stream;
 mod redis_source;
 mod replicas;
+mod script_runners;
 mod slots;
 mod state;
 mod transaction;

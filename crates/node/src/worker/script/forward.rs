@@ -3,19 +3,20 @@
 //! That node may never have seen the script, so a forwarded EVALSHA carries the source directly
 //! after the 40 characters of the digest. It is not rewritten to EVAL, which the client's user may
 //! be denied. The forwarding node also caches every source that passes through it.
+//!
+//! A digest that this node does not know is forwarded as it is, until a client flushes the cache
+//! here. From then on it gets NOSCRIPT: a node that missed the flush may still have the script, and
+//! other forwarding nodes bring it back.
 
 use trefoil_commands::{CommandError, Group};
-use trefoil_config::settings::FollowerWrites;
 use trefoil_script::Sha;
 use trefoil_wire::Args;
-use trefoil_wire::resp::ReplyBuf;
 
-use crate::scripting::{Lookup, Retention, parse_sha};
+use crate::scripting::{FlushedBy, Lookup, Retention, parse_sha};
 use crate::session::Session;
 use crate::table::{Entry, OwnedArgs, TABLE};
-use crate::worker::route::Kind;
 use crate::worker::script::runtime::{Runtime, Target};
-use crate::worker::{Flow, NOT_DONE, Worker};
+use crate::worker::{NOT_DONE, Worker};
 
 const NO_SCRIPT: CommandError =
     CommandError::Other("NOSCRIPT No matching script. Please use EVAL.");
@@ -46,7 +47,7 @@ impl Worker {
     ) -> Option<OwnedArgs> {
         let (entry, args) = entry.unwrapped(call);
         if entry.full_name == "script|flush" {
-            self.node.scripting.cache.flush();
+            self.node.scripting.flush(if is_relay { FlushedBy::Peer } else { FlushedBy::Client });
         }
         let (source, retention) = match entry.script_lookup() {
             _ if entry.full_name == "script|load" => (args.get(2), Retention::UntilFlush),
@@ -74,7 +75,8 @@ impl Worker {
                 cached.touch();
                 [digest, &cached.script.source]
             }
-            _ if attached.is_empty() || is_relay => return None,
+            None if attached.is_empty() && !self.node.scripting.was_flushed() => return None,
+            _ if is_relay && !attached.is_empty() => return None,
             // The next node answers NOSCRIPT, in the order of the other replies.
             _ => [b"", b""],
         };
@@ -125,20 +127,6 @@ impl Worker {
             self.router().retry_soon();
         }
         waits
-    }
-
-    /// Sends the current command to the leader, if that is where this node's scripts run.
-    pub fn forward_to_script_runner(
-        &mut self,
-        session: &mut Session,
-        out: &mut ReplyBuf,
-    ) -> Option<Flow> {
-        let forwards = self.executor.is_following()
-            && self.follower().leader.is_some()
-            && self.replica.settings.freshness.follower_writes() == FollowerWrites::Forward
-            && !self.is_in_exec();
-        let entry = TABLE.by_id(session.command).filter(|_| forwards)?;
-        Some(self.forward(session, entry, Kind::Asks, out))
     }
 }
 
