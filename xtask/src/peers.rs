@@ -323,7 +323,17 @@ fn install_python_packages() -> Result<()> {
     install_pinned("../examples/python/requirements.txt", &stamps, |pins| pip(&["-r"], pins))?;
     let stamps = venv.join("no-deps");
     std::fs::create_dir_all(&stamps)?;
-    install_pinned("requirements-no-deps.txt", &stamps, |pins| pip(&["--no-deps", "-r"], pins))
+    install_pinned("requirements-no-deps.txt", &stamps, |pins| pip(&["--no-deps", "-r"], pins))?;
+    install_old_celery()
+}
+
+/// A virtual environment holds one version of a package, so this one has a folder of its own.
+fn install_old_celery() -> Result<()> {
+    let into = folder().join("celery-5.5");
+    let target = format!("--target={}", into.display());
+    install_pinned("requirements-celery-5.5.txt", &into, |pins| {
+        pip(&["--no-deps", "--upgrade", &target, "-r"], pins)
+    })
 }
 
 fn install_native_clients() -> Result<()> {

@@ -56,11 +56,23 @@ enum Step {
     Containers,
     /// Every kind of damaged file, on every role in every mode
     Damage,
+    /// Real applications in every topology, with a node killed under load
+    Applications,
     /// A longer fault injection run
     Chaos,
     /// Bounded memory, disk and descriptors under a mixed workload, in every topology
     Endurance,
 }
+
+/// The steps that need `cargo xtask peers`.
+const STEPS_WITH_PEERS: [Step; 6] = [
+    Step::Packages,
+    Step::Upgrades,
+    Step::Containers,
+    Step::Damage,
+    Step::Applications,
+    Step::Endurance,
+];
 
 /// Options of `cargo xtask release-check`.
 #[derive(clap::Args)]
@@ -109,10 +121,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.includes(Step::Packages) {
         builds::committed_head()?;
     }
-    if [Step::Packages, Step::Upgrades, Step::Containers, Step::Damage, Step::Endurance]
-        .iter()
-        .any(|it| options.includes(*it))
-    {
+    if STEPS_WITH_PEERS.iter().any(|it| options.includes(*it)) {
         peers::run(&peers::Options::with_kubernetes(options.includes(Step::Containers)))?;
     }
     let (mut summary, mut failed) = (Vec::new(), Vec::new());
@@ -120,9 +129,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         let name = step.to_possible_value().expect("no step is hidden").get_name().to_owned();
         heading(&name);
         match run_step(step, options) {
-            Ok(()) => summary.push(format!("{name:<12}passed")),
+            Ok(()) => summary.push(format!("{name:<14}passed")),
             Err(error) => {
-                summary.push(format!("{name:<12}FAILED: {error:#}"));
+                summary.push(format!("{name:<14}FAILED: {error:#}"));
                 failed.push(name);
             }
         }
@@ -144,6 +153,7 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
         Step::Upgrades => test_upgrades(&options.server()?),
         Step::Containers => test_containers(&options.server()?),
         Step::Damage => test_damage(&options.server()?),
+        Step::Applications => test_applications(&options.server()?),
         Step::Chaos => {
             workspace::run(lab::command().args(CHAOS).arg("--binary").arg(options.server()?))
         }
@@ -177,6 +187,13 @@ fn test_damage(binary: &Path) -> Result<()> {
     let mut tests = pytest()?;
     tests.args(["-n", "4", "tests/clients/test_damaged_files.py"]).env("ALL_DAMAGE_CASES", "1");
     run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
+}
+
+/// Runs in one process, because the cells of a topology share a cluster.
+fn test_applications(binary: &Path) -> Result<()> {
+    let mut tests = pytest()?;
+    tests.args(["-n", "0", "-v", "tests/clients/test_application_matrix.py"]);
+    run_pytest(tests.env("ALL_APPLICATION_CELLS", "1").env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 /// Runs one test at a time, because each Kubernetes test starts a control plane of its own.

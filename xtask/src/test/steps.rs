@@ -86,7 +86,7 @@ pub(super) enum Step {
     Tidy,
     /// cargo fmt --check
     Fmt,
-    /// ruff and eslint; mypy and tsc on the web console, the examples and the endurance test
+    /// ruff and eslint; mypy and tsc on the web console, the examples and the tests' packages
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
@@ -194,6 +194,7 @@ fn lint(options: &Options) -> Result<()> {
         "--follow-imports=silent",
         "--cache-dir=target/mypy",
         crate::endurance::PACKAGE,
+        "tests/clients/matrix",
         "examples/changes",
         "examples/python",
     ];

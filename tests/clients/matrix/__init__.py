@@ -1,0 +1,11 @@
+"""The application matrix: real libraries in every topology, with a node killed under load.
+
+| Module | Job |
+|---|---|
+| `cells` | The applications, and what each must achieve in each topology |
+| `topologies` | Starts the clusters, and chooses the node to kill |
+| `running` | Runs one application, and judges its journal |
+| `scenarios` | Takes the applications through a kill or an outage, side by side |
+
+The applications' programs are in apps/matrix, and the tests in test_application_matrix.py.
+"""

@@ -1,0 +1,164 @@
+"""The applications, and what each must achieve in each topology. docs/applications.md shows the same table."""
+
+import enum
+import sys
+from dataclasses import dataclass, field
+
+import tools
+
+from .topologies import Topology
+
+WORKERS = 2
+ANY_NUMBER = sys.maxsize
+
+
+class Verdict(enum.Enum):
+    # Nothing fails, is lost or is repeated.
+    EXACT = "Exact"
+    # The same, except for work that was in flight at the kill, within the application's `Allowance`.
+    AS_REDIS = "As Redis"
+    # As AS_REDIS, and each node may allow the whole limit.
+    APPROXIMATE = "Approximate"
+    # The workers fail with CROSSSLOT, and no job runs.
+    NO = "No"
+
+
+class Setup(enum.Enum):
+    """A program finds the lower-case names in SETUPS. The values are links in the manual's table."""
+
+    TAG = "[tag](#hash-tags)"
+    RETRY = "[retry](#retries-for-rq)"
+    WORKERS_IN_ONE_REGION = "[workers in one region](#one-region)"
+    ONE_REGION = "[one region](#one-region)"
+    QUORUM = "[quorum](#locks-across-regions)"
+    PUBLISH = "[publish](#broadcasts-across-regions)"
+
+
+@dataclass(frozen=True)
+class Allowance:
+    """How many units the library itself can lose or repeat if all its connections break once, as on Valkey."""
+
+    lost: int = 0
+    repeated: int = 0
+
+
+@dataclass(frozen=True)
+class Application:
+    name: str
+    # Its column in the manual's table.
+    title: str
+    # The program that takes units of work. Without `worker`, it connects to all entries and does the work itself.
+    producer: tuple[str, ...]
+    worker: tuple[str, ...] = ()
+    allowance: Allowance = Allowance()
+    # Groups of tests/groups.toml.
+    needs: tuple[str, ...] = ()
+    environment: dict[str, str] = field(default_factory=dict)
+    database: int = 0
+    # The start of the key from which a worker takes a job, or of the lock's key.
+    contended_key: str = ""
+
+
+PYTHON = sys.executable
+CELERY_PRODUCER = (PYTHON, "celery_app.py")
+CELERY_WORKER = (PYTHON, "-m", "celery", "-A", "celery_app", "worker", "--concurrency=1", "--hostname=%(name)s")
+# A worker can lose the reply to a BRPOP, and fail to count a chord's part. When it reconnects, it puts back the task
+# that it runs and the one that it has fetched. It and the producer can each send a task twice.
+CELERY_ALLOWANCE = Allowance(lost=2 * WORKERS, repeated=3 * WORKERS + 1)
+
+CELERY = Application("celery", "Celery", CELERY_PRODUCER, CELERY_WORKER, CELERY_ALLOWANCE, contended_key="celery")
+OLD_CELERY = Application(
+    "celery55",
+    "Celery 5.5",
+    CELERY_PRODUCER,
+    CELERY_WORKER,
+    CELERY_ALLOWANCE,
+    environment={"PYTHONPATH": str(tools.ROOT / "target/peers/celery-5.5")},
+    # It has the same key names as the other Celery.
+    database=1,
+)
+RQ = Application(
+    "rq",
+    "RQ",
+    (PYTHON, "rq_app.py", "producer"),
+    (PYTHON, "rq_app.py", "worker"),
+    # A job whose BLMOVE got no reply stays in the intermediate queue. The producer can send a job twice.
+    Allowance(lost=WORKERS, repeated=1),
+    contended_key="rq:queue:default",
+)
+BULLMQ = Application(
+    "bullmq",
+    "BullMQ",
+    ("node", "bullmq_app.js", "producer"),
+    ("node", "bullmq_app.js", "worker"),
+    # A job whose end was not recorded runs again. The producer can send a job twice.
+    Allowance(repeated=WORKERS + 1),
+    needs=("node",),
+    contended_key="bull:mail:",
+)
+SIDEKIQ = Application(
+    "sidekiq",
+    "Sidekiq",
+    ("ruby", "sidekiq_app.rb"),
+    ("sidekiq", "--require", "./sidekiq_app.rb", "--concurrency", "1"),
+    # A worker and its scheduler can each lose the job that they pop. The schedulers and the producer can push twice.
+    Allowance(lost=2 * WORKERS, repeated=WORKERS + 1),
+    needs=("sidekiq",),
+    contended_key="queue:queue-",
+)
+# A subscriber misses everything until it has reconnected.
+SESSIONS = Application("sessions", "Sessions", (PYTHON, "sessions.py"), allowance=Allowance(lost=ANY_NUMBER))
+LIMITER = Application("limits", "Limiter, script", (PYTHON, "limiter.py", "script"))
+COUNTER = Application("counter", "Limiter, INCR", (PYTHON, "limiter.py", "counter"))
+LOCK = Application("lock", "Lock", (PYTHON, "lock.py"), contended_key="{jobs}:lock")
+SOCKET_IO = Application(
+    "socket_io",
+    "Socket.IO",
+    ("node", "socket_io.js"),
+    # ioredis sends all unanswered commands again.
+    allowance=Allowance(lost=ANY_NUMBER, repeated=ANY_NUMBER),
+    needs=("node",),
+)
+
+QUEUES = [CELERY, OLD_CELERY, RQ, BULLMQ, SIDEKIQ]
+APPLICATIONS = [*QUEUES, SESSIONS, LIMITER, COUNTER, LOCK, SOCKET_IO]
+
+
+@dataclass(frozen=True)
+class Cell:
+    application: Application
+    verdict: Verdict = Verdict.EXACT
+    setups: tuple[Setup, ...] = ()
+    allowance: Allowance = Allowance()
+
+    def text(self) -> str:
+        return ", ".join(part.value for part in (self.verdict, *self.setups))
+
+
+def setups_of(application: Application, topology: Topology) -> tuple[Setup, ...]:
+    is_queue = application in QUEUES
+    needed = {
+        Setup.TAG: topology.is_partitioned and is_queue,
+        Setup.RETRY: not topology.is_exactly_once and application is RQ,
+        Setup.WORKERS_IN_ONE_REGION: topology.has_regions and is_queue and application is not BULLMQ,
+        Setup.ONE_REGION: topology.has_regions and application is BULLMQ,
+        Setup.QUORUM: topology.has_regions and application is LOCK,
+        Setup.PUBLISH: topology.has_regions and application is SOCKET_IO,
+    }
+    return tuple(setup for setup in Setup if needed[setup])
+
+
+def cell_of(application: Application, topology: Topology) -> Cell:
+    setups = setups_of(application, topology)
+    if application is SIDEKIQ and topology.is_partitioned:
+        return Cell(application, Verdict.NO)
+    if (application is LIMITER and topology.has_regions) or (application is COUNTER and not topology.orders_counters):
+        return Cell(application, Verdict.APPROXIMATE)
+    if application is SESSIONS and topology.has_local_events:
+        return Cell(application, Verdict.EXACT if topology.is_exactly_once else Verdict.AS_REDIS)
+    if application in (SESSIONS, SOCKET_IO) and topology.is_exactly_once:
+        # Messages between nodes are delivered at most once.
+        return Cell(application, Verdict.AS_REDIS, setups, Allowance(lost=ANY_NUMBER))
+    if topology.is_exactly_once and Setup.QUORUM not in setups:
+        return Cell(application, Verdict.EXACT, setups)
+    return Cell(application, Verdict.AS_REDIS, setups, application.allowance)

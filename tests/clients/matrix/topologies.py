@@ -1,0 +1,222 @@
+"""The clusters of the matrix. No application connects to the node that is killed, unless it is the only one."""
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from clusters import Node, until
+from deployments import Deployment, wait_ready
+from redis.crc import key_slot
+from redis_servers import Redis, program
+from sharded import start_sharded
+from test_proxy import Proxy, addresses
+from zones import settled
+
+# The applications that have a hash tag use this one, so that killing one node hits them all.
+PROBE = "{jobs}:probe"
+REGION_FLAGS = {"publish_across_regions": "yes"}
+
+
+def serves(node: Node) -> bool:
+    """Runs a conditional command, which needs a leader or a primary."""
+    return node.ask("GETDEL", PROBE) is None
+
+
+@dataclass
+class Cluster:
+    deployment: Deployment
+    # The two nodes or proxies to which applications connect.
+    entries: list[Node]
+    victim: Node
+    # Makes sure that the victim has the role for which it was chosen.
+    confirm_victim: Callable[[], object] = lambda: None
+    # Two nodes of the victim's region, if there are regions.
+    one_region: list[Node] = field(default_factory=list)
+
+    def await_service(self) -> None:
+        for entry in self.entries + self.one_region:
+            until(functools.partial(serves, entry), "service")
+
+
+def lone(deployment: Deployment) -> Cluster:
+    node = deployment.add()
+    return Cluster(deployment, [node, node], node)
+
+
+def valkey(deployment: Deployment) -> Cluster:
+    (deployment.folder / "redis-server").symlink_to(program("valkey"))
+    node = Redis(deployment.folder, {"appendonly": "yes"})
+    deployment.nodes.append(node)
+    return Cluster(deployment, [node, node], node)
+
+
+def led_by(deployment: Deployment, leader: Node, entries: list[Node], group: list[Node]) -> Cluster:
+    def leads() -> bool:
+        # A loaded machine can cause a failover before the kill.
+        for node in group:
+            if node is not leader and node.info()["role"] == "master":
+                node.ask("FAILOVER", "TO", "127.0.0.1", leader.port)
+        return bool(leader.info("cluster")["cluster_lease"] == "held")
+
+    return Cluster(deployment, entries, leader, lambda: until(leads, "the chosen leader"))
+
+
+def followers(deployment: Deployment) -> Cluster:
+    deployment.start("follower")
+    leader, *others = group = list(deployment.nodes)
+    settled(group)
+    return led_by(deployment, leader, others, group)
+
+
+def read_replicas(deployment: Deployment) -> Cluster:
+    cluster = followers(deployment)
+    # One of them gets the log from the other.
+    flags = {"join": f"127.0.0.1:{cluster.victim.peer_port}", "member_kind": "read-replica", "zone": "far"}
+    cluster.entries = [deployment.add(**flags) for _ in range(2)]
+    wait_ready(*cluster.entries)
+    return cluster
+
+
+def add_proxy(deployment: Deployment, **options: object) -> Node:
+    folder = deployment.folder / f"proxy-{len(deployment.nodes)}"
+    folder.mkdir()
+    seeds = addresses(node for node in deployment.nodes if not isinstance(node, Proxy))
+    deployment.nodes.append(Proxy(folder, {"cluster": seeds, **deployment.options, **options}))
+    return deployment.entry
+
+
+def proxies(deployment: Deployment) -> Cluster:
+    cluster = followers(deployment)
+    cluster.entries = [add_proxy(deployment), add_proxy(deployment, read_from="replica")]
+    return cluster
+
+
+def shards(deployment: Deployment) -> Cluster:
+    sharded = start_sharded(deployment.add, 2, 3, shard_routing="forward")
+    home = sharded.shard_of(PROBE)
+    entries = [sharded.follower(home), sharded.follower(1 - home)]
+    return led_by(deployment, sharded.leader(home), entries, sharded.members(home))
+
+
+def regions(deployment: Deployment) -> Cluster:
+    """A region of three nodes, whose leader is killed, and a region of one."""
+    deployment.options |= REGION_FLAGS
+    deployment.add_peers(2)
+    leader, remote = deployment.nodes
+    deployment.add_followers(leader, 2)
+    group = [leader, *deployment.nodes[2:]]
+    settled(group)
+    wait_ready(*deployment.nodes)
+    cluster = led_by(deployment, leader, [group[1], remote], group)
+    cluster.one_region = group[1:]
+    return cluster
+
+
+def leaderless(deployment: Deployment, count: int = 3) -> Cluster:
+    deployment.add_peers(count, n=3, r="quorum", w="quorum")
+    wait_ready(*deployment.nodes)
+
+    def primaries() -> list[Node]:
+        return [node for node in deployment.nodes if node.info()["primary_shards"]]
+
+    # A shard elects its primary on first use.
+    until(lambda: serves(deployment.origin) and len(primaries()) == 1, "one primary")
+    (primary,) = primaries()
+    others = sorted((node for node in deployment.nodes if node is not primary), key=stores_probe)
+    # With five nodes, only the second entry stores the tagged keys.
+    entries = [others[0], others[-1]]
+    return Cluster(deployment, entries, primary, lambda: until(lambda: primary in primaries(), "the chosen primary"))
+
+
+def stores_probe(node: Node) -> bool:
+    with node.one(protocol=3) as client:
+        client.response_callbacks.clear()
+        rows = client.execute_command("CLUSTER", "SHARDS")
+    (shard,) = (row for row in rows if row[b"slots"][0] <= key_slot(PROBE.encode()) <= row[b"slots"][1])
+    return any(replica[b"port"] == node.port for replica in shard[b"nodes"])
+
+
+def ordered_leaderless(deployment: Deployment) -> Cluster:
+    deployment.options["ordered_writes"] = "all"
+    return leaderless(deployment)
+
+
+def leaderless_proxies(deployment: Deployment) -> Cluster:
+    cluster = leaderless(deployment)
+    cluster.entries = [add_proxy(deployment), add_proxy(deployment)]
+    return cluster
+
+
+def node_and_proxy(start: Callable[[Deployment], Cluster]) -> Callable[[Deployment], Cluster]:
+    def with_proxy(deployment: Deployment) -> Cluster:
+        cluster = start(deployment)
+        cluster.entries[1] = add_proxy(deployment)
+        return cluster
+
+    return with_proxy
+
+
+@dataclass(frozen=True)
+class Topology:
+    name: str
+    # Its row in the manual's table.
+    title: str
+    start: Callable[[Deployment], Cluster]
+    # Commands in flight at the kill get their true replies (P19).
+    is_exactly_once: bool = False
+    is_partitioned: bool = False
+    has_regions: bool = False
+    # Concurrent INCRs return different numbers.
+    orders_counters: bool = True
+    # The clients' nodes store all keys and stay up, so they raise all keyspace events themselves.
+    has_local_events: bool = False
+
+    @contextlib.contextmanager
+    def started(self, folder: Path) -> Iterator[Cluster]:
+        deployment = Deployment(folder, {"threads": 2})
+        try:
+            cluster = self.start(deployment)
+            cluster.await_service()
+            yield cluster
+        finally:
+            for node in deployment.nodes:
+                node.kill()
+
+
+BASELINE = Topology("valkey", "Valkey with `appendonly yes`, for comparison", valkey)
+TOPOLOGIES = [
+    BASELINE,
+    Topology("lone", "One node", lone),
+    Topology("follower", "Single-leader, on followers", followers, is_exactly_once=True, has_local_events=True),
+    Topology("replica", "Single-leader, on read replicas", read_replicas, is_exactly_once=True, has_local_events=True),
+    Topology("proxy", "Single-leader, through proxies", proxies, is_exactly_once=True),
+    Topology("shards", "Shards, with `shard-routing forward`", shards, is_exactly_once=True, is_partitioned=True),
+    Topology(
+        "regions",
+        "Regions",
+        regions,
+        is_exactly_once=True,
+        has_regions=True,
+        orders_counters=False,
+        has_local_events=True,
+    ),
+    Topology("leaderless3", "Leaderless, three nodes", leaderless, orders_counters=False, has_local_events=True),
+    Topology("ordered", "Leaderless, three nodes, `ordered-writes all`", ordered_leaderless, has_local_events=True),
+    Topology("leaderless_proxy", "Leaderless, three nodes, through proxies", leaderless_proxies, orders_counters=False),
+    Topology(
+        "leaderless5",
+        "Leaderless, five nodes, `n 3`",
+        lambda deployment: leaderless(deployment, 5),
+        is_partitioned=True,
+        orders_counters=False,
+    ),
+]
+
+# Each has a worker on a node and one behind a proxy. In an outage, all other nodes are down.
+OUTAGES = [
+    BASELINE,
+    Topology("single_leader", "A follower and a proxy", node_and_proxy(followers)),
+    Topology("leaderless", "A leaderless node and a proxy", node_and_proxy(leaderless)),
+]

@@ -1,0 +1,186 @@
+"""Real applications in every topology, with a node killed under load. The package `matrix` defines and runs the cells.
+
+CI runs the samples. `cargo xtask release-check --only applications` sets ALL_APPLICATION_CELLS and runs everything.
+The selected cells of a topology share one cluster and one kill, which the first of their tests runs.
+"""
+
+import json
+import os
+import re
+
+import pytest
+import rq
+import tools
+from clusters import node, until  # noqa: F401
+from matrix.cells import APPLICATIONS, LOCK, QUEUES, RQ, Allowance, Cell, Setup, Verdict, cell_of
+from matrix.running import PROGRAMS, Journal, Running
+from matrix.scenarios import ROUND_UNITS, run_kill, run_outage
+from matrix.topologies import BASELINE, OUTAGES, REGION_FLAGS, TOPOLOGIES
+from test_regions import Regions
+from topologies import cli
+
+pytestmark = pytest.mark.trefoil
+
+KILL_SAMPLE = {
+    "shards": ["celery", "rq", "bullmq", "sidekiq", "sessions"],
+    "regions": ["limits", "lock", "socket_io"],
+    "leaderless3": ["celery55", "rq", "sidekiq", "sessions", "counter", "lock"],
+}
+OUTAGE_SAMPLE = {"single_leader": ["celery", "rq"]}
+UNSAFE_SAMPLE = [RQ]
+IS_WHOLE = "ALL_APPLICATION_CELLS" in os.environ
+MANUAL = (tools.ROOT / "docs/applications.md").read_text()
+
+
+def case(*values):
+    marks = [pytest.mark.timing, pytest.mark.needs(*values[-1].needs)]
+    return pytest.param(*values, id="-".join(value.name for value in values), marks=marks)
+
+
+def cases(topologies, applications, sample):
+    pairs = ((topology, application) for topology in topologies for application in applications)
+    return [case(topology, it) for topology, it in pairs if IS_WHOLE or it.name in sample.get(topology.name, [])]
+
+
+@pytest.fixture(scope="module")
+def runs():
+    return {}
+
+
+@pytest.fixture
+def verify(request, runs, tmp_path_factory, topology, application):
+    """`verify(scenario)` fails unless the test's application has passed the scenario in the test's topology."""
+
+    def run(scenario):
+        tests = (item.callspec.params for item in request.session.items if item.function is request.function)
+        selected = (test["application"] for test in tests if test["topology"] is topology)
+        available = [it for it in selected if all(map(tools.is_available, it.needs))]
+        return scenario(topology, available, tmp_path_factory.mktemp(topology.name))
+
+    def check(scenario):
+        key = (scenario, topology.name)
+        if key not in runs:
+            runs[key] = None
+            runs[key] = run(scenario)
+        assert runs[key], "the cluster has failed; see the first test of this topology"
+        result = runs[key][application.name]
+        print(result.summary)
+        if result.failure:
+            pytest.fail(result.failure, pytrace=False)
+
+    return check
+
+
+@pytest.mark.parametrize(("topology", "application"), cases(TOPOLOGIES, APPLICATIONS, KILL_SAMPLE))
+def test_kill(verify):
+    verify(run_kill)
+
+
+@pytest.mark.parametrize(("topology", "application"), cases(OUTAGES, QUEUES, OUTAGE_SAMPLE))
+def test_outage(verify):
+    verify(run_outage)
+
+
+@pytest.fixture
+def running(application, tmp_path):
+    """The application without a set-up. Its test expects violations, and checks only what it waits for."""
+    started = Running(Cell(application), tmp_path / "application")
+    yield started
+    started.stop()
+
+
+@pytest.mark.parametrize(
+    "application", [case(it) for it in APPLICATIONS if it.contended_key and (IS_WHOLE or it in UNSAFE_SAMPLE)]
+)
+def test_consumers_in_two_regions_raise_an_alert(node, application, running):
+    regions = Regions(node, {"threads": 2}, count=2)
+    if application is LOCK:
+        regions.sever(0)
+        running.launch_producer(regions.nodes)
+        running.submit(ROUND_UNITS)
+        until(lambda: len(running.read().accepted) == ROUND_UNITS and running.journal.wrong, "two holders")
+    else:
+        running.launch_producer(regions.nodes[:1])
+        running.submit(ROUND_UNITS)
+        until(lambda: len(running.read().accepted) == ROUND_UNITS, "accepted jobs")
+        regions.agree()
+        regions.sever(0)
+        running.launch_workers(regions.nodes)
+        until(lambda: len(running.read().repeated()) == ROUND_UNITS, "jobs that run twice")
+    regions.mend()
+
+    def names_the_key():
+        alerts = json.loads(cli(regions.nodes[0], "status", "--json"))["alerts"]
+        kind = "duplicate-lock" if application is LOCK else "duplicate-pop"
+        return any(alert["kind"] == kind and application.contended_key in json.dumps(alert) for alert in alerts)
+
+    until(names_the_key, "an alert that names the key")
+
+
+@pytest.mark.parametrize("application", [RQ], ids=["rq"])
+def test_rq_needs_its_retries_on_valkey_too(running, tmp_path):
+    with BASELINE.started(tmp_path) as cluster:
+        running.launch_workers(cluster.entries[:1])
+        rq.Queue(connection=cluster.victim.client()).enqueue("os.kill", cluster.victim.process.pid, 9)
+        until(lambda: running.processes["worker-0"].poll() is not None, "the worker's exit")
+    assert "found an unhandled exception, quitting" in running.log("worker-0")
+
+
+def journal_of(*lines):
+    """Units 0 to 3 are accepted, and have each run once unless a line says `lost`."""
+    journal = Journal()
+    for unit in range(4):
+        if f"failed {unit}" in lines:
+            journal.add({"event": "failed", "unit": unit, "error": "refused"})
+        else:
+            journal.add({"event": "accepted", "unit": unit, "outcomes": ["job"]})
+        for _ in range(1 + (f"repeated {unit}" in lines) - (f"lost {unit}" in lines)):
+            journal.add({"event": "seen", "unit": unit, "outcome": "job", "by": "worker-0"})
+    for count in (int(line.split()[1]) for line in lines if line.startswith("allowed")):
+        journal.add({"event": "allowed", "unit": 1, "count": count, "limit": 3})
+    return journal
+
+
+@pytest.mark.parametrize(
+    ("lines", "passing"),
+    [
+        (["allowed 3"], {Verdict.EXACT, Verdict.AS_REDIS, Verdict.APPROXIMATE}),
+        (["failed 1"], {Verdict.AS_REDIS, Verdict.APPROXIMATE}),
+        (["lost 1", "repeated 2"], {Verdict.AS_REDIS}),
+        (["allowed 6"], {Verdict.APPROXIMATE}),
+        *(([line], set()) for line in ("failed 0", "failed 3", "lost 0", "lost 3", "repeated 3")),
+        *(([line], set()) for line in ("allowed 2", "allowed 7")),
+        (["lost 1", "lost 2"], set()),
+        (["repeated 1", "repeated 2"], set()),
+    ],
+    ids=str,
+)
+def test_the_checker_excuses_only_work_in_flight(lines, passing):
+    journal, disturbed = journal_of(*lines), range(1, 3)
+    cells = [Cell(RQ), Cell(RQ, Verdict.AS_REDIS, allowance=Allowance(1, 1)), Cell(RQ, Verdict.APPROXIMATE)]
+    settled = (cell for cell in cells if journal.is_settled(cell, disturbed, range(4)))
+    assert {cell.verdict for cell in settled if not journal.violations(cell, disturbed)} == passing
+
+
+def test_the_sample_has_every_application():
+    assert {name for names in KILL_SAMPLE.values() for name in names} == {it.name for it in APPLICATIONS}
+    assert KILL_SAMPLE.keys() <= {it.name for it in TOPOLOGIES} and OUTAGE_SAMPLE.keys() <= {it.name for it in OUTAGES}
+
+
+def test_the_manual_shows_the_matrix():
+    rows = [["Topology", *(it.title for it in APPLICATIONS)], ["---"] * (len(APPLICATIONS) + 1)]
+    rows += [[topology.title, *(cell_of(it, topology).text() for it in APPLICATIONS)] for topology in TOPOLOGIES]
+    table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    assert f"\n\n{table}\n" in MANUAL, f"docs/applications.md needs this table:\n{table}"
+    assert all(f"\n| {verdict.value} | " in MANUAL for verdict in Verdict)
+
+
+@pytest.mark.parametrize("setup", Setup, ids=lambda setup: setup.name.lower())
+def test_the_manual_quotes_the_tested_setup(setup):
+    sections = {text.partition("\n")[0].lower().replace(" ", "-"): text for text in re.split(r"\n#+ ", MANUAL)}
+    section = sections[re.search(r"#([\w-]+)", setup.value)[1]]
+    tested = {line.strip() for path in PROGRAMS.glob("*.*") for line in path.read_text().splitlines()}
+    tested |= {f"--{name.replace('_', '-')} {value}" for name, value in REGION_FLAGS.items()}
+    quoted = {line.strip() for block in re.findall(r"```\w+\n(.*?)```", section, re.S) for line in block.splitlines()}
+    assert quoted <= tested
+    assert quoted or setup in (Setup.ONE_REGION, Setup.WORKERS_IN_ONE_REGION)
