@@ -2,6 +2,9 @@
 
 use trefoil_store::Kind;
 
+/// The name of the parameter.
+pub const PARAMETER: &str = "notify-keyspace-events";
+
 /// The letters of `notify-keyspace-events` and their bits, in the order that Redis shows them.
 const LETTERS: [(u8, u64); 13] = [
     (b'g', GENERIC),
@@ -57,6 +60,11 @@ pub fn spell(text: &[u8]) -> Result<Vec<u8>, &'static str> {
 /// Whether any keyspace notifications are enabled.
 pub fn is_on(classes: u64) -> bool {
     classes & (BY_KEY | BY_EVENT) != 0
+}
+
+/// The flags if they enable any notifications, and otherwise 0.
+pub fn if_on(classes: u64) -> u64 {
+    if is_on(classes) { classes } else { 0 }
 }
 
 /// The class of events on values of this type.

@@ -277,8 +277,9 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
     if !handler.spec.takes(spans.len()) {
         return Err(CommandError::Syntax);
     }
-    (handler.run)(&mut Call {
-        args: Args::new(&command.bytes, &spans),
+    let (args, start) = (Args::new(&command.bytes, &spans), txn.record_len());
+    let result = (handler.run)(&mut Call {
+        args,
         txn,
         out: Reply::new(&mut reply, Protocol::Resp2),
         db,
@@ -287,5 +288,7 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
         first_key: None,
         is_in_script: false,
         wait: None,
-    })
+    });
+    txn.log_event_names(start, trefoil_replica::notify::names_of(handler.spec.events(args)));
+    result
 }

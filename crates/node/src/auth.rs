@@ -105,6 +105,14 @@ pub(crate) fn may_take_census(login: &Login) -> bool {
     login.is_delegated || login.account.as_ref().is_some_and(|it| may_run(it, "pubsub|channels"))
 }
 
+/// Whether a stream may receive the keyspace events of all keys.
+pub(crate) fn may_receive_events(login: &Login) -> bool {
+    let mut words = OwnedArgs::default();
+    ["psubscribe", "*"].iter().for_each(|word| words.push(&[word.as_bytes()]));
+    let call = TABLE.resolve(words.args()).zip(login.account.as_ref());
+    login.is_delegated || call.is_some_and(|(entry, it)| it.user.check(entry, words.args()).is_ok())
+}
+
 /// SESSION USER, with which a restarted follower logs in to ask its leader for the peer port.
 pub fn authenticate_node(
     call: &mut NodeCall<'_>,

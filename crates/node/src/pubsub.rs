@@ -8,6 +8,7 @@
 //! * A name without subscribers is removed.
 
 use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
 
 use crossbeam_utils::CachePadded;
@@ -30,6 +31,8 @@ pub struct Hub {
     shard: Channels,
     /// The subscribed patterns, in the order of their first subscription.
     patterns: RwLock<Vec<(Arc<[u8]>, Subscribers)>>,
+    /// The subscriptions that can receive keyspace events.
+    event_subscriptions: AtomicUsize,
 }
 
 struct Channels {
@@ -136,7 +139,28 @@ impl Hub {
     /// Creates a hub without subscriptions.
     #[must_use]
     pub fn new() -> Hub {
-        Hub { plain: Channels::new(), shard: Channels::new(), patterns: RwLock::new(Vec::new()) }
+        Hub {
+            plain: Channels::new(),
+            shard: Channels::new(),
+            patterns: RwLock::new(Vec::new()),
+            event_subscriptions: AtomicUsize::new(0),
+        }
+    }
+
+    /// Whether any subscription can receive keyspace events.
+    #[must_use]
+    pub fn has_event_subscribers(&self) -> bool {
+        self.event_subscriptions.load(Relaxed) > 0
+    }
+
+    /// Counts a new subscription that can receive keyspace events.
+    pub(crate) fn add_event_subscription(&self) {
+        self.event_subscriptions.fetch_add(1, Relaxed);
+    }
+
+    /// Reverses [`Hub::add_event_subscription`].
+    pub(crate) fn remove_event_subscription(&self) {
+        self.event_subscriptions.fetch_sub(1, Relaxed);
     }
 
     fn of(&self, kind: Kind) -> &Channels {

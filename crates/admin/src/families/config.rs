@@ -6,6 +6,7 @@ use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
 };
 use trefoil_config::ConfigError;
+use trefoil_config::event_classes::{PARAMETER, classes};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::{ordered_writes, policy};
 
@@ -123,6 +124,15 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let reason = "ACL rules set the default user's passwords; use ACL SETUSER default".into();
         let error = ConfigError::Refused { name: "requirepass".into(), reason };
         return Err(CommandError::Detailed(format!("ERR {error}")));
+    }
+    let node = &call.worker.node;
+    let flags = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(PARAMETER.as_bytes()));
+    if let Some(flags) = flags.and_then(|(_, letters)| classes(letters))
+        && node.hub.has_event_subscribers()
+        && !node.prepare_for_events(flags)
+        && !call.worker.is_in_exec()
+    {
+        return Ok(Flow::Retry);
     }
     configure(call, &pairs, |error| CommandError::Detailed(format!("ERR {error}")))
 }

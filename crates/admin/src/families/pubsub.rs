@@ -1,5 +1,7 @@
 //! Pub/sub: the subscribe, unsubscribe and publish commands, and PUBSUB.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_commands::{
     Access, AclExemption, Arg, ArgKind, Availability, ChannelUse, Command, CommandError, Flags,
     Group, KeySpec, Spec, Traits,
@@ -90,7 +92,11 @@ fn ssubscribe(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn subscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow, CommandError> {
-    let may_be_missed = !call.session.is_sentinel() && !call.worker.node.enroll_subscriber();
+    let node = &call.worker.node;
+    let wants_events = call.args.skip(1).iter().any(|name| topic.may_receive_events(name));
+    let has_events = || node.prepare_for_events(node.replica.settings.notify.load(Relaxed));
+    let is_ready = || node.enroll_subscriber() && (!wants_events || has_events());
+    let may_be_missed = !call.session.is_sentinel() && !is_ready();
     if may_be_missed && !call.worker.is_in_exec() {
         return Ok(Flow::Retry);
     }

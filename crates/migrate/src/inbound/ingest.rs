@@ -4,15 +4,14 @@
 //! batch first invalidates the position and stores the new one last, so a log that ends inside a
 //! batch causes a full sync instead of applying commands twice.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use trefoil_commands::{Events, Flags, Spec};
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::notify::Deriver;
 use trefoil_replica::redis_links::{LinkStatus, POSITION, Position, Progress, Source};
 use trefoil_replica::wal::LogHealth;
-use trefoil_replica::{Replica, multi_leader, notify};
+use trefoil_replica::{Replica, multi_leader};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::change_catalog;
@@ -148,15 +147,13 @@ impl<'c> Ingest<'c> {
     /// Sends keyspace notifications for the batch's records from byte `from` on.
     pub(super) fn notify(&self, from: usize, events: impl Fn() -> Events) {
         let replica = &self.context.replica;
-        let classes = replica.settings.notify.load(Relaxed);
-        if !trefoil_config::event_classes::is_on(classes) {
+        let classes = replica.notifier.classes();
+        if classes == 0 {
             return;
         }
-        for effects in self.replayer.writer.log.batch().effects_from(from) {
-            let db_of = |table| Some(replica.keyspace.db_of(table));
-            for (channel, payload) in notify::messages(classes, effects, events(), db_of) {
-                replica.tell(Kind::Plain, &channel, &payload);
-            }
+        let deriver = Deriver { classes, keyspace: &replica.keyspace, deadlines: None };
+        for (stamp, effects) in self.replayer.writer.log.batch().records_from(from) {
+            replica.notify(deriver.of_command(effects, events()), stamp);
         }
     }
 

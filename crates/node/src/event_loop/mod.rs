@@ -48,7 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use forward::{Bus, CensusStreams, Links, Upstreams};
+use forward::{Bus, CensusStreams, EventStreams, Links, Upstreams};
 use slab::Slab;
 use trefoil_telemetry::timing::Event as Slow;
 
@@ -100,6 +100,7 @@ pub struct EventLoop {
     /// Used by the first worker only.
     bus: Bus,
     census: CensusStreams,
+    event_streams: EventStreams,
     /// The loop must take another turn without waiting for an event.
     needs_turn: bool,
     /// The version of the ACL users that all connections were last checked against.
@@ -130,6 +131,7 @@ impl EventLoop {
             links: Links::default(),
             bus: Bus::default(),
             census: CensusStreams::default(),
+            event_streams: EventStreams::default(),
             scripts: scripts::Scripts::new(&mut worker),
             worker,
             environment,
@@ -173,7 +175,8 @@ impl EventLoop {
             return Some(Duration::ZERO);
         }
         let blocked = self.blocked.timeout(self.worker.now_ms());
-        let has_retries = self.worker.take_timed_retry() || self.bus.is_waiting;
+        let has_retries =
+            self.worker.take_timed_retry() || self.bus.is_waiting || self.event_streams.is_waiting;
         let timeouts = blocked.into_iter().chain(self.upstreams.timeout(has_retries));
         timeouts.min().filter(|timeout| *timeout < TICK)
     }

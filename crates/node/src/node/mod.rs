@@ -3,6 +3,7 @@
 mod broadcast;
 mod census;
 mod cross_slot;
+mod events;
 mod gossip;
 mod host;
 mod memory;
@@ -37,6 +38,7 @@ use crate::waiters::{State, Waiters};
 
 pub use broadcast::Relay;
 pub use cross_slot::{CrossSlotCalls, CrossSlotSample};
+pub(crate) use events::Coverage;
 pub use memory::{Allocator, AllocatorStats, MemoryState};
 pub use proxy::{Proxy, ProxyView};
 pub use slot_errors::SlotErrors;
@@ -70,6 +72,7 @@ pub struct Node {
     /// Published messages on their way to this node's leader or peers.
     pub broadcasts: Outbox,
     pub(crate) enrollment: census::Enrollment,
+    pub(crate) event_coverage: Coverage,
     /// Published messages on their way to proxies.
     pub taps: Arc<Taps>,
     /// Set if this process is a proxy.
@@ -154,6 +157,7 @@ impl Node {
             monitors,
             broadcasts: Outbox::default(),
             enrollment: census::Enrollment::default(),
+            event_coverage: Coverage::default(),
             taps,
             proxy: std::sync::OnceLock::new(),
             tracking: Arc::default(),

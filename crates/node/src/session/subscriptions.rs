@@ -41,6 +41,20 @@ pub enum Topic {
     ShardChannel,
 }
 
+impl Topic {
+    /// Whether a subscription to `name` can receive keyspace events. A pattern is judged by its
+    /// start.
+    #[must_use]
+    pub fn may_receive_events(self, name: &[u8]) -> bool {
+        let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
+        [b"__keyspace@", b"__keyevent@"].iter().any(|prefix| match (self, wildcard) {
+            (Topic::ShardChannel, _) => false,
+            (Topic::Pattern, Some(at)) if at < prefix.len() => prefix.starts_with(&name[..at]),
+            (Topic::Channel | Topic::Pattern, _) => name.starts_with(*prefix),
+        })
+    }
+}
+
 impl Subscriptions {
     fn of(&mut self, topic: Topic) -> &mut HashSet<Arc<[u8]>> {
         match topic {
@@ -75,6 +89,9 @@ impl Session {
         let subscriptions = self.subscriptions.get_or_insert_default();
         if !subscriptions.of(topic).contains(name) {
             subscriptions.bytes += name.len() + OVERHEAD_BYTES;
+            if topic.may_receive_events(name) {
+                hub.add_event_subscription();
+            }
             subscriptions.of(topic).insert(match topic {
                 Topic::Channel => hub.subscribe(Kind::Plain, name, address),
                 Topic::Pattern => hub.subscribe_pattern(name, address),
@@ -90,6 +107,9 @@ impl Session {
         let Some(subscriptions) = &mut self.subscriptions else { return };
         if subscriptions.of(topic).remove(name) {
             subscriptions.bytes -= name.len() + OVERHEAD_BYTES;
+            if topic.may_receive_events(name) {
+                hub.remove_event_subscription();
+            }
             match topic {
                 Topic::Channel => hub.unsubscribe(Kind::Plain, name, address),
                 Topic::Pattern => hub.unsubscribe_pattern(name, address),

@@ -1,6 +1,7 @@
 //! Drives the cores in [`trefoil_replication::leaderless`], and routes commands to replicas.
 
 mod doubt;
+mod event_sources;
 mod expiry;
 mod primary;
 mod quorum;

@@ -1,21 +1,17 @@
 //! Applies a link's records to the keyspace, as causal delivery allows.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use trefoil_clock::defect::{Defect, planted};
 use trefoil_clock::{Dot, RegionId, Shards, VersionVector};
-use trefoil_config::event_classes;
 use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note, Run};
 use trefoil_store::txn::{
-    Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state, prefetch_received,
-    set_handler,
+    Deadlines, Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state,
+    prefetch_received, set_handler,
 };
 
-use crate::notify;
-use crate::outbox::Kind;
+use crate::notify::Deriver;
 use crate::regions::{Merger, Regions};
 use crate::replica::Replica;
 
@@ -261,7 +257,7 @@ impl Merger {
         match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
             Some(Delivery::More) => {}
             Some(other) => return Ok(other),
-            None if !self.try_merge(replica, regions, from, record)? => {
+            None if !self.try_merge_and_notify(replica, regions, from, record)? => {
                 return Ok(Delivery::Blocked);
             }
             None => {
@@ -284,6 +280,34 @@ impl Merger {
             self.on_announcement(keyspace, dot.origin.region(), holdings, std::iter::once(dot));
         }
         Ok(Delivery::More)
+    }
+
+    /// Like `try_merge`, and raises the record's keyspace events. Nothing else that the merger logs
+    /// has any: state transfers, restores and shard moves are not writes of clients.
+    fn try_merge_and_notify(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        from: RegionId,
+        record: &Foreign<'_>,
+    ) -> Result<bool, DecodeError> {
+        let (classes, start) = (replica.notifier.classes(), self.writer.log.len());
+        if classes == 0 {
+            return self.try_merge(replica, regions, from, record);
+        }
+        self.writer.deadlines = Some(Deadlines::default());
+        let result = self.try_merge(replica, regions, from, record);
+        let deadlines = self.writer.deadlines.take();
+        let results: Vec<&[u8]> = self.writer.log.batch().effects_from(start).collect();
+        // A record that was known already, or is only kept as a hint, has not been merged.
+        let last = results.last().and_then(|effects| Effect::decode(&mut &effects[..]).ok());
+        if matches!(last, Some(Effect::Note(Note::Merged { .. }))) {
+            let deriver =
+                Deriver { classes, keyspace: &replica.keyspace, deadlines: deadlines.as_ref() };
+            let (events, dot) = (deriver.of_merge(record.effects, &results), record.dot);
+            replica.notify_as(Some(dot.origin.region()), events, dot.stamp);
+        }
+        result
     }
 
     /// Merges a record, under the exclusive gate if it needs that. Returns false to retry later.
@@ -335,21 +359,13 @@ impl Merger {
         done
     }
 
-    /// Queues the merged records for the log, and notifies subscribers and blocked clients.
+    /// Queues the merged records for the log, and wakes blocked clients.
     pub(super) fn publish(&mut self, replica: &Replica) {
         replica.regions.iter().for_each(|regions| regions.load_claims(replica));
         if !self.writer.log.is_empty() {
-            let classes = replica.settings.notify.load(Relaxed);
-            let events = match event_classes::is_on(classes) {
-                true => notify::of_others(classes, &self.writer.log, &replica.keyspace),
-                false => Vec::new(),
-            };
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
             self.last = batch.runs.last().map_or(self.last, Run::last_lsn);
             self.spare = replica.log.put(batch);
-            for (channel, payload) in &events {
-                replica.tell(Kind::Plain, channel, payload);
-            }
         }
         if !self.writer.arrivals.is_empty() {
             replica.host.on_arrivals(std::mem::take(&mut self.writer.arrivals));

@@ -9,6 +9,7 @@ mod commit;
 mod control_plane;
 mod damage;
 mod feature_level;
+mod notify;
 mod pause;
 mod reconfigure;
 mod redis_source;
@@ -36,6 +37,7 @@ use crate::follower_comparison::FollowerComparison;
 use crate::health::Vitals;
 use crate::host::Host;
 use crate::manifest::ManifestFile;
+use crate::notify::Notifier;
 use crate::outbox::{Kind, Outbox, Posted};
 use crate::redis_links::RedisLinks;
 use crate::regions::Regions;
@@ -105,6 +107,8 @@ pub struct Replica {
     pub special: AtomicU64,
     /// Pub/sub messages for the followers' clients or, on a follower, for its own.
     pub outbox: Outbox,
+    /// The demand for keyspace events, and those that wait for other nodes.
+    pub notifier: Notifier,
     /// Serializes updates of [`Replica::WRITES_RESTRICTED`].
     admission_lock: Mutex<()>,
     /// The state of multi-leader or leaderless replication. `None` in single-leader mode.
@@ -179,6 +183,7 @@ impl Replica {
             traffic: Arc::default(),
             special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),
             outbox: Outbox::default(),
+            notifier: Notifier::default(),
             admission_lock: Mutex::default(),
             regions,
             workers,
@@ -291,12 +296,20 @@ impl Replica {
     /// until all earlier writes are committed.
     pub fn tell(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
         let depends_on = self.keyspace.sequencer().last_lsn();
+        self.tell_followers(kind, (channel, payload), depends_on);
+        self.host.publish(kind, (channel, payload), depends_on)
+    }
+
+    fn tell_followers(&self, kind: Kind, (channel, payload): (&[u8], &[u8]), after: Lsn) {
         if self.outbox.is_wanted() {
-            let (channel, payload) = (channel.into(), payload.into());
-            self.outbox.put(Posted { kind, channel, payload, after: depends_on });
+            self.outbox.put(Posted {
+                kind,
+                channel: channel.into(),
+                payload: payload.into(),
+                after,
+            });
             self.host.wake_peers();
         }
-        self.host.publish(kind, (channel, payload), depends_on)
     }
 
     /// Whether commands need the extra checks.

@@ -51,7 +51,9 @@ impl Replica {
         let decay = self.settings.lfu_decay_minutes.load(Relaxed);
         access.set_lfu_parameters(saturating_u32(factor), saturating_u32(decay));
         let text = self.settings.notify_text.read().unwrap_or_else(PoisonError::into_inner).clone();
-        self.settings.notify.store(event_classes::classes(&text).unwrap_or(0), Relaxed);
+        let flags = event_classes::classes(&text).unwrap_or(0);
+        self.settings.notify.store(flags, Relaxed);
+        self.notifier.set_own_flags(flags);
         let limits = |[len, element]: &[AtomicU64; 2]| Compact {
             len_max: len.load(Relaxed),
             element_len_max: usize::try_from(element.load(Relaxed)).unwrap_or(usize::MAX),

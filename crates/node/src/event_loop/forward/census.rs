@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
 
 use super::bus::NO_CONNECTION;
+use super::framed::Framed;
 use super::header::Purpose;
 use super::links::{Links, StreamRequest};
 use super::stream::Stream;
-use crate::event_loop::{Environment, Socket as _};
+use crate::event_loop::Environment;
 use crate::mail::Mail;
 use crate::mail::census::{Census, Outcome, Query, Scope, Tally};
 use crate::node::Node;
@@ -72,13 +73,11 @@ pub(in crate::event_loop) struct CensusStreams {
 }
 
 struct CensusStream {
-    stream: Stream,
+    stream: Framed,
     to: NodeId,
     relation: Relation,
     is_dialed: bool,
     is_accepted: bool,
-    input: Vec<u8>,
-    output: VecDeque<u8>,
     /// The censuses that wait for the other end's answers.
     asked: VecDeque<Arc<Census>>,
     /// The answers that the other end waits for.
@@ -93,7 +92,7 @@ impl CensusStreams {
         stream.accept(NO_CONNECTION);
         let relation = if is_follower { Relation::Follower } else { Relation::Peer };
         let mut stream = CensusStream::new(stream, from, relation, false);
-        stream.put(&Message::Accepted);
+        stream.stream.put(&Message::Accepted);
         self.streams.push(stream);
     }
 
@@ -181,7 +180,7 @@ impl CensusStreams {
                 (Relation::Follower, Scope::Node) => false,
             };
             if is_included {
-                stream.put(&Message::Question(census.query.clone()));
+                stream.stream.put(&Message::Question(census.query.clone()));
                 stream.asked.push_back(Arc::clone(census));
             }
         }
@@ -203,53 +202,24 @@ impl CensusStreams {
 
 impl CensusStream {
     fn new(stream: Stream, to: NodeId, relation: Relation, is_dialed: bool) -> CensusStream {
-        let (input, output, asked, owed, silent_since_ms) = Default::default();
-        let is_accepted = !is_dialed;
-        CensusStream {
-            stream,
-            to,
-            relation,
-            is_dialed,
-            is_accepted,
-            input,
-            output,
-            asked,
-            owed,
-            silent_since_ms,
-        }
+        let (asked, owed, silent_since_ms) = Default::default();
+        let (stream, is_accepted) = (Framed::new(stream), !is_dialed);
+        CensusStream { stream, to, relation, is_dialed, is_accepted, asked, owed, silent_since_ms }
     }
 
     fn is_enrolling(&self) -> bool {
         self.relation == Relation::Leader && !self.is_accepted
     }
 
-    fn put(&mut self, message: &Message) {
-        let bytes = postcard::to_extend(message, Vec::new()).expect("a vector takes any message");
-        self.output.extend((bytes.len() as u64).to_le_bytes());
-        self.output.extend(bytes);
-    }
-
     fn exchange(&mut self, context: (&Node, u32), now_ms: u64) -> io::Result<()> {
-        loop {
-            match self.stream.take() {
-                Ok(bytes) if bytes.is_empty() => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(bytes) => self.receive(&bytes, context)?,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
-            }
+        while let Some(message) = self.stream.take(|| self.silent_since_ms = None)? {
+            self.on_message(message, context)?;
         }
         while let Some(tally) = self.owed.front().and_then(|outcome| outcome.get()).cloned() {
             self.owed.pop_front();
-            self.put(&Message::Answer(tally));
+            self.stream.put(&Message::Answer(tally));
         }
-        while !self.output.is_empty()
-            && let Ok(len) = self.stream.write(self.output.as_slices().0)
-        {
-            self.output.drain(..len);
-        }
-        if self.output.is_empty() {
-            self.output = VecDeque::new();
-        }
+        self.stream.flush();
         let is_waiting = !self.asked.is_empty() || !self.is_accepted;
         self.silent_since_ms = is_waiting.then(|| self.silent_since_ms.unwrap_or(now_ms));
         let timeout_ms = self.relation.timeout_ms();
@@ -259,31 +229,20 @@ impl CensusStream {
         Ok(())
     }
 
-    fn receive(&mut self, bytes: &[u8], (node, worker): (&Node, u32)) -> io::Result<()> {
-        self.silent_since_ms = None;
-        self.input.extend_from_slice(bytes);
-        let mut rest = &self.input[..];
-        while let Some((len, after)) = rest.split_first_chunk()
-            && let Some((body, after)) = after.split_at_checked(u64::from_le_bytes(*len) as usize)
-        {
-            rest = after;
-            match postcard::from_bytes(body).map_err(|_| ErrorKind::InvalidData)? {
-                Message::Accepted => self.is_accepted = true,
-                Message::Answer(tally) => {
-                    self.asked.pop_front().ok_or(ErrorKind::InvalidData)?.add(tally);
-                }
-                Message::Question(query) => {
-                    let scope = match self.relation {
-                        Relation::Follower => Scope::Cluster { except: Some(self.to) },
-                        Relation::Peer => Scope::Followers,
-                        Relation::Leader => Scope::Node,
-                    };
-                    self.owed.push_back(node.start_census(query, scope, worker));
-                }
+    fn on_message(&mut self, message: Message, (node, worker): (&Node, u32)) -> io::Result<()> {
+        match message {
+            Message::Accepted => self.is_accepted = true,
+            Message::Answer(tally) => {
+                self.asked.pop_front().ok_or(ErrorKind::InvalidData)?.add(tally);
             }
-        }
-        if rest.len() < self.input.len() {
-            self.input = rest.to_vec();
+            Message::Question(query) => {
+                let scope = match self.relation {
+                    Relation::Follower => Scope::Cluster { except: Some(self.to) },
+                    Relation::Peer => Scope::Followers,
+                    Relation::Leader => Scope::Node,
+                };
+                self.owed.push_back(node.start_census(query, scope, worker));
+            }
         }
         Ok(())
     }

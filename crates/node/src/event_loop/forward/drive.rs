@@ -206,6 +206,7 @@ impl EventLoop {
             self.bus.send(node, &mut self.links, environment);
         }
         self.census.step((node, self.worker.index as u32), &mut self.links, environment);
+        self.event_streams.step((node, self.worker.index), &mut self.links, environment);
         self.links.close_unused(self.timers.now_s, environment);
         self.links.write();
     }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 use trefoil_clock::FeatureLevel;
+use trefoil_replica::notify::Relation;
 
 use crate::auth::Credential;
 use crate::node::Node;
@@ -29,6 +30,8 @@ pub enum Purpose {
     Reads,
     /// Like `Reroute`, for this shard's part of a write to all shards.
     RerouteToShard(u128, u32),
+    /// Carries keyspace events to the dialer. It starts no session, and needs feature level 4.
+    Events(Relation),
     /// Like `Commands`, and the target may forward them this many times. It is encoded as
     /// `Commands` with a trailing byte, which earlier releases ignore.
     #[serde(skip)]

@@ -58,6 +58,11 @@ impl EventLoop {
                 clients.remove(session.address.id);
                 return self.census.accept(stream, origin.node, is_follower);
             }
+            Ok(Purpose::Events(relation)) => {
+                clients.remove(session.address.id);
+                let (node, worker) = (&self.worker.node, self.worker.index);
+                return self.event_streams.accept(stream, relation, node, worker);
+            }
             Ok(_) => {}
             Err(reason) => {
                 clients.remove(session.address.id);
@@ -130,6 +135,8 @@ impl EventLoop {
             Purpose::Reroute(_) | Purpose::RerouteToShard(..) => return Err(INVALID.into()),
             Purpose::Census { .. } if auth::may_take_census(&session.login) => {}
             Purpose::Census { .. } => return Err("ERR its user may not run PUBSUB".into()),
+            Purpose::Events(_) if auth::may_receive_events(&session.login) => {}
+            Purpose::Events(_) => return Err("ERR its user may not run PSUBSCRIBE *".into()),
         }
         Ok(header.purpose)
     }

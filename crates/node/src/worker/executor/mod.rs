@@ -28,12 +28,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, Lsn, Shards};
-use trefoil_config::event_classes;
 use trefoil_replica::Replica;
 use trefoil_replica::exclusive::{GateHandle, Wake};
 use trefoil_store::crdt::Terms;
 use trefoil_store::record::LogBatch;
-use trefoil_store::txn::{DetachedKeys, StripeId, Writer};
+use trefoil_store::txn::{Deadlines, DetachedKeys, StripeId, Writer};
 use trefoil_store::{Arrival, CasIssuer};
 use trefoil_telemetry::timing::{Lap, Stopwatch};
 
@@ -119,6 +118,7 @@ impl Executor {
         if node.replica.regions.is_some() {
             // In the merging modes a record also carries the resulting effects.
             writer.record_len_max /= 3;
+            writer.deadlines = Some(Deadlines::default());
         }
         Executor {
             replica: Arc::clone(&node.replica),
@@ -342,11 +342,12 @@ impl Executor {
 
     fn queue_records(&mut self) {
         if !self.writer.log.is_empty() {
-            let classes = self.replica.settings.notify.load(Relaxed);
-            if event_classes::is_on(classes) {
+            let classes = self.replica.notifier.classes();
+            if classes != 0 {
                 self.notify_of_records(classes, None);
             }
             self.notified_len = 0;
+            self.writer.deadlines.iter_mut().for_each(Deadlines::clear);
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
             if self.replica.settings.memcache.persistence.load(Relaxed) {
                 self.spare = self.replica.log.put(batch);

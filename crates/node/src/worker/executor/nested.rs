@@ -6,15 +6,14 @@
 //! Invariant: a command that writes is invoked only after the transaction was admitted as a write.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{CommandError, Flags, Hold};
-use trefoil_config::event_classes;
+use trefoil_replica::notify::names_of;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::Txn;
 use trefoil_wire::resp::Reply;
 
-use super::publish::Publication;
+use super::publish::{Publication, events_since, stamp_of};
 use super::serve::serve;
 use super::transact::{log_result, open};
 use super::{Executor, Permit, Progress, Refusal, Scope, Writes};
@@ -42,8 +41,8 @@ impl Worker {
     ) -> Result<Progress<T>, CommandError> {
         let (node, executor) = (Arc::clone(&self.node), &mut self.executor);
         assert!(executor.nested.is_none(), "transactions do not nest");
-        let classes = node.replica.settings.notify.load(Relaxed);
-        if event_classes::is_on(classes) {
+        let classes = node.replica.notifier.classes();
+        if classes != 0 {
             executor.notify_of_records(classes, None);
         }
         let substitute = executor.writer.stand_in();
@@ -66,11 +65,11 @@ impl Worker {
         }
         if !txn.arrivals().is_empty() {
             serve(&node, &mut txn, &mut executor.served);
-            executor.notify_of_served_pops(classes);
+            executor.notify_of_served_pops();
         }
         // Sent under the locks, so that messages have the same order as the changes.
         let nested = executor.nested.take().expect("only this function ends the transaction");
-        executor.send_publications(nested.publications);
+        executor.send_publications(nested.publications, stamp_of(&txn));
         executor.depend_on_outcome(txn.commit());
         let mut substitute = std::mem::replace(&mut executor.writer, writer);
         // The transaction may have started a pause.
@@ -119,10 +118,16 @@ impl Executor {
         assert!(may_write || !entry.spec.flags.has(Flags::WRITE), "a write needs admission");
         debug_assert!(invocation.hold == Hold::Long, "an open transaction keeps its locks");
         txn.select(invocation.db);
-        let (classes, before) = (self.replica.settings.notify.load(Relaxed), txn.record_len());
+        let (classes, before) = (self.replica.notifier.classes(), txn.record_len());
         let result = invocation.run(txn, reply);
-        if event_classes::is_on(classes) {
-            self.notify_of_effects(classes, entry.spec.events(args), txn.effects_since(before));
+        if classes != 0 {
+            self.send_events(
+                events_since(txn, before, classes, entry.spec.events(args)),
+                stamp_of(txn),
+            );
+        }
+        if txn.needs_event_names() {
+            txn.log_event_names(before, names_of(entry.spec.events(args)));
         }
         result.map(drop)
     }

@@ -1,20 +1,20 @@
 //! Publishing messages and keyspace notifications.
 
+use trefoil_clock::Hlc;
 use trefoil_commands::Events;
-use trefoil_replica::notify;
+use trefoil_replica::notify::{Deriver, Event};
 use trefoil_replica::outbox::Kind;
 use trefoil_store::txn::Txn;
 
 use super::Executor;
 use super::nested::Nested;
 
-/// A message that a transaction published.
-pub(super) struct Publication {
-    kind: Kind,
-    channel: Box<[u8]>,
-    payload: Box<[u8]>,
-    /// A keyspace notification, as opposed to a message from PUBLISH.
-    is_notification: bool,
+/// Something that a transaction sends when it ends.
+pub(super) enum Publication {
+    /// A message from PUBLISH.
+    Message { kind: Kind, channel: Box<[u8]>, payload: Box<[u8]> },
+    /// The keyspace events of one command.
+    Events(Vec<Event>),
 }
 
 impl Executor {
@@ -24,7 +24,7 @@ impl Executor {
         if let Some(Nested { publications, .. }) = &mut self.nested {
             let receivers = self.node.hub.receivers(kind, channel);
             let (channel, payload) = (channel.into(), payload.into());
-            publications.push(Publication { kind, channel, payload, is_notification: false });
+            publications.push(Publication::Message { kind, channel, payload });
             return receivers;
         }
         self.node.broadcast(kind, channel, payload, None)
@@ -32,23 +32,27 @@ impl Executor {
 
     /// Whether the current transaction has published a message of its own.
     pub(super) fn has_published(&self) -> bool {
-        self.nested.iter().flat_map(|it| &it.publications).any(|it| !it.is_notification)
+        let mut publications = self.nested.iter().flat_map(|it| &it.publications);
+        publications.any(|it| matches!(it, Publication::Message { .. }))
     }
 
     /// Drops the messages of a script that is restarted. Unless `txn` is rolled back, keys that the
     /// script found expired stay deleted, so their notifications are kept.
     pub(crate) fn discard_script_messages(&mut self, txn: &Txn<'_>) {
         if let Some(Nested { publications, .. }) = &mut self.nested {
-            publications.retain(|publication| publication.is_notification && !txn.is_tentative());
+            publications.retain(|it| matches!(it, Publication::Events(_)) && !txn.is_tentative());
         }
     }
 
-    pub(super) fn send_publications(&self, publications: Vec<Publication>) {
-        for Publication { kind, channel, payload, is_notification } in publications {
-            match is_notification {
-                true => self.replica.tell(kind, &channel, &payload),
-                false => self.node.broadcast(kind, &channel, &payload, None),
-            };
+    /// Sends the publications of the transaction whose record has this timestamp.
+    pub(super) fn send_publications(&self, publications: Vec<Publication>, stamp: Hlc) {
+        for publication in publications {
+            match publication {
+                Publication::Message { kind, channel, payload } => {
+                    self.node.broadcast(kind, &channel, &payload, None);
+                }
+                Publication::Events(events) => self.replica.notify(events, stamp),
+            }
         }
     }
 
@@ -57,41 +61,36 @@ impl Executor {
     /// Other effects are expirations and evictions.
     #[cold]
     pub(super) fn notify_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
-        let log = &self.writer.log;
+        let (log, deadlines) = (&self.writer.log, self.writer.deadlines.as_ref());
+        let deriver = Deriver { classes, keyspace: &self.replica.keyspace, deadlines };
         let from = std::mem::replace(&mut self.notified_len, log.len());
-        let records: Vec<&[u8]> = log.batch().effects_from(from).collect();
-        let last = records.len().saturating_sub(1);
-        let keyspace = &self.replica.keyspace;
-        let mut messages = Vec::new();
-        for (at, effects) in records.into_iter().enumerate() {
-            let newest = newest.filter(|_| at == last);
+        let mut records = log.batch().records_from(from).peekable();
+        while let Some((stamp, effects)) = records.next() {
+            let newest = newest.filter(|_| records.peek().is_none());
             let (call, own_len) = newest.unwrap_or((Events::default(), usize::MAX));
             let own = &effects[..effects.len().min(own_len)];
-            let db_of = |table| Some(keyspace.db_of(table));
-            messages.append(&mut notify::messages(classes, own, call, db_of));
-        }
-        self.send_notifications(&messages);
-    }
-
-    /// Sends the notifications for part of an unfinished record.
-    pub(super) fn notify_of_effects(&mut self, classes: u64, call: Events, changes: &[u8]) {
-        let keyspace = &self.replica.keyspace;
-        let db_of = |table| Some(keyspace.db_of(table));
-        let messages = notify::messages(classes, changes, call, db_of);
-        self.send_notifications(&messages);
-    }
-
-    fn send_notifications(&mut self, messages: &[(Vec<u8>, Vec<u8>)]) {
-        for (channel, payload) in messages {
-            // Each replica raises its own notifications, so they are not broadcast.
-            if !self.is_nested() {
-                self.replica.tell(Kind::Plain, channel, payload);
-                continue;
-            }
-            self.publish_message(Kind::Plain, channel, payload);
-            if let Some(held) = self.nested.as_mut().and_then(|it| it.publications.last_mut()) {
-                held.is_notification = true;
-            }
+            self.replica.notify(deriver.of_command(own, call), stamp);
         }
     }
+
+    /// Sends the events of part of a record, at the end of the transaction if there is one.
+    pub(super) fn send_events(&mut self, events: Vec<Event>, stamp: Hlc) {
+        match &mut self.nested {
+            _ if events.is_empty() => {}
+            Some(Nested { publications, .. }) => publications.push(Publication::Events(events)),
+            None => self.replica.notify(events, stamp),
+        }
+    }
+}
+
+/// The events of the command that began when [`Txn::record_len`] was `start`.
+#[cold]
+pub(super) fn events_since(txn: &Txn<'_>, start: usize, classes: u64, call: Events) -> Vec<Event> {
+    let deriver = Deriver { classes, keyspace: txn.keyspace(), deadlines: txn.deadlines() };
+    deriver.of_command(txn.effects_since(start), call)
+}
+
+/// The timestamp of a transaction's record. One without a record has no events.
+pub(super) fn stamp_of(txn: &Txn<'_>) -> Hlc {
+    txn.stamp().map(|(_, stamp)| stamp).unwrap_or_default()
 }

@@ -9,16 +9,17 @@
 //! transaction that locks all its stripes in order.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use trefoil_clock::Hlc;
 use trefoil_commands::{Events, Flags};
-use trefoil_config::event_classes;
+use trefoil_replica::notify::{Event, names_of};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Executor;
+use super::publish::{events_since, stamp_of};
 use crate::invoke::Invocation;
 use crate::journal::Recorded;
 use crate::mail::Mail;
@@ -31,8 +32,8 @@ use crate::worker::route::withdraw_if_deposed;
 pub(super) struct Served {
     waiter: Arc<Waiter>,
     answer: Answer,
-    /// The command's effects, kept for keyspace notifications. Empty if those are off.
-    changes: Vec<u8>,
+    /// The command's keyspace events that have not been sent, and the timestamp of its record.
+    events: (Vec<Event>, Hlc),
 }
 
 /// Serves the clients that are blocked on keys that the transaction wrote. Returns the length of
@@ -142,9 +143,13 @@ fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: us
         Some(_) => txn.without_claims(|txn| run_for(node, txn, &waiter)),
         None => run_for(node, txn, &waiter),
     };
-    let notifies = event_classes::is_on(node.replica.settings.notify.load(Relaxed));
-    let changes = if notifies { txn.effects_since(before) } else { &[] }.to_vec();
-    Served { waiter, answer, changes }
+    let call = waiter.request.entry.spec.events(waiter.request.args());
+    let events = match node.replica.notifier.classes() {
+        0 => Vec::new(),
+        classes => events_since(txn, before, classes, call),
+    };
+    txn.log_event_names(before, names_of(call));
+    Served { waiter, answer, events: (events, stamp_of(txn)) }
 }
 
 /// The stripes of all keys of a client's command.
@@ -193,7 +198,7 @@ impl Executor {
             self.writer.arrivals.clear();
         }
         let node = Arc::clone(&self.node);
-        let classes = node.replica.settings.notify.load(Relaxed);
+        let classes = node.replica.notifier.classes();
         while let Some(arrival) = self.writer.arrivals.first() {
             self.stripes.clear();
             if let Arrival::Key { table, key } = arrival {
@@ -215,24 +220,20 @@ impl Executor {
                 Txn::several(&node.replica.keyspace, &mut self.writer, 0, &mut self.stripes);
             serve(&node, &mut txn, &mut self.served);
             let written = txn.commit().written;
-            if event_classes::is_on(classes) {
+            if classes != 0 {
                 // All of these effects belong to the blocked clients.
                 self.notify_of_records(classes, written.map(|_| (Events::default(), 0)));
-                self.notify_of_served_pops(classes);
+                self.notify_of_served_pops();
             }
         }
     }
 
     /// Sends keyspace notifications for the elements popped for blocked clients.
-    pub(super) fn notify_of_served_pops(&mut self, classes: u64) {
-        let mut served = std::mem::take(&mut self.served);
-        for one in served.iter_mut().filter(|one| !one.changes.is_empty()) {
-            let changes = std::mem::take(&mut one.changes);
-            let request = &one.waiter.request;
-            let events = request.entry.spec.events(request.args());
-            self.notify_of_effects(classes, events, &changes);
+    pub(super) fn notify_of_served_pops(&mut self) {
+        for at in 0..self.served.len() {
+            let (events, stamp) = std::mem::take(&mut self.served[at].events);
+            self.send_events(events, stamp);
         }
-        self.served = served;
     }
 
     /// Delivers the replies of served clients. Their records are in the log queue by now.

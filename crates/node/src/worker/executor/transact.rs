@@ -3,12 +3,10 @@
 //! Invariants: the reply to a forwarded write is in the record that holds its effects. A reply
 //! depends on every record that its command has read or written.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{CommandError, Events};
-use trefoil_config::event_classes;
+use trefoil_replica::notify::names_of;
 use trefoil_store::txn::{Outcome, StripeId, Txn, Writer};
 use trefoil_store::{Key, Keyspace};
 use trefoil_wire::resp::ReplyBuf;
@@ -41,7 +39,7 @@ impl Executor {
         permit: Permit,
         key: Option<&Key<'_>>,
         Scope { session, out }: Scope<'_>,
-        events: impl FnOnce() -> Events,
+        events: impl Fn() -> Events,
         body: impl FnOnce(&mut Txn<'_>, Scope<'_>) -> Result<Progress<T>, CommandError>,
     ) -> Result<Progress<T>, CommandError> {
         debug_assert!(self.nested.is_none(), "a nested command uses the open transaction");
@@ -51,6 +49,11 @@ impl Executor {
             _ => open(&permit, keyspace, &mut self.writer, session.db, &mut self.stripes),
         };
         let result = body(&mut txn, Scope { session, out });
+        // Default names need a note only to set the command apart from those of blocked clients.
+        if txn.needs_event_names() && (events() != Events::default() || !txn.arrivals().is_empty())
+        {
+            txn.log_event_names(0, names_of(events()));
+        }
         if let Some(journal) = &mut session.journal
             && permit.writes != Writes::Nothing
             && txn.stamp().is_some()
@@ -60,10 +63,13 @@ impl Executor {
         let own_len = serve_arrived(&self.node, &mut txn, &mut self.served);
         let outcome = txn.commit();
         self.depend_on_outcome(outcome);
-        let classes = self.replica.settings.notify.load(Relaxed);
-        if event_classes::is_on(classes) {
+        let classes = self.replica.notifier.classes();
+        if classes != 0 {
             self.notify_of_records(classes, outcome.written.map(|_| (events(), own_len)));
-            self.notify_of_served_pops(classes);
+            self.notify_of_served_pops();
+        } else {
+            // A listener can appear at any time, and must not get this record under default names.
+            self.notified_len = self.writer.log.len();
         }
         if !self.writer.arrivals.is_empty() {
             self.serve_left();

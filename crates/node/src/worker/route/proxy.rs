@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::{ChannelUse, Flags, Traits};
+use trefoil_config::event_classes;
 use trefoil_replication::single_leader::{Consistency, Token};
 
 use super::{Command, Kind, LOCAL, Route, Target};
@@ -32,6 +33,9 @@ impl Router<'_> {
         command @ Command { entry, kind, .. }: Command<'_>,
     ) -> Option<Route> {
         let proxy = &Arc::clone(self.node.proxy.get()?);
+        if session.queue().is_none() && self.is_about_own_event_flags(command) {
+            return Some(if command.follows_forwarded { Route::Wait } else { LOCAL });
+        }
         // The proxy reroutes the commands of a failed lane through a stream to itself.
         let sets_up_stream = session.names.is_stream()
             && entry.has(Traits::SETS_STREAM_CONTEXT)
@@ -119,6 +123,23 @@ impl Router<'_> {
             self.retry_later();
         }
         waits
+    }
+
+    /// Whether a CONFIG command names only `notify-keyspace-events`, which a proxy keeps for its own
+    /// subscribers. Until it has flags, the leader's apply.
+    fn is_about_own_event_flags(&self, Command { entry, args, kind, .. }: Command<'_>) -> bool {
+        let settings = &self.replica.settings;
+        let is_it = |name: &[u8]| name.eq_ignore_ascii_case(event_classes::PARAMETER.as_bytes());
+        let matches_only_it = |pattern| matches!(trefoil_config::get(settings, pattern)[..], [(name, _)] if is_it(name.as_bytes()));
+        kind == Kind::Local
+            && match &*entry.full_name {
+                "config|set" => args.skip(2).iter().step_by(2).all(is_it),
+                "config|get" => {
+                    settings.notify.load(Relaxed) != 0 && args.skip(2).iter().all(matches_only_it)
+                }
+                _ => false,
+            }
+            && self.node.can_stream_events()
     }
 
     /// Delays a subscription until the leaders send their messages, so that it misses none.

@@ -1,0 +1,107 @@
+//! Decides which nodes send this one the keyspace events that it does not raise itself (ADR 65).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use trefoil_clock::{FeatureLevel, NodeId, Shards};
+use trefoil_config::event_classes::if_on;
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::notify::Relation;
+
+use crate::mail::Mail;
+use crate::node::Node;
+
+/// The demand for other nodes' events, which the first worker meets. Each field holds the flags of
+/// `notify-keyspace-events` and [`Coverage::SUBSCRIBERS`].
+#[derive(Default)]
+pub(crate) struct Coverage {
+    /// The demand of commands since the first worker has last looked.
+    pub(crate) requested: AtomicU64,
+    /// The demand that the first worker knows of.
+    pub(crate) planned: AtomicU64,
+    /// The demand that the sources have confirmed, or have had their time to.
+    pub(crate) covered: AtomicU64,
+}
+
+impl Coverage {
+    /// The events are for subscribers on this node.
+    pub(crate) const SUBSCRIBERS: u64 = 1 << 63;
+}
+
+impl Node {
+    /// Prepares for subscribers of the events that `flags` select. Returns false until the other
+    /// nodes send those events, so that a client misses none after its reply. The workers are woken
+    /// afterwards.
+    #[must_use]
+    pub fn prepare_for_events(&self, flags: u64) -> bool {
+        self.request_events(if_on(flags) | Coverage::SUBSCRIBERS)
+    }
+
+    /// Like [`Node::prepare_for_events`], for any demand.
+    pub(crate) fn request_events(&self, demand: u64) -> bool {
+        if !self.may_need_events() {
+            return true;
+        }
+        let Coverage { requested, planned, covered } = &self.event_coverage;
+        requested.fetch_or(demand, SeqCst);
+        if planned.load(SeqCst) & demand != demand {
+            self.post.post(0, Mail::Wake);
+        }
+        covered.load(SeqCst) & demand == demand
+    }
+
+    /// Whether the cluster can send events to the node that wants them.
+    #[must_use]
+    pub fn can_stream_events(&self) -> bool {
+        // A new follower requires its leader's level before it learns that the level is in force.
+        self.replica.feature_level.required() >= FeatureLevel::V0_4
+    }
+
+    /// Whether clients can use keys here whose events another node raises.
+    pub(crate) fn may_need_events(&self) -> bool {
+        let is_partial =
+            self.replica.regions.as_ref().is_some_and(|it| it.map().copies().is_some());
+        let lacks_keys = is_partial || self.forwards_between_shards();
+        self.can_stream_events() && (lacks_keys || !self.replica.replication.is_leading())
+    }
+
+    fn forwards_between_shards(&self) -> bool {
+        self.replica.settings.sharding.forwards() && self.replica.sharding.is_enabled()
+    }
+
+    /// Whether this is a leaderless node that redirects clients. Its subscribers get only the events
+    /// of its own keys, as in Redis Cluster.
+    pub(crate) fn redirects_to_replicas(&self) -> bool {
+        self.replica.regions.is_some()
+            && self.replica.replication.is_leading()
+            && self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved
+    }
+
+    /// The nodes to listen to, with this node's relation to each and the leaderless shards to ask
+    /// for. See [`trefoil_replica::regions::Regions::event_sources`] for `current`.
+    pub(crate) fn event_sources(
+        &self,
+        current: impl Fn(NodeId) -> Option<Shards>,
+    ) -> BTreeMap<NodeId, (Relation, Shards)> {
+        if let Some(proxy) = self.proxy.get() {
+            let is_leaderless = proxy.is_leaderless.load(Relaxed);
+            let relation =
+                if is_leaderless { Relation::LeaderlessProxy } else { Relation::Follower };
+            return proxy.view().leaders.iter().map(|to| (*to, (relation, Shards::ALL))).collect();
+        }
+        let mut peers = match &self.replica.regions {
+            Some(regions) if self.replica.replication.is_leading() => {
+                regions.event_sources(current)
+            }
+            _ => BTreeMap::new(),
+        };
+        if self.forwards_between_shards() {
+            peers.extend(self.other_shard_leaders().iter().map(|home| (home.node, Shards::ALL)));
+        }
+        let peers = peers.into_iter().map(|(to, shards)| (to, (Relation::Peer, shards)));
+        peers
+            .chain(self.census_leader().map(|to| (to, (Relation::Follower, Shards::ALL))))
+            .collect()
+    }
+}

@@ -1,0 +1,52 @@
+//! Delivers keyspace events to this node's subscribers, followers and listeners.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Hlc, Lsn, RegionId};
+use trefoil_config::event_classes::{BY_EVENT, BY_KEY};
+
+use super::Replica;
+use crate::notify::{Delivery, Event, Notice, SourceId, WriteId};
+use crate::outbox::Kind;
+
+impl Replica {
+    /// Delivers the events of the local record with this timestamp.
+    pub fn notify(&self, events: Vec<Event>, stamp: Hlc) {
+        self.notify_as(self.regions.as_ref().map(|regions| regions.map().own()), events, stamp);
+    }
+
+    /// Delivers the events of a record that `member` wrote, or `None` in single-leader mode.
+    pub(crate) fn notify_as(&self, member: Option<RegionId>, events: Vec<Event>, stamp: Hlc) {
+        let write = member.map(|member| WriteId { member, stamp: stamp.0 });
+        let (flags, after) =
+            (self.settings.notify.load(Relaxed), self.keyspace.sequencer().last_lsn());
+        for event in events {
+            let (published, source) = (event.channels(flags), SourceId::LOCAL);
+            let notice = &Notice { event, write, channels: BY_KEY | BY_EVENT };
+            let delivery = Delivery { notice, source, after, published, goes_downstream: true };
+            self.deliver_event(&delivery, published, |channel, payload| {
+                self.tell_followers(Kind::Plain, (channel, payload), after);
+                self.host.publish_raised_event((channel, payload), after);
+            });
+        }
+    }
+
+    /// Delivers an event that another node has sent. `flags` select it for the subscribers here.
+    pub fn on_notice(&self, source: SourceId, notice: &Notice, flags: u64) {
+        // With shards in single-leader mode, followers and proxies listen to each leader themselves.
+        let goes_downstream = self.regions.is_some();
+        let delivery = Delivery { notice, source, after: Lsn::ZERO, published: 0, goes_downstream };
+        let channels = notice.channels & notice.event.channels(flags);
+        self.deliver_event(&delivery, channels, |channel, payload| {
+            self.host.publish_received_event((channel, payload));
+        });
+    }
+
+    fn deliver_event(&self, delivery: &Delivery<'_>, channels: u64, send: impl Fn(&[u8], &[u8])) {
+        let publish = || delivery.notice.event.for_each_message(channels, send);
+        let dropped = self.notifier.deliver(&*self.host, delivery, publish);
+        if dropped > 0 {
+            self.outbox.dropped.fetch_add(dropped, Relaxed);
+        }
+    }
+}
