@@ -233,6 +233,33 @@ tests:
               action: Run `HINTS` on the node, then restart or replace the replicas that it lists.
       - { eval_time: 13m, alertname: TrefoilHintsGrowing, exp_alerts: [] }
 
+  - name: duplicate pops and lock grants
+    interval: 1m
+    input_series:
+      - series: trefoil_region_duplicate_keys{instance="a",kind="duplicate-pop"}
+        values: 0 2 0 0
+      - series: trefoil_region_duplicate_keys{instance="a",kind="duplicate-lock"}
+        values: 0 0 1 0
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilJobRanTwice, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilJobRanTwice
+        exp_alerts:
+          - exp_labels: { instance: a, kind: duplicate-pop, severity: warning }
+            exp_annotations:
+              summary: Node a found elements that two replicas both popped, so jobs may have run twice.
+              action: Run `trefoil status` to see the keys. Consume them in one region, or use majority quorums.
+      - { eval_time: 2m, alertname: TrefoilJobRanTwice, exp_alerts: [] }
+      - { eval_time: 1m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilLockGrantedTwice
+        exp_alerts:
+          - exp_labels: { instance: a, kind: duplicate-lock, severity: warning }
+            exp_annotations:
+              summary: Node a found locks that two replicas both granted.
+              action: Run `trefoil status` to see the keys. Take these locks in one region, or use majority quorums.
+      - { eval_time: 3m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
+
   - name: a late backup
     interval: 1m
     input_series:

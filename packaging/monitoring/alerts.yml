@@ -109,6 +109,22 @@ groups:
           summary: Node {{ $labels.instance }} holds {{ $value }} hinted records, and the number is growing.
           action: Run `HINTS` on the node, then restart or replace the replicas that it lists.
 
+      - alert: TrefoilJobRanTwice
+        expr: trefoil_region_duplicate_keys{kind="duplicate-pop"} > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} found elements that two replicas both popped, so jobs may have run twice.
+          action: Run `trefoil status` to see the keys. Consume them in one region, or use majority quorums.
+
+      - alert: TrefoilLockGrantedTwice
+        expr: trefoil_region_duplicate_keys{kind="duplicate-lock"} > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} found locks that two replicas both granted.
+          action: Run `trefoil status` to see the keys. Take these locks in one region, or use majority quorums.
+
       - alert: TrefoilBackupLate
         expr: trefoil_backup_ok == 0
         for: 5m

@@ -27,6 +27,7 @@ const PANELS = {
   guarantee: details.guarantee,
   failovers: details.failovers,
   conflicts: details.conflicts,
+  "cross-slot": details.crossSlot,
   hints: details.hints,
   backups: details.backups,
   placement: details.placement,

@@ -1,4 +1,5 @@
-// The panels about the data: guarantee, failovers, conflicts, hints, backups, scrubbing and shard placement.
+// The panels about the data: guarantee, failovers, conflicts, cross-slot calls, hints, backups, scrubbing and
+// shard placement.
 
 /** @import { Failover, Group, Receipt, ScrubCheck, Shard, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
@@ -123,11 +124,18 @@ export function failovers(status) {
   ];
 }
 
+/** @type {Record<string, string | undefined>} */
+const DUPLICATES = { "duplicate-pop": "popped twice", "duplicate-lock": "granted twice" };
+
 /** @param {Status} status */
 export function conflicts({ conflicts }) {
   if (!conflicts) return null;
   const rows = conflicts.recent.map((conflict) => [
-    [literal(conflict.key), conflict.field && html("small", "field ", literal(conflict.field))],
+    [
+      literal(conflict.key),
+      conflict.field && html("small", "field ", literal(conflict.field)),
+      conflict.kind !== "value" && html("small", DUPLICATES[conflict.kind] ?? conflict.kind),
+    ],
     String(conflict.db),
     literal(conflict["kept-region"]),
     literal(conflict["lost-region"]),
@@ -137,6 +145,23 @@ export function conflicts({ conflicts }) {
   return [
     heading("Conflicts", conflicts.total > 0 && `${count(conflicts.total)} in total`),
     rows.length ? table(["Key", ">DB", "Kept", "Lost", "Written"], rows) : none,
+  ];
+}
+
+/** @param {Status} status */
+export function crossSlot({ "cross-slot": calls }) {
+  if (!calls) return null;
+  const rows = calls.samples.map((sample) => [
+    sample.command.toUpperCase(),
+    html("span.spaced", sample.keys.map(literal)),
+    count(sample.calls),
+    `${duration(sample["age-ms"])} ago`,
+  ]);
+  return [
+    heading("Cross-slot calls"),
+    html("p", calls.text),
+    table(["Command", "Sample keys", ">Calls", "Last"], rows),
+    html("p.muted", calls.advice),
   ];
 }
 

@@ -16,6 +16,7 @@ export interface Status {
   failovers: Failover[];
   receipts: Receipt[];
   conflicts: { total: number; recent: Conflict[] } | null;
+  "cross-slot": { text: string; advice: string; samples: CrossSlotSample[] } | null;
   hints: Hint[];
   "changes-slots": ChangesSlot[];
   placement: { n: number; moving: number; shards: Shard[] } | null;
@@ -156,7 +157,15 @@ export interface Receipt {
   "dropped-at-ms": number | null;
 }
 
+export interface CrossSlotSample {
+  command: string;
+  calls: number;
+  "age-ms": number;
+  keys: string[];
+}
+
 export interface Conflict {
+  kind: string;
   db: number;
   key: string;
   field: string;
