@@ -273,6 +273,14 @@ impl Replica {
             FeatureLevel::V0_3 => FormatVersion::V3,
             _ => FormatVersion::V4,
         });
+        // Between the two steps, the store's own finding stands.
+        if let Some(limits) = self.keyspace.expiry_limits() {
+            if levels.agreed >= FeatureLevel::V0_4 {
+                limits.set_keeps_deadlines(true);
+            } else if levels.required < FeatureLevel::V0_4 {
+                limits.set_keeps_deadlines(false);
+            }
+        }
         self.feature_level.set(levels);
     }
 

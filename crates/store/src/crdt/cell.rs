@@ -61,13 +61,17 @@ pub struct CounterRun {
     pub reset_to: Hlc,
     /// The sum of the increments up to `reset_to`, which no longer count.
     pub seen: Amount,
+    /// The deadline that a hash field had at the last increment, in Unix milliseconds. The field
+    /// keeps it if the run survives a concurrent removal.
+    pub deadline_ms: Option<u64>,
 }
 
 impl CounterRun {
     /// Merges another copy of the same run.
     fn join(&mut self, other: &CounterRun) {
         if other.last > self.last {
-            (self.last, self.total) = (other.last, other.total);
+            (self.last, self.total, self.deadline_ms) =
+                (other.last, other.total, other.deadline_ms);
         }
         if other.reset_to > self.reset_to {
             (self.reset_to, self.seen) = (other.reset_to, other.seen);
@@ -170,6 +174,8 @@ pub struct CellValue<'c> {
     pub value: Option<&'c [u8]>,
     /// The sum of the live increments. If there are none, the value need not be a number.
     pub added: Option<Amount>,
+    /// The deadline of a hash field that has only increments, if all their writers saw one.
+    pub deadline_ms: Option<u64>,
 }
 
 impl Cell {
@@ -297,7 +303,10 @@ impl Cell {
     }
 
     /// The causal join: drops what the sender observed and removed, and adds what is new here.
-    pub(super) fn join(&mut self, incoming: &CellDelta, clocks: Clocks<'_>) {
+    /// Returns whether the counter runs now give the place another deadline, which must not be
+    /// compacted until every writer has seen it.
+    pub(super) fn join(&mut self, incoming: &CellDelta, clocks: Clocks<'_>) -> bool {
+        let deadline_before = self.deadline_of_runs();
         let parts = self.parts();
         if let Some(writes) = &incoming.writes {
             let is_listed = |dot| writes.iter().any(|write| write.dot == dot);
@@ -322,6 +331,15 @@ impl Cell {
                 Err(at) => parts.sums.insert(at, *sum),
             }
         }
+        self.deadline_of_runs().is_some_and(|after| Some(after) != deadline_before)
+    }
+
+    /// If the place has only increments and one of them kept a deadline, the latest of their
+    /// deadlines. A run without one counts as `u64::MAX`.
+    fn deadline_of_runs(&self) -> Option<u64> {
+        let deadlines = self.sums().iter().filter(|sum| sum.counts()).map(|sum| sum.deadline_ms);
+        let applies = self.writes().is_empty() && deadlines.clone().any(|it| it.is_some());
+        applies.then(|| deadlines.map(|it| it.unwrap_or(u64::MAX)).max()).flatten()
     }
 
     /// The visible value, or `None` if the place was removed.
@@ -331,7 +349,8 @@ impl Cell {
             self.writes().iter().rfind(|it| !is_fenced(it.term, newest)).map(|it| &*it.value);
         let counting = self.sums().iter().filter(|sum| sum.counts());
         let added = counting.map(|sum| sum.total.minus(sum.seen)).reduce(Amount::plus);
-        (value.is_some() || added.is_some()).then_some(CellValue { value, added })
+        let deadline_ms = self.deadline_of_runs().filter(|ms| *ms < u64::MAX);
+        (value.is_some() || added.is_some()).then_some(CellValue { value, added, deadline_ms })
     }
 
     /// [`Cell::reading`] by the merge rule of `place`.
@@ -340,7 +359,7 @@ impl Cell {
             return self.reading();
         }
         let highest = self.writes().iter().map(|write| &*write.value).max()?;
-        Some(CellValue { value: Some(highest), added: None })
+        Some(CellValue { value: Some(highest), added: None, deadline_ms: None })
     }
 
     /// The latest dot that contributes to the visible value. A restored copy counts as oldest.
@@ -382,12 +401,18 @@ impl Cell {
     }
 
     /// Extends the origin's counter run, or starts a new one if all replicas have the whole run.
-    pub(super) fn add(&mut self, dot: Dot, held: &VersionVector, by: Amount) -> CounterRun {
+    pub(super) fn add(
+        &mut self,
+        dot: Dot,
+        held: &VersionVector,
+        by: Amount,
+        deadline_ms: Option<u64>,
+    ) -> CounterRun {
         let parts = self.parts();
         let is_open =
             |sum: &&mut CounterRun| sum.first.origin == dot.origin && !held.covers(sum.last_dot());
         if let Some(run) = parts.sums.iter_mut().rfind(is_open) {
-            (run.last, run.total) = (dot.stamp, run.total.plus(by));
+            (run.last, run.total, run.deadline_ms) = (dot.stamp, run.total.plus(by), deadline_ms);
             return *run;
         }
         let sum = CounterRun {
@@ -396,6 +421,7 @@ impl Cell {
             total: by,
             reset_to: Hlc(0),
             seen: Amount::ZERO,
+            deadline_ms,
         };
         let at = parts.sums.partition_point(|own| own.first < dot);
         parts.sums.insert(at, sum);

@@ -3,11 +3,14 @@
 //! ```text
 //! clock    per origin, ascending: varint origin, u64 timestamp of its last record
 //! place    u8 value type (255: deadline, 254: HyperLogLog register), then the name
-//! sums     per counter run: varint origin, u64 timestamps of the first and last increment,
-//!          i128 total, u64 timestamp up to which it was reset, i128 amount reset
+//! sums     per counter run: varint origin (plus 2^32 if it has a deadline), u64 timestamps of the
+//!          first and last increment, i128 total, u64 timestamp up to which it was reset,
+//!          i128 amount reset, u64 deadline if any
 //! writes   per write: varint origin (plus 2^32 for a restored copy, 2^33 if it has a term),
 //!          u64 timestamp, the term's varint origin and u64 timestamp if any, value*
-//! dot map  clock*; if the key has expired, (the byte 253)* and a clock*; then cells
+//! kept     per kept deadline: varint origin, u64 timestamp, u64 deadline
+//! dot map  clock*; if the key has expired, (the byte 253)* and a clock*; if a write has kept its
+//!          deadline, (the byte 252)*, kept* and the clock* of the timed values; then cells
 //! cells    per place: place*, writes*, sums*
 //! ```
 //!
@@ -17,7 +20,7 @@ use trefoil_clock::{Dot, Hlc, Origin, VersionVector};
 
 use super::cell::Cell;
 use super::sketch::PRESENCE;
-use super::{Amount, CounterRun, DotMap, Place, Write};
+use super::{Amount, CounterRun, DotMap, KeptDeadline, KeptDeadlines, Place, Write};
 use crate::Kind;
 use crate::record::DecodeError;
 use crate::record::codec::{decode_version, encode_version, put_bytes, take_bytes, take_origin};
@@ -29,6 +32,10 @@ const DEADLINE: u8 = u8::MAX;
 const REGISTER: u8 = u8::MAX - 1;
 /// Takes the position of a place before [`DotMap::expired`].
 const EXPIRED: u8 = u8::MAX - 2;
+/// Takes the position of a place before [`DotMap::kept`].
+const KEPT: u8 = u8::MAX - 3;
+/// Added to the origin of a counter run that has a deadline.
+const HAS_DEADLINE: u64 = 1 << 32;
 /// Added to the origin of a restored copy.
 const RESTORED: u64 = 1 << 32;
 /// Added to the origin of a write that has a term.
@@ -86,12 +93,15 @@ impl Place {
 
 pub(crate) fn sums_to_bytes(sums: &[CounterRun]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(sums.len() * 58);
-    for CounterRun { first, last, total, reset_to, seen } in sums {
-        put_dot(&mut bytes, *first);
+    for CounterRun { first, last, total, reset_to, seen, deadline_ms } in sums {
+        let flags = u64::from(deadline_ms.is_some()) * HAS_DEADLINE;
+        encode_version(u64::from(first.origin.0) + flags, &mut bytes);
+        bytes.extend_from_slice(&first.stamp.0.to_le_bytes());
         bytes.extend_from_slice(&last.0.to_le_bytes());
         bytes.extend_from_slice(&total.to_bytes());
         bytes.extend_from_slice(&reset_to.0.to_le_bytes());
         bytes.extend_from_slice(&seen.to_bytes());
+        bytes.extend(deadline_ms.iter().flat_map(|ms| ms.to_le_bytes()));
     }
     bytes
 }
@@ -99,12 +109,18 @@ pub(crate) fn sums_to_bytes(sums: &[CounterRun]) -> Vec<u8> {
 pub(crate) fn sums_of_bytes(mut bytes: &[u8]) -> Result<Vec<CounterRun>, DecodeError> {
     let mut sums = Vec::with_capacity(usize::from(!bytes.is_empty()));
     while !bytes.is_empty() {
+        let tagged = decode_version(&mut bytes)?;
+        let origin = u32::try_from(tagged & !HAS_DEADLINE).map_err(|_| DecodeError::NotAValue)?;
         sums.push(CounterRun {
-            first: take_dot(&mut bytes)?,
+            first: Dot { stamp: take_stamp(&mut bytes)?, origin: Origin(origin) },
             last: take_stamp(&mut bytes)?,
             total: Amount::of_bytes(take(&mut bytes)?),
             reset_to: take_stamp(&mut bytes)?,
             seen: Amount::of_bytes(take(&mut bytes)?),
+            deadline_ms: match tagged & HAS_DEADLINE {
+                0 => None,
+                _ => Some(u64::from_le_bytes(take(&mut bytes)?)),
+            },
         });
     }
     Ok(sums)
@@ -125,6 +141,16 @@ impl DotMap {
             put_bytes(out, &[EXPIRED]);
             put_bytes(out, &clock_to_bytes(&self.expired));
         }
+        if !self.kept.is_unused() {
+            let mut deadlines = Vec::new();
+            for KeptDeadline { dot, deadline_ms } in &self.kept.deadlines {
+                put_dot(&mut deadlines, *dot);
+                deadlines.extend_from_slice(&deadline_ms.to_le_bytes());
+            }
+            put_bytes(out, &[KEPT]);
+            put_bytes(out, &deadlines);
+            put_bytes(out, &clock_to_bytes(&self.kept.timed));
+        }
         for (place, cell) in self.cells.iter() {
             put_bytes(out, &place.to_bytes());
             put_bytes(out, &writes_to_bytes(cell.writes()));
@@ -136,7 +162,8 @@ impl DotMap {
     pub(crate) fn of_bytes(mut bytes: &[u8]) -> Result<DotMap, DecodeError> {
         let kept_until = clock_of_bytes(take_bytes(&mut bytes)?)?;
         let expired = take_expired(&mut bytes)?;
-        let mut dots = DotMap { kept_until, expired, ..DotMap::default() };
+        let kept = take_kept(&mut bytes)?;
+        let mut dots = DotMap { kept_until, expired, kept, ..DotMap::default() };
         while !bytes.is_empty() {
             let place = Place::of_bytes(take_bytes(&mut bytes)?)?;
             let writes = writes_of_bytes(take_bytes(&mut bytes)?)?;
@@ -171,6 +198,10 @@ pub(super) fn preview_compaction(
     let expired = take_expired(&mut bytes)?;
     let mut drops_all = stable.includes(&expired);
     keeps_all &= !drops_all || expired.ends().len() == 0;
+    let kept = take_kept(&mut bytes)?;
+    let has_unstable_kept = kept.deadlines.iter().any(|it| !stable.covers(it.dot));
+    drops_all &= !has_unstable_kept && stable.includes(&kept.timed);
+    keeps_all &= has_unstable_kept || kept.is_unused();
     while !bytes.is_empty() {
         let place = take_bytes(&mut bytes)?;
         let is_deadline = place == [DEADLINE];
@@ -186,7 +217,8 @@ pub(super) fn preview_compaction(
         if sums.iter().any(|sum| stable.covers(Dot { stamp: sum.last, ..sum.first })) {
             return Ok(Compaction::Unknown);
         }
-        let (mut stays, mut previous) = (!sums.is_empty(), None);
+        let (mut stays, mut previous) =
+            (!sums.is_empty() || is_deadline && has_unstable_kept, None);
         while !writes.is_empty() {
             let (Write { dot, is_restored, .. }, value) = take_write(&mut writes)?;
             let is_sibling =
@@ -244,6 +276,17 @@ fn take_expired(input: &mut &[u8]) -> Result<VersionVector, DecodeError> {
     clock_of_bytes(take_bytes(input)?)
 }
 
+fn take_kept(input: &mut &[u8]) -> Result<KeptDeadlines, DecodeError> {
+    let [1, KEPT, rest @ ..] = *input else { return Ok(KeptDeadlines::default()) };
+    *input = rest;
+    let (mut bytes, mut deadlines) = (take_bytes(input)?, Vec::new());
+    while !bytes.is_empty() {
+        let dot = take_dot(&mut bytes)?;
+        deadlines.push(KeptDeadline { dot, deadline_ms: u64::from_le_bytes(take(&mut bytes)?) });
+    }
+    Ok(KeptDeadlines::new(deadlines, clock_of_bytes(take_bytes(input)?)?))
+}
+
 fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], DecodeError> {
     let (bytes, rest) = input.split_first_chunk().ok_or(DecodeError::Truncated)?;
     *input = rest;
@@ -292,6 +335,23 @@ mod tests {
     }
 
     #[test]
+    fn kept_deadlines_keep_their_version_4_bytes() {
+        let (dot, mut clock) = (Dot { stamp: Hlc(7), origin: Origin(2) }, VersionVector::default());
+        clock.advance(dot);
+        let (mut dots, field) = (DotMap::default(), Place::In(Kind::Hash, b"f"[..].into()));
+        dots.add(&field, dot, &clock, Amount::ZERO, None, Some(8));
+        dots.keep_deadline(dot, Some((9, &clock)));
+        let [seven, eight, nine] = [7u64, 8, 9].map(u64::to_le_bytes);
+        let kept = [&b"\x00\x01\xfc\x11\x02"[..], &seven, &nine, b"\x09\x02", &seven].concat();
+        let deadline = [&b"\x01\xff\x12"[..], &[0; 9], b"\x08", &nine, b"\x00"].concat();
+        let run = [&b"\x82\x80\x80\x80\x10"[..], &seven, &seven, &[0; 40], &eight].concat();
+        let bytes = [&kept[..], &deadline, b"\x02\x03f\x00\x45", &run].concat();
+        assert_eq!(dots.to_bytes(), bytes);
+        assert_eq!(DotMap::of_bytes(&bytes), Ok(dots));
+        assert!((4..kept.len()).all(|len| DotMap::of_bytes(&bytes[..len]).is_err()));
+    }
+
+    #[test]
     fn metadata_round_trips_and_truncated_input_is_rejected() {
         let dot = |stamp, origin| Dot { stamp: Hlc(stamp), origin: Origin(origin) };
         let mut clock = VersionVector::default();
@@ -304,7 +364,8 @@ mod tests {
         }
         assert!(Place::of_bytes(&[]).is_err() && Place::of_bytes(&[99]).is_err());
         let (total, seen) = (Amount::from(-5), Amount::from(i64::MIN));
-        let sum = CounterRun { first: dot(5, 300), last: Hlc(9), total, reset_to: Hlc(6), seen };
+        let (first, deadline_ms) = (dot(5, 300), None);
+        let sum = CounterRun { first, last: Hlc(9), total, reset_to: Hlc(6), seen, deadline_ms };
         let bytes = sums_to_bytes(&[sum, CounterRun { last: Hlc(10), ..sum }]);
         assert_eq!(sums_of_bytes(&bytes), Ok(vec![sum, CounterRun { last: Hlc(10), ..sum }]));
         assert!(sums_of_bytes(&bytes[..bytes.len() - 1]).is_err());
@@ -314,7 +375,7 @@ mod tests {
         dots.hold(&Place::Deadline, Some(Write { is_restored: true, ..write.clone() }));
         dots.hold(&place, Some(write));
         dots.expired.advance(dot(8, 2));
-        dots.add(&Place::string(), dot(9, 1), &clock, 5.into(), Some(b"1"[..].into()));
+        dots.add(&Place::string(), dot(9, 1), &clock, 5.into(), Some(b"1"[..].into()), None);
         dots.keep_until(&clock);
         let bytes = dots.to_bytes();
         assert_eq!(DotMap::of_bytes(&bytes), Ok(dots));

@@ -10,6 +10,15 @@ const WRITES_MAX: usize = 1_024;
 /// Superseded writes are not pruned below this length.
 const WRITES_FEW: usize = if cfg!(test) { 2 } else { 64 };
 
+/// The properties of a deferred write that its effect does not show.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct WriteDetails {
+    /// It changes a string but not its deadline.
+    pub(crate) is_narrow: bool,
+    /// The deadline that it [keeps](super::KeptDeadline), in Unix milliseconds.
+    pub(crate) deadline_ms: Option<u64>,
+}
+
 /// Writes not yet applied to the dot store. Each had observed all earlier writes to its key.
 #[derive(Default)]
 pub(super) struct DeferredWrites {
@@ -17,7 +26,7 @@ pub(super) struct DeferredWrites {
     writes: Vec<Write>,
     /// A hash of each write's key, in the same order.
     tags: Vec<u32>,
-    /// Each write's key followed by its encoded effect.
+    /// Each write's key, its encoded effect, and the deadline that it keeps, if any.
     bytes: Vec<u8>,
     /// Covers the dots of all writes.
     by: VersionVector,
@@ -63,7 +72,13 @@ impl DeferredWrites {
             .for_each(prefetch);
     }
 
-    pub(super) fn push(&mut self, dot: Dot, key: &[u8], effect: &Effect<'_>, is_narrow: bool) {
+    pub(super) fn push(
+        &mut self,
+        dot: Dot,
+        key: &[u8],
+        effect: &Effect<'_>,
+        WriteDetails { is_narrow, deadline_ms }: WriteDetails,
+    ) {
         if self.writes.len() >= self.thin_out_at.max(WRITES_FEW) {
             self.thin_out();
         }
@@ -72,6 +87,9 @@ impl DeferredWrites {
         self.tags.push(tag(key));
         self.bytes.extend_from_slice(key);
         effect.encode(&mut self.bytes);
+        if let Some(deadline_ms) = deadline_ms {
+            self.bytes.extend_from_slice(&deadline_ms.to_le_bytes());
+        }
         let (end, key_len) = (self.bytes.len(), key.len());
         self.writes.push(Write { dot, is_narrow, replaces, end, key_len });
         self.by.advance(dot);
@@ -93,18 +111,19 @@ impl DeferredWrites {
     pub(super) fn take(
         &mut self,
         key: Option<&[u8]>,
-        mut visit: impl FnMut(&[u8], Dot, &Effect<'_>, bool),
+        mut visit: impl FnMut(&[u8], Dot, &Effect<'_>, WriteDetails),
     ) {
         if self.writes.is_empty() || key.is_some_and(|key| self.tagged(key).next().is_none()) {
             return;
         }
         self.retain(|_, write, bytes| {
-            let (of, mut effect) = bytes.split_at(write.key_len);
+            let (of, mut rest) = bytes.split_at(write.key_len);
             if key.is_some_and(|key| key != of) {
                 return true;
             }
-            let effect = Effect::decode(&mut effect).expect("this node encoded the bytes");
-            visit(of, write.dot, &effect, write.is_narrow);
+            let effect = Effect::decode(&mut rest).expect("this node encoded the bytes");
+            let deadline_ms = rest.try_into().ok().map(u64::from_le_bytes);
+            visit(of, write.dot, &effect, WriteDetails { is_narrow: write.is_narrow, deadline_ms });
             false
         });
     }
@@ -214,7 +233,7 @@ mod tests {
             creates,
             item: None,
         };
-        deferred.push(dot(stamp), key, &effect, false);
+        deferred.push(dot(stamp), key, &effect, WriteDetails::default());
     }
 
     /// Drains writes and returns their timestamps.

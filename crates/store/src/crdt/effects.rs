@@ -10,7 +10,10 @@ use trefoil_clock::{Dot, VersionVector};
 
 use super::codec::{clock_of_bytes, sums_of_bytes};
 use super::sketch::{places_of_string, places_of_updates};
-use super::{Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeyClaim, Place, Write};
+use super::{
+    Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeptDeadline, KeptDelta, KeyClaim,
+    Place, Write,
+};
 use crate::Kind;
 use crate::collection::Content;
 use crate::collection::element::{
@@ -189,7 +192,7 @@ pub(crate) fn score_of_bytes(held: &[u8]) -> Score {
 }
 
 /// A score plus its increments, before rounding to `f64`. `None` if there are no increments.
-pub(crate) fn exact_score(CellValue { value, added }: CellValue<'_>) -> Option<Amount> {
+pub(crate) fn exact_score(CellValue { value, added, .. }: CellValue<'_>) -> Option<Amount> {
     let score = value.map(score_of_bytes).unwrap_or_default();
     added.and_then(|added| Some(Amount::of_float(score.value())?.plus(added)))
 }
@@ -227,6 +230,8 @@ pub(crate) struct KeyDelta {
     details: Vec<Detail>,
     /// The [`Note::Term`] of the next effect.
     term: Option<Dot>,
+    /// The [`Note::Deadline`] of the next effect.
+    kept: Option<KeptDeadline>,
 }
 
 impl RecordDelta {
@@ -255,6 +260,10 @@ impl RecordDelta {
                 (Effect::Note(Note::Term { term, .. }), Some((table, key))) => {
                     decoded.keys.entry((table, key.into())).or_default().term = Some(term);
                 }
+                (Effect::Note(Note::Deadline { deadline_ms, .. }), Some((table, key))) => {
+                    let kept = KeptDeadline { dot: name(key), deadline_ms };
+                    decoded.keys.entry((table, key.into())).or_default().kept = Some(kept);
+                }
                 (Effect::Note(Note::Claim(claim)), Some((table, key))) => {
                     let claim = KeyClaim::new(name(key), claim);
                     decoded.keys.entry((table, key.into())).or_default().claims.push(claim);
@@ -262,8 +271,7 @@ impl RecordDelta {
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
                     // The cells contain the dot, but replay learns of the record through `name`.
                     name(key);
-                    let places = DotMap::of_bytes(cells)?.whole(Vec::new()).places;
-                    decoded.keys.entry((table, key.into())).or_default().delta.places = places;
+                    decoded.keys.entry((table, key.into())).or_default().restore(cells)?;
                     // The remaining effects are the result of merging the note at its origin.
                     break;
                 }
@@ -291,7 +299,16 @@ impl RecordDelta {
 }
 
 impl KeyDelta {
+    /// Takes the `cells` of a [`Note::Restored`].
+    fn restore(&mut self, cells: &[u8]) -> Result<(), DecodeError> {
+        self.delta.places = DotMap::of_bytes(cells)?.whole(Vec::new()).places;
+        self.delta.kept.add_write(self.kept.take());
+        self.delta.kept.only_adds = true;
+        Ok(())
+    }
+
     fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) {
+        self.delta.kept.add_write(self.kept.take());
         let mut write = KeyWrite::of(effect);
         if let Some(term) = self.term.take() {
             write.set_term(term);
@@ -343,6 +360,7 @@ impl KeyDelta {
         let nothing = |sums| CellDelta { sums, ..CellDelta::nothing() };
         let places = self.details.drain(..).map(|(place, _, sums)| (place, nothing(sums)));
         (self.delta.is_whole, self.delta.places) = (true, places.collect());
+        self.delta.kept = KeptDelta::default();
     }
 
     /// Takes out the delta of a place, which is implicit if the place is not listed.

@@ -35,6 +35,7 @@ pub struct ExpiryLimits {
     late: Mutex<LateMerges>,
     is_wanted: AtomicBool,
     is_reversible: AtomicBool,
+    keeps_deadlines: AtomicBool,
 }
 
 /// The part of the log in which this replica was catching up, during the last two periods. Renewals
@@ -61,6 +62,7 @@ impl Default for ExpiryLimits {
             late: Mutex::default(),
             is_wanted: AtomicBool::new(false),
             is_reversible: AtomicBool::new(false),
+            keeps_deadlines: AtomicBool::new(false),
         }
     }
 }
@@ -108,5 +110,24 @@ impl ExpiryLimits {
 
     pub(crate) fn is_reversible(&self) -> bool {
         self.is_reversible.load(Relaxed)
+    }
+
+    /// Makes writes log the deadline that they saw. Release 0.3.0 cannot read such records.
+    ///
+    /// The store also turns this on when it gets such a record, which proves that all replicas can
+    /// read it. A write that has observed a kept deadline must say whether it saw a deadline.
+    pub fn set_keeps_deadlines(&self, keeps_deadlines: bool) {
+        self.keeps_deadlines.store(keeps_deadlines, Relaxed);
+    }
+
+    pub(crate) fn keeps_deadlines(&self) -> bool {
+        self.keeps_deadlines.load(Relaxed)
+    }
+
+    /// Starts to keep deadlines if `has_kept` finds that another writer does.
+    pub(crate) fn keep_deadlines_if(&self, has_kept: impl FnOnce() -> bool) {
+        if !self.keeps_deadlines() && has_kept() {
+            self.set_keeps_deadlines(true);
+        }
     }
 }

@@ -27,6 +27,7 @@ mod dot_store;
 pub(crate) mod effects;
 mod expiry_limits;
 pub(crate) mod handler;
+mod kept_deadline;
 mod progress;
 pub(crate) mod restore;
 mod resume_points;
@@ -55,9 +56,12 @@ pub(crate) use codec::put_clock;
 pub(crate) use codec::sums_to_bytes;
 pub use codec::{clock_of_bytes, clock_to_bytes};
 pub use conflicts::{Conflict, Conflicts, Duplicate, DuplicatedKey, Duplicates};
+pub(crate) use deferred::WriteDetails;
 use effects::PlaceValue;
 pub use expiry_limits::{ExpiryLimit, ExpiryLimits};
 pub use handler::{Compile, Handler, Resolver, Siblings};
+use kept_deadline::KeptDeadlines;
+pub use kept_deadline::{KeptDeadline, KeptDelta};
 pub use progress::RegionProgress;
 pub use sketch::Class;
 pub use state::LastWrites;
@@ -115,6 +119,8 @@ pub struct Delta {
     pub places: BTreeMap<Place, CellDelta>,
     /// The expiries among the changes. They explain missing values that no client removed.
     pub expired: VersionVector,
+    /// The deadline that the writer saw, for values that survive a concurrent delete.
+    pub kept: KeptDelta,
 }
 
 impl Delta {
@@ -156,7 +162,8 @@ pub trait StoredValue {
 pub struct Changes {
     /// Delete the value first.
     pub clears: bool,
-    /// Then set each of these places to [`DotMap::reading`], or remove it if that is `None`.
+    /// Then set each of these places to [`DotMap::reading`], or remove it if that is `None`. For
+    /// the deadline, use [`DotMap::deadline`].
     pub places: Vec<Place>,
 }
 
@@ -168,6 +175,7 @@ pub struct DotMap {
     pub(crate) kept_until: VersionVector,
     /// The unstable expiries that have removed the key's value here.
     pub(crate) expired: VersionVector,
+    pub(crate) kept: KeptDeadlines,
 }
 
 impl DotMap {
@@ -205,13 +213,17 @@ impl DotMap {
 
     /// Merges the removal of all places that a whole delta does not list.
     fn remove_unlisted(&mut self, listed: &BTreeMap<Place, CellDelta>, clocks: Clocks<'_>) {
+        let mut is_unsettled = false;
         self.cells.retain(|place, cell| {
             if listed.contains_key(place) {
                 return true;
             }
-            cell.join(&CellDelta::nothing(), clocks);
+            is_unsettled |= cell.join(&CellDelta::nothing(), clocks);
             !cell.is_empty()
         });
+        if is_unsettled {
+            self.keep_until_joined(clocks);
+        }
     }
 
     fn join_place(
@@ -222,11 +234,19 @@ impl DotMap {
         shown: &impl StoredValue,
     ) {
         let mut cell = self.cell(place, shown);
-        cell.join(incoming, clocks);
-        if cell.is_empty() {
-            drop(cell);
+        let (is_unsettled, is_empty) = (cell.join(incoming, clocks), cell.is_empty());
+        drop(cell);
+        if is_empty {
             self.cells.remove(place);
+        } else if is_unsettled {
+            self.keep_until_joined(clocks);
         }
+    }
+
+    /// Delays compaction until the records on both sides of a join are stable.
+    fn keep_until_joined(&mut self, clocks: Clocks<'_>) {
+        self.keep_until(clocks.own);
+        self.keep_until(clocks.theirs);
     }
 
     /// Decides the key's type once its cells are joined. It reads the places of a partial delta
@@ -241,22 +261,25 @@ impl DotMap {
         let before = shown.class();
         let after = if delta.is_whole { self.newest_kind() } else { self.kind_after(delta, shown) };
         let clears = delta.is_whole || after != before;
-        if clears && !delta.is_whole && shown.get(&Place::Deadline).is_some() {
-            // The deadline outlives the value that it was set on.
-            self.cell(&Place::Deadline, shown);
+        if clears {
+            self.pin_stable_deadline(delta, shown);
         }
+        let changes_deadline = self.join_kept(delta, clocks, shown);
         let is_another = before.is_some() && after != before;
         if is_another || after.is_none() {
-            self.keep_until(clocks.own);
-            self.keep_until(clocks.theirs);
+            self.keep_until_joined(clocks);
         }
         let is_shown = |place: &&Place| {
             after.is_some() && place.class().is_none_or(|kind| Some(kind) == after)
         };
-        let places = match clears {
+        let mut places: Vec<Place> = match clears {
             true => self.cells.keys().filter(is_shown).cloned().collect(),
             false => delta.places.keys().filter(is_shown).cloned().collect(),
         };
+        let shows_kept = after.is_some() && (changes_deadline || clears && self.relies_on_kept());
+        if shows_kept && places.first() != Some(&Place::Deadline) {
+            places.insert(0, Place::Deadline);
+        }
         Changes { clears, places }
     }
 
@@ -284,15 +307,18 @@ impl DotMap {
         });
         self.cells = cells.filter(|(_, cell)| !cell.is_empty()).collect();
         self.expired.join(&delta.expired);
+        self.kept.add_new(&delta.kept, own);
         let kind = self.newest_kind();
         let is_shown =
             |place: &&Place| kind.is_some() && place.class().is_none_or(|of| Some(of) == kind);
-        let places = self.cells.keys().filter(is_shown).cloned().collect();
+        let kept = self.relies_on_kept().then_some(&Place::Deadline);
+        let places = kept.into_iter().chain(self.cells.keys()).filter(is_shown).cloned().collect();
         Changes { clears: true, places }
     }
 
     fn cell(&mut self, place: &Place, shown: &impl StoredValue) -> CellMut<'_> {
-        self.cells.open(place, || Cell::stable(shown.get(place)))
+        let is_derived = *place == Place::Deadline && !self.kept.is_empty();
+        self.cells.open(place, || Cell::stable(shown.get(place).filter(|_| !is_derived)))
     }
 
     /// The visible value of a place, or `None` if it has no cell or was removed.
@@ -327,10 +353,12 @@ impl DotMap {
     /// The key's full state for a state transfer, given the places of its stored value.
     pub(crate) fn whole(&self, value: Vec<(Place, PlaceValue)>) -> Delta {
         let stable = |value| Cell::stable(Some(value)).statement();
-        let value = value.into_iter().filter_map(|(place, held)| Some((place, stable(held?))));
+        let value = value.into_iter().filter(|it| it.0 != Place::Deadline || self.kept.is_empty());
+        let value = value.filter_map(|(place, held)| Some((place, stable(held?))));
         let dots = self.cells.iter().map(|(place, cell)| (place.clone(), cell.statement()));
         // Cells come last, so they override the stored value.
-        Delta { is_whole: true, places: value.chain(dots).collect(), expired: self.expired.clone() }
+        let places = value.chain(dots).collect();
+        Delta { is_whole: true, places, expired: self.expired.clone(), kept: self.kept.statement() }
     }
 
     /// Prepares to join a key's full state from a peer that has compacted to a different point.
@@ -341,6 +369,7 @@ impl DotMap {
         (own, theirs): (&VersionVector, &VersionVector),
         shown: &impl StoredValue,
     ) {
+        self.align_kept(delta, (own, theirs), shown);
         for (place, incoming) in &mut delta.places {
             self.cell(place, shown).align(incoming, own, theirs);
         }
@@ -363,20 +392,24 @@ impl DotMap {
 
     /// Drops causally stable metadata. Returns whether the map is now empty.
     pub fn compact(&mut self, stable: &VersionVector) -> bool {
-        if !self.cells.is_empty() && !stable.includes(&self.kept_until) {
+        if self.has_dots() && !stable.includes(&self.kept_until) {
             return false;
         }
         self.kept_until = VersionVector::default();
         if stable.includes(&self.expired) {
             self.expired = VersionVector::default();
         }
-        self.drop_stable_orphans(stable);
+        self.compact_kept(stable);
+        if self.kept.is_empty() {
+            self.drop_stable_orphans(stable);
+        }
         // A hidden type may become visible again, and replicas compact at different times.
         let is_contested = self.is_contested();
         self.cells.retain(|place, cell| {
             // The stored score may be rounded, and later increments need the exact sum.
             let is_stable = cell.compact(stable) && !effects::is_rounded(place, cell.reading());
-            !cell.is_empty() && (is_contested || !is_stable || cell.has_siblings(place))
+            let is_needed = is_contested || self.kept.needs(place, cell);
+            !cell.is_empty() && (is_needed || !is_stable || cell.has_siblings(place))
         });
         self.is_empty()
     }
@@ -492,6 +525,7 @@ impl DotMap {
 
     /// Removes all places.
     pub fn clear(&mut self) -> Vec<(Place, Vec<CounterRun>)> {
+        self.kept = KeptDeadlines::default();
         self.cells.retain(|_, cell| {
             cell.replace(None);
             !cell.is_empty()
@@ -502,15 +536,16 @@ impl DotMap {
     /// Like [`DotMap::clear`], but keeps the deadline so that concurrent additions expire too.
     /// `stable` is the stored deadline, used if it has no cell.
     pub fn expire(&mut self, stable: Option<Box<[u8]>>) -> Vec<(Place, Vec<CounterRun>)> {
-        let deadline = self.cells.remove(&Place::Deadline);
+        let stable = self.kept.is_empty().then(|| Box::new(Cell::stable(stable)));
+        let deadline = self.cells.remove(&Place::Deadline).or(stable);
         let cleared = self.clear();
-        self.cells
-            .insert(Place::Deadline, deadline.unwrap_or_else(|| Box::new(Cell::stable(stable))));
+        deadline.into_iter().for_each(|cell| self.cells.insert(Place::Deadline, cell));
         cleared
     }
 
     /// Increments a place. `stable` is its stored value, used if it has no cell. `held` covers the
     /// records that all replicas have; a counter run within it is closed and a new one starts.
+    /// `deadline_ms` is the [deadline](CounterRun::deadline_ms) of a hash field.
     pub fn add(
         &mut self,
         place: &Place,
@@ -518,8 +553,9 @@ impl DotMap {
         held: &VersionVector,
         by: Amount,
         stable: Option<Box<[u8]>>,
+        deadline_ms: Option<u64>,
     ) -> CounterRun {
-        self.cells.open(place, || Cell::stable(stable)).add(dot, held, by)
+        self.cells.open(place, || Cell::stable(stable)).add(dot, held, by, deadline_ms)
     }
 
     /// Whether the local record `dot` wrote this place or reset its counter.
@@ -530,14 +566,18 @@ impl DotMap {
 
     /// Delays compaction until `clock` is stable. Used when a key is removed or changes type.
     pub fn keep_until(&mut self, clock: &VersionVector) {
-        if !self.cells.is_empty() {
+        if self.has_dots() {
             self.kept_until.join(clock);
         }
+    }
+
+    fn has_dots(&self) -> bool {
+        !self.cells.is_empty() || !self.kept.is_empty()
     }
 
     /// Whether the key needs no metadata.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.cells.is_empty() && self.expired.ends().len() == 0
+        !self.has_dots() && self.expired.ends().len() == 0
     }
 }

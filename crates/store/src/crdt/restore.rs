@@ -29,6 +29,8 @@ const RESTORE_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Restore {
     /// For each changed place, what stays in its cell and the value of the copy to add.
     places: Vec<(Place, Cell, PlaceValue)>,
+    /// The deadline that the record [keeps](super::KeptDeadline), in Unix milliseconds.
+    pub(crate) deadline_ms: Option<u64>,
 }
 
 /// The parts of a renewed key that are not restored.
@@ -42,8 +44,13 @@ pub(crate) struct Expired {
 }
 
 impl Restore {
+    /// A plan that copies no value, and only keeps the key's deadline.
+    pub(crate) fn of_deadline(deadline_ms: u64) -> Restore {
+        Restore { places: Vec::new(), deadline_ms: Some(deadline_ms) }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.places.is_empty() && self.deadline_ms.is_none()
     }
 
     /// Whether it only removes copies.
@@ -184,7 +191,7 @@ impl DotMap {
             true => self.cells.keys().filter_map(withdrawal).collect(),
             false => delta.places.keys().filter_map(withdrawal).collect(),
         };
-        Restore { places }
+        Restore { places, deadline_ms: None }
     }
 }
 
@@ -216,7 +223,7 @@ fn split<'c>(
     let added = old.added.filter(|_| old.added != still_added);
     let added = added.map(|sum| sum.minus(still_added.unwrap_or(Amount::ZERO)));
     let rest = Cell::of_parts(kept.originals().to_vec(), kept.sums().to_vec());
-    Some((rest, CellValue { value: old.value, added }))
+    Some((rest, CellValue { added, ..old }))
 }
 
 /// The timestamp of the latest write or increment that counts in `before` and not in `rest`.
@@ -230,5 +237,6 @@ fn newest_removed(before: &Cell, rest: &Cell) -> Hlc {
 /// Whether the place is a hash field whose own deadline has passed.
 fn has_expired(place: &Place, reading: CellValue<'_>, passed_ms: u64) -> bool {
     let field = reading.value.filter(|_| place.kind() == Some(Kind::Hash));
-    field.and_then(|field| field_of_bytes(field).1).is_some_and(|deadline| deadline <= passed_ms)
+    let deadline = field.and_then(|field| field_of_bytes(field).1).or(reading.deadline_ms);
+    deadline.is_some_and(|deadline| deadline <= passed_ms)
 }

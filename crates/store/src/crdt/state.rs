@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicU64;
 use trefoil_clock::{Dot, Hlc, Lsn, Origin, SHARDS, ShardId, Shards, VersionVector};
 
 use super::claims::RecentClaims;
-use super::deferred::DeferredWrites;
+use super::deferred::{DeferredWrites, WriteDetails};
 use super::dot_store::DotStore;
 use super::resume_points::ResumePoints;
 use super::usage::{StripeMetaGuard, Usage};
@@ -84,12 +84,11 @@ pub(crate) struct StripeMeta {
 
 impl StripeMeta {
     /// Defers an effect if its key has no dot map and there is room, and returns whether it did.
-    /// `is_narrow` means that the effect changes the value but not the deadline.
-    pub(crate) fn defer(&mut self, dot: Dot, effect: &Effect<'_>, is_narrow: bool) -> bool {
+    pub(crate) fn defer(&mut self, dot: Dot, effect: &Effect<'_>, details: WriteDetails) -> bool {
         let Some((_, key)) = effect.key() else { return false };
         let may_wait = !self.deferred.is_full() && !self.is_known(key);
         if may_wait {
-            self.deferred.push(dot, key, effect, is_narrow);
+            self.deferred.push(dot, key, effect, details);
         }
         may_wait
     }
@@ -111,11 +110,11 @@ impl StripeMeta {
     pub(crate) fn catch_up(
         &mut self,
         key: Option<&[u8]>,
-        mut visit: impl FnMut(&mut DotMap, Dot, &Effect<'_>, bool),
+        mut visit: impl FnMut(&mut DotMap, Dot, &Effect<'_>, WriteDetails),
     ) {
         let key = key.filter(|_| !self.deferred.is_full());
-        self.deferred.take(key, |of, dot, effect, is_narrow| {
-            self.known.update(of, |dots| visit(dots, dot, effect, is_narrow));
+        self.deferred.take(key, |of, dot, effect, details| {
+            self.known.update(of, |dots| visit(dots, dot, effect, details));
         });
     }
 
@@ -395,6 +394,7 @@ impl CrdtState {
 
     /// Restores a key's dot map from a snapshot, where it reflects the log up to `lsn`.
     pub(crate) fn recall(&self, table: Table, stripe: usize, key: &[u8], dots: DotMap, lsn: Lsn) {
+        self.expiry.keep_deadlines_if(|| dots.keeps_deadlines());
         if !dots.is_empty() {
             self.keys(table, stripe).known.update(key, |stored| *stored = dots);
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use trefoil_clock::{Dot, VersionVector};
 
-use super::StripeMeta;
+use super::{StripeMeta, WriteDetails};
 use crate::record::Effect;
 use crate::sync::{Mutex, MutexGuard, lock};
 
@@ -68,7 +68,12 @@ pub(crate) struct StripeMetaGuard<'k> {
 
 impl StripeMetaGuard<'_> {
     /// [`StripeMeta::defer`], within the memory limit for deferred writes.
-    pub(crate) fn try_defer(&mut self, dot: Dot, effect: &Effect<'_>, is_narrow: bool) -> bool {
+    pub(crate) fn try_defer(
+        &mut self,
+        dot: Dot,
+        effect: &Effect<'_>,
+        details: WriteDetails,
+    ) -> bool {
         let is_small = match effect {
             Effect::Edit { edits, .. } => {
                 edits.bytes().len() <= DEFERRED_EDIT_BYTES_MAX
@@ -77,7 +82,7 @@ impl StripeMetaGuard<'_> {
             Effect::PutCollection { .. } => false,
             _ => true,
         };
-        is_small && self.usage.may_defer() && self.keys.defer(dot, effect, is_narrow)
+        is_small && self.usage.may_defer() && self.keys.defer(dot, effect, details)
     }
 
     /// [`StripeMeta::can_defer`], within the memory limit for deferred writes.

@@ -61,6 +61,16 @@ pub enum Note<'a> {
         /// The dot of the primary's claim.
         term: Dot,
     },
+    /// The deadline that this key has while its next effect writes part of it; see
+    /// [`crate::crdt::KeptDeadline`].
+    Deadline {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The deadline, in Unix milliseconds.
+        deadline_ms: u64,
+    },
     /// A record from another region. The effects that follow are the result of merging it.
     Merged {
         /// The dot that identifies the remote record.
@@ -212,6 +222,7 @@ const KEPT: u8 = 30;
 const RESTORED: u8 = 31;
 const CATALOG: u8 = 32;
 const TERM: u8 = 34;
+const DEADLINE: u8 = 36;
 
 impl<'a> Note<'a> {
     /// The table and key that the note concerns, or `None` if it does not concern a single key.
@@ -222,6 +233,7 @@ impl<'a> Note<'a> {
             | Note::Claim(Claim { table, key, .. })
             | Note::Seen { table, key, .. }
             | Note::Term { table, key, .. }
+            | Note::Deadline { table, key, .. }
             | Note::Conflict { table, key, .. }
             | Note::Restored { table, key, .. }
             | Note::Remembered { table, key, .. } => Some((table, key)),
@@ -253,6 +265,10 @@ impl<'a> Note<'a> {
                 put_dot(start(out, TERM, table), term);
                 put_bytes(out, key);
             }
+            Note::Deadline { table, key, deadline_ms } => {
+                varint::put(start(out, DEADLINE, table), deadline_ms);
+                put_bytes(out, key);
+            }
             Note::Merged { dot, clock, effects } | Note::Kept { dot, clock, effects } => {
                 let is_kept = matches!(self, Note::Kept { .. });
                 out.extend_from_slice(&[if is_kept { KEPT } else { MERGED }, 0]);
@@ -273,20 +289,14 @@ impl<'a> Note<'a> {
             Note::Completed(completion) => completion.encode(out),
             Note::Claim(claim) => claim.encode(out),
             Note::Events(names) => names.encode(out),
-            Note::Holds { clock } => {
-                out.extend_from_slice(&[HOLDS, 0]);
-                put_all(out, &[clock]);
-            }
+            Note::Holds { clock } => put_bytes(start(out, HOLDS, 0), clock),
             Note::Progress { origin, clock, acked, held, stable, holdings } => {
                 out.extend_from_slice(&[PROGRESS, 0]);
                 varint::put(out, origin.0.into());
                 put_all(out, &[clock, acked, held, stable]);
                 put_holdings(out, holdings);
             }
-            Note::Ownership { holdings } => {
-                out.extend_from_slice(&[OWNERSHIP, 0]);
-                put_holdings(out, holdings);
-            }
+            Note::Ownership { holdings } => put_holdings(start(out, OWNERSHIP, 0), holdings),
             Note::Begins { after } => {
                 out.extend_from_slice(&[BEGINS, 0]);
                 varint::put(out, after.0);
@@ -335,6 +345,9 @@ impl<'a> Note<'a> {
             }
             SEEN => Note::Seen { table, key: next()?, clock: next()? },
             TERM => Note::Term { table, term: take_dot(input)?, key: take_bytes(input)? },
+            DEADLINE => {
+                Note::Deadline { table, deadline_ms: varint::take(input)?, key: take_bytes(input)? }
+            }
             STATE => {
                 let (is_new, stripe) = (take_byte(input)? != 0, take_stripe(input)?);
                 let (clock, stable) = (take_bytes(input)?, take_bytes(input)?);
@@ -435,6 +448,13 @@ mod tests {
     }
 
     #[test]
+    fn a_kept_deadline_keeps_its_version_4_bytes() {
+        let mut bytes = Vec::new();
+        Note::Deadline { table: 3, key: b"k", deadline_ms: 300 }.encode(&mut bytes);
+        assert_eq!(bytes, [36, 3, 0xac, 2, 1, b'k']);
+    }
+
+    #[test]
     fn a_term_keeps_its_version_4_bytes() {
         let (term, mut bytes) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Vec::new());
         Note::Term { table: 3, key: b"k", term }.encode(&mut bytes);
@@ -456,6 +476,7 @@ mod tests {
         let others = [
             Note::Seen { table, key, clock },
             Note::Term { table, key, term: dot },
+            Note::Deadline { table, key, deadline_ms: 1 << 41 },
             Note::Claim(Claim {
                 table,
                 key,

@@ -353,7 +353,8 @@ impl<'t, 'a> Editor<'t, 'a> {
         let stamp = self.txn.begin(key.len() + self.edits.len() + 16);
         let (table, creates) = (self.txn.table, self.found.is_none());
         let edits = Edits::from_trusted(self.kind, &self.edits);
-        let reach = Reach { added: &self.added, ..Reach::default() };
+        let kept_deadline = self.found.and_then(|(_, entry)| entry.deadline());
+        let reach = Reach { added: &self.added, kept_deadline, ..Reach::default() };
         self.txn.encode_as(&Effect::Edit { table, key, edits, creates }, reach);
         stamp
     }

@@ -203,7 +203,8 @@ impl<'a> Txn<'a> {
             let (key_bytes, value) = (key.bytes(), bytes);
             let effect =
                 Effect::PutString { table, key: key_bytes, value, deadline, raw, creates, item };
-            self.encode_as(&effect, Reach { is_narrow, added, ..Reach::default() });
+            let kept_deadline = deadline.filter(|_| is_narrow);
+            self.encode_as(&effect, Reach { is_narrow, added, kept_deadline, ..Reach::default() });
             self.store(key, found, NewValue { item, ..new.into() }, deadline, stamp);
             found.is_some()
         })

@@ -7,6 +7,7 @@ use crate::key::Key;
 use crate::kind::Marks;
 use crate::record::{Effect, Stamp};
 
+use super::merged::Reach;
 use super::mutate::mutation;
 use super::{Deadline, NewString, Txn};
 
@@ -69,14 +70,14 @@ impl Txn<'_> {
                 self.put(key, raw(&registers.encode_canonical()), Deadline::Keep);
             }
             Some(found) if sketch.encoding() == Encoding::Dense => mutation(|| {
-                let stamp = self.log_updates(key, updates, Encoding::Dense);
+                let stamp = self.log_updates(key, found.1, updates, Encoding::Dense);
                 self.raise_dense(key, found, updates, stamp);
             }),
             Some(found) => {
                 let bytes = self.grown(sketch, updates, preferred)?;
                 let encoding = Sketch::parse(&bytes)?.encoding();
                 mutation(|| {
-                    let stamp = self.log_updates(key, updates, encoding);
+                    let stamp = self.log_updates(key, found.1, updates, encoding);
                     self.store(key, Some(found), raw(&bytes).into(), found.1.deadline(), stamp);
                 });
             }
@@ -106,10 +107,17 @@ impl Txn<'_> {
         sketch.raised(updates, Encoding::Dense)
     }
 
-    fn log_updates(&mut self, key: &Key<'_>, updates: Updates<'_>, encoding: Encoding) -> Stamp {
+    fn log_updates(
+        &mut self,
+        key: &Key<'_>,
+        entry: Entry,
+        updates: Updates<'_>,
+        encoding: Encoding,
+    ) -> Stamp {
         let (table, key) = (self.table, key.bytes());
         let stamp = self.begin(key.len() + size_of_val(updates.0) + 16);
-        self.encode(&Effect::RaiseRegisters { table, key, updates, encoding });
+        let reach = Reach { kept_deadline: entry.deadline(), ..Reach::default() };
+        self.encode_as(&Effect::RaiseRegisters { table, key, updates, encoding }, reach);
         stamp
     }
 

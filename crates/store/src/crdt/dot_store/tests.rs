@@ -15,6 +15,8 @@ enum Step {
     Add(Place),
     Remove(Place),
     Clear,
+    /// A write that keeps a deadline, or sees none.
+    KeepDeadline(Option<u64>),
     KeepUntilNow,
     /// The stable frontier advances to this many steps ago.
     Settle(u64),
@@ -29,6 +31,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => place().prop_map(Step::Add),
         2 => place().prop_map(Step::Remove),
         1 => Just(Step::Clear),
+        2 => prop::option::of(Just(9)).prop_map(Step::KeepDeadline),
         1 => Just(Step::KeepUntilNow),
         3 => (0u64..6).prop_map(Step::Settle),
     ]
@@ -51,9 +54,10 @@ fn apply(dots: &mut DotMap, step: &Step, now: u64, stable: &VersionVector) {
             let cell = Cell::of_parts((0..).zip(lens).map(write).collect(), Vec::new());
             dots.cells.insert(place.clone(), Box::new(cell));
         }
-        Step::Add(place) => _ = dots.add(place, dot(now, 0), stable, 1.into(), None),
+        Step::Add(place) => _ = dots.add(place, dot(now, 0), stable, 1.into(), None, None),
         Step::Remove(place) => _ = dots.hold(place, None),
         Step::Clear => _ = dots.clear(),
+        Step::KeepDeadline(ms) => dots.keep_deadline(dot(now, 0), ms.zip(Some(&clock(now)))),
         Step::KeepUntilNow => dots.keep_until(&clock(now)),
         Step::Settle(_) => _ = dots.compact(stable),
     }

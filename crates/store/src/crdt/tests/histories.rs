@@ -135,6 +135,11 @@ fn deadlines_converge() {
 }
 
 #[test]
+fn kept_deadlines_converge() {
+    check(&[Command::Add(Kind::String, 0, 1), Command::Expire(9), Command::Delete], 5, 0);
+}
+
+#[test]
 fn conflicting_types_converge() {
     let (set, hash) = (Command::Write(Kind::Set, 1, 0), Command::Add(Kind::Hash, 1, 2));
     check(&[Command::Set(5), set, Command::Remove(Kind::Set, 1), hash, Command::Delete], 4, 12_910);
@@ -165,4 +170,7 @@ fn injected_defects_are_detected() {
     for (mistake, spoil) in mistakes {
         assert!(go_through(&commands, 4, spoil).is_err(), "not found: {mistake}");
     }
+    let commands = [Command::Add(Kind::String, 0, 1), Command::Expire(9), Command::Delete];
+    let no_deadline = |record: &mut Record| record.delta.kept = KeptDelta::default();
+    assert!(go_through(&commands, 4, no_deadline).is_err(), "a surviving write has no deadline");
 }

@@ -36,9 +36,11 @@ impl Value {
             self.0.clear();
         }
         for place in &changes.places {
-            let shown = dots.reading(place).map(|reading| add_up(&reading));
-            // An empty value means no deadline.
-            match shown.filter(|value| *place != Place::Deadline || !value.is_empty()) {
+            let shown = match place {
+                Place::Deadline => dots.deadline().map(|ms| ms.to_le_bytes().into()),
+                _ => dots.reading(place).map(|reading| add_up(&reading)),
+            };
+            match shown {
                 Some(value) => drop(self.0.insert(place.clone(), value)),
                 None => drop(self.0.remove(place)),
             }
@@ -134,7 +136,7 @@ impl Region {
             }
             Act::Add(by) => {
                 let stable = self.value.get(&place).filter(|_| !is_whole);
-                let sum = dots.add(&place, dot, held, (*by).into(), stable);
+                let sum = dots.add(&place, dot, held, (*by).into(), stable, None);
                 let incoming = delta.places.remove(&place).unwrap_or_else(|| match is_whole {
                     true => CellDelta::nothing(),
                     false => CellDelta::default(),
@@ -144,12 +146,17 @@ impl Region {
         }
         let mut clock = self.clock.clone();
         clock.advance(dot);
-        let event = Event { dot, past: 0, is_whole, place, act };
+        let deadline = self.value.get(&Place::Deadline).filter(|_| !is_whole && kind.is_some());
+        let saw_deadline = deadline.map(|it| u64::from_le_bytes(it[..].try_into().expect("a u64")));
+        dots.keep_deadline(dot, saw_deadline.zip(Some(&clock)));
+        delta.kept.add_write(saw_deadline.map(|deadline_ms| KeptDeadline { dot, deadline_ms }));
+        let event = Event { dot, past: 0, is_whole, place, act, saw_deadline };
         let record = Record { dot, clock, delta };
         let mut receiver = self.clone();
         receiver.receive(&record);
         assert_eq!(
-            receiver.dots.cells, dots.cells,
+            (receiver.dots.cells, receiver.dots.kept.deadlines),
+            (dots.cells, dots.kept.deadlines),
             "the writer and a receiver have equal metadata"
         );
         Some((record, event))
@@ -189,7 +196,9 @@ impl Command {
             Command::Remove(kind, name) => (place(kind, name), Act::Remove),
             Command::Delete => (string(), Act::Remove),
             Command::Expire(0) => (Place::Deadline, Act::Write(Box::default())),
-            Command::Expire(at) => (Place::Deadline, Act::Write(bytes(at.into()))),
+            Command::Expire(at) => {
+                (Place::Deadline, Act::Write(u64::from(at).to_le_bytes().into()))
+            }
         }
     }
 }

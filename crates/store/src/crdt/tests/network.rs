@@ -146,10 +146,22 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn step() -> impl Strategy<Value = Step> {
+/// Mostly writes that race deadlines and deletes.
+fn expiring_command() -> impl Strategy<Value = Command> {
+    prop_oneof![
+        4 => (0u8..3).prop_map(|name| Command::Write(Kind::Hash, name, 1)),
+        2 => (0u8..2).prop_map(|name| Command::Add(Kind::Hash, name, 1)),
+        3 => (0u8..3).prop_map(|name| Command::Remove(Kind::Hash, name)),
+        3 => Just(Command::Delete),
+        3 => (1u8..4).prop_map(Command::Expire),
+        1 => command(),
+    ]
+}
+
+fn step(command: impl Strategy<Value = Command> + 'static) -> impl Strategy<Value = Step> {
     let node = || 0..REGIONS;
     prop_oneof![
-        3 => (node(), command(), 0u64..60).prop_map(|(at, does, wall)| Step::Command(at, does, wall)),
+        3 => (node(), command, 0u64..60).prop_map(|(at, does, wall)| Step::Command(at, does, wall)),
         6 => (node(), node()).prop_map(|(from, to)| Step::Deliver(from, to)),
         2 => node().prop_map(Step::SendClocks),
         2 => node().prop_map(Step::Settle),
@@ -193,7 +205,7 @@ fn cases() -> u32 {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    prop::collection::vec(step(), 0..120)
+    prop::collection::vec(step(command()), 0..120)
 }
 
 proptest! {
@@ -203,6 +215,16 @@ proptest! {
     #[test]
     fn compacting_stable_metadata_changes_no_value(steps in steps()) {
         run(steps, Network::new(false))?;
+    }
+
+    #[test]
+    fn compacting_stable_metadata_changes_no_kept_deadline(
+        steps in prop::collection::vec(step(expiring_command()), 0..200),
+    ) {
+        let start = [Command::Write(Kind::Hash, 0, 1), Command::Expire(2)];
+        let start = start.map(|it| Step::Command(0, it, 0)).into_iter();
+        let delivery = [1, 1, 2, 2].map(|to| Step::Deliver(0, to));
+        run(start.chain(delivery).chain(steps).collect(), Network::new(false))?;
     }
 }
 

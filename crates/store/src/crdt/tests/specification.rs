@@ -2,6 +2,9 @@
 //!
 //! A write or an increment is live until an event that observed it writes, removes or clears its
 //! place. The latest live write is visible, and the latest live operation decides the key's type.
+//!
+//! If no deadline or PERSIST is live, the key has the latest deadline that the writers of its last
+//! events saw, provided that a writer who saw a deadline has made or observed every live operation.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +30,8 @@ pub(super) struct Event {
     pub(super) is_whole: bool,
     pub(super) place: Place,
     pub(super) act: Act,
+    /// The deadline that its writer saw, if it writes only a part of the value.
+    pub(super) saw_deadline: Option<u64>,
 }
 
 impl Event {
@@ -62,6 +67,22 @@ pub(super) fn value(events: &[Event], received: u64) -> Value {
             *value = bytes(number(value) + by);
         }
     }
+    if let Some(deadline) = kept_deadline(events, received, &counting) {
+        places.entry(Place::Deadline).or_insert_with(|| deadline.to_le_bytes().into());
+    }
     places.retain(|place, value| *place != Place::Deadline || !value.is_empty());
     Value(places)
+}
+
+/// The deadline that the `live` operations keep.
+fn kept_deadline(events: &[Event], received: u64, live: &[&Event]) -> Option<u64> {
+    let received = events.iter().enumerate().filter(|(at, _)| received & 1 << at != 0);
+    let keeping = received.clone().filter(|(_, event)| event.saw_deadline.is_some());
+    let timed = keeping.fold(0, |timed, (at, event)| timed | event.past | 1 << at);
+    let is_live = |event: &Event| live.iter().any(|it| it.dot == event.dot);
+    if received.clone().any(|(at, event)| is_live(event) && timed & 1 << at == 0) {
+        return None;
+    }
+    let observed = received.clone().fold(0, |observed, (_, event)| observed | event.past);
+    received.filter(|(at, _)| observed & 1 << at == 0).filter_map(|(_, it)| it.saw_deadline).max()
 }

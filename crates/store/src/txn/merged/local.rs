@@ -2,13 +2,18 @@
 //! merge them.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, Shards};
+use trefoil_clock::{Dot, Shards, VersionVector};
 
 use crate::collection::{Field, Placed, Score};
-use crate::crdt::effects::{Detail, KeyWrite, PlaceValue, exact_score, field_to_bytes};
-use crate::crdt::{Amount, CrdtState, DotMap, Place, StripeMeta, clock_to_bytes, sums_to_bytes};
+use crate::crdt::effects::{
+    Detail, KeyWrite, PlaceValue, exact_score, field_of_bytes, field_to_bytes,
+};
+use crate::crdt::{
+    Amount, CrdtState, DotMap, Place, StripeMeta, WriteDetails, clock_to_bytes, sums_to_bytes,
+};
 use crate::item;
 use crate::key::{Key, STRIPES};
+use crate::kind::Kind;
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, Effect, Note};
 use crate::txn::edit::Editor;
@@ -31,6 +36,8 @@ pub(in crate::txn) struct Reach<'s> {
     pub(in crate::txn) is_narrow: bool,
     /// Places that the effect increments instead of overwriting.
     pub(in crate::txn) added: &'s [Addition],
+    /// The deadline of a key of which the effect writes only a part, in Unix milliseconds.
+    pub(in crate::txn) kept_deadline: Option<u64>,
     /// Why the effect deletes its key.
     pub(in crate::txn) removal: Removal,
     /// The deadline of a deleted key, if the effect has been applied already.
@@ -89,16 +96,26 @@ impl Txn<'_> {
                         Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
                     note.encode(self.writer.log.effects());
                 }
+                let deadline_ms = reach.kept_deadline.filter(|_| crdt.expiry.keeps_deadlines());
+                if let Some(deadline_ms) = deadline_ms {
+                    let note = Note::Deadline { table, key: bytes, deadline_ms };
+                    note.encode(self.writer.log.effects());
+                }
                 let term = self.term_of(&key).filter(|_| !matches!(effect, Effect::Delete { .. }));
                 let may_wait = reach.added.is_empty() && ends.is_none() && term.is_none();
-                let details = match may_wait && keys.try_defer(dot, effect, reach.is_narrow) {
+                let deferred = WriteDetails { is_narrow: reach.is_narrow, deadline_ms };
+                let details = match may_wait && keys.try_defer(dot, effect, deferred) {
                     true if !reach.is_narrow => return,
                     true => vec![(Place::string(), Scope::Place, Vec::new())],
                     false => {
                         catch_up(crdt, &mut keys, Some(bytes));
+                        let observed = deadline_ms.map(|_| observed_in(crdt, &keys, key.stripe()));
                         keys.known.update(bytes, |dots| {
                             let write = self.log_term(dots, term, effect);
-                            note_write(crdt, dots, (dot, ends), write, effect.creates(), reach)
+                            let details =
+                                note_write(crdt, dots, (dot, ends), write, effect.creates(), reach);
+                            dots.keep_deadline(dot, deadline_ms.zip(observed.as_ref()));
+                            details
                         })
                     }
                 };
@@ -188,21 +205,32 @@ fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)
 
 /// Applies the deferred writes of one key, or of all keys, to the dot store.
 pub(super) fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
-    keys.catch_up(key, |dots, dot, effect, is_narrow| {
-        note(crdt, dots, dot, effect, is_narrow);
+    // A key with deferred writes has no other metadata, and each write had observed the earlier.
+    let mut observed = VersionVector::default();
+    keys.catch_up(key, |dots, dot, effect, details| {
+        observed.advance(dot);
+        note(crdt, dots, dot, effect, details, &observed);
     });
 }
 
-/// Records an effect that was deferred, or could have been, in a key's CRDT metadata.
+/// The records that a local write to a stripe observes.
+pub(super) fn observed_in(crdt: &CrdtState, keys: &StripeMeta, stripe: usize) -> VersionVector {
+    keys.clock(&crdt.clock_within(crdt.about(stripe)))
+}
+
+/// Records an effect that was deferred, or could have been, in a key's CRDT metadata. `observed`
+/// covers it and the key's other dots, and is needed only if it keeps a deadline.
 pub(super) fn note(
     crdt: &CrdtState,
     dots: &mut DotMap,
     dot: Dot,
     effect: &Effect<'_>,
-    is_narrow: bool,
+    WriteDetails { is_narrow, deadline_ms }: WriteDetails,
+    observed: &VersionVector,
 ) {
     let reach = Reach { is_narrow, ..Reach::default() };
     note_write(crdt, dots, (dot, None), KeyWrite::of(effect), effect.creates(), reach);
+    dots.keep_deadline(dot, deadline_ms.map(|ms| (ms, observed)));
 }
 
 /// Records a write in a key's CRDT metadata. `ends` is the key's deadline if it has expired.
@@ -250,7 +278,10 @@ fn note_write(
         if let Some(Addition { by, held, .. }) =
             addition.filter(|_| !dots.is_written_by(&place, dot))
         {
-            let sum = dots.add(&place, dot, &crdt.known().held, *by, held.clone());
+            let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.keeps_deadlines();
+            let deadline_ms =
+                held.as_deref().filter(|_| is_field).and_then(|it| field_of_bytes(it).1);
+            let sum = dots.add(&place, dot, &crdt.known().held, *by, held.clone(), deadline_ms);
             details.push((place, Scope::Sum, vec![sum]));
             continue;
         }

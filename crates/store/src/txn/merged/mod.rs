@@ -355,6 +355,7 @@ impl Txn<'_> {
         join_dots: impl FnOnce(&mut DotMap, Clocks<'_>, &Stored<'_>) -> Changes,
     ) {
         let key = self.keyspace.key(bytes);
+        crdt.expiry.keep_deadlines_if(|| delta.keeps_deadlines());
         if self.is_recalled(crdt, bytes) {
             return;
         }

@@ -23,6 +23,7 @@ pub(in crate::txn) struct PendingWrite {
     offset: usize,
     is_narrow: bool,
     added: Vec<Addition>,
+    kept_deadline: Option<u64>,
     removal: Removal,
     /// For a delete: the deadline that the key had.
     deadline: PlaceValue,
@@ -33,14 +34,14 @@ impl Txn<'_> {
     pub(in crate::txn) fn pending_write(
         &mut self,
         effect: &Effect<'_>,
-        Reach { is_narrow, added, removal, .. }: Reach<'_>,
+        Reach { is_narrow, added, kept_deadline, removal, .. }: Reach<'_>,
     ) -> PendingWrite {
         let deadline = match *effect {
             Effect::Delete { key, .. } => self.stored_deadline(key),
             _ => None,
         };
         let offset = self.effects_since(0).len();
-        PendingWrite { offset, is_narrow, added: added.to_vec(), removal, deadline }
+        PendingWrite { offset, is_narrow, added: added.to_vec(), kept_deadline, removal, deadline }
     }
 
     /// The deadline of a key, as the CRDT metadata encodes it.
@@ -57,7 +58,9 @@ impl Txn<'_> {
             let (Pending::Write(PendingWrite { offset, .. }) | Pending::Claim(offset, _)) = step;
             self.writer.log.effects().extend_from_slice(&effects[logged..*offset]);
             logged = *offset;
-            let PendingWrite { is_narrow, added, removal, deadline, .. } = match step {
+            let &PendingWrite {
+                is_narrow, ref added, kept_deadline, removal, ref deadline, ..
+            } = match step {
                 Pending::Write(write) => write,
                 Pending::Claim(_, claim) => {
                     self.log_claim(claim);
@@ -67,7 +70,7 @@ impl Txn<'_> {
             let effect =
                 Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
             let reach =
-                Reach { is_narrow: *is_narrow, added, removal: *removal, deadline: Some(deadline) };
+                Reach { is_narrow, added, kept_deadline, removal, deadline: Some(deadline) };
             self.log_crdt_effect(&effect, reach);
         }
         self.writer.log.effects().extend_from_slice(&effects[logged..]);

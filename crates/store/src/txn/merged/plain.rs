@@ -4,6 +4,7 @@
 //! Every replica has seen the stable ones, so nothing is concurrent. The value is stored as is, and
 //! its metadata is deferred as for a local write.
 
+use crate::crdt::WriteDetails;
 use crate::keyspace::Keyspace;
 use crate::record::{DecodeError, Effect, EventNames};
 use crate::txn::{Deadline, Outcome, Txn, Writer};
@@ -30,7 +31,7 @@ pub(super) fn take_over(
     }
     txn.begin_merged(crdt, foreign);
     txn.put_with_item(&key, value.into(), item, deadline.map_or(Deadline::None, Deadline::At));
-    keys.defer(dot, &effect, false);
+    keys.defer(dot, &effect, WriteDetails::default());
     drop(keys);
     Ok(Some(txn.commit()))
 }

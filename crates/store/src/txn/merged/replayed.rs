@@ -5,15 +5,16 @@
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
-use crate::crdt::CrdtState;
+use crate::crdt::{CrdtState, WriteDetails};
 use crate::record::{Cause, DecodeError, Effect, EventNames, Note};
 use crate::txn::Txn;
 
+use super::local::observed_in;
 use super::{catch_up, note};
 
 impl Txn<'_> {
-    /// Records the metadata of a local record whose effects need no notes and no stored values.
-    /// Returns false, having changed nothing, for any other record.
+    /// Records the metadata of a local record whose effects need no stored values, and no notes
+    /// but their key's deadline. Returns false, having changed nothing, for any other record.
     pub(super) fn replay_plain_local(
         &mut self,
         crdt: &CrdtState,
@@ -29,20 +30,30 @@ impl Txn<'_> {
                     (spans, effects) = (Some(shards), rest);
                 }
                 effect if effect.describes_command() && !is_first => {}
+                Effect::Note(Note::Deadline { .. }) => {}
                 effect if self.is_plain_and_new(crdt, stamp, &effect) => {}
                 _ => return Ok(false),
             }
         }
         spans.iter().flat_map(|shards| shards.iter()).for_each(|it| _ = crdt.name(stamp, it));
+        let mut kept_ms = None;
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
+            if let Effect::Note(Note::Deadline { deadline_ms, .. }) = effect {
+                crdt.expiry.keep_deadlines_if(|| true);
+                kept_ms = Some(deadline_ms);
+                continue;
+            }
             let Some((table, key)) = effect.key() else { continue };
             let stripe = self.keyspace.key(key).stripe();
             let dot = crdt.name(stamp, crdt.shard_of(stripe));
             let mut keys = crdt.keys(table, stripe);
-            if !keys.try_defer(dot, &effect, false) {
+            let details = WriteDetails { is_narrow: false, deadline_ms: kept_ms.take() };
+            if !keys.try_defer(dot, &effect, details) {
                 catch_up(crdt, &mut keys, Some(key));
-                keys.known.update(key, |dots| note(crdt, dots, dot, &effect, false));
+                let observed = details.deadline_ms.map(|_| observed_in(crdt, &keys, stripe));
+                let observed = observed.unwrap_or_default();
+                keys.known.update(key, |dots| note(crdt, dots, dot, &effect, details, &observed));
             }
         }
         Ok(true)
@@ -83,6 +94,6 @@ impl Txn<'_> {
             return Ok(false);
         }
         let mut keys = crdt.keys(table, self.keyspace.key(key).stripe());
-        Ok(keys.can_defer(key, clock) && keys.try_defer(dot, &effect, false))
+        Ok(keys.can_defer(key, clock) && keys.try_defer(dot, &effect, WriteDetails::default()))
     }
 }

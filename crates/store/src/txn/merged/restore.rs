@@ -4,6 +4,8 @@
 //! Such a record precedes the merge that makes it necessary, under the same locks. The key is then
 //! never missing here, and a crash between the two records loses nothing.
 
+use trefoil_clock::VersionVector;
+
 use crate::crdt::effects::{KeyDelta, KeyWrite, PlaceValue, RecordDelta};
 use crate::crdt::restore::Restore;
 use crate::crdt::{Changes, Clocks, CrdtState, Delta, DotMap, Place, clock_to_bytes};
@@ -26,7 +28,7 @@ impl Txn<'_> {
         may_withdraw: bool,
     ) {
         for ((table, key), KeyDelta { delta, seen, replaces, .. }) in &record.keys {
-            if !may_withdraw && clocks.own.includes(&delta.expired) {
+            if !may_withdraw && !delta.is_whole && clocks.own.includes(&delta.expired) {
                 continue;
             }
             self.table = *table;
@@ -41,6 +43,26 @@ impl Txn<'_> {
             self.restore_key(crdt, &key, delta, clocks, |dots, clocks, shown| {
                 dots.join(delta, clocks, shown)
             });
+            self.keep_counter_deadline(crdt, &key, delta, &theirs);
+        }
+    }
+
+    /// Logs the deadline of a counter if `delta` would leave an increment without it. Such an
+    /// increment came between a rate limiter's first INCR and its EXPIRE, so it kept no deadline.
+    pub(super) fn keep_counter_deadline(
+        &mut self,
+        crdt: &CrdtState,
+        key: &Key<'_>,
+        delta: &Delta,
+        theirs: &VersionVector,
+    ) {
+        if crdt.expiry.keeps_deadlines()
+            && let Some((_, entry)) = self.look_up(key).filter(|(_, entry)| entry.is_string())
+            && let Some(deadline_ms) = entry.deadline()
+            && self.with_dots(crdt, key, |it| it.would_strand_increment(delta, theirs))
+                == Some(true)
+        {
+            self.log_restore(crdt, key, Restore::of_deadline(deadline_ms));
         }
     }
 
@@ -105,6 +127,9 @@ impl Txn<'_> {
         let mut notes = Vec::new();
         if let Some(ahead) = &ahead {
             Note::Seen { table, key: bytes, clock: &clock_to_bytes(ahead) }.encode(&mut notes);
+        }
+        if let Some(deadline_ms) = plan.deadline_ms {
+            Note::Deadline { table, key: bytes, deadline_ms }.encode(&mut notes);
         }
         Note::Restored { table, key: bytes, cells: &plan.encode(dot) }.encode(&mut notes);
         self.writer.log.effects().extend_from_slice(&notes);

@@ -31,7 +31,13 @@ struct Write {
 
 /// An effect is kept in parts, because decoding would parse its values again.
 enum Change {
-    Edit { kind: Kind, edits: Box<[u8]>, creates: bool, added: Vec<Addition> },
+    Edit {
+        kind: Kind,
+        edits: Box<[u8]>,
+        creates: bool,
+        added: Vec<Addition>,
+        kept_deadline: Option<u64>,
+    },
     Delete(Cause, Removal),
 }
 
@@ -45,7 +51,8 @@ impl Staged {
         let (table, key, change) = match *effect {
             Effect::Edit { table, key, edits, creates } => {
                 let (kind, added) = (edits.kind(), reach.added.to_vec());
-                (table, key, Change::Edit { kind, edits: edits.bytes().into(), creates, added })
+                let (edits, kept_deadline) = (edits.bytes().into(), reach.kept_deadline);
+                (table, key, Change::Edit { kind, edits, creates, added, kept_deadline })
             }
             Effect::Delete { table, key, cause } => {
                 (table, key, Change::Delete(cause, reach.removal))
@@ -78,9 +85,9 @@ impl Txn<'_> {
         for &Write { table, ref key, ref change } in writes {
             self.select_table(table);
             match *change {
-                Change::Edit { kind, ref edits, creates, ref added } => {
+                Change::Edit { kind, ref edits, creates, ref added, kept_deadline } => {
                     let edits = Edits::from_trusted(kind, edits);
-                    let reach = Reach { added, ..Reach::default() };
+                    let reach = Reach { added, kept_deadline, ..Reach::default() };
                     self.encode_as(&Effect::Edit { table, key, edits, creates }, reach);
                 }
                 Change::Delete(cause, removal) => {

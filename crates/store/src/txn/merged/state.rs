@@ -245,6 +245,7 @@ impl Txn<'_> {
             self.restore_key(crdt, &key, &theirs.delta, clocks, |dots, clocks, shown| {
                 theirs.join_into(dots, (&stable, &state.stable), clocks, shown)
             });
+            self.keep_counter_deadline(crdt, &key, &theirs.delta, &state.clock);
         }
     }
 

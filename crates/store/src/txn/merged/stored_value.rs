@@ -54,8 +54,7 @@ impl Txn<'_> {
             }
         }
         if changes.places.contains(&Place::Deadline) {
-            let ends = dots.reading(&Place::Deadline).and_then(|reading| reading.value);
-            let deadline = ends.and_then(|ends| ends.try_into().ok()).map(u64::from_le_bytes);
+            let deadline = dots.deadline();
             if self.look_up(key).is_some_and(|(_, entry)| entry.deadline() != deadline) {
                 self.set_deadline(key, deadline);
             }
@@ -104,7 +103,7 @@ impl Editor<'_, '_> {
 }
 
 /// The visible value: the base value, plus its increments if it is a number.
-fn shown(CellValue { value, added }: CellValue<'_>) -> Option<Vec<u8>> {
+fn shown(CellValue { value, added, .. }: CellValue<'_>) -> Option<Vec<u8>> {
     let number = value.map_or(Some(Amount::ZERO), Amount::of_text);
     match (number, added) {
         (Some(number), Some(added)) => Some(number.plus(added).to_text().into_bytes()),
@@ -123,7 +122,7 @@ fn shown_string(cell: CellValue<'_>) -> Option<(Vec<u8>, Option<Item>)> {
 fn shown_field(reading: CellValue<'_>) -> (Vec<u8>, Option<u64>) {
     let (value, deadline) = field_of_bytes(reading.value.unwrap_or_default());
     let reading = CellValue { value: reading.value.map(|_| value), ..reading };
-    (shown(reading).unwrap_or_default(), deadline)
+    (shown(reading).unwrap_or_default(), deadline.or(reading.deadline_ms))
 }
 
 fn shown_score(reading: CellValue<'_>) -> Score {

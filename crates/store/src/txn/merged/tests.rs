@@ -3,6 +3,7 @@
 
 mod claims;
 mod conflicts;
+mod deadlines;
 mod detached;
 mod expiry;
 mod flush;
@@ -40,6 +41,9 @@ enum Command {
     Append,
     Increase(i8),
     Delete,
+    Evict,
+    /// A rate limiter: increments, and lets a new counter expire after this many milliseconds.
+    CountRequest(u8),
     /// Expires after this many milliseconds, or never.
     Expire(Option<u8>),
     /// Deletes the key or its fields if they have expired, as the background scan does.
@@ -238,7 +242,9 @@ impl Region {
 
 fn merging_keyspace(origin: Origin) -> Keyspace {
     let keyspace = keyspace().with_crdt(origin);
-    keyspace.expiry_limits().expect("it merges").set_reversible(true);
+    let limits = keyspace.expiry_limits().expect("it merges");
+    limits.set_reversible(true);
+    limits.set_keeps_deadlines(true);
     keyspace
 }
 
@@ -281,6 +287,8 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
             txn.increase(key, Some(i64::from(by).into()), sum.as_bytes());
         }
         Command::Delete => drop(txn.delete(key)),
+        Command::Evict => drop(txn.evict(key)),
+        Command::CountRequest(window) => deadlines::count_request(txn, key, window)?,
         Command::Expire(after) => drop(txn.set_deadline(key, after.map(deadline_in))),
         Command::Sweep => drop(txn.delete_expired(key)),
         Command::ExpireField(name, after) => {
@@ -290,10 +298,10 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
         Command::SetField(name, value) => drop(txn.edit_hash(key)?.set(&[name], &text(value))),
         Command::IncreaseField(name, by) => {
             let mut hash = txn.edit_hash(key)?;
-            let before: i64 =
-                hash.view().get(&[name]).and_then(|field| number(field.value)).unwrap_or(0);
-            let sum = (before + i64::from(by)).to_string();
-            let field = Field { name: &[name], value: sum.as_bytes(), deadline: None };
+            let before = hash.view().get(&[name]).map(|it| (number(it.value), it.deadline));
+            let (before, deadline) = before.unwrap_or_default();
+            let sum = (before.unwrap_or(0) + i64::from(by)).to_string();
+            let field = Field { name: &[name], value: sum.as_bytes(), deadline };
             hash.increase(field, Some(i64::from(by).into()));
         }
         Command::RemoveField(name) => drop(txn.edit_hash(key)?.remove(&[name])),

@@ -9,14 +9,14 @@ use crate::crdt::ExpiryLimit;
 use crate::expiry::{ExpiryCursor, expire_step};
 use Command::*;
 
-type Contents = Vec<(Vec<u8>, Vec<u8>, Option<u64>)>;
+pub(super) type Contents = Vec<(Vec<u8>, Vec<u8>, Option<u64>)>;
 
 /// The key's first deadline is this far away, and the renewed one `LONG`.
-const SHORT: u8 = 10;
-const LONG: u8 = 200;
+pub(super) const SHORT: u8 = 10;
+pub(super) const LONG: u8 = 200;
 
 /// Three regions that all hold `k` with the short deadline.
-fn holding(value: &[Command], is_stable: bool) -> Vec<Region> {
+pub(super) fn holding(value: &[Command], is_stable: bool) -> Vec<Region> {
     let mut regions = regions();
     regions[0].run(b"k", &[value, &[Expire(Some(SHORT))]].concat());
     deliver_all(&mut regions);
@@ -26,16 +26,16 @@ fn holding(value: &[Command], is_stable: bool) -> Vec<Region> {
     regions
 }
 
-fn pass_first_deadline(regions: &mut [Region]) {
+pub(super) fn pass_first_deadline(regions: &mut [Region]) {
     regions.iter_mut().for_each(|region| region.writer.now_ms += 2 * u64::from(SHORT));
 }
 
-fn deliver_from(regions: &mut [Region], from: usize, to: usize) {
+pub(super) fn deliver_from(regions: &mut [Region], from: usize, to: usize) {
     while deliver(regions, from, to) {}
 }
 
 /// Delivers everything, and returns what all regions then hold without any metadata.
-fn converged(regions: &mut [Region]) -> Contents {
+pub(super) fn converged(regions: &mut [Region]) -> Contents {
     take_step(regions, &Step::CatchUp);
     let contents = regions[0].contents();
     for region in regions {

@@ -45,8 +45,8 @@ fn metadata(keyspace: &Keyspace, key: &[u8]) -> DotMap {
     let mut keys = crdt.keys(0, keyspace.key(key).stripe());
     catch_up(crdt, &mut keys, None);
     let mut dots = keys.known.get(key).unwrap_or_default().into_owned();
-    // It depends on when the deferred writes are applied.
-    dots.kept_until = VersionVector::default();
+    // These depend on when the deferred writes are applied.
+    (dots.kept_until, dots.kept.timed) = Default::default();
     dots
 }
 

@@ -25,6 +25,8 @@ pub(super) enum Step {
     Transfer(usize, usize),
     /// See [`Region::set_term`].
     Term(usize, u64),
+    /// Whether a region knows that feature level 4 is in force.
+    KeepsDeadlines(usize, bool),
 }
 
 pub(super) fn command() -> impl Strategy<Value = Command> {
@@ -119,6 +121,7 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
         Step::Restart(at) => regions[*at].restart(),
         Step::Transfer(from, to) => transfer(regions, *from, *to),
         Step::Term(at, term) => regions[*at].set_term(*term),
+        Step::KeepsDeadlines(at, keeps) => regions[*at].set_keeps_deadlines(*keeps),
     }
 }
 
