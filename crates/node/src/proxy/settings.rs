@@ -48,6 +48,7 @@ const PARAMETERS: &[&str] = &[
     "zone",
     "forward-timeout",
     "leader-wait",
+    "outage-errors",
     "default-consistency",
     "session-scope",
     "tracking-table-max-keys",

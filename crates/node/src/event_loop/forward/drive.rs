@@ -254,11 +254,16 @@ impl EventLoop {
                 && now_ms >= due_ms
                 && (lane.target != Target::Rerouted || lane.written == 0);
             let gone = match lane.target {
-                Target::Follower => (self.worker.node.read_replica() != Some(lane.to))
-                    .then_some("it no longer serves reads"),
+                Target::Follower => {
+                    (node.read_replica() != Some(lane.to)).then_some("it no longer serves reads")
+                }
                 Target::Leader => (leader.is_some_and(|it| it != lane.to)
                     && (lane.written == 0 || led_ms >= FORMER_MS_MAX))
                     .then_some(LEADER_CHANGED),
+                // A proxy also leaves a node that still works, for a better one.
+                Target::Coordinator => (leader != Some(lane.to)
+                    && (lane.written == 0 || !node.is_member_working(lane.to)))
+                .then_some("the proxy has moved to another node"),
                 Target::Replica if is_deposed(table.as_deref(), lane.to) => Some(LEADER_CHANGED),
                 // No timeout would end the wait for a member that hangs.
                 Target::Replica if upstream.blocked.is_some() && lane.to != own => reachable
@@ -283,16 +288,6 @@ impl EventLoop {
         if idle && upstream.expected.is_empty() && !connection.session.needs_leader() {
             connection.upstream = None;
         }
-    }
-}
-
-/// Whether a lane's replies still arrive when its target is not this node's leader.
-fn outlasts_leader(lane: &Lane, node: &Node) -> bool {
-    match lane.target {
-        Target::Leader => false,
-        // A proxy also leaves a working node, for a better one.
-        Target::Coordinator => lane.written > 0 && node.is_member_working(lane.to),
-        Target::Follower | Target::Replica | Target::Rerouted | Target::Local => true,
     }
 }
 
