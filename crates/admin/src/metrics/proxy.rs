@@ -4,8 +4,11 @@ use super::metric::{Metric, gauge};
 use super::{process, replication, server};
 
 /// The replication metrics that count the outcomes of forwarded commands.
-const FORWARDING: [&str; 2] =
-    ["trefoil_replication_unknown_replies", "trefoil_replication_recovered_replies"];
+const FORWARDING: [&str; 3] = [
+    "trefoil_replication_unknown_replies",
+    "trefoil_replication_recovered_replies",
+    "trefoil_replication_outage_disconnections",
+];
 
 pub(super) const METRICS: &[Metric] = &[
     gauge(

@@ -111,6 +111,11 @@ pub(super) const METRICS: &[Metric] = &[
         |seen, out| out.put(seen.node.replica.replication.recovered.load(Relaxed)),
     ),
     counter(
+        "trefoil_replication_outage_disconnections",
+        "Connections that were closed instead of getting the error of an outage.",
+        |seen, out| out.put(seen.node.replica.replication.outage_disconnections.load(Relaxed)),
+    ),
+    counter(
         "trefoil_replication_full_syncs",
         "Full syncs, in which a follower loaded a snapshot.",
         |seen, out| out.put(seen.node.replica.replication.full_syncs.load(Relaxed)),

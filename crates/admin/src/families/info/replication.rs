@@ -235,6 +235,8 @@ pub(super) fn stats(node: &Node, lines: &mut Lines) {
     lines.field("sync_partial_err", replication.refused_partial_syncs.load(Relaxed));
     lines.field("replies_unknown", replication.unknown.load(Relaxed));
     lines.field("replies_recovered", replication.recovered.load(Relaxed));
+    lines.field("pops_resumed", replication.resumed_pops.load(Relaxed));
+    lines.field("outage_disconnections", replication.outage_disconnections.load(Relaxed));
     lines.field("writes_acknowledged_degraded", replication.degraded_acks.load(Relaxed));
     lines.field("lag_alerts", replication.lag_alerts.load(Relaxed));
 }

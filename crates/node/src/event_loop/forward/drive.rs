@@ -222,8 +222,7 @@ impl EventLoop {
         let sharding = &self.worker.replica.sharding;
         let routed_ms = age_ms(&mut self.upstreams.routes, sharding.version(), now_ms);
         let table = sharding.table().filter(|_| routed_ms >= FORMER_MS_MAX);
-        let (regions, own) = (self.worker.replica.regions.as_ref(), self.worker.node.id);
-        let reachable = regions.map(Regions::reachable_peers);
+        let reachable = self.worker.replica.regions.as_ref().map(Regions::reachable_peers);
         let mut waiting = std::mem::take(&mut self.upstreams.waiting);
         waiting.sort_unstable();
         waiting.dedup();
@@ -253,24 +252,21 @@ impl EventLoop {
             let is_due = timeout_ms != 0
                 && now_ms >= due_ms
                 && (lane.target != Target::Rerouted || lane.written == 0);
+            let is_former = leader.is_some_and(|it| it != lane.to)
+                && !outlasts_leader(lane, node)
+                && (lane.written == 0 || led_ms >= FORMER_MS_MAX);
             let gone = match lane.target {
-                Target::Follower => {
-                    (node.read_replica() != Some(lane.to)).then_some("it no longer serves reads")
+                _ if is_former => Some(LEADER_CHANGED),
+                Target::Follower if node.read_replica() != Some(lane.to) => {
+                    Some("it no longer serves reads")
                 }
-                Target::Leader => (leader.is_some_and(|it| it != lane.to)
-                    && (lane.written == 0 || led_ms >= FORMER_MS_MAX))
-                    .then_some(LEADER_CHANGED),
-                // A proxy also leaves a node that still works, for a better one.
-                Target::Coordinator => (leader != Some(lane.to)
-                    && (lane.written == 0 || !node.is_member_working(lane.to)))
-                .then_some("the proxy has moved to another node"),
                 Target::Replica if is_deposed(table.as_deref(), lane.to) => Some(LEADER_CHANGED),
                 // No timeout would end the wait for a member that hangs.
-                Target::Replica if upstream.blocked.is_some() && lane.to != own => reachable
+                Target::Replica if upstream.blocked.is_some() && lane.to != node.id => reachable
                     .as_ref()
                     .filter(|homes| homes.iter().all(|home| home.node != lane.to))
                     .map(|_| "its replication link is down"),
-                Target::Replica | Target::Rerouted | Target::Local => None,
+                _ => None,
             };
             if let Some(reason) = gone {
                 self.relay_to(key, Some(LaneFailure::Gone(reason.into())));
