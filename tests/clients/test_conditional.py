@@ -4,7 +4,6 @@ import itertools
 import json
 import pathlib
 import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -15,10 +14,9 @@ from clusters import SlowLink, caught_up, node, until
 from conftest import free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from test_job_queues import launch
 from test_quorums import replicas
 
-__all__ = ["launch", "node", "replicas"]
+__all__ = ["node", "replicas"]
 
 pytestmark = pytest.mark.trefoil
 
@@ -333,23 +331,3 @@ def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, r
     checked = check(history, tmp_path)
     assert checked.stdout == "linearizable\n", checked.stdout + checked.stderr
     assert sum(racer.wins for racer in racers) > 20
-
-
-def test_celery_runs_each_task_once(replicas, launch):
-    # The default of `--mode leaderless`. Celery's BRPOP names keys of several shards.
-    world = replicas(n=3)
-    for at, server in enumerate(world.nodes):
-        worker = ["worker", "--pool=solo", "--without-mingle", "--without-gossip", "-n", f"w{at}"]
-        launch(server, sys.executable, "-m", "celery", "-A", "celery_once", *worker)
-    clients = world.clients()
-
-    def has_worker(server):
-        # The primary also lists the commands that other nodes forward to it.
-        rows = server.one().client_list()
-        return any(row["cmd"] == "brpop" and row["laddr"].endswith(f":{server.port}") for row in rows)
-
-    until(lambda: all(map(has_worker, world.nodes)), "three workers", 120)
-    assert launch(world.nodes[1], sys.executable, "celery_once.py", 60).wait(120) == 0
-    until(lambda: clients[2].hlen("runs") == 60 and not clients[2].exists("celery", "unacked"), "all tasks", 120)
-    assert clients[2].hvals("runs") == ["1"] * 60
-    assert clients[2].scard("brokers") == 3

@@ -1,6 +1,7 @@
-"""Unmodified Celery, RQ, BullMQ, Sidekiq, Qless and redis-py locks, on a lone node and through a follower.
+"""The features of Celery, RQ, BullMQ, Qless and redis-py locks, on a lone node and through a follower.
 
-The applications are in apps/. The lone-node tests also pass against Valkey.
+The applications are in apps/. The lone-node tests also pass against Valkey. For other topologies, see
+test_application_matrix.py.
 """
 
 import json
@@ -9,7 +10,6 @@ import pathlib
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import reqless
@@ -101,16 +101,6 @@ def test_redis_py_lock_belongs_to_its_owner(endpoint):
     assert not rival.locked()
 
 
-def test_redis_py_lock_serializes_updates(endpoint):
-    def increment(_):
-        with endpoint.client() as client, client.lock("lock", sleep=0.002, blocking_timeout=TIMEOUT_SECONDS):
-            client.set("counter", int(client.get("counter") or 0) + 1)
-
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(increment, range(60)))
-    assert endpoint.client().get("counter") == b"60"
-
-
 def test_celery(endpoint, launch):
     launch(endpoint, sys.executable, "-m", "celery", "-A", "celery_app", "worker", "--pool=solo", "--without-mingle")
     results = json_output(launch(endpoint, sys.executable, "celery_app.py", stdout=subprocess.PIPE))
@@ -153,16 +143,6 @@ def test_bullmq_does_not_pause_other_workers(start_server, launch):
     assert json_output(launch(server, "node", "bullmq_load.js", server.port, 500, stdout=subprocess.PIPE)) == 1_000
     scripts = sum(stats["calls"] for name, stats in client.info("commandstats").items() if "eval" in name)
     assert scripts > 2_000 and forced_exclusive_runs(client) <= scripts / 100
-
-
-@pytest.mark.needs("sidekiq")
-def test_sidekiq(endpoint, launch):
-    client = endpoint.client()
-    launch(endpoint, "sidekiq", "--require", "./sidekiq_app.rb", "--concurrency", 3)
-    assert launch(endpoint, "ruby", "sidekiq_app.rb").wait(TIMEOUT_SECONDS) == 0
-    until(lambda: client.llen("results") >= 21 and client.zcard("dead"), "the last job", TIMEOUT_SECONDS)
-    assert sorted(map(int, client.lrange("results", 0, -1))) == [n * n for n in range(21)]
-    assert [json.loads(job)["error_message"] for job in client.zrange("dead", 0, -1)] == ["negative number"]
 
 
 @pytest.mark.trefoil
