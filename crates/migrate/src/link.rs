@@ -2,8 +2,10 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use trefoil_replica::Replica;
 use trefoil_wire::resp::client::encode_command;
 
 use crate::window::Window;
@@ -18,6 +20,25 @@ pub trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
+/// A stream whose bytes count as a replica's replication traffic.
+struct Counted(Box<dyn Stream>, Arc<Replica>);
+
+impl Read for Counted {
+    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+        self.0.read(room).inspect(|len| self.1.traffic.replication.on_received(*len))
+    }
+}
+
+impl Write for Counted {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|len| self.1.traffic.replication.on_sent(*len))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// A connection with its read buffer.
 pub struct Link {
     socket: TcpStream,
@@ -31,11 +52,20 @@ pub struct Link {
 
 impl Link {
     /// `socket` is a second handle of the socket under `stream`, used to set timeouts.
-    pub fn new(socket: TcpStream, stream: Box<dyn Stream>) -> io::Result<Link> {
+    pub(crate) fn new(socket: TcpStream, stream: Box<dyn Stream>) -> io::Result<Link> {
         socket.set_nonblocking(false)?;
         socket.set_write_timeout(Some(TIMEOUT))?;
         let (now, window) = (Instant::now(), Window::new(stream));
         Ok(Link { socket, window, received_at: now, sent_at: now, waited: Duration::ZERO })
+    }
+
+    /// A link whose bytes count as the replication traffic of `replica`.
+    pub fn counted(
+        socket: TcpStream,
+        stream: Box<dyn Stream>,
+        replica: &Arc<Replica>,
+    ) -> io::Result<Link> {
+        Link::new(socket, Box::new(Counted(stream, Arc::clone(replica))))
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -7,7 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Hlc, Lsn, Position};
+use thiserror::Error;
+use trefoil_clock::{Hlc, Lsn, Position, Shards};
+use trefoil_cluster::sharding::Holdings;
+use trefoil_cluster::state::SlotSet;
+use trefoil_config::region_map::Participation;
 use trefoil_log::{
     Disk as _, DiskFile as _, SnapshotReader, list_snapshots, put_run, read_full_at,
 };
@@ -15,6 +19,7 @@ use trefoil_log::{
 use crate::Replica;
 use crate::backup_state::{Export, ExportFiles};
 use crate::committed_log::{self, Reach, Reader};
+use crate::slots::stored_holdings;
 use crate::sync::lock;
 
 const PIECE_BYTES: usize = 256 << 10;
@@ -46,6 +51,56 @@ pub enum Piece {
         /// Keys in the snapshot.
         keys: u64,
     },
+}
+
+/// Why a file of this node's keys would lack some that its reader expects.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum Incomplete {
+    /// A leaderless node with partial copies.
+    #[error("this node stores only some of the keys; use trefoil backup or trefoil export")]
+    PartialCopy,
+    /// A region or leaderless node that is not a full member.
+    #[error("this node is joining, has been removed or has lost data; use another member")]
+    NotAMember,
+    /// Some stripes have records from a state transfer that others lack.
+    #[error("this node is copying data from another member; try again")]
+    Transferring,
+    /// The slot map and the data disagree.
+    #[error("slots are moving to or from this shard, or are being restored; try again")]
+    SlotsMoving,
+}
+
+/// Checks that the data has all keys, or all those of its shard. Returns the shard's slots, if the
+/// cluster is sharded. The answer applies to the last record while no other can be applied.
+///
+/// # Errors
+/// Keys may be missing.
+pub fn complete_slots(replica: &Replica) -> Result<Option<SlotSet>, Incomplete> {
+    let keyspace = &replica.keyspace;
+    if let Some(regions) = &replica.regions {
+        let is_member =
+            matches!(regions.map().participation(), Participation::Active | Participation::Leaving);
+        let has_all = || keyspace.holdings().is_some_and(|it| it.serves.includes(Shards::DATA));
+        return match () {
+            () if !is_member || regions.is_joining(replica) || regions.has_lost_data() => {
+                Err(Incomplete::NotAMember)
+            }
+            () if regions.map().copies().is_some() && !has_all() => Err(Incomplete::PartialCopy),
+            () if keyspace.is_ahead() => Err(Incomplete::Transferring),
+            () => Ok(None),
+        };
+    }
+    // The slot map can reach a follower earlier or later than the keys do.
+    let stored = stored_holdings(keyspace);
+    let Some(table) = replica.sharding.table() else {
+        let lacks_map =
+            replica.control_plane.is_managed() && stored.is_some_and(|it| it.slots != SlotSet::ALL);
+        return if lacks_map { Err(Incomplete::SlotsMoving) } else { Ok(None) };
+    };
+    let holdings = stored.unwrap_or(Holdings::initial(table.own));
+    let usable = table.readable(holdings).without(table.closed.unwrap_or(SlotSet::NONE));
+    let is_complete = holdings.slots == table.owned && usable == table.owned;
+    if is_complete { Ok(Some(table.owned)) } else { Err(Incomplete::SlotsMoving) }
 }
 
 /// Identifies this replica's log. All nodes of a shard or of a region share it.

@@ -136,7 +136,7 @@ pub(crate) fn serve(
     let client = Client {
         id: session.address.id,
         ip: session.record.peer.ip(),
-        link: Link::new(socket, Box::new(Blocking(transport)))?,
+        link: Link::counted(socket, Box::new(Blocking(transport)), &node.replica)?,
         handshake: *handshake,
         is_authorized: Box::new(move || registration.is_open()),
     };

@@ -1,10 +1,14 @@
 //! REPLCONF, SYNC and PSYNC. They record the request; the `migrate` crate then takes the connection
 //! over.
 
+use trefoil_cluster::state::SlotSet;
 use trefoil_commands::{
     Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, parse_u64,
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::Replica;
+use trefoil_replica::export::{Incomplete, complete_slots};
+use trefoil_replica::readiness::replication_readiness;
 use trefoil_replica::redis_links::SyncRequest;
 
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[REPLCONF, SYNC, PSYNC];
@@ -51,22 +55,68 @@ const PSYNC: Command<NodeHandler> = Command::new(
 );
 
 fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, CommandError> {
-    let node = &call.worker.node;
-    if node.replica.regions.is_some() || node.replica.sharding.is_enabled() {
+    let replica = &*call.worker.node.replica;
+    if replica.settings.replication.is_witness() {
         return Err(CommandError::Other(
-            "ERR SYNC and PSYNC need single-leader mode without shards; use trefoil export",
+            "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)",
         ));
     }
-    if !node.replica.replication.is_leading() {
-        return Err(CommandError::Other(
-            "NOMASTERLINK only the leader serves SYNC and PSYNC; see ROLE",
-        ));
+    let forwards = call.session.forwards_to_shards(&replica.settings);
+    let handshake = call.session.redis_handshake.get_or_insert_default();
+    let stream = check_stream(replica);
+    // Before 6.2, `redis-cli --rdb` sends a bare SYNC. A replica announces its port first.
+    let is_old_tool = matches!(request, SyncRequest::Sync) && handshake.port == 0;
+    let is_rdb_only =
+        handshake.is_rdb_only || handshake.is_functions_only || (is_old_tool && stream.is_err());
+    if is_rdb_only {
+        check_current(replica)?;
+    } else {
+        stream?;
     }
-    if node.replica.is_loading_from_redis() {
+    if replica.is_loading_from_redis() {
         return Err(CommandError::Other("LOADING Redis is loading the dataset in memory"));
     }
-    call.session.redis_handshake.get_or_insert_default().request = Some(request);
+    if is_rdb_only && !handshake.is_functions_only {
+        let slots = complete_slots(replica).map_err(refusal)?;
+        if forwards && slots.is_some_and(|slots| slots != SlotSet::ALL) {
+            return Err(CommandError::Other(
+                "ERR this node presents all shards as one server, but its RDB would have only its \
+                 own shard's keys; use trefoil backup or trefoil export",
+            ));
+        }
+    }
+    (handshake.is_rdb_only, handshake.request) = (is_rdb_only, Some(request));
     Ok(Flow::Close)
+}
+
+/// Only a leader streams commands. It could not tell that a server which it is told to follow is a
+/// replica of one of its followers, and the circle would erase the data.
+fn check_stream(replica: &Replica) -> Result<(), CommandError> {
+    if replica.regions.is_some() || replica.sharding.is_enabled() {
+        return Err(CommandError::Other(
+            "ERR a Redis replica needs single-leader mode without shards; use trefoil export",
+        ));
+    }
+    if !replica.replication.is_leading() {
+        return Err(CommandError::Other(
+            "NOMASTERLINK only the leader serves a Redis replica; see ROLE",
+        ));
+    }
+    Ok(())
+}
+
+/// As in Redis, a node that is cut off refuses, so that a backup job does not keep saving old data.
+fn check_current(replica: &Replica) -> Result<(), CommandError> {
+    replication_readiness(replica).map(drop).map_err(|problem| {
+        let problem = problem.to_string().replace(['\r', '\n'], " ");
+        CommandError::Detailed(format!(
+            "NOMASTERLINK this node's data may be outdated or incomplete ({problem}); use another node"
+        ))
+    })
+}
+
+fn refusal(reason: Incomplete) -> CommandError {
+    CommandError::Detailed(format!("ERR cannot write the RDB: {reason}"))
 }
 
 const REPLCONF: Command<NodeHandler> = Command::new(

@@ -45,7 +45,7 @@ pub(super) fn connect(context: &Context, source: &Address) -> io::Result<Link> {
         true => (context.start_tls)(settings, socket.try_clone()?, &source.host)?,
         false => Box::new(socket.try_clone()?),
     };
-    Link::new(socket, stream)
+    Link::counted(socket, stream, &context.replica)
 }
 
 pub(super) fn log_in(context: &Context, link: &mut Link) -> io::Result<()> {

@@ -1,5 +1,6 @@
 //! Serves SYNC and PSYNC: a point-in-time RDB, then the committed log as Redis commands.
-//! SAVE and BGSAVE can write the same RDB to the data directory.
+//! Only a leader sends commands. Any node with data sends the RDB alone, for `redis-cli --rdb`, and
+//! SAVE and BGSAVE can write it to the data directory.
 
 mod edits;
 mod feed;
@@ -18,7 +19,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use trefoil_clock::Lsn;
 use trefoil_commands::rdb::Flavor;
 use trefoil_replica::redis_links::{Handshake, RedisReplica, SyncRequest};
-use trefoil_store::catalog::Namespace;
 
 use crate::clock::wall_ms;
 use crate::context::Context;
@@ -47,7 +47,7 @@ pub struct Client {
     pub is_authorized: Box<dyn FnMut() -> bool + Send>,
 }
 
-/// The leader's side of Redis replication.
+/// The serving side of Redis replication.
 pub struct Primary {
     context: Arc<Context>,
     histories: Histories,
@@ -105,8 +105,8 @@ impl Primary {
 
     fn replicate(&self, client: &mut Client) -> io::Result<()> {
         let (context, replication) = (&*self.context, &self.context.replica.replication);
-        if client.handshake.is_functions_only {
-            return send_functions(context, client);
+        if client.handshake.is_rdb_only {
+            return send_rdb_only(context, client);
         }
         let (log, pin) =
             (LogView::new(context, Purpose::Replica), context.replica.log.pin(Lsn::ZERO));
@@ -124,15 +124,14 @@ impl Primary {
                 .run(from.offset, offset);
         }
         replication.full_syncs.fetch_add(1, Relaxed);
-        let is_psync = client.handshake.is_psync();
-        let flavor =
-            if is_psync && !client.handshake.is_valkey { Flavor::Redis } else { Flavor::Valkey };
-        let rdb = RdbWriter::new(context.spool()?, flavor)?;
-        let snapshot =
-            snapshot::take(log, rdb, &mut || client.link.keep_alive()).inspect_err(|error| {
-                let _ =
-                    client.link.send(format!("-ERR cannot write the RDB: {error}\r\n").as_bytes());
-            })?;
+        // A replica without data sends `PSYNC ? -1`.
+        if let Some(SyncRequest::Psync { offset: Some(_), .. }) = client.handshake.request {
+            replication.refused_partial_syncs.fetch_add(1, Relaxed);
+        }
+        let (is_psync, flavor) = (client.handshake.is_psync(), flavor_for(&client.handshake));
+        let snapshot = write_rdb(context, &mut client.link, flavor, |rdb, keep_alive| {
+            snapshot::take(log, rdb, keep_alive)
+        })?;
         let state = State { tables: snapshot.tables, selected: None, flavor, seed: rand::random() };
         let history =
             self.histories.begin(log, Checkpoint { offset: 0, lsn: snapshot.lsn, state }, 0);
@@ -141,22 +140,50 @@ impl Primary {
         }
         send_file(&mut client.link, snapshot.rdb)?;
         tracing::info!("sent an RDB as of record {} to {}", snapshot.lsn, client.ip);
-        if client.handshake.is_rdb_only {
-            return Ok(());
-        }
         let tail = Tail::open(log, snapshot.lsn)?;
         Feed { context, client, tail, translator: Translator::new(state), history, pin }.run(0, 0)
     }
 }
 
-fn send_functions(context: &Context, client: &mut Client) -> io::Result<()> {
-    let mut rdb = RdbWriter::new(context.spool()?, Flavor::Redis)?;
-    let libraries = context.replica.keyspace.catalog().entries(Namespace::Functions);
-    libraries.iter().for_each(|(_, source)| rdb.library(source));
+/// Sends the data or the function libraries, without commands after them.
+fn send_rdb_only(context: &Context, client: &mut Client) -> io::Result<()> {
+    let (log, link) = (LogView::new(context, Purpose::File), &mut client.link);
+    let file = if client.handshake.is_functions_only {
+        write_rdb(context, link, Flavor::Redis, |rdb, keep_alive| {
+            snapshot::take_functions(log, rdb, keep_alive)
+        })?
+    } else {
+        context.replica.replication.full_syncs.fetch_add(1, Relaxed);
+        let _pin = context.replica.log.pin(Lsn::ZERO);
+        let snapshot =
+            write_rdb(context, link, flavor_for(&client.handshake), |rdb, keep_alive| {
+                snapshot::take(log, rdb, keep_alive)
+            })?;
+        tracing::info!("sending an RDB as of record {} to {}", snapshot.lsn, client.ip);
+        snapshot.rdb
+    };
     if client.handshake.is_psync() {
-        client.link.send(format!("+FULLRESYNC {:040} 0\r\n", 0).as_bytes())?;
+        link.send(format!("+FULLRESYNC {:040} 0\r\n", 0).as_bytes())?;
     }
-    send_file(&mut client.link, rdb.finish()?)
+    send_file(link, file)
+}
+
+fn flavor_for(handshake: &Handshake) -> Flavor {
+    if handshake.is_psync() && !handshake.is_valkey { Flavor::Redis } else { Flavor::Valkey }
+}
+
+/// Writes a whole file before its first byte is sent, so that any failure can be an error reply.
+fn write_rdb<T>(
+    context: &Context,
+    link: &mut Link,
+    flavor: Flavor,
+    write: impl FnOnce(RdbWriter<File>, &mut dyn FnMut() -> io::Result<()>) -> io::Result<T>,
+) -> io::Result<T> {
+    let rdb = context.spool().and_then(|file| RdbWriter::new(file, flavor));
+    let written = rdb.and_then(|rdb| write(rdb, &mut || link.keep_alive()));
+    written.inspect_err(|error| {
+        let _ = link.send(format!("-ERR cannot write the RDB: {error}\r\n").as_bytes());
+    })
 }
 
 fn send_file(link: &mut Link, file: File) -> io::Result<()> {

@@ -144,7 +144,7 @@ fn write(context: &Context, temporary: &Path, flavor: Flavor) -> io::Result<Lsn>
         File::options().write(true).create(true).truncate(true).mode(0o666).open(temporary)?;
     let mut rdb = RdbWriter::new(file, flavor)?;
     rdb.aux(MARK, if flavor == Flavor::Valkey { b"valkey" } else { b"redis" });
-    let snapshot = snapshot::take(LogView::new(context, Purpose::Save), rdb, &mut || Ok(()))?;
+    let snapshot = snapshot::take(LogView::new(context, Purpose::File), rdb, &mut || Ok(()))?;
     snapshot.rdb.sync_all()?;
     Ok(snapshot.lsn)
 }

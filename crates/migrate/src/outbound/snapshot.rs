@@ -9,9 +9,9 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
 use std::ops::Range;
 use std::thread;
-use std::time::Duration;
 
 use trefoil_clock::Lsn;
+use trefoil_replica::export::complete_slots;
 use trefoil_replica::redis_links::{LOADING, POSITION};
 use trefoil_store::apply::{apply, load_piece};
 use trefoil_store::catalog::Namespace;
@@ -22,8 +22,7 @@ use trefoil_store::slot::slot_of;
 use trefoil_store::txn::Writer;
 use trefoil_store::{Keyspace, walk};
 
-use super::tail::{LogView, Tail};
-use crate::context::Context;
+use super::tail::{COMMIT_POLL, LogView, Tail};
 use crate::files::RdbWriter;
 use crate::scratch;
 
@@ -31,7 +30,6 @@ const SLICE_BYTES: u64 = 32 << 20;
 const SLICES_MIN: u64 = 4;
 /// Each slice reads the log again.
 const SLICES_MAX: u64 = 64;
-const COMMIT_POLL: Duration = Duration::from_millis(5);
 
 /// The data as of one committed record.
 pub(super) struct Snapshot {
@@ -48,13 +46,11 @@ pub(super) fn take(
     keep_alive: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<Snapshot> {
     let (context, live) = (log.context, &log.context.replica.keyspace);
-    let owned = || context.replica.sharding.table().map(|table| table.owned);
     // A follower numbers a record before it has applied it.
     let gate = if log.is_follower { context.exclusive()? } else { context.shared()? };
     log.check_current()?;
     let (start, names, mut catalog) = (live.sequencer().last(), live.names(), Vec::new());
     live.catalog().encode(&mut catalog);
-    let slots = owned();
     drop(gate);
     let width = STRIPES
         / (live.memory() / SLICE_BYTES).clamp(SLICES_MIN, SLICES_MAX).next_power_of_two() as usize;
@@ -63,20 +59,19 @@ pub(super) fn take(
     for slice in slices() {
         for stripe in slice {
             keep_alive()?;
-            copy_stripe(context, stripe as u16, start.lsn, &mut spool)?;
+            copy_stripe(log, stripe as u16, start.lsn, &mut spool)?;
         }
         write_piece(&mut spool, &[])?;
     }
-    let gate = log.is_follower.then(|| context.exclusive()).transpose()?;
-    let end = live.sequencer().last_lsn();
+    // Where keys can be missing, the check must see the data of exactly the last record.
+    let replica = &*context.replica;
+    let is_whole = !log.is_follower && replica.regions.is_none() && !replica.sharding.is_enabled();
+    let gate = (!is_whole).then(|| context.exclusive()).transpose()?;
+    let (end, slots) = (live.sequencer().last_lsn(), complete_slots(replica));
     drop(gate);
-    if owned() != slots {
-        return Err(io::Error::other("slots have moved meanwhile; try again"));
-    }
-    while log.end()? < end {
-        keep_alive()?;
-        thread::sleep(COMMIT_POLL);
-    }
+    log.check_current()?;
+    let slots = slots.map_err(io::Error::other)?;
+    log.await_commit(end, keep_alive)?;
     let mut spool = BufReader::new(spool.into_inner()?);
     spool.rewind()?;
     let copy = scratch::keyspace(rand::random());
@@ -104,18 +99,37 @@ pub(super) fn take(
     Ok(Snapshot { rdb: rdb.finish()?, lsn: end, tables: copy.names().0 })
 }
 
+/// Completes `rdb` with the function libraries as of one committed record.
+pub(super) fn take_functions(
+    log: LogView<'_>,
+    mut rdb: RdbWriter<File>,
+    keep_alive: &mut dyn FnMut() -> io::Result<()>,
+) -> io::Result<File> {
+    let live = &log.context.replica.keyspace;
+    let gate = log.context.exclusive()?;
+    log.check_current()?;
+    let (libraries, end) =
+        (live.catalog().entries(Namespace::Functions), live.sequencer().last_lsn());
+    drop(gate);
+    log.await_commit(end, keep_alive)?;
+    libraries.iter().for_each(|(_, source)| rdb.library(source));
+    rdb.finish()
+}
+
 fn copy_stripe(
-    context: &Context,
+    log: LogView<'_>,
     stripe: u16,
     start: Lsn,
     spool: &mut impl Write,
 ) -> io::Result<()> {
-    let (live, mut bytes) = (&context.replica.keyspace, Vec::new());
+    let (live, mut bytes) = (&log.context.replica.keyspace, Vec::new());
     for table in (0..TABLES).filter(|&table| live.has_table(table)) {
         let mut next = Some(0);
         while let Some(place) = next {
             bytes.clear();
-            let gate = context.shared()?;
+            let gate = log.context.shared()?;
+            // A full sync or a truncation replaces the data outside the gate, but in another role.
+            log.check_current()?;
             let piece = walk::piece(live, table, stripe, place, start, &mut bytes);
             drop(gate);
             for mut large in piece.large {

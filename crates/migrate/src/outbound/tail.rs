@@ -1,6 +1,8 @@
 //! Reads committed records for a Redis replica or an RDB file, while the node keeps its role.
 
 use std::io;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use trefoil_clock::Lsn;
 use trefoil_log::FsDisk;
@@ -11,14 +13,17 @@ use trefoil_store::record::{DecodeError, Stamp};
 use crate::context::Context;
 
 const READ_BYTES: u64 = 256 << 10;
+pub(super) const COMMIT_POLL: Duration = Duration::from_millis(5);
+/// How long a file waits for its last record to be committed.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The purpose for which the log is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// A Redis replica, which only the leader of an unsharded cluster serves.
     Replica,
-    /// The RDB file in the data directory, which a follower can write too.
-    Save,
+    /// An RDB file for the data directory or a client, which any node with data can write.
+    File,
 }
 
 /// The log, for as long as the node keeps its role.
@@ -34,7 +39,7 @@ impl<'c> LogView<'c> {
     pub(super) fn new(context: &'c Context, purpose: Purpose) -> LogView<'c> {
         let replication = &context.replica.replication;
         let role_generation = replication.role_generation();
-        let is_follower = purpose == Purpose::Save && replication.role() == Role::Following;
+        let is_follower = purpose == Purpose::File && replication.role() == Role::Following;
         LogView { context, role_generation, is_follower, purpose }
     }
 
@@ -63,6 +68,24 @@ impl<'c> LogView<'c> {
         let end = committed_log::end(&self.context.replica);
         self.check_current()?;
         Ok(end.unwrap_or(Lsn::ZERO))
+    }
+
+    /// Waits until a record is committed and in the log files.
+    pub(super) fn await_commit(
+        self,
+        lsn: Lsn,
+        keep_alive: &mut dyn FnMut() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let begun = Instant::now();
+        while self.end()? < lsn {
+            if self.purpose == Purpose::File && begun.elapsed() >= COMMIT_TIMEOUT {
+                let text = format!("record {lsn} is not committed; check `trefoil status`");
+                return Err(io::Error::other(text));
+            }
+            keep_alive()?;
+            thread::sleep(COMMIT_POLL);
+        }
+        Ok(())
     }
 }
 
