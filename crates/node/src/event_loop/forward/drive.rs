@@ -287,6 +287,16 @@ impl EventLoop {
     }
 }
 
+/// Whether a lane's replies still arrive when its target is not this node's leader.
+fn outlasts_leader(lane: &Lane, node: &Node) -> bool {
+    match lane.target {
+        Target::Leader => false,
+        // A proxy also leaves a working node, for a better one.
+        Target::Coordinator => lane.written > 0 && node.is_member_working(lane.to),
+        Target::Follower | Target::Replica | Target::Rerouted | Target::Local => true,
+    }
+}
+
 /// The leader that this node knows of.
 pub(super) fn known_leader(node: &Node) -> Option<NodeId> {
     let replication = &node.replica.replication;
