@@ -136,7 +136,7 @@ fn deadlines_converge() {
 
 #[test]
 fn kept_deadlines_converge() {
-    check(&[Command::Add(Kind::String, 0, 1), Command::Expire(9), Command::Delete], 5, 0);
+    check(&[Command::Add(Kind::String, 0, 1), Command::Expire(9), Command::Delete], 5, 49_453);
 }
 
 #[test]

@@ -281,8 +281,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
             }
         }
         Command::Increase(by) => {
-            let before: i64 =
-                txn.string(key)?.map_or(Some(0), |it| number(it.bytes())).unwrap_or(0);
+            let before = txn.string(key)?.and_then(|it| number(it.bytes())).unwrap_or(0);
             let sum = (before + i64::from(by)).to_string();
             txn.increase(key, Some(i64::from(by).into()), sum.as_bytes());
         }
