@@ -45,6 +45,7 @@ pub(super) fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("pubsub_channels", hub.channels(Kind::Plain, None).len());
     lines.field("pubsub_patterns", hub.patterns());
     lines.field("pubsubshard_channels", hub.channels(Kind::Shard, None).len());
+    lines.field("keyspace_event_listeners", seen.node.replica.notifier.listeners());
     lines.field("latest_fork_usec", 0);
     lines.field("total_forks", 0);
     // MIGRATE closes its connection after each transfer.

@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use trefoil_replica::replication::Role;
 use trefoil_telemetry::timing::Event;
 
 use super::Executor;
@@ -19,6 +20,9 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// tenth of that at the lowest.
 const ALLOWANCE_PER_EFFORT: Duration = Duration::from_micros(2_500);
 const EFFORT_MAX: u64 = 10;
+/// A promoted follower starts active expiry after this many ticks. By then the other nodes listen
+/// to it, and get the events of the keys that have expired during the failover.
+const TAKEOVER_TICKS: u8 = 20;
 /// The shortest slice of expiry, and of eviction and lazy freeing, which have no budget.
 const EXPIRY_SLICE: Duration = Duration::from_micros(500);
 const CLEARING_SLICE: Duration = Duration::from_micros(100);
@@ -58,6 +62,8 @@ impl SliceTimer {
 #[derive(Default)]
 pub(super) struct Background {
     expiry: Expiry,
+    /// What is left of [`TAKEOVER_TICKS`].
+    takeover_ticks: u8,
     /// See [`Executor::make_deterministic`].
     is_deterministic: bool,
     /// The current or last turn was outside the exclusive gate.
@@ -94,7 +100,13 @@ impl Executor {
     /// Gives expiry and eviction their budgets for the next tick.
     pub(in crate::worker) fn on_tick(&mut self) {
         let settings = &self.replica.settings;
-        let active = settings.active_expire.load(Relaxed);
+        let ticks = &mut self.background.takeover_ticks;
+        match self.replica.replication.role() {
+            Role::Following => *ticks = TAKEOVER_TICKS,
+            Role::Leading => *ticks = ticks.saturating_sub(1),
+            Role::Recovering | Role::Loading | Role::Deposed => {}
+        }
+        let active = settings.active_expire.load(Relaxed) && *ticks == 0;
         let effort = settings.active_expire_effort.load(Relaxed).clamp(1, EFFORT_MAX) as u32;
         let least = if active { ALLOWANCE_PER_EFFORT * effort } else { Duration::ZERO };
         let expiry = &mut self.background.expiry;
