@@ -118,6 +118,14 @@ impl Keyspace {
         self
     }
 
+    /// Lets this keyspace load the snapshot pieces and records of `other`. Values that several
+    /// regions write have another layout, such as a position in each list element.
+    #[must_use]
+    pub fn with_layout_of(mut self, other: &Keyspace) -> Keyspace {
+        self.is_merged = other.is_merged;
+        self
+    }
+
     /// The CRDT metadata of recent writes, if several regions write the keyspace.
     #[inline(always)]
     pub(crate) fn crdt(&self) -> Option<&CrdtState> {

@@ -74,7 +74,7 @@ pub(super) fn take(
     log.await_commit(end, keep_alive)?;
     let mut spool = BufReader::new(spool.into_inner()?);
     spool.rewind()?;
-    let copy = scratch::keyspace(rand::random());
+    let copy = scratch::keyspace(rand::random()).with_layout_of(live);
     for slice in slices() {
         copy.reset();
         while copy.free_lazily(usize::MAX) {}

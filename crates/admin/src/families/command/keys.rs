@@ -1,6 +1,6 @@
 //! COMMAND GETKEYS and GETKEYSANDFLAGS.
 
-use trefoil_commands::{Access, CommandError, Flags, key_accesses};
+use trefoil_commands::{Access, CommandError, Flags, KeySpec, key_accesses};
 use trefoil_node::table::TABLE;
 use trefoil_node::worker::{Flow, NodeCall};
 
@@ -48,8 +48,10 @@ fn find_keys(call: &NodeCall<'_>) -> Result<Vec<(usize, Access)>, CommandError> 
     }
     let found = key_accesses(&entry.spec, inner).map(|(at, access)| (at + skipped, access));
     let found: Vec<(usize, Access)> = found.collect();
+    let is_miscounted = |keys: &KeySpec| keys.counted && keys.indexes(inner).next().is_none();
+    let is_valid = !found.is_empty() && !entry.spec.keys.iter().any(is_miscounted);
     match () {
-        () if !found.is_empty() || entry.runs_script() => Ok(found),
+        () if is_valid || entry.runs_script() => Ok(found),
         // The wrapped command does not exist.
         () if entry.spec.flags.has(Flags::WRAPS) => Err(NO_KEYS),
         () => Err(CommandError::Other("ERR Invalid arguments specified for command")),
