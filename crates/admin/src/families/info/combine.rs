@@ -143,7 +143,7 @@ impl<'a> Cluster<'a> {
                 match totals.iter_mut().find(|(it, _)| *it == name) {
                     Some((_, total)) if is_added => *total = add(total, value),
                     Some((_, total)) if at == 0 && OF_LEADER.contains(&name) => {
-                        *total = value.into()
+                        *total = value.into();
                     }
                     None if is_added => totals.push((name, value.to_owned())),
                     _ => {}
