@@ -15,7 +15,7 @@ use trefoil_store::record::Effect;
 use trefoil_store::walk::copy_key;
 use trefoil_wire::resp::client::{Value, decode};
 
-use super::conditional::{LEDGER, LOCK, QUEUE};
+use super::conditional::{COUNTER, LEDGER, LOCK, QUEUE, TALLY};
 use super::history::{KEYS, WriteId, key_name, parse_element};
 use super::observe::group_of;
 use super::paths::is_path_key;
@@ -48,7 +48,7 @@ pub(super) struct Delivered {
 
 /// All keys that clients write.
 pub(crate) fn client_keys() -> impl Iterator<Item = String> {
-    let named = typed_keys().map(|(_, name)| name).chain([LEDGER, LOCK, QUEUE]);
+    let named = typed_keys().map(|(_, name)| name).chain([COUNTER, LEDGER, LOCK, QUEUE, TALLY]);
     (0..KEYS).map(key_name).chain(named.map(str::to_owned))
 }
 

@@ -1,5 +1,5 @@
 //! P17: with majority quorums, the history of a lock is linearizable, a job is popped at most once,
-//! and a ONCE runs at most once.
+//! a ONCE runs at most once, and no two clients get the same count.
 
 use std::collections::BTreeSet;
 
@@ -15,12 +15,18 @@ pub(crate) const LOCK: &str = "{race}lock";
 pub(crate) const QUEUE: &str = "{race}queue";
 /// A list to which each ONCE appends its id.
 pub(crate) const LEDGER: &str = "{race}ledger";
+/// A set that transactions add a member to, and then count.
+pub(crate) const TALLY: &str = "{race}tally";
+/// A counter that clients increment under `ordered-writes all`.
+pub(crate) const COUNTER: &str = "{race}counter";
 
 /// The operations on the lock and the queue.
 #[derive(Default)]
 pub(crate) struct Races {
     lock: Vec<Operation>,
     popped: BTreeSet<Vec<u8>>,
+    /// The counts that clients have got, by key.
+    counts: BTreeSet<(&'static str, i64)>,
     /// The number of tokens and jobs so far.
     names: u64,
     /// The number of ids that ONCE has been sent with.
@@ -75,6 +81,12 @@ impl Checker {
     pub(crate) fn on_popped(&mut self, host: Host, job: &[u8]) {
         if !self.races.popped.insert(job.to_vec()) {
             self.fail("P17", format!("n{host} pops job {} again", job.escape_ascii()));
+        }
+    }
+
+    pub(crate) fn on_counted(&mut self, host: Host, key: &'static str, count: i64) {
+        if !self.races.counts.insert((key, count)) {
+            self.fail("P17", format!("n{host} counts {count} in {key} again"));
         }
     }
 

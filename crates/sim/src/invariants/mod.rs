@@ -40,7 +40,7 @@ use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
 use crate::world::{Coverage, Host, Micros, World};
 pub(crate) use changes_feed::{Mirror, client_keys};
-pub(crate) use conditional::{LEDGER, LOCK, QUEUE, Races};
+pub(crate) use conditional::{COUNTER, LEDGER, LOCK, QUEUE, Races, TALLY};
 pub(crate) use convergence::diverged_key;
 #[cfg(test)]
 pub(crate) use convergence::stores;

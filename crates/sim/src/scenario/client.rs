@@ -8,7 +8,7 @@ use trefoil_wire::resp::client::Value;
 use super::Topology;
 use super::entry_points::note_entry_point;
 use super::plan::{Focus, Plan};
-use super::workload::{Request, draw_race, draw_request};
+use super::workload::{Request, draw_count, draw_race, draw_request};
 use crate::invariants::{Checker, Read, Session, WriteId, is_refusal, parse_element};
 use crate::world::{Connection, Host, MS, Micros, SECOND, World, words};
 
@@ -31,8 +31,9 @@ enum Level {
 pub(super) struct Client {
     number: usize,
     level: Level,
-    /// It uses nothing but the lock and the queue.
+    /// It uses nothing but the lock, the queue and the counts.
     only_races: bool,
+    orders_writes: bool,
     connection: Option<Connection>,
     /// The requests whose replies are outstanding, in order.
     pending: VecDeque<Request>,
@@ -71,6 +72,7 @@ impl Client {
             },
             only_races: plan.focus == Some(Focus::Races)
                 && number > usize::from(plan.topology == Topology::Regions),
+            orders_writes: plan.orders_writes,
             connection: None,
             pending: VecDeque::new(),
             sent_at: 0,
@@ -101,8 +103,13 @@ impl Client {
         }
         for _ in 0..world.rng.one_of([1, 1, 1, 2, 4]) {
             if self.only_races || (self.level == Level::Quorum && world.rng.one_in(3)) {
-                let (request, line) = draw_race(world, &mut checker.races, self.host());
-                self.ask(request, &line, &mut commands);
+                let race = match world.rng.one_in(4) {
+                    true => draw_count(world, &mut checker.races, self.orders_writes),
+                    false => vec![draw_race(world, &mut checker.races, self.host())],
+                };
+                for (request, line) in race {
+                    self.ask(request, &line, &mut commands);
+                }
             } else {
                 self.pending.extend(draw_request(world, &mut checker.history, &mut commands));
             }
@@ -217,7 +224,11 @@ impl Client {
                 checker.history.on_refused(*id, error);
             }
             Request::Lock(index) if is_refusal(error) => checker.races.on_refused(*index),
-            Request::Append { .. } | Request::Read(_) | Request::Lock(_) | Request::Pop
+            Request::Append { .. }
+            | Request::Read(_)
+            | Request::Lock(_)
+            | Request::Pop
+            | Request::Count(_)
                 if !is_refusal(error) && code.is_none() =>
             {
                 checker.fail(
@@ -275,6 +286,11 @@ impl Client {
             Request::Pop => {
                 checker.on_popped(self.host(), reply.as_bytes()?);
                 world.coverage.note("jobs popped");
+            }
+            Request::Count(key) => {
+                let count = reply.as_elements().map_or(Some(reply), <[Value]>::last)?;
+                checker.on_counted(self.host(), key, count.as_integer()?);
+                world.coverage.note(if count == reply { "ordered INCRs" } else { "tallies" });
             }
             Request::Resume => {
                 self.session = self.token.as_ref().map(|(_, session)| *session).unwrap_or_default();

@@ -66,6 +66,8 @@ pub(super) struct Plan {
     /// The nodes run the timekeeper.
     pub(super) clock_steps: Option<ClockSteps>,
     pub(super) merges: Option<Merges>,
+    /// The cluster has `ordered-writes all`.
+    pub(super) orders_writes: bool,
 }
 
 /// A fault that a run injects much more often than the others, because it does harm only in rare
@@ -149,6 +151,7 @@ impl Plan {
             priority: None,
             clock_steps: None,
             merges: None,
+            orders_writes: false,
         }
     }
 

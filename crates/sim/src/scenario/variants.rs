@@ -56,6 +56,7 @@ impl Plan {
             self.clock_steps = Some(steps);
             self.drifts_most |= self.is_merging() && drifts_most;
         }
+        self.orders_writes = self.topology == Topology::Leaderless && seed % 4 == 2;
         // Files are damaged only with even seeds.
         if self.is_merging() && seed % 2 == 1 { self.with_merges(&mut rng) } else { self }
     }
@@ -106,6 +107,7 @@ impl Plan {
     pub(super) fn equip(&self, machine: &mut Machine) {
         machine.keeps_time = self.clock_steps.is_some();
         machine.clock.is_slewed = machine.keeps_time;
+        machine.config.flags.extend(self.orders_writes.then(|| "ordered-writes all".to_owned()));
         let (Some(merges), flags) = (self.merges, &mut machine.config.flags) else { return };
         if merges.never_syncs {
             flags.retain(|flag| !flag.starts_with("fsync "));

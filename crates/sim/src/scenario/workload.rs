@@ -4,7 +4,8 @@ use trefoil_check::Action;
 
 use crate::data::{Lengths, draw};
 use crate::invariants::{
-    History, KEYS, LEDGER, LOCK, QUEUE, Races, WriteId, element, key_name, typed_keys,
+    COUNTER, History, KEYS, LEDGER, LOCK, QUEUE, Races, TALLY, WriteId, element, key_name,
+    typed_keys,
 };
 use crate::world::{Host, MS, START_MS, World, words};
 
@@ -23,6 +24,8 @@ pub(super) enum Request {
     /// An operation on the lock, with its index in the lock's history.
     Lock(usize),
     Pop,
+    /// An INCR of this key, or an EXEC whose last reply counts its members.
+    Count(&'static str),
     Token,
     Resume,
     /// A command whose reply is not checked.
@@ -75,6 +78,24 @@ pub(super) fn draw_request(
     }
     requests.push(Request::Append { id, keys, is_script });
     requests
+}
+
+/// Draws the commands with which clients race for a count. A plain INCR has a number of its own
+/// only if the cluster `orders_writes`.
+pub(super) fn draw_count(
+    world: &mut World,
+    races: &mut Races,
+    orders_writes: bool,
+) -> Vec<(Request, String)> {
+    if orders_writes && world.rng.one_in(2) {
+        return vec![(Request::Count(COUNTER), format!("INCR {COUNTER}"))];
+    }
+    vec![
+        (Request::Other, "MULTI".to_owned()),
+        (Request::Other, format!("SADD {TALLY} {}", races.new_name())),
+        (Request::Other, format!("SCARD {TALLY}")),
+        (Request::Count(TALLY), "EXEC".to_owned()),
+    ]
 }
 
 /// Draws a command with which clients race for the lock, for a job or to run a ONCE.

@@ -227,6 +227,8 @@ fn quorums_hold_through_membership_changes() {
                 "members replaced",
                 "lock changes",
                 "jobs popped",
+                "tallies",
+                "ordered INCRs",
                 "scrub: members compared",
                 "requests through nodes that are not replicas",
                 "merges: samples with hints",

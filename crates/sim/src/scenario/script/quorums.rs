@@ -5,7 +5,7 @@ use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
 
 use super::Script;
-use crate::invariants::LOCK;
+use crate::invariants::{COUNTER, LOCK, TALLY};
 use crate::rng::Rng;
 use crate::scenario::Topology;
 use crate::scenario::nemesis::partition_until;
@@ -82,6 +82,52 @@ fn a_lock_has_one_owner_through_followers() {
 #[should_panic(expected = "P17")]
 fn detects_quorums_that_are_not_forwarded() {
     race_through_followers(Some(Defect::QuorumsNotForwarded));
+}
+
+/// Each node runs `lines` at the same moment, with `%` replaced by its number. The last reply ends
+/// with a count.
+fn race_for_counts(policy: &str, defect: Option<Defect>, key: &'static str, lines: &[&str]) {
+    let mut script = Script::with_members(Topology::Leaderless, 3);
+    assert_eq!(script.call(0, &format!("KEYSPACE ALTER default ordered-writes {policy}")), "OK");
+    script.run(1_000);
+    plant(defect);
+    for round in 0..5 {
+        let connections = [0, 1, 2].map(|host| {
+            let connection = Connection::open(&script.cluster.world.network, host, 0);
+            let own = |line: &&str| words(&line.replace('%', &format!("{round}-{host}")));
+            connection.send(&lines.iter().map(own).collect::<Vec<_>>());
+            connection
+        });
+        for mut connection in connections {
+            let replies: Vec<_> =
+                lines.iter().map(|_| script.reply(5_000, &mut connection)).collect();
+            let mut numbers = replies[lines.len() - 1].rsplit(['(', ')']);
+            let count = numbers.find_map(|it| it.parse().ok()).expect("a count");
+            script.cluster.checker.on_counted(connection.host, key, count);
+            assert_eq!(script.cluster.checker.violation(), None);
+        }
+    }
+}
+
+const ADD_AND_COUNT: &[&str] = &["MULTI", "SADD {race}tally %", "SCARD {race}tally", "EXEC"];
+const INCREMENT: &[&str] = &["INCR {race}counter"];
+
+#[test]
+fn racing_clients_get_different_counts() {
+    race_for_counts("conditional", None, TALLY, ADD_AND_COUNT);
+    race_for_counts("all", None, COUNTER, INCREMENT);
+}
+
+#[test]
+#[should_panic(expected = "P17")]
+fn detects_transactions_that_count_without_a_primary() {
+    race_for_counts("conditional", Some(Defect::NoPrimary), TALLY, ADD_AND_COUNT);
+}
+
+#[test]
+#[should_panic(expected = "P17")]
+fn detects_increments_that_are_not_ordered() {
+    race_for_counts("conditional", None, COUNTER, INCREMENT);
 }
 
 #[test]
