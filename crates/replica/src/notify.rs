@@ -21,7 +21,7 @@ use trefoil_store::Keyspace;
 use trefoil_store::record::EventNames;
 use trefoil_store::txn::Deadlines;
 
-use naming::Derived;
+use naming::{Derived, Role};
 pub(crate) use notifier::Delivery;
 pub use notifier::{ListenerId, Notifier, Relation, SourceId, Want};
 
@@ -89,6 +89,7 @@ impl Deriver<'_> {
     #[must_use]
     pub fn of_command(self, effects: &[u8], call: Events) -> Vec<Event> {
         let mut derived = naming::derive(effects, names_of(call));
+        derived.retain(|event| event.role != Role::Repetition);
         // Tentative effects lack the note that marks an expiry.
         derived.iter_mut().for_each(|event| event.is_timed |= event.class == EXPIRED);
         self.select(derived)

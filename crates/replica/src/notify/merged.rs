@@ -43,7 +43,7 @@ impl Deriver<'_> {
             let is_gone = existed && !exists;
             let is_true = match role {
                 Role::Change | Role::Replacement => true,
-                Role::FieldExpiry => outcome.is_some(),
+                Role::FieldExpiry | Role::Repetition => outcome.is_some(),
                 Role::Creation => !existed || touched.contains(&place),
                 Role::Deletion if touched.contains(&place) => !(is_last && exists),
                 Role::Deletion if is_last => is_gone,
@@ -51,7 +51,7 @@ impl Deriver<'_> {
                 Role::Deletion if event.is_timed => self.deadline_of(&event).is_some(),
                 Role::Deletion => existed,
             };
-            if !matches!(role, Role::Change | Role::FieldExpiry) {
+            if matches!(role, Role::Creation | Role::Replacement | Role::Deletion) {
                 touched.insert(place);
             }
             let is_reported =
@@ -138,6 +138,7 @@ mod tests {
                     Note::Detail { table, key, place: b"\xff", scope: Scope::Expiry, sums: b"" }
                         .into()
                 }
+                "SAME" => Note::Unchanged { table, key }.into(),
                 "RESTORE" => Note::Restored { table, key, cells: b"" }.into(),
                 ";" => Note::Events(EventNames::default()).into(),
                 name => Note::Events(EventNames { change: name, removal: name }).into(),
@@ -158,7 +159,9 @@ mod tests {
             ("CREATE ; PUT append DELETE ;", "", "new set append del"),
             ("DELETE ; CREATE ;", "PUT", "del new set"),
             ("DELETE lpop", "DELETE", "lpop del"),
+            ("SAME PUT", "", ""),
             // Concurrent writes.
+            ("SAME PUT", "PUT", "set"),
             ("TIMED EXPIRE", "", ""),
             ("TIMED EXPIRE", "PUT", ""),
             ("TIMED EXPIRE CREATE incrby", "PUT", "new incrby"),

@@ -34,6 +34,8 @@ pub(super) enum Role {
     Deletion,
     /// Fields have expired.
     FieldExpiry,
+    /// Members were added again. That changes nothing unless another replica has removed them.
+    Repetition,
     /// A command has run.
     Change,
 }
@@ -180,14 +182,18 @@ pub(super) fn derive<'a>(effects: &'a [u8], call: EventNames<'a>) -> Vec<Derived
     let mut deleted = None;
     // The key whose next effect results from a deadline.
     let mut timed = None;
+    // The key whose next effect changes nothing.
+    let mut unchanged = None;
     for effect in decode(effects) {
         let Some(place @ (table, key)) = effect.key().filter(|(_, key)| !is_internal_key(key))
         else {
             continue;
         };
         if let Effect::Note(note) = effect {
-            if matches!(note, Note::Detail { scope: Scope::Expiry, .. }) {
-                timed = Some(place);
+            match note {
+                Note::Detail { scope: Scope::Expiry, .. } => timed = Some(place),
+                Note::Unchanged { .. } => unchanged = Some(place),
+                _ => {}
             }
             continue;
         }
@@ -199,6 +205,9 @@ pub(super) fn derive<'a>(effects: &'a [u8], call: EventNames<'a>) -> Vec<Derived
         }
         if matches!(effect, Effect::Delete { cause: Cause::Command, .. }) {
             deleted = Some((place, derived.len()));
+        }
+        if unchanged.take() == Some(place) {
+            named.iter_mut().for_each(|(.., role)| *role = Role::Repetition);
         }
         let is_due = timed.take() == Some(place);
         for (class, name, role) in named {

@@ -268,6 +268,7 @@ impl RecordDelta {
                     let claim = KeyClaim::new(name(key), claim);
                     decoded.keys.entry((table, key.into())).or_default().claims.push(claim);
                 }
+                (Effect::Note(Note::Unchanged { .. }), _) => {}
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
                     // The cells contain the dot, but replay learns of the record through `name`.
                     name(key);

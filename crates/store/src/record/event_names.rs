@@ -85,5 +85,7 @@ mod tests {
             assert!(!EventNames::is_at_most(&bytes.repeat(2)));
         }
         assert!(Effect::decode(&mut &b"\x28\0\x01\x01\xff"[..]).is_err(), "a name is text");
+        let unchanged = Note::Unchanged { table: 3, key: b"k" };
+        assert_eq!(Effect::decode(&mut &b"\x29\x03\x01k"[..]), Ok(unchanged.into()));
     }
 }

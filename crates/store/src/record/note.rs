@@ -29,6 +29,13 @@ pub enum Note<'a> {
     Claim(Claim<'a>),
     /// The keyspace events of the effects since the last such note. It affects no merge.
     Events(EventNames<'a>),
+    /// This key's next effect only adds members again, so it has no event. It affects no merge.
+    Unchanged {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+    },
     /// CRDT details of this key's next effect.
     Detail {
         /// The key's table.
@@ -222,6 +229,7 @@ const KEPT: u8 = 30;
 const RESTORED: u8 = 31;
 const CATALOG: u8 = 32;
 const TERM: u8 = 34;
+const UNCHANGED: u8 = 41;
 const DEADLINE: u8 = 36;
 
 impl<'a> Note<'a> {
@@ -231,6 +239,7 @@ impl<'a> Note<'a> {
         match *self {
             Note::Detail { table, key, .. }
             | Note::Claim(Claim { table, key, .. })
+            | Note::Unchanged { table, key }
             | Note::Seen { table, key, .. }
             | Note::Term { table, key, .. }
             | Note::Deadline { table, key, .. }
@@ -289,6 +298,7 @@ impl<'a> Note<'a> {
             Note::Completed(completion) => completion.encode(out),
             Note::Claim(claim) => claim.encode(out),
             Note::Events(names) => names.encode(out),
+            Note::Unchanged { table, key } => put_bytes(start(out, UNCHANGED, table), key),
             Note::Holds { clock } => put_bytes(start(out, HOLDS, 0), clock),
             Note::Progress { origin, clock, acked, held, stable, holdings } => {
                 out.extend_from_slice(&[PROGRESS, 0]);
@@ -362,6 +372,7 @@ impl<'a> Note<'a> {
             completion::OPCODE => Note::Completed(Completion::decode(input)?),
             claim::OPCODE => Note::Claim(Claim::decode(table, input)?),
             event_names::OPCODE => Note::Events(EventNames::decode(input)?),
+            UNCHANGED => Note::Unchanged { table, key: next()? },
             HOLDS => Note::Holds { clock: next()? },
             PROGRESS => {
                 let (origin, clock) = (take_origin(input)?, take_bytes(input)?);
@@ -474,6 +485,7 @@ mod tests {
             Note::Detail { table, key, place, scope, sums }
         });
         let others = [
+            Note::Unchanged { table, key },
             Note::Seen { table, key, clock },
             Note::Term { table, key, term: dot },
             Note::Deadline { table, key, deadline_ms: 1 << 41 },

@@ -36,6 +36,8 @@ pub(super) struct Editor<'t, 'a> {
     /// The edits so far, encoded.
     edits: Vec<u8>,
     pub(super) is_changed: bool,
+    /// The bytes of `edits` that add members again, which is logged only in the merging modes.
+    readded_len: usize,
     /// Expired fields were removed.
     has_expired: bool,
     /// The length in bytes of the longest element that was added.
@@ -85,6 +87,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             memory,
             edits,
             is_changed: false,
+            readded_len: 0,
             has_expired: false,
             longest: 0,
             is_mixed: false,
@@ -211,6 +214,12 @@ impl<'t, 'a> Editor<'t, 'a> {
         }
     }
 
+    /// Whether adding a member again counts as a write, so that the member survives a concurrent
+    /// remote removal. The result of a merge goes to no other replica, and needs no such write.
+    fn logs_readds(&self) -> bool {
+        self.is_merged() && !matches!(self.txn.mode, Mode::Merging)
+    }
+
     pub(super) fn put_field(&mut self, field: Field<'_>) -> bool {
         let Field { name, value, deadline } = field;
         self.longest = self.longest.max(name.len()).max(value.len());
@@ -228,21 +237,28 @@ impl<'t, 'a> Editor<'t, 'a> {
         if is_set {
             self.is_mixed = self.is_mixed || !is_integer(name);
         }
-        // Re-adding a member is logged too, so that it survives a concurrent remote removal.
-        let is_merged = self.is_merged();
-        self.edit(edit, |table, hasher| {
+        let (logs_readds, start) = (self.logs_readds(), self.edits.len());
+        let is_new = self.edit(edit, |table, hasher| {
             let is_new = table.put_field(hasher, field);
-            (is_new || !is_set || is_merged, is_new || has_ended)
-        })
+            (is_new || !is_set || logs_readds, is_new || has_ended)
+        });
+        if is_set && !is_new {
+            self.readded_len += self.edits.len() - start;
+        }
+        is_new
     }
 
     pub(super) fn put_score(&mut self, member: &[u8], score: Score) -> Placed {
         self.longest = self.longest.max(member.len());
-        let is_merged = self.is_merged();
-        self.edit(Edit::Score(member, score), |sorted, hasher| {
+        let (logs_readds, start) = (self.logs_readds(), self.edits.len());
+        let placed = self.edit(Edit::Score(member, score), |sorted, hasher| {
             let placed = sorted.put_score(hasher, score, member);
-            (placed != Placed::Unchanged || is_merged, placed)
-        })
+            (placed != Placed::Unchanged || logs_readds, placed)
+        });
+        if placed == Placed::Unchanged {
+            self.readded_len += self.edits.len() - start;
+        }
+        placed
     }
 
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
@@ -351,6 +367,9 @@ impl<'t, 'a> Editor<'t, 'a> {
     fn log_edits(&mut self) -> Stamp {
         let key = self.key.bytes();
         let stamp = self.txn.begin(key.len() + self.edits.len() + 16);
+        if self.readded_len > 0 && self.readded_len == self.edits.len() {
+            self.txn.log_unchanged(key);
+        }
         let (table, creates) = (self.txn.table, self.found.is_none());
         let edits = Edits::from_trusted(self.kind, &self.edits);
         let kept_deadline = self.found.and_then(|(_, entry)| entry.deadline());

@@ -48,6 +48,13 @@ impl Txn<'_> {
         }
     }
 
+    /// Logs that a command's next effect on `key` changes nothing here.
+    pub(super) fn log_unchanged(&mut self, key: &[u8]) {
+        if self.needs_event_names() {
+            Note::Unchanged { table: self.table, key }.encode(self.writer.log.effects());
+        }
+    }
+
     /// See [`super::Writer::deadlines`].
     #[must_use]
     pub fn deadlines(&self) -> Option<&Deadlines> {
