@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import tools
 
-from .topologies import Topology
+from .topologies import Topology, Trait
 
 WORKERS = 2
 ANY_NUMBER = sys.maxsize
@@ -28,10 +28,15 @@ class Setup(enum.Enum):
 
     TAG = "[tag](#hash-tags)"
     RETRY = "[retry](#retries-for-rq)"
+    NO_ERRORS = "[no errors](#celery-on-leaderless-nodes)"
     WORKERS_IN_ONE_REGION = "[workers in one region](#one-region)"
     ONE_REGION = "[one region](#one-region)"
     QUORUM = "[quorum](#locks-across-regions)"
     PUBLISH = "[publish](#broadcasts-across-regions)"
+
+
+# The set-ups that are flags of all nodes and proxies. Cells with different flags do not share a cluster.
+FLAGS = {Setup.NO_ERRORS: ("outage_errors", "no"), Setup.PUBLISH: ("publish_across_regions", "yes")}
 
 
 @dataclass(frozen=True)
@@ -131,34 +136,42 @@ class Cell:
     setups: tuple[Setup, ...] = ()
     allowance: Allowance = Allowance()
 
+    def flags(self) -> tuple[tuple[str, str], ...]:
+        return tuple(FLAGS[setup] for setup in self.setups if setup in FLAGS)
+
     def text(self) -> str:
         return ", ".join(part.value for part in (self.verdict, *self.setups))
 
 
-def setups_of(application: Application, topology: Topology) -> tuple[Setup, ...]:
-    is_queue = application in QUEUES
+def setups_of(application: Application, traits: Trait) -> tuple[Setup, ...]:
+    is_queue, has_regions = application in QUEUES, Trait.REGIONS in traits
     needed = {
-        Setup.TAG: topology.is_partitioned and is_queue,
-        Setup.RETRY: not topology.is_exactly_once and application is RQ,
-        Setup.WORKERS_IN_ONE_REGION: topology.has_regions and is_queue and application is not BULLMQ,
-        Setup.ONE_REGION: topology.has_regions and application is BULLMQ,
-        Setup.QUORUM: topology.has_regions and application is LOCK,
-        Setup.PUBLISH: topology.has_regions and application is SOCKET_IO,
+        Setup.TAG: Trait.PARTITIONED in traits and is_queue,
+        Setup.RETRY: Trait.EXACTLY_ONCE not in traits and application is RQ,
+        Setup.NO_ERRORS: Trait.LEADERLESS in traits and application in (CELERY, OLD_CELERY),
+        Setup.WORKERS_IN_ONE_REGION: has_regions and is_queue and application is not BULLMQ,
+        Setup.ONE_REGION: has_regions and application is BULLMQ,
+        Setup.QUORUM: has_regions and application is LOCK,
+        Setup.PUBLISH: has_regions and application is SOCKET_IO,
     }
     return tuple(setup for setup in Setup if needed[setup])
 
 
 def cell_of(application: Application, topology: Topology) -> Cell:
-    setups = setups_of(application, topology)
-    if application is SIDEKIQ and topology.is_partitioned:
+    traits = topology.traits
+    setups = setups_of(application, traits)
+    if application is SIDEKIQ and Trait.PARTITIONED in traits:
         return Cell(application, Verdict.NO)
-    if (application is LIMITER and topology.has_regions) or (application is COUNTER and not topology.orders_counters):
+    if application in (LIMITER, COUNTER) and Trait.REGIONS in traits:
         return Cell(application, Verdict.APPROXIMATE)
-    if application is SESSIONS and topology.has_local_events:
-        return Cell(application, Verdict.EXACT if topology.is_exactly_once else Verdict.AS_REDIS)
-    if application in (SESSIONS, SOCKET_IO) and topology.is_exactly_once:
+    if application is COUNTER and Trait.LEADERLESS in traits and Trait.ORDERED_WRITES not in traits:
+        return Cell(application, Verdict.APPROXIMATE)
+    if application is SESSIONS and Trait.LOCAL_EVENTS in traits:
+        # A request can fail, but no event is missed.
+        return Cell(application, Verdict.AS_REDIS)
+    if application in (SESSIONS, SOCKET_IO) and Trait.EXACTLY_ONCE in traits:
         # Messages between nodes are delivered at most once.
         return Cell(application, Verdict.AS_REDIS, setups, Allowance(lost=ANY_NUMBER))
-    if topology.is_exactly_once and Setup.QUORUM not in setups:
+    if Trait.EXACTLY_ONCE in traits and Setup.QUORUM not in setups:
         return Cell(application, Verdict.EXACT, setups)
     return Cell(application, Verdict.AS_REDIS, setups, application.allowance)

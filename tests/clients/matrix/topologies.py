@@ -1,6 +1,7 @@
 """The clusters of the matrix. No application connects to the node that is killed, unless it is the only one."""
 
 import contextlib
+import enum
 import functools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -16,7 +17,6 @@ from zones import settled
 
 # The applications that have a hash tag use this one, so that killing one node hits them all.
 PROBE = "{jobs}:probe"
-REGION_FLAGS = {"publish_across_regions": "yes"}
 
 
 def serves(node: Node) -> bool:
@@ -102,7 +102,6 @@ def shards(deployment: Deployment) -> Cluster:
 
 def regions(deployment: Deployment) -> Cluster:
     """A region of three nodes, whose leader is killed, and a region of one."""
-    deployment.options |= REGION_FLAGS
     deployment.add_peers(2)
     leader, remote = deployment.nodes
     deployment.add_followers(leader, 2)
@@ -116,15 +115,16 @@ def regions(deployment: Deployment) -> Cluster:
 
 def leaderless(deployment: Deployment, count: int = 3) -> Cluster:
     deployment.add_peers(count, n=3, r="quorum", w="quorum")
-    wait_ready(*deployment.nodes)
+    members = list(deployment.nodes)
+    wait_ready(*members)
 
     def primaries() -> list[Node]:
-        return [node for node in deployment.nodes if node.info()["primary_shards"]]
+        return [node for node in members if node.info()["primary_shards"]]
 
     # A shard elects its primary on first use.
     until(lambda: serves(deployment.origin) and len(primaries()) == 1, "one primary")
     (primary,) = primaries()
-    others = sorted((node for node in deployment.nodes if node is not primary), key=stores_probe)
+    others = sorted((node for node in members if node is not primary), key=stores_probe)
     # With five nodes, only the second entry stores the tagged keys.
     entries = [others[0], others[-1]]
     return Cluster(deployment, entries, primary, lambda: until(lambda: primary in primaries(), "the chosen primary"))
@@ -158,24 +158,28 @@ def node_and_proxy(start: Callable[[Deployment], Cluster]) -> Callable[[Deployme
     return with_proxy
 
 
+class Trait(enum.Flag):
+    # Commands in flight at the kill get their true replies (P19).
+    EXACTLY_ONCE = enum.auto()
+    PARTITIONED = enum.auto()
+    REGIONS = enum.auto()
+    LEADERLESS = enum.auto()
+    ORDERED_WRITES = enum.auto()
+    # The clients' nodes stay up, and raise all keyspace events themselves instead of getting them from another node.
+    LOCAL_EVENTS = enum.auto()
+
+
 @dataclass(frozen=True)
 class Topology:
     name: str
     # Its row in the manual's table.
     title: str
     start: Callable[[Deployment], Cluster]
-    # Commands in flight at the kill get their true replies (P19).
-    is_exactly_once: bool = False
-    is_partitioned: bool = False
-    has_regions: bool = False
-    # Concurrent INCRs return different numbers.
-    orders_counters: bool = True
-    # The clients' nodes store all keys and stay up, so they raise all keyspace events themselves.
-    has_local_events: bool = False
+    traits: Trait = Trait(0)
 
     @contextlib.contextmanager
-    def started(self, folder: Path) -> Iterator[Cluster]:
-        deployment = Deployment(folder, {"threads": 2})
+    def started(self, folder: Path, **flags: str) -> Iterator[Cluster]:
+        deployment = Deployment(folder, {"threads": 2, **flags})
         try:
             cluster = self.start(deployment)
             cluster.await_service()
@@ -189,28 +193,24 @@ BASELINE = Topology("valkey", "Valkey with `appendonly yes`, for comparison", va
 TOPOLOGIES = [
     BASELINE,
     Topology("lone", "One node", lone),
-    Topology("follower", "Single-leader, on followers", followers, is_exactly_once=True, has_local_events=True),
-    Topology("replica", "Single-leader, on read replicas", read_replicas, is_exactly_once=True, has_local_events=True),
-    Topology("proxy", "Single-leader, through proxies", proxies, is_exactly_once=True),
-    Topology("shards", "Shards, with `shard-routing forward`", shards, is_exactly_once=True, is_partitioned=True),
+    Topology("follower", "Single-leader, on followers", followers, Trait.EXACTLY_ONCE),
+    Topology("replica", "Single-leader, on read replicas", read_replicas, Trait.EXACTLY_ONCE),
+    Topology("proxy", "Single-leader, through proxies", proxies, Trait.EXACTLY_ONCE),
+    Topology("shards", "Shards, with `shard-routing forward`", shards, Trait.EXACTLY_ONCE | Trait.PARTITIONED),
+    Topology("regions", "Regions", regions, Trait.EXACTLY_ONCE | Trait.REGIONS),
+    Topology("leaderless3", "Leaderless, three nodes", leaderless, Trait.LEADERLESS | Trait.LOCAL_EVENTS),
     Topology(
-        "regions",
-        "Regions",
-        regions,
-        is_exactly_once=True,
-        has_regions=True,
-        orders_counters=False,
-        has_local_events=True,
+        "ordered",
+        "Leaderless, three nodes, `ordered-writes all`",
+        ordered_leaderless,
+        Trait.LEADERLESS | Trait.LOCAL_EVENTS | Trait.ORDERED_WRITES,
     ),
-    Topology("leaderless3", "Leaderless, three nodes", leaderless, orders_counters=False, has_local_events=True),
-    Topology("ordered", "Leaderless, three nodes, `ordered-writes all`", ordered_leaderless, has_local_events=True),
-    Topology("leaderless_proxy", "Leaderless, three nodes, through proxies", leaderless_proxies, orders_counters=False),
+    Topology("leaderless_proxy", "Leaderless, three nodes, through proxies", leaderless_proxies, Trait.LEADERLESS),
     Topology(
         "leaderless5",
         "Leaderless, five nodes, `n 3`",
-        lambda deployment: leaderless(deployment, 5),
-        is_partitioned=True,
-        orders_counters=False,
+        functools.partial(leaderless, count=5),
+        Trait.LEADERLESS | Trait.PARTITIONED,
     ),
 ]
 
