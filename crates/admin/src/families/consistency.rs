@@ -239,15 +239,19 @@ fn shards(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 const IDLE: Command<NodeHandler> = Command::new(
     Spec {
         name: "idle",
-        arity: 4,
+        arity: 5,
         summary: "Internal: states that the next blocking pop was idle on a lost primary.",
-        args: &[Arg::required("member", ArgKind::Integer), Arg::required("time", ArgKind::Integer)],
+        args: &[
+            Arg::required("member", ArgKind::Integer),
+            Arg::required("time", ArgKind::Integer),
+            Arg::required("pop", ArgKind::Integer),
+        ],
         ..SHARDS.spec
     },
     |call| {
         let number = |at| parse_u64(call.args.get(at)).ok_or(CommandError::NotInteger);
         let member = u32::try_from(number(2)?).map_err(|_| CommandError::NotInteger)?;
-        let mark = IdleMark { member: RegionId(member), until: Hlc(number(3)?) };
+        let mark = IdleMark { member: RegionId(member), until: Hlc(number(3)?), pop: number(4)? };
         call.session.announce_doubt(mark);
         ok(call)
     },
@@ -281,7 +285,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Hosts and ports of the nodes that this user should read from, the best one first.",
             "ROUTING (REDIRECT|FORWARD)",
             "    Choose what happens to this connection's commands for other shards.",
-            "IDLE <member> <time>",
+            "IDLE <member> <time> <pop>",
             "    Internal: state that the next blocking pop was idle on a lost primary.",
             "LEADER <node-id>",
             "    Internal: bind a forwarding connection to the leader with this ID.",

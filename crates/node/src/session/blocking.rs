@@ -27,6 +27,8 @@ pub struct IdleMark {
     pub member: RegionId,
     /// A timestamp of its clock.
     pub until: Hlc,
+    /// The id that it has given the pop.
+    pub pop: u64,
 }
 
 impl BlockingCall {

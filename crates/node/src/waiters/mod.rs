@@ -11,6 +11,7 @@
 //!   that has timed out.
 //! * Lock order: stripe, queue, mailbox. Only one queue is locked at a time.
 
+mod marked;
 mod waiter;
 
 use std::collections::VecDeque;
@@ -32,6 +33,7 @@ const SHARDS: usize = 64;
 pub struct Waiters {
     hasher: DefaultHashBuilder,
     shards: Box<[CachePadded<Mutex<Queues>>]>,
+    pub(crate) marked: marked::MarkedPops,
 }
 
 /// The result of claiming a key's next blocked client.
@@ -51,7 +53,11 @@ type Queues = HashMap<Vec<u8>, VecDeque<Arc<Waiter>>>;
 impl Default for Waiters {
     fn default() -> Waiters {
         let shards = (0..SHARDS).map(|_| CachePadded::new(Mutex::new(Queues::new()))).collect();
-        Waiters { hasher: DefaultHashBuilder::default(), shards }
+        Waiters {
+            hasher: DefaultHashBuilder::default(),
+            shards,
+            marked: marked::MarkedPops::default(),
+        }
     }
 }
 
@@ -66,6 +72,7 @@ impl Waiters {
     /// Removes a client that is no longer blocked.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
         assert_ne!(waiter.state(), State::Waiting, "a client is claimed before it is removed");
+        self.marked.on_removed(waiter);
         for key in waiter.keys() {
             let mut queues = self.lock(key);
             let Some(queue) = queues.get_mut(key) else { continue };

@@ -1,6 +1,6 @@
 //! One blocked client and the outcome of its wait.
 
-use std::sync::PoisonError;
+use std::sync::{OnceLock, PoisonError};
 use std::time::Duration;
 
 use trefoil_clock::Lsn;
@@ -31,6 +31,8 @@ pub struct Waiter {
     pub(crate) journal: Option<Box<Journal>>,
     /// It tracks keys, and wants no invalidations for its own writes.
     pub(crate) is_noloop: bool,
+    /// Its id in idle marks, once it has had one.
+    pub(super) marked_as: OnceLock<u64>,
     kind: Kind,
     state: AtomicU8,
     /// The reply. It is set once, after the record that it depends on was handed to the log.
@@ -124,6 +126,7 @@ impl Waiter {
             term: None,
             journal: None,
             is_noloop: false,
+            marked_as: OnceLock::new(),
             kind: wait.kind,
             state: AtomicU8::new(State::Waiting as u8),
             answer: Mutex::new(None),

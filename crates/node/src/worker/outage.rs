@@ -108,9 +108,11 @@ impl Worker {
         let mark = session.blocking_call()?.doubt?;
         let is_idle = self.replica.regions.as_ref().is_some_and(|regions| {
             let keys = entry.key_indexes(args).map(|at| args.get(at));
-            // The first attempt may still be blocked here, on a stream that seems to be alive.
+            if mark.member == regions.map().own() {
+                // Only a relay has failed. Its stream may seem alive, with the first attempt on it.
+                return self.node.waiters.marked.end(mark.pop, &*self.node.post);
+            }
             session.term().is_some()
-                && mark.member != regions.map().own()
                 && regions.queue_changes.are_unchanged(&self.replica, mark.member, mark.until, keys)
         });
         if is_idle {

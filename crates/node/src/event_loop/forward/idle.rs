@@ -26,6 +26,7 @@ pub(super) struct IdleFrame {
     /// The bytes of replies before that of the blocked pop, which identify it.
     replied: u64,
     member: u32,
+    pop: u64,
     until: u64,
 }
 
@@ -84,7 +85,7 @@ impl EventLoop {
         // In this order: a blocked command is claimed before the record that serves it is written.
         let last = marks.advance(node);
         let complete = marks.complete;
-        let mark = IdleMark { member: regions.map().own(), until: complete.1 };
+        let (member, now) = (regions.map().own(), node.replica.keyspace.sequencer().last().hlc);
         marks.due.retain_mut(|(key, awaited)| {
             let connection = self.connections.get_mut(*key);
             let Some(connection) = connection.filter(|it| is_idle_on_primary(it)) else {
@@ -92,8 +93,12 @@ impl EventLoop {
             };
             let is_first = awaited.is_none();
             let is_covered = complete.0 >= *awaited.get_or_insert(last);
-            if is_first || is_covered || complete != before {
-                connection.send_idle_mark(mark);
+            if let Some(waiter) =
+                connection.session.waiting.as_ref().and_then(|it| it.waiter.as_ref())
+                && (is_first || is_covered || complete != before)
+            {
+                let pop = node.waiters.marked.id_of(waiter, now);
+                connection.send_idle_mark(IdleMark { member, until: complete.1, pop });
             }
             !is_covered
         });
@@ -101,8 +106,9 @@ impl EventLoop {
 }
 
 impl Connection {
-    fn send_idle_mark(&mut self, IdleMark { member, until }: IdleMark) {
-        let frame = IdleFrame { replied: self.out.position(), member: member.0, until: until.0 };
+    fn send_idle_mark(&mut self, IdleMark { member, until, pop }: IdleMark) {
+        let frame =
+            IdleFrame { replied: self.out.position(), member: member.0, pop, until: until.0 };
         self.socket
             .mark(&postcard::to_extend(&frame, Vec::new()).expect("a vector takes any mark"));
     }
@@ -119,8 +125,9 @@ impl Upstream {
         let first = self.expected.front().filter(|_| self.answered.is_empty())?;
         let lane = &self.lanes[first.lane];
         let frame = lane.idle.filter(|frame| frame.replied == lane.replied)?;
-        matches!(&first.kind, ReplyKind::Reply(it) if it.is_blocking_pop() && it.heard)
-            .then_some(IdleMark { member: RegionId(frame.member), until: Hlc(frame.until) })
+        matches!(&first.kind, ReplyKind::Reply(it) if it.is_blocking_pop() && it.heard).then_some(
+            IdleMark { member: RegionId(frame.member), until: Hlc(frame.until), pop: frame.pop },
+        )
     }
 
     /// Acts on a mark that has arrived. It shows that the primary has settled any earlier doubt.

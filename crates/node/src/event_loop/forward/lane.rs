@@ -155,7 +155,7 @@ impl Lane {
         let bytes = self.stream.as_ref().and_then(Stream::take_mark);
         let received = bytes.as_ref().and_then(|bytes| postcard::from_bytes(bytes).ok());
         if let (Some(bytes), None) = (&bytes, &received) {
-            // It is too short to be the mark of a recorded stream.
+            // A pop's id is too large for the length of a recorded stream's token.
             self.idle = postcard::from_bytes(bytes).ok();
         }
         for mark in [self.next_mark.take(), received].into_iter().flatten() {

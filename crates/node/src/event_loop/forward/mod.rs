@@ -351,7 +351,7 @@ impl Upstream {
         self.resume_on_follower(lane, session, node);
         if let Some(mark) = forwarded.blocking.as_ref().and_then(|call| call.doubt) {
             let (member, until) = (mark.member.0.to_string(), mark.until.0.to_string());
-            let words = ["SESSION", "IDLE", &member, &until];
+            let words = ["SESSION", "IDLE", &member, &until, &mark.pop.to_string()];
             self.put_words(lane, ReplyKind::Own, &words.map(str::as_bytes));
         }
         let declared = session.take_declared_reads();
