@@ -26,6 +26,7 @@ const COUNTERS: &[&str] = &[
     "total_active_defrag_time",
     "total_eviction_exceeded_time",
     "total_records_logged",
+    "cross_slot_calls",
     "exclusive_script_runs",
     "slow_script_restarts",
     "script_lock_conflicts",
@@ -144,6 +145,11 @@ impl<'a> Cluster<'a> {
                     Some((_, total)) if is_added => *total = add(total, value),
                     Some((_, total)) if at == 0 && OF_LEADER.contains(&name) => {
                         *total = value.into();
+                    }
+                    Some((_, total)) if name == "cross_slot_last_ms_ago" => {
+                        let ages = [total.as_str(), value].map(|it| it.parse::<u64>().ok());
+                        *total =
+                            ages.into_iter().flatten().min().map_or(-1, i128::from).to_string();
                     }
                     None if is_added => totals.push((name, value.to_owned())),
                     _ => {}
