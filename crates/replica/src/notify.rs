@@ -19,7 +19,7 @@ use trefoil_commands::Events;
 use trefoil_config::event_classes::{BY_EVENT, BY_KEY, EXPIRED};
 use trefoil_store::Keyspace;
 use trefoil_store::record::EventNames;
-use trefoil_store::txn::Deadlines;
+use trefoil_store::txn::ExpiryDeadlines;
 
 use naming::{Derived, Role};
 pub(crate) use notifier::Delivery;
@@ -81,7 +81,7 @@ pub struct Deriver<'a> {
     /// The keyspace that the records have changed.
     pub keyspace: &'a Keyspace,
     /// The deadlines that the writer of the records has collected.
-    pub deadlines: Option<&'a Deadlines>,
+    pub deadlines: Option<&'a ExpiryDeadlines>,
 }
 
 impl Deriver<'_> {

@@ -7,7 +7,7 @@ use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note, Run};
 use trefoil_store::txn::{
-    Deadlines, Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state,
+    ExpiryDeadlines, Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state,
     prefetch_received, set_handler,
 };
 
@@ -295,9 +295,9 @@ impl Merger {
         if classes == 0 {
             return self.try_merge(replica, regions, from, record);
         }
-        self.writer.deadlines = Some(Deadlines::default());
+        self.writer.expiry_deadlines = Some(ExpiryDeadlines::default());
         let result = self.try_merge(replica, regions, from, record);
-        let deadlines = self.writer.deadlines.take();
+        let deadlines = self.writer.expiry_deadlines.take();
         let results: Vec<&[u8]> = self.writer.log.batch().effects_from(start).collect();
         // A record that was known already, or is only kept as a hint, has not been merged.
         let last = results.last().and_then(|effects| Effect::decode(&mut &effects[..]).ok());

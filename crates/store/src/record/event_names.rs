@@ -3,7 +3,7 @@
 use super::codec::{DecodeError, Effect, put_bytes, take_byte, take_bytes};
 use super::note::Note;
 
-pub(super) const OPCODE: u8 = 40;
+pub(super) const OPCODE: u8 = 37;
 
 const HAS_CHANGE: u8 = 1;
 const HAS_REMOVAL: u8 = 2;
@@ -69,11 +69,11 @@ mod tests {
     #[test]
     fn event_names_keep_their_version_4_bytes() {
         let cases: [(&str, &str, &[u8]); 5] = [
-            ("", "", b"\x28\0\0"),
-            ("copy_", "", b"\x28\0\x01\x05copy_"),
-            ("", "xtrim", b"\x28\0\x02\x05xtrim"),
-            ("hset", "hdel", b"\x28\0\x03\x04hset\x04hdel"),
-            ("lpop", "lpop", b"\x28\0\x05\x04lpop"),
+            ("", "", b"\x25\0\0"),
+            ("copy_", "", b"\x25\0\x01\x05copy_"),
+            ("", "xtrim", b"\x25\0\x02\x05xtrim"),
+            ("hset", "hdel", b"\x25\0\x03\x04hset\x04hdel"),
+            ("lpop", "lpop", b"\x25\0\x05\x04lpop"),
         ];
         for (change, removal, expected) in cases {
             let (note, mut bytes) = (Note::Events(EventNames { change, removal }), Vec::new());
@@ -84,8 +84,8 @@ mod tests {
             assert!((1..bytes.len()).all(|len| !EventNames::is_at_most(&bytes[..len])));
             assert!(!EventNames::is_at_most(&bytes.repeat(2)));
         }
-        assert!(Effect::decode(&mut &b"\x28\0\x01\x01\xff"[..]).is_err(), "a name is text");
+        assert!(Effect::decode(&mut &b"\x25\0\x01\x01\xff"[..]).is_err(), "a name is text");
         let unchanged = Note::Unchanged { table: 3, key: b"k" };
-        assert_eq!(Effect::decode(&mut &b"\x29\x03\x01k"[..]), Ok(unchanged.into()));
+        assert_eq!(Effect::decode(&mut &b"\x26\x03\x01k"[..]), Ok(unchanged.into()));
     }
 }

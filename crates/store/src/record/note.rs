@@ -229,7 +229,7 @@ const KEPT: u8 = 30;
 const RESTORED: u8 = 31;
 const CATALOG: u8 = 32;
 const TERM: u8 = 34;
-const UNCHANGED: u8 = 41;
+const UNCHANGED: u8 = 38;
 const DEADLINE: u8 = 36;
 
 impl<'a> Note<'a> {

@@ -288,7 +288,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     pub(super) fn expire_fields(&mut self) -> usize {
         let expired = self.value().expired(self.txn.writer.stored_expiry_ms(), EXPIRED_PER_STEP);
         if let Some((_, entry)) = self.found.filter(|_| !expired.is_empty()) {
-            self.txn.keep_deadline(&self.key, entry);
+            self.txn.note_expiry_deadline(&self.key, entry);
         }
         for name in &expired {
             self.remove(name);

@@ -15,9 +15,9 @@ use crate::record::{EventNames, Note};
 ///
 /// A merge leaves out a key that has already expired here without the remote writer's knowledge.
 #[derive(Default)]
-pub struct Deadlines(BTreeMap<(Table, u64), u64>);
+pub struct ExpiryDeadlines(BTreeMap<(Table, u64), u64>);
 
-impl Deadlines {
+impl ExpiryDeadlines {
     /// The deadline of a key, in Unix milliseconds.
     #[must_use]
     pub fn of(&self, table: Table, key: &Key<'_>) -> Option<u64> {
@@ -55,15 +55,15 @@ impl Txn<'_> {
         }
     }
 
-    /// See [`super::Writer::deadlines`].
+    /// See [`super::Writer::expiry_deadlines`].
     #[must_use]
-    pub fn deadlines(&self) -> Option<&Deadlines> {
-        self.writer.deadlines.as_ref()
+    pub fn expiry_deadlines(&self) -> Option<&ExpiryDeadlines> {
+        self.writer.expiry_deadlines.as_ref()
     }
 
-    /// Adds an entry to [`super::Writer::deadlines`].
-    pub(super) fn keep_deadline(&mut self, key: &Key<'_>, entry: Entry) {
-        if let Some(Deadlines(all)) = &mut self.writer.deadlines
+    /// Adds an entry to [`super::Writer::expiry_deadlines`].
+    pub(super) fn note_expiry_deadline(&mut self, key: &Key<'_>, entry: Entry) {
+        if let Some(ExpiryDeadlines(all)) = &mut self.writer.expiry_deadlines
             && let Some(first_ms) = entry.deadline().into_iter().chain(entry.soonest()).min()
         {
             all.entry((self.table, key.place())).or_insert(first_ms);

@@ -63,7 +63,7 @@ pub use detached::DetachedKeys;
 pub(crate) use edit::EXPIRED_PER_STEP;
 pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
 pub use elements::ElementEditor;
-pub use events::Deadlines;
+pub use events::ExpiryDeadlines;
 pub use import::{import_effects, purge_step};
 pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, change_catalog_with, merge_catalog_state};
@@ -125,7 +125,7 @@ pub struct Writer {
     /// Changes that may wake blocked clients, collected since this list was last drained.
     pub arrivals: Vec<Arrival>,
     /// Collects deadlines for keyspace notifications, if set. The owner of the writer clears it.
-    pub deadlines: Option<Deadlines>,
+    pub expiry_deadlines: Option<ExpiryDeadlines>,
     /// Part of the CAS value of every memcached item that it writes.
     pub cas_issuer: CasIssuer,
     scheduled_flush: item::CachedFlush,
@@ -163,7 +163,7 @@ impl Writer {
             stopwatch: || 0,
             log: LogBuffer::default(),
             arrivals: Vec::new(),
-            deadlines: None,
+            expiry_deadlines: None,
             cas_issuer: CasIssuer::default(),
             scheduled_flush: item::CachedFlush::default(),
             edits: Vec::new(),

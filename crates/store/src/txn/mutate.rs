@@ -357,7 +357,7 @@ impl<'a> Txn<'a> {
         removal: Removal,
     ) {
         if removal == Removal::Expiry {
-            self.keep_deadline(key, Entry::from_pointer(found.entry));
+            self.note_expiry_deadline(key, Entry::from_pointer(found.entry));
         }
         let reach = Reach { removal, ..Reach::default() };
         mutation(|| {

@@ -32,7 +32,7 @@ use trefoil_replica::Replica;
 use trefoil_replica::exclusive::{GateHandle, Wake};
 use trefoil_store::crdt::Terms;
 use trefoil_store::record::LogBatch;
-use trefoil_store::txn::{Deadlines, DetachedKeys, StripeId, Writer};
+use trefoil_store::txn::{DetachedKeys, ExpiryDeadlines, StripeId, Writer};
 use trefoil_store::{Arrival, CasIssuer};
 use trefoil_telemetry::timing::{Lap, Stopwatch};
 
@@ -118,7 +118,7 @@ impl Executor {
         if node.replica.regions.is_some() {
             // In the merging modes a record also carries the resulting effects.
             writer.record_len_max /= 3;
-            writer.deadlines = Some(Deadlines::default());
+            writer.expiry_deadlines = Some(ExpiryDeadlines::default());
         }
         Executor {
             replica: Arc::clone(&node.replica),
@@ -347,7 +347,7 @@ impl Executor {
                 self.notify_of_records(classes, None);
             }
             self.notified_len = 0;
-            self.writer.deadlines.iter_mut().for_each(Deadlines::clear);
+            self.writer.expiry_deadlines.iter_mut().for_each(ExpiryDeadlines::clear);
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
             if self.replica.settings.memcache.persistence.load(Relaxed) {
                 self.spare = self.replica.log.put(batch);

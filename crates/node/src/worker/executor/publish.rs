@@ -61,7 +61,7 @@ impl Executor {
     /// Other effects are expirations and evictions.
     #[cold]
     pub(super) fn notify_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
-        let (log, deadlines) = (&self.writer.log, self.writer.deadlines.as_ref());
+        let (log, deadlines) = (&self.writer.log, self.writer.expiry_deadlines.as_ref());
         let deriver = Deriver { classes, keyspace: &self.replica.keyspace, deadlines };
         let from = std::mem::replace(&mut self.notified_len, log.len());
         let mut records = log.batch().records_from(from).peekable();
@@ -86,7 +86,7 @@ impl Executor {
 /// The events of the command that began when [`Txn::record_len`] was `start`.
 #[cold]
 pub(super) fn events_since(txn: &Txn<'_>, start: usize, classes: u64, call: Events) -> Vec<Event> {
-    let deriver = Deriver { classes, keyspace: txn.keyspace(), deadlines: txn.deadlines() };
+    let deriver = Deriver { classes, keyspace: txn.keyspace(), deadlines: txn.expiry_deadlines() };
     deriver.of_command(txn.effects_since(start), call)
 }
 

@@ -367,7 +367,7 @@ impl Txn<'_> {
         let clocks = Clocks { own: ahead.as_ref().unwrap_or(clocks.own), ..clocks };
         drop(keys);
         if let Some((_, entry)) = found.filter(|_| clocks.theirs.includes(&dots.expired)) {
-            self.keep_deadline(&key, entry);
+            self.note_expiry_deadline(&key, entry);
         }
         let changes = self.noting_conflicts((bytes, delta), &mut dots, |dots| {
             join_dots(dots, clocks, &Stored::new(found, self.keyspace.hasher()))
