@@ -9,7 +9,7 @@ from clusters import until
 from conftest import command_line, free_port
 from deployments import call, send
 from live_members import fleet, settle, table, trefoil  # noqa: F401
-from raw_resp import RawConnection
+from raw_resp import Closed, RawConnection
 
 pytestmark = pytest.mark.trefoil
 
@@ -22,7 +22,9 @@ def test_removal_ends_open_transactions_and_blocked_commands(fleet):
         until(lambda: eu.info("clients")["blocked_clients"] == 1, "a blocked client")
         trefoil("cluster", "remove", "eu", "-p", eu.port)
         assert call(queued, "EXEC").startswith(b"-EXECABORT Transaction discarded because of: MISCONF")
-        assert blocked.reply().startswith(b"-MISCONF")
+        with pytest.raises(Closed):
+            blocked.reply()
+        assert eu.says("MISCONF this node")
     assert us.ask("GET", "key") is None
 
 

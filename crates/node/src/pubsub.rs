@@ -313,4 +313,11 @@ impl Hub {
     pub fn patterns(&self) -> usize {
         self.patterns.read().unwrap_or_else(PoisonError::into_inner).len()
     }
+
+    /// The subscribers of the patterns that `is_wanted` selects.
+    pub(crate) fn pattern_subscribers(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Address> {
+        let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
+        let lists = patterns.iter().filter(|(it, _)| is_wanted(it)).flat_map(|(_, it)| &it.0);
+        lists.flat_map(|(_, list)| list.iter().copied()).collect()
+    }
 }

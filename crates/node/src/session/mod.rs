@@ -4,6 +4,7 @@
 
 mod blocking;
 mod cancel;
+mod celery;
 mod census;
 pub mod change_reads;
 mod clock;
@@ -125,8 +126,10 @@ pub struct Session {
     pub silence: Silence,
     /// Several commands arrived together.
     pub is_pipelined: bool,
-    /// It has sent a blocking data command.
+    /// It has sent a blocking data command, or acknowledges tasks.
     is_consumer: bool,
+    /// It belongs to a Celery worker, and keeps the index of its unacknowledged tasks.
+    acknowledges_tasks: bool,
     /// The state of a command that runs in several steps.
     pub suspended: Option<Suspended>,
     /// The state of a pending WAIT, WAITAOF, BLPOP or other waiting command.
@@ -282,6 +285,7 @@ impl Session {
             silence: Silence::None,
             is_pipelined: false,
             is_consumer: false,
+            acknowledges_tasks: false,
             suspended: None,
             waiting: None,
             change_reads: None,

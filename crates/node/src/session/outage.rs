@@ -74,6 +74,7 @@ impl Session {
     /// Counts and logs that the connection is closed in place of `error`.
     pub(crate) fn on_closed_by_outage(&self, node: &Node, error: &str) {
         node.replica.replication.outage_disconnections.fetch_add(1, Relaxed);
+        self.close_celery_subscriptions(node);
         let error: String = error.chars().take(200).flat_map(char::escape_debug).collect();
         tracing::warn!(
             "closing client {} instead of replying with an error (see outage-errors): {error}",

@@ -91,6 +91,7 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
         session.begin_blocking(entry, args, self.now_ms());
+        session.recognize_celery(entry, args);
         if let Some(text) =
             self.refusal_after_removal(entry).or_else(|| self.refusal_in_region(entry))
         {

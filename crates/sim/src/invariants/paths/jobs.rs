@@ -1,6 +1,7 @@
 //! Blocking commands: a job is delivered at most once, and is otherwise still in its queue.
 //!
 //! A pop whose outcome is unknown accounts for at most one job. BLMOVE never loses one.
+//! Each attempt that a pop has left on a lost leaderless primary counts as such a pop.
 
 use super::{Action, End, OperationId, Queue, count};
 use crate::invariants::Checker;
@@ -10,7 +11,8 @@ impl Checker {
     pub(super) fn check_jobs(&mut self, queue: Queue, waiting: &[usize], moved: &[usize]) {
         let (mut certain, mut delivered, mut unknown_pops) = (Vec::new(), Vec::new(), 0);
         for pop in self.operations.all.iter().filter(|it| it.action == Action::Pop(queue)) {
-            unknown_pops += usize::from(pop.end == End::Unknown || pop.may_be_lost);
+            unknown_pops +=
+                usize::from(pop.end == End::Unknown || pop.may_be_lost) + pop.resumptions;
             if let End::Delivered(job) = pop.end {
                 delivered.push(job);
                 certain.extend(pop.is_certain().then_some(job));
@@ -93,6 +95,21 @@ mod tests {
         assert!(!passes(Queue::Popped, &[End::Delivered(0), End::Delivered(0)], &[], &[]));
         assert!(!passes(Queue::Popped, &[End::Delivered(0), End::Unknown], &[0], &[]));
         assert!(!passes(Queue::Moved, &[End::Delivered(0), End::Unknown], &[], &[0, 0]));
+    }
+
+    #[test]
+    fn a_resumed_pop_accounts_for_one_job_and_delivers_none_twice() {
+        let passes = |pushes: usize, waiting: &[usize]| {
+            let mut operations = vec![(Action::Push(Queue::Popped), End::Done); pushes];
+            operations.push((Action::Pop(Queue::Popped), End::Delivered(0)));
+            let mut checker = Checker::with_operations(&operations);
+            checker.operations.note_resumptions(pushes, 1);
+            checker.check_jobs(Queue::Popped, waiting, &[]);
+            checker.violation().is_none()
+        };
+        assert!(passes(2, &[]));
+        assert!(!passes(3, &[]));
+        assert!(!passes(1, &[0]));
     }
 
     #[test]

@@ -67,6 +67,8 @@ struct Operation {
     may_be_lost: bool,
     /// A later failover has brought such a record back.
     may_have_returned: bool,
+    /// How often it may have been left on a lost primary, whose unconfirmed run can appear later.
+    resumptions: usize,
 }
 
 impl Operation {
@@ -93,12 +95,20 @@ impl Operations {
             end: End::Unknown,
             may_be_lost: false,
             may_have_returned: false,
+            resumptions: 0,
         });
         self.all.len() - 1
     }
 
     pub(crate) fn end(&mut self, now: Micros, id: OperationId, end: End) {
         (self.all[id].ended_at, self.all[id].end) = (now, end);
+    }
+
+    /// Raises a pop's resumptions to `count`. Returns whether there are new ones.
+    pub(crate) fn note_resumptions(&mut self, id: OperationId, count: usize) -> bool {
+        let before = self.all[id].resumptions;
+        self.all[id].resumptions = before.max(count);
+        count > before
     }
 
     pub(crate) fn action(&self, id: OperationId) -> Action {

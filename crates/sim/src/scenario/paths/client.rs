@@ -1,6 +1,7 @@
 //! A client of one of these workloads. It reports the outcome of each operation to the checker.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use trefoil_node::node::Node;
@@ -37,6 +38,8 @@ pub(super) struct Client {
     pending: VecDeque<Request>,
     /// The value that it has read under WATCH, and has yet to replace.
     watched: Option<Watched>,
+    /// The node's count of resumed pops when the last request was sent.
+    resumed_pops: u64,
     /// When to send the next request, or to give up on the outstanding ones.
     pub(super) due: Micros,
     /// How many more operations it starts.
@@ -55,6 +58,7 @@ impl Client {
             connection: None,
             pending: VecDeque::new(),
             watched: None,
+            resumed_pops: 0,
             due: NEVER,
             operations_left: u64::MAX,
             is_patient: false,
@@ -76,6 +80,7 @@ impl Client {
 
     /// Drops a connection whose process has ended, as TCP keepalive would after a power failure.
     pub(super) fn probe(&mut self, cluster: &mut Cluster) {
+        self.report_resumptions(cluster);
         let Some((connection, process)) = &self.connection else { return };
         let node = cluster.world.node_at(connection.host);
         if node.is_none_or(|node| Arc::as_ptr(node) != process.as_ptr()) {
@@ -86,6 +91,7 @@ impl Client {
     /// Starts the next operation, or gives up on one whose reply is overdue.
     pub(super) fn on_due(&mut self, cluster: &mut Cluster) {
         if !self.is_idle() {
+            self.report_resumptions(cluster);
             if matches!(self.role, Role::Consumer(_)) {
                 cluster.world.coverage.note("blocking: disconnects");
             }
@@ -125,6 +131,7 @@ impl Client {
     }
 
     fn send(&mut self, cluster: &mut Cluster, requests: Vec<(Request, String)>) {
+        self.resumed_pops = self.resumed_pops_of_node();
         let (connection, _) = self.connection.as_ref().expect("the client is connected");
         connection.send(&requests.iter().map(|(_, line)| words(line)).collect::<Vec<_>>());
         for (request, line) in requests {
@@ -141,6 +148,21 @@ impl Client {
         self.due = cluster.world.now.saturating_add(timeout);
     }
 
+    fn resumed_pops_of_node(&self) -> u64 {
+        let node = self.connection.as_ref().and_then(|(_, node)| node.upgrade());
+        node.map_or(0, |node| node.replica.replication.resumed_pops.load(Relaxed))
+    }
+
+    /// Reports how often the node may have sent the outstanding pop to another primary.
+    fn report_resumptions(&mut self, cluster: &mut Cluster) {
+        if let (Role::Consumer(_), Some(Request::Run(id))) = (self.role, self.pending.front()) {
+            let count = self.resumed_pops_of_node().saturating_sub(self.resumed_pops);
+            if cluster.checker.operations.note_resumptions(*id, count as usize) {
+                cluster.world.coverage.note("blocking: pops resumed on another primary");
+            }
+        }
+    }
+
     fn disconnect(&mut self, now: Micros) {
         (self.connection, self.watched) = (None, None);
         self.pending.clear();
@@ -149,6 +171,7 @@ impl Client {
 
     /// Takes the replies that have arrived.
     pub(super) fn on_readable(&mut self, cluster: &mut Cluster) {
+        self.report_resumptions(cluster);
         while let Some((connection, _)) = &mut self.connection {
             let (host, now) = (connection.host, cluster.world.now);
             let reply = match connection.receive() {
@@ -180,6 +203,9 @@ impl Client {
         let is_refused = is_refusal(error) || error.contains("a key that doesn't exist");
         match request {
             Request::Unchecked => return Some(()),
+            Request::Run(id) if matches!(self.role, Role::Consumer(_)) && is_outage(error) => {
+                cluster.checker.fail("blocking", format!("pop {id} gets an error: {error}"));
+            }
             Request::Run(id) if is_refused => {
                 cluster.checker.operations.end(now, id, End::NotExecuted(error.to_owned()));
                 if error.starts_with("OOM") {
@@ -225,6 +251,12 @@ impl Client {
         requests.push((Request::Run(id), "EXEC".into()));
         self.send(cluster, requests);
     }
+}
+
+/// Whether an error would end a job queue's worker, although its command could wait.
+fn is_outage(error: &str) -> bool {
+    let codes = ["UNKNOWN", "MASTERDOWN", "NOQUORUM", "NOREPLICAS", "LOADING", "TRYAGAIN"];
+    codes.iter().any(|code| error.starts_with(code))
 }
 
 fn outcome(action: Action, reply: &Value) -> Option<End> {

@@ -8,7 +8,7 @@ use super::Script;
 use crate::data::Shown;
 use crate::invariants::{LEDGER, LOCK};
 use crate::scenario::Topology;
-use crate::world::{Host, words};
+use crate::world::{Connection, Host, SECOND, words};
 
 const ISOLATED_MS: u64 = 9_000;
 
@@ -160,4 +160,48 @@ fn a_repeat_waits_for_the_outcome_of_a_reserved_attempt() {
         assert_eq!(script.call(other, &once), "Integer(1)");
         assert_eq!(script.call(old, &format!("LLEN {LEDGER}")), "Integer(1)");
     }
+}
+
+/// A client of another node is blocked on the primary for longer than a mark takes, behind one that
+/// gets a job.
+fn with_idle_pop() -> (Script, [Host; 3], Connection) {
+    let (mut script, hosts @ [old, entry, other]) = Script::with_leased_primary(None);
+    let mut first = script.send(other, "BLMOVE {race}jobs {race}taken LEFT LEFT 0");
+    script.run(100);
+    let idle = script.send(entry, "BLMOVE {race}jobs {race}taken LEFT LEFT 0");
+    script.run(100);
+    assert_eq!(script.call(old, "RPUSH {race}jobs first"), "Integer(1)");
+    assert_eq!(script.reply(1_000, &mut first), "first");
+    script.run(1_500);
+    (script, hosts, idle)
+}
+
+#[test]
+fn an_idle_pop_moves_to_the_next_primary() {
+    for is_killed in [true, false] {
+        let (mut script, [old, _, other], mut idle) = with_idle_pop();
+        if is_killed {
+            script.kill(old);
+        } else {
+            script.isolate(old, 60_000);
+        }
+        assert_eq!(script.call(other, "RPUSH {race}jobs second"), "Integer(1)");
+        assert_eq!(script.reply(15_000, &mut idle), "second");
+    }
+}
+
+#[test]
+fn a_pop_whose_reply_was_lost_with_its_primary_is_not_repeated() {
+    let (mut script, [old, entry, other], mut idle) = with_idle_pop();
+    let until = script.cluster.world.now + 60 * SECOND;
+    script.cluster.world.network.lock().routes[old][entry].streams_blocked_until = until;
+    assert_eq!(script.call(other, "RPUSH {race}jobs second third"), "Integer(2)");
+    script.run(500);
+    script.kill(old);
+    script.wait(20_000, |_| match idle.receive() {
+        Ok(reply) => reply.is_some_and(|reply| panic!("the pop gets {reply:?}")),
+        Err(_) => true,
+    });
+    assert_eq!(script.call(other, "LLEN {race}jobs"), "Integer(1)");
+    assert!(script.has_logged(entry, "may or may not have taken an element"));
 }
