@@ -194,7 +194,19 @@ def test_multi_leader_shows_lag_and_conflicting_keys_as_text(page, world):
             return second.ask("CONFLICT", "LOG")
 
         until(write_concurrently, "a conflict", SECONDS)
-    expect(page.locator("#conflicts td .literal").first).to_have_text(HOSTILE_KEY)
+
+        def lock_concurrently():
+            for connection in (one, other):
+                calls = encode([b"SETNX", b"lock" + HOSTILE_KEY.encode(), b"a"])
+                connection.socket.sendall((calls + encode([b"DEL", b"lock" + HOSTILE_KEY.encode()])) * 4)
+            for connection in (one, other) * 8:
+                connection.reply()
+            return second.info()["region_duplicate_locks"]
+
+        expect(page.locator("#conflicts td .literal").first).to_have_text(HOSTILE_KEY)
+        until(lock_concurrently, "a lock that is granted twice", SECONDS)
+    expect(page.locator("[data-kind=duplicate-lock]")).to_contain_text(HOSTILE_KEY)
+    expect(page.locator("#conflicts")).to_contain_text("granted twice")
     expect(page.locator("main img, main script")).to_have_count(0)
 
 
@@ -279,3 +291,12 @@ def test_a_password_needs_a_login(page, world):
     files = {response.url: response for response in responses if "/api/" not in response.url}
     assert all(response.ok for response in files.values())
     assert 50_000 < sum(int(response.headers["content-length"]) for response in files.values()) < 300_000
+
+
+def test_cross_slot_calls_show_their_keys_as_text(page, world):
+    world.start("single")
+    visit(page, world.entry)
+    expect(page.locator("#cross-slot")).to_be_hidden()
+    world.entry.ask("SUNION", HOSTILE_KEY, "other")
+    expect(page.locator("#cross-slot .literal")).to_have_text([HOSTILE_KEY, "other"])
+    expect(page.locator("main img, main script")).to_have_count(0)

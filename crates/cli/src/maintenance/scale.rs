@@ -26,8 +26,7 @@ pub(super) fn run(options: &ScaleOptions) -> Result<()> {
         check(&survey, goal, &plan)?;
         Ok((survey, entries, plan))
     })?;
-    let outgrows_n = survey.status.placement.as_ref().is_some_and(|it| goal.nodes > it.n);
-    if outgrows_n || plan.starts_rebalance {
+    if survey.status.exceeds_n(goal.nodes) || plan.starts_rebalance {
         warn_about_cross_slot(&survey.status);
     }
     // An interrupted run towards another size may have left a node half removed.

@@ -47,7 +47,7 @@ impl CrossSlot {
         samples.truncate(SAMPLES_MAX);
 
         let is_leaderless = status.mode == "leaderless";
-        let partitioned = status.sharding.is_some() || status.has_more_members_than_n();
+        let partitioned = status.sharding.is_some() || status.exceeds_n(status.group_count());
         let outlook = match (is_leaderless, partitioned) {
             (true, false) => {
                 "with more nodes than n, such calls would fail with CROSSSLOT or have several winners"
@@ -84,8 +84,12 @@ impl CrossSlot {
 }
 
 impl Status {
-    fn has_more_members_than_n(&self) -> bool {
-        self.placement.as_ref().is_some_and(|placement| self.group_count() > placement.n)
+    /// Whether this many leaderless nodes would each store only a part of the keys.
+    #[must_use]
+    pub fn exceeds_n(&self, nodes: u64) -> bool {
+        // While a small cluster grows towards `n`, the placement has a lower number.
+        let n = self.membership.as_ref().and_then(|table| table.n);
+        n.or(self.placement.as_ref().map(|placement| placement.n)).is_some_and(|n| nodes > n)
     }
 
     /// The number of shards, regions or leaderless nodes.

@@ -90,7 +90,10 @@ impl Worker {
             Some(regions) => {
                 let map = regions.map();
                 let members = map.all().filter(|member| !map.is_gone(*member));
-                map.copies().is_some_and(|copies| members.count() > copies)
+                // While a small cluster grows towards `n`, the map has a lower number.
+                let table = self.replica.control_plane.live.view();
+                let n = table.and_then(|view| Some(view.table.placement.as_ref()?.n.into()));
+                n.or(map.copies()).is_some_and(|n| members.count() > n)
             }
         };
         self.node.cross_slot.on_tick(is_partitioned, self.now_ms());
