@@ -7,10 +7,10 @@ import pytest
 import redis
 from clusters import node, until
 from deployments import deploy, http_get
-from live_members import settle, trefoil
-from numbered import numbered, scale
+from live_members import fleet, trefoil
+from numbered import numbered, read_until, running, scale
 
-__all__ = ["node", "numbered"]
+__all__ = ["fleet", "node", "numbered"]
 pytestmark = pytest.mark.trefoil
 
 # Calls that a sharded cluster refuses, with the command and the keys of their sample.
@@ -107,23 +107,27 @@ def test_scaling_to_shards_shows_the_calls(numbered):
 
 
 def test_a_leaderless_cluster_warns_when_it_outgrows_n(numbered):
-    numbered.add(mode="leaderless", n=3)
-    run(numbered.nodes[0], "BRPOP celery celery:high 0.01")
-    assert "BRPOP" not in scale(numbered.nodes[0], 3)
-    numbered.grow(2)
-    nodes = list(numbered.nodes)
-    found = status(nodes[2])["cross-slot"]
+    first, sample = numbered.add(mode="leaderless", n=2), 'BRPOP "celery" "celery:high"'
+    run(first, "BRPOP celery celery:high 0.01")
+    assert sample not in scale(first, 2)
+    (second,) = numbered.grow(1)
+    found = status(second)["cross-slot"]
     assert (found["calls"], found["partitioned"]) == (1, False) and "n all" in found["advice"]
-    sample = 'BRPOP "celery" "celery:high"'
-    assert sample in scale(nodes[0], 4)
-    assert not any(one.says("the cluster is partitioned") for one in nodes)
+    assert sample in scale(first, 3)
+    assert not any(one.says("the cluster is partitioned") for one in (first, second))
 
-    fourth = numbered.add()
-    until(lambda: any(one.says(sample) for one in nodes), "the warning")
-    until(lambda: fourth.says("the cluster is partitioned"), "the new node's message")
-    settle([*nodes, fourth])
-    assert "the cluster has more nodes than n" in trefoil("status", "-p", fourth.port, code=None)
-    assert sample in trefoil("keyspace", "alter", "default", "n=2", "-p", nodes[0].port)
+    third = numbered.add()
+    until(lambda: first.says(sample), "the warning")
+    until(lambda: third.says("the cluster is partitioned"), "the new node's message")
+    assert "the cluster has more nodes than n" in trefoil("status", "-p", first.port, code=None)
+
+
+def test_lowering_n_shows_the_calls(fleet):
+    first, _, last = fleet.bootstrap(["a", "b", "c"], mode="leaderless", n=3)
+    run(last, "RPOPLPUSH a b")
+    assert "RPOPLPUSH" not in trefoil("keyspace", "alter", "default", "n=3", "-p", first.port)
+    with running("keyspace", "alter", "default", "n=2", "-p", first.port) as process:
+        read_until(process, 'RPOPLPUSH "a" "b"')
 
 
 def test_regions_count_nothing_because_they_are_never_partitioned(tmp_path):
