@@ -70,8 +70,8 @@ impl Node {
         self.replica.settings.sharding.forwards() && self.replica.sharding.is_enabled()
     }
 
-    /// Whether this is a leaderless node that redirects clients. Its subscribers get only the events
-    /// of its own keys, as in Redis Cluster.
+    /// Whether this is a leaderless node that redirects clients. Its subscribers get only the
+    /// events of its own keys, as in Redis Cluster.
     pub(crate) fn redirects_to_replicas(&self) -> bool {
         self.replica.regions.is_some()
             && self.replica.replication.is_leading()

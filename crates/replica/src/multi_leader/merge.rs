@@ -7,8 +7,8 @@ use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note, Run};
 use trefoil_store::txn::{
-    ExpiryDeadlines, Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state,
-    prefetch_received, set_handler,
+    ExpiryDeadlines, Foreign, Merged, Writer, hold, merge, merge_and_report, merge_catalog_state,
+    merge_state, prefetch_received, set_handler,
 };
 
 use crate::notify::Deriver;
@@ -257,7 +257,7 @@ impl Merger {
         match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
             Some(Delivery::More) => {}
             Some(other) => return Ok(other),
-            None if !self.try_merge_and_notify(replica, regions, from, record)? => {
+            None if !self.try_merge(replica, regions, from, record)? => {
                 return Ok(Delivery::Blocked);
             }
             None => {
@@ -282,34 +282,6 @@ impl Merger {
         Ok(Delivery::More)
     }
 
-    /// Like `try_merge`, and raises the record's keyspace events. Nothing else that the merger logs
-    /// has any: state transfers, restores and shard moves are not writes of clients.
-    fn try_merge_and_notify(
-        &mut self,
-        replica: &Replica,
-        regions: &Regions,
-        from: RegionId,
-        record: &Foreign<'_>,
-    ) -> Result<bool, DecodeError> {
-        let (classes, start) = (replica.notifier.classes(), self.writer.log.len());
-        if classes == 0 {
-            return self.try_merge(replica, regions, from, record);
-        }
-        self.writer.expiry_deadlines = Some(ExpiryDeadlines::default());
-        let result = self.try_merge(replica, regions, from, record);
-        let deadlines = self.writer.expiry_deadlines.take();
-        let results: Vec<&[u8]> = self.writer.log.batch().effects_from(start).collect();
-        // A record that was known already, or is only kept as a hint, has not been merged.
-        let last = results.last().and_then(|effects| Effect::decode(&mut &effects[..]).ok());
-        if matches!(last, Some(Effect::Note(Note::Merged { .. }))) {
-            let deriver =
-                Deriver { classes, keyspace: &replica.keyspace, deadlines: deadlines.as_ref() };
-            let (events, dot) = (deriver.of_merge(record.effects, &results), record.dot);
-            replica.notify_as(Some(dot.origin.region()), events, dot.stamp);
-        }
-        result
-    }
-
     /// Merges a record, under the exclusive gate if it needs that. Returns false to retry later.
     fn try_merge(
         &mut self,
@@ -322,7 +294,7 @@ impl Merger {
         regions.queue_changes.on_record(record);
         let merge = |writer: &mut Writer, is_exclusive| {
             let last = || keyspace.sequencer().last_lsn();
-            let merge = || merge(keyspace, writer, record, is_exclusive);
+            let merge = || merge_and_notify(replica, writer, record, is_exclusive);
             regions.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
         };
         if self.reserved_by.is_none() {
@@ -371,6 +343,30 @@ impl Merger {
             replica.host.on_arrivals(std::mem::take(&mut self.writer.arrivals));
         }
     }
+}
+
+/// Merges a record and raises its keyspace events. Nothing else that the merger logs has any: state
+/// transfers, restores and shard moves are not writes of clients.
+fn merge_and_notify(
+    replica: &Replica,
+    writer: &mut Writer,
+    record: &Foreign<'_>,
+    is_exclusive: bool,
+) -> Result<Merged, DecodeError> {
+    let (keyspace, classes) = (&replica.keyspace, replica.notifier.classes());
+    if classes == 0 {
+        return merge(keyspace, writer, record, is_exclusive);
+    }
+    let start = writer.log.len();
+    writer.expiry_deadlines = Some(ExpiryDeadlines::default());
+    let result = merge_and_report(keyspace, writer, record, is_exclusive, &mut |writer| {
+        let results: Vec<&[u8]> = writer.log.batch().effects_from(start).collect();
+        let deriver = Deriver { classes, keyspace, deadlines: writer.expiry_deadlines.as_ref() };
+        let events = deriver.of_merge(record.effects, &results);
+        replica.notify_as(Some(record.dot.origin.region()), events, record.dot.stamp);
+    });
+    writer.expiry_deadlines = None;
+    result
 }
 
 /// The causal context that a planted defect gives to a record, if there is such a defect.

@@ -33,7 +33,7 @@ impl Replica {
 
     /// Delivers an event that another node has sent. `flags` select it for the subscribers here.
     pub fn on_notice(&self, source: SourceId, notice: &Notice, flags: u64) {
-        // With shards in single-leader mode, followers and proxies listen to each leader themselves.
+        // In single-leader mode, followers and proxies listen to each shard's leader themselves.
         let goes_downstream = self.regions.is_some();
         let delivery = Delivery { notice, source, after: Lsn::ZERO, published: 0, goes_downstream };
         let channels = notice.channels & notice.event.channels(flags);

@@ -70,7 +70,8 @@ pub use merged::catalog::{change_catalog, change_catalog_with, merge_catalog_sta
 pub use merged::{
     Comparison, Fit, Foreign, KeyDigest, KeySample, Merged, compare, delete_unowned_keys,
     encode_stripe_digest, encode_stripe_state, hold, key_digests, log_leadership_start,
-    log_ownership, merge, merge_state, prefetch_received, set_handler, stand, stripe_digest,
+    log_ownership, merge, merge_and_report, merge_state, prefetch_received, set_handler, stand,
+    stripe_digest,
 };
 pub use merged::{InspectedKey, StripeLocked, ValueHash};
 pub use mutate::{Deadline, NewString};

@@ -344,7 +344,7 @@ impl Executor {
         if !self.writer.log.is_empty() {
             let classes = self.replica.notifier.classes();
             if classes != 0 {
-                self.notify_of_records(classes, None);
+                self.notify_of_records(classes);
             }
             self.notified_len = 0;
             self.writer.expiry_deadlines.iter_mut().for_each(ExpiryDeadlines::clear);

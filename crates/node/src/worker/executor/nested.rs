@@ -43,7 +43,7 @@ impl Worker {
         assert!(executor.nested.is_none(), "transactions do not nest");
         let classes = node.replica.notifier.classes();
         if classes != 0 {
-            executor.notify_of_records(classes, None);
+            executor.notify_of_records(classes);
         }
         let substitute = executor.writer.stand_in();
         let mut writer = std::mem::replace(&mut executor.writer, substitute);
@@ -63,13 +63,12 @@ impl Worker {
         {
             log_result(journal, &mut txn, &result, Recorded::Output(out, start));
         }
-        if !txn.arrivals().is_empty() {
-            serve(&node, &mut txn, &mut executor.served);
-            executor.notify_of_served_pops();
-        }
         // Sent under the locks, so that messages have the same order as the changes.
         let nested = executor.nested.take().expect("only this function ends the transaction");
         executor.send_publications(nested.publications, stamp_of(&txn));
+        if !txn.arrivals().is_empty() {
+            serve(&node, &mut txn, &mut executor.served);
+        }
         executor.depend_on_outcome(txn.commit());
         let mut substitute = std::mem::replace(&mut executor.writer, writer);
         // The transaction may have started a pause.
@@ -121,10 +120,7 @@ impl Executor {
         let (classes, before) = (self.replica.notifier.classes(), txn.record_len());
         let result = invocation.run(txn, reply);
         if classes != 0 {
-            self.send_events(
-                events_since(txn, before, classes, entry.spec.events(args)),
-                stamp_of(txn),
-            );
+            self.hold_events(events_since(txn, before, classes, entry.spec.events(args)));
         }
         if txn.needs_event_names() {
             txn.log_event_names(before, names_of(entry.spec.events(args)));

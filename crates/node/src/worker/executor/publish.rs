@@ -56,29 +56,21 @@ impl Executor {
         }
     }
 
-    /// Sends keyspace notifications for the records written since the last call. `newest` holds the
-    /// event names of the command that wrote the newest record and the length of its own effects.
-    /// Other effects are expirations and evictions.
+    /// Sends the keyspace events of the records that no command has written, such as expiries.
     #[cold]
-    pub(super) fn notify_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
+    pub(super) fn notify_of_records(&mut self, classes: u64) {
         let (log, deadlines) = (&self.writer.log, self.writer.expiry_deadlines.as_ref());
         let deriver = Deriver { classes, keyspace: &self.replica.keyspace, deadlines };
         let from = std::mem::replace(&mut self.notified_len, log.len());
-        let mut records = log.batch().records_from(from).peekable();
-        while let Some((stamp, effects)) = records.next() {
-            let newest = newest.filter(|_| records.peek().is_none());
-            let (call, own_len) = newest.unwrap_or((Events::default(), usize::MAX));
-            let own = &effects[..effects.len().min(own_len)];
-            self.replica.notify(deriver.of_command(own, call), stamp);
+        for (stamp, effects) in log.batch().records_from(from) {
+            self.replica.notify(deriver.of_command(effects, Events::default()), stamp);
         }
     }
 
-    /// Sends the events of part of a record, at the end of the transaction if there is one.
-    pub(super) fn send_events(&mut self, events: Vec<Event>, stamp: Hlc) {
-        match &mut self.nested {
-            _ if events.is_empty() => {}
-            Some(Nested { publications, .. }) => publications.push(Publication::Events(events)),
-            None => self.replica.notify(events, stamp),
+    /// Keeps a command's events until its transaction ends.
+    pub(super) fn hold_events(&mut self, events: Vec<Event>) {
+        if let Some(nested) = self.nested.as_mut().filter(|_| !events.is_empty()) {
+            nested.publications.push(Publication::Events(events));
         }
     }
 }

@@ -11,9 +11,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use trefoil_clock::Hlc;
-use trefoil_commands::{Events, Flags};
-use trefoil_replica::notify::{Event, names_of};
+use trefoil_commands::Flags;
+use trefoil_replica::notify::names_of;
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
@@ -32,20 +31,6 @@ use crate::worker::route::withdraw_if_deposed;
 pub(super) struct Served {
     waiter: Arc<Waiter>,
     answer: Answer,
-    /// The command's keyspace events that have not been sent, and the timestamp of its record.
-    events: (Vec<Event>, Hlc),
-}
-
-/// Serves the clients that are blocked on keys that the transaction wrote. Returns the length of
-/// its own effects.
-#[inline]
-pub(super) fn serve_arrived(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) -> usize {
-    if txn.arrivals().is_empty() {
-        return usize::MAX;
-    }
-    let own_len = txn.effects_since(0).len();
-    serve(node, txn, served);
-    own_len
 }
 
 /// Serves the clients blocked on keys that this or an earlier transaction wrote. Keys whose stripes
@@ -144,12 +129,12 @@ fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: us
         None => run_for(node, txn, &waiter),
     };
     let call = waiter.request.entry.spec.events(waiter.request.args());
-    let events = match node.replica.notifier.classes() {
-        0 => Vec::new(),
-        classes => events_since(txn, before, classes, call),
-    };
+    let classes = node.replica.notifier.classes();
+    if classes != 0 {
+        node.replica.notify(events_since(txn, before, classes, call), stamp_of(txn));
+    }
     txn.log_event_names(before, names_of(call));
-    Served { waiter, answer, events: (events, stamp_of(txn)) }
+    Served { waiter, answer }
 }
 
 /// The stripes of all keys of a client's command.
@@ -199,6 +184,9 @@ impl Executor {
         }
         let node = Arc::clone(&self.node);
         let classes = node.replica.notifier.classes();
+        if classes != 0 {
+            self.notify_of_records(classes);
+        }
         while let Some(arrival) = self.writer.arrivals.first() {
             self.stripes.clear();
             if let Arrival::Key { table, key } = arrival {
@@ -219,20 +207,8 @@ impl Executor {
             let mut txn =
                 Txn::several(&node.replica.keyspace, &mut self.writer, 0, &mut self.stripes);
             serve(&node, &mut txn, &mut self.served);
-            let written = txn.commit().written;
-            if classes != 0 {
-                // All of these effects belong to the blocked clients.
-                self.notify_of_records(classes, written.map(|_| (Events::default(), 0)));
-                self.notify_of_served_pops();
-            }
-        }
-    }
-
-    /// Sends keyspace notifications for the elements popped for blocked clients.
-    pub(super) fn notify_of_served_pops(&mut self) {
-        for at in 0..self.served.len() {
-            let (events, stamp) = std::mem::take(&mut self.served[at].events);
-            self.send_events(events, stamp);
+            txn.commit();
+            self.notified_len = self.writer.log.len();
         }
     }
 

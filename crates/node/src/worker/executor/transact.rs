@@ -11,7 +11,8 @@ use trefoil_store::txn::{Outcome, StripeId, Txn, Writer};
 use trefoil_store::{Key, Keyspace};
 use trefoil_wire::resp::ReplyBuf;
 
-use super::serve::serve_arrived;
+use super::publish::{events_since, stamp_of};
+use super::serve::serve;
 use super::{Executor, Locks, Permit, Writes};
 use crate::journal::{Journal, Recorded};
 use crate::session::Session;
@@ -43,6 +44,10 @@ impl Executor {
         body: impl FnOnce(&mut Txn<'_>, Scope<'_>) -> Result<Progress<T>, CommandError>,
     ) -> Result<Progress<T>, CommandError> {
         debug_assert!(self.nested.is_none(), "a nested command uses the open transaction");
+        let classes = self.replica.notifier.classes();
+        if classes != 0 {
+            self.notify_of_records(classes);
+        }
         let (keyspace, start) = (&self.replica.keyspace, out.position());
         let mut txn = match (permit.locks, key) {
             (Locks::Key, Some(key)) => Txn::single(keyspace, &mut self.writer, session.db, key),
@@ -60,17 +65,16 @@ impl Executor {
         {
             log_result(journal, &mut txn, &result, Recorded::Output(out, start));
         }
-        let own_len = serve_arrived(&self.node, &mut txn, &mut self.served);
+        // Sent under the locks, so that events have the same order as the changes.
+        if classes != 0 {
+            self.replica.notify(events_since(&txn, 0, classes, events()), stamp_of(&txn));
+        }
+        if !txn.arrivals().is_empty() {
+            serve(&self.node, &mut txn, &mut self.served);
+        }
         let outcome = txn.commit();
         self.depend_on_outcome(outcome);
-        let classes = self.replica.notifier.classes();
-        if classes != 0 {
-            self.notify_of_records(classes, outcome.written.map(|_| (events(), own_len)));
-            self.notify_of_served_pops();
-        } else {
-            // A listener can appear at any time, and must not get this record under default names.
-            self.notified_len = self.writer.log.len();
-        }
+        self.notified_len = self.writer.log.len();
         if !self.writer.arrivals.is_empty() {
             self.serve_left();
         }

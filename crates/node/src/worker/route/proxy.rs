@@ -125,12 +125,15 @@ impl Router<'_> {
         waits
     }
 
-    /// Whether a CONFIG command names only `notify-keyspace-events`, which a proxy keeps for its own
-    /// subscribers. Until it has flags, the leader's apply.
+    /// Whether a CONFIG command names only `notify-keyspace-events`, which a proxy keeps for its
+    /// own subscribers. Until it has flags, the leader's apply.
     fn is_about_own_event_flags(&self, Command { entry, args, kind, .. }: Command<'_>) -> bool {
         let settings = &self.replica.settings;
         let is_it = |name: &[u8]| name.eq_ignore_ascii_case(event_classes::PARAMETER.as_bytes());
-        let matches_only_it = |pattern| matches!(trefoil_config::get(settings, pattern)[..], [(name, _)] if is_it(name.as_bytes()));
+        let matches_only_it = |pattern| {
+            let found = trefoil_config::get(settings, pattern);
+            matches!(found[..], [(name, _)] if is_it(name.as_bytes()))
+        };
         kind == Kind::Local
             && match &*entry.full_name {
                 "config|set" => args.skip(2).iter().step_by(2).all(is_it),

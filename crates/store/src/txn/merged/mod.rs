@@ -141,6 +141,18 @@ pub fn merge(
     foreign: &Foreign<'_>,
     is_alone: bool,
 ) -> Result<Merged, DecodeError> {
+    merge_and_report(keyspace, writer, foreign, is_alone, &mut |_| {})
+}
+
+/// Like [`merge`], with the same errors. If the record is merged into keys, `report` is called once
+/// the results are in the writer's log, and before another thread can change those keys.
+pub fn merge_and_report(
+    keyspace: &Keyspace,
+    writer: &mut Writer,
+    foreign: &Foreign<'_>,
+    is_alone: bool,
+    report: &mut dyn FnMut(&Writer),
+) -> Result<Merged, DecodeError> {
     let &Foreign { dot, clock, effects } = foreign;
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let (is_known, holdings) = {
@@ -156,7 +168,7 @@ pub fn merge(
         let outcome = is_kept.then(|| log_hinted_record(keyspace, writer, foreign));
         return Ok(Merged::Yes(outcome.unwrap_or_default()));
     }
-    if let Some(outcome) = plain::take_over(keyspace, writer, foreign)? {
+    if let Some(outcome) = plain::take_over(keyspace, writer, foreign, report)? {
         return Ok(Merged::Yes(outcome));
     }
     if let Effect::Note(Note::Catalog { entries }) = Effect::decode(&mut &effects[..])? {
@@ -191,7 +203,7 @@ pub fn merge(
     txn.restore_before(crdt, &record_delta, clocks, may_withdraw);
     txn.begin_merged(crdt, foreign);
     txn.join_all(crdt, record_delta, shard, clocks);
-    let outcome = txn.commit();
+    let outcome = txn.commit_and_report(report);
     writer.prepared = Prepared::default();
     Ok(Merged::Yes(outcome))
 }
@@ -214,6 +226,12 @@ fn log_hinted_record(
 }
 
 impl Txn<'_> {
+    fn commit_and_report(mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
+        self.finish_record();
+        report(self.writer);
+        self.commit()
+    }
+
     /// Opens the local record for a remote one, starting with a copy of the original.
     fn begin_merged(&mut self, crdt: &CrdtState, &Foreign { dot, clock, effects }: &Foreign<'_>) {
         self.mode = Mode::Merging;

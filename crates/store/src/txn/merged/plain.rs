@@ -16,6 +16,7 @@ pub(super) fn take_over(
     keyspace: &Keyspace,
     writer: &mut Writer,
     foreign @ &Foreign { dot, clock, effects }: &Foreign<'_>,
+    report: &mut dyn FnMut(&Writer),
 ) -> Result<Option<Outcome>, DecodeError> {
     let mut rest = effects;
     let effect = Effect::decode(&mut rest)?;
@@ -33,5 +34,5 @@ pub(super) fn take_over(
     txn.put_with_item(&key, value.into(), item, deadline.map_or(Deadline::None, Deadline::At));
     keys.defer(dot, &effect, WriteDetails::default());
     drop(keys);
-    Ok(Some(txn.commit()))
+    Ok(Some(txn.commit_and_report(report)))
 }
