@@ -150,7 +150,10 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
                 Preference::Allowed(_, priority) => priority,
                 Preference::Barred => 0,
             },
-            zone: if is_own { own_zone(node) } else { member.location.zone.clone() },
+            zone: match &member.location.zone {
+                zone if zone.is_empty() && is_own => own_zone(node),
+                zone => zone.clone(),
+            },
         }
     };
     Topology {

@@ -138,6 +138,6 @@ mod tests {
             ],
         );
         let info = node.run(&mut client, "CLIENT INFO");
-        assert!(info.ends_with(" lib-name=redis-py lib-ver=7.0"), "{info}");
+        assert!(info.contains(" lib-name=redis-py lib-ver=7.0 tot-net-in="), "{info}");
     }
 }

@@ -15,8 +15,9 @@ use crate::topology::testing::{node_of_three, view_of_three};
 fn the_leader_has_all_slots_and_its_followers_are_replicas() {
     let (mut node, mut client) = node_of_three();
     let (one, two) = (long_id(NodeId(1)), long_id(NodeId(2)));
-    let leader = format!("*4 $9 127.0.0.1 :7001 $40 {one} *0");
-    let slots = format!("*1 *4 :0 :16383 {leader} *4 $9 127.0.0.1 :7002 $40 {two} *0");
+    let zone = "*2 $17 availability-zone $1 a";
+    let leader = format!("*4 $9 127.0.0.1 :7001 $40 {one} {zone}");
+    let slots = format!("*1 *4 :0 :16383 {leader} *4 $9 127.0.0.1 :7002 $40 {two} {zone}");
     let myself = format!("{one} 127.0.0.1:7001@9001 myself,master - 0 0 4 connected 0-16383");
     let other = format!("{two} 127.0.0.1:7002@9002 slave {one} 0 1700000000000 4 connected");
     let nodes = format!("{myself}\n{other}\n");
@@ -34,7 +35,7 @@ fn the_leader_has_all_slots_and_its_followers_are_replicas() {
         ],
     );
     let shards = node.run(&mut client, "CLUSTER SHARDS");
-    assert!(shards.starts_with("*1 *4 $5 slots *2 :0 :16383 $5 nodes *2 *14 $2 id "), "{shards}");
+    assert!(shards.starts_with("*1 *4 $5 slots *2 :0 :16383 $5 nodes *2 *16 $2 id "), "{shards}");
     assert!(shards.contains("$4 role $7 replica $18 replication-offset :0 $6 health $6 online"));
     let info = node.run(&mut client, "CLUSTER INFO");
     for line in [
