@@ -79,21 +79,13 @@ impl Nodes {
         self.nodes[node].dir.with_extension("faults")
     }
 
-    /// Fails with the output of `trefoil status` unless that is HEALTHY. Duplicate pops and lock
-    /// grants do not count: the workloads race on purpose, and the checkers judge the results.
+    /// Fails with the output of `trefoil status` unless the cluster [is healthy](is_healthy).
     pub(super) fn check_status(&self, node: usize) -> Result<()> {
         let port = self.client_port(node).to_string();
         let status = |more: &[&str]| {
             Command::new(&self.binary).args(["status", "--port", &port]).args(more).output()
         };
-        let json: serde_json::Value =
-            serde_json::from_slice(&status(&["--json"])?.stdout).unwrap_or_default();
-        let is_harmless = |alert: &serde_json::Value| {
-            let is_duplicate =
-                alert["kind"].as_str().is_some_and(|it| it.starts_with("duplicate-"));
-            alert["health"] == "healthy" || is_duplicate
-        };
-        if !json["alerts"].as_array().is_some_and(|alerts| alerts.iter().all(is_harmless)) {
+        if !is_healthy(&status(&["--json"])?.stdout) {
             let output = status(&[])?;
             bail!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
         }
@@ -223,5 +215,31 @@ impl Nodes {
         let reply = self.ask(node, &["INFO", "replication"])?;
         let fields = reply.text().unwrap_or("").lines().filter_map(|line| line.split_once(':'));
         Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+}
+
+/// Whether the output of `trefoil status --json` has no alert worse than a note. Duplicate pops and
+/// lock grants do not count: the workloads race on purpose, and the checkers judge the results.
+fn is_healthy(status: &[u8]) -> bool {
+    let status: serde_json::Value = serde_json::from_slice(status).unwrap_or_default();
+    let is_harmless = |alert: &serde_json::Value| {
+        alert["health"] == "healthy"
+            || matches!(alert["kind"].as_str(), Some("duplicate-pop" | "duplicate-lock"))
+    };
+    status["alerts"].as_array().is_some_and(|alerts| alerts.iter().all(is_harmless))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_healthy;
+
+    #[test]
+    fn a_duplicate_pop_hides_no_other_alert() {
+        let duplicate = r#"{"kind": "duplicate-pop", "health": "degraded"}"#;
+        let lag = r#"{"kind": "lag", "health": "degraded"}"#;
+        let passes = |alerts: &str| is_healthy(format!(r#"{{"alerts": [{alerts}]}}"#).as_bytes());
+        assert!(passes("") && passes(duplicate));
+        assert!(!passes(lag) && !passes(&format!("{duplicate}, {lag}")));
+        assert!(!is_healthy(b""), "a node that does not answer is not healthy");
     }
 }
