@@ -68,10 +68,10 @@ class Site:
             until(lambda: reads() == ["$-1"] * 2, "quorums")
 
 
-def start_proxy(fleet, leader):
+def start_proxy(fleet, leader, read_from="replica"):
     folder = fleet.folder / f"proxy-{leader.port}"
     folder.mkdir()
-    proxy = Proxy(folder, {"flags": ["--cluster", f"127.0.0.1:{leader.port}", "--read-from", "replica"]})
+    proxy = Proxy(folder, {"flags": ["--cluster", f"127.0.0.1:{leader.port}", "--read-from", read_from]})
     fleet.nodes.append(proxy)
     return proxy
 
@@ -88,7 +88,7 @@ def start_members(fleet, stack, count, **options):
         members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(count))
         nodes.append(fleet.start(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", **options))
     wait_linked(nodes)
-    return nodes, (links[0, 1], links[1, 0])
+    return nodes, links
 
 
 def start_follower(fleet, leader):
@@ -124,7 +124,7 @@ def regions(fleet, stack):
     nodes, links = start_members(fleet, stack, 2)
     home, twin = elect(nodes, "tag")
     entries = {"leader": twin, "follower": start_follower(fleet, twin), "proxy": start_proxy(fleet, twin)}
-    return Site(entries, home, "tag", twin, links)
+    return Site(entries, home, "tag", twin, (links[0, 1], links[1, 0]))
 
 
 def leaderless(fleet, stack):
@@ -134,7 +134,8 @@ def leaderless(fleet, stack):
         assert client("CONFIG SET follower-writes forward") == "+OK"
     home, twin = elect(replicas, tag)
     entries = {"replica": twin, "follower": start_follower(fleet, twin), "non-replica": other}
-    return Site({**entries, "its-follower": start_follower(fleet, other)}, home, tag, twin, links)
+    entries |= {"its-follower": start_follower(fleet, other), "proxy": start_proxy(fleet, other, "leader")}
+    return Site(entries, home, tag, twin, (links[0, 1], links[1, 0]))
 
 
 def pop(client, form, key):
@@ -222,7 +223,9 @@ def check_quorums(site, entry):
             assert client(f"GET {key}").startswith("-NOQUORUM")
             assert client(f"SET {key} v", f"GET {key}", f"SETNX {key} v").count("-NOQUORUM") == 3
             for form in POPS:
-                assert "NOQUORUM" in pop(client, form, key).split("|")[-1], form
+                # A blocking command waits out the outage, and so would its connection's later commands.
+                with site.connect(entry) as popper:
+                    assert ("*-1" if form == "blocking" else "NOQUORUM") in pop(popper, form, key).split("|")[-1], form
             assert client("CONSISTENCY R 1 W 1", f"INCR {key}") == "+OK|:1"
             assert client(f"GET {key}") == "$1 1"
             default = "-NOQUORUM" if "replica" in site.entries else ":2"

@@ -132,7 +132,7 @@ def test_it_presents_a_writable_server_and_is_no_member(sharded, proxy, shards):
         assert b"role:master" in client.info([glide.InfoSection.REPLICATION])
     info, raw = front.info("default"), Client(front)
     assert (info["role"], info["redis_mode"], info["cluster_enabled"]) == ("master", "standalone", 0)
-    assert info["proxy_shards"] == shards and "used_memory" not in info
+    assert info["proxy_shards"] == shards and info["maxmemory_policy"] == "allkeys-lru"
     assert raw("ROLE").startswith("*3 $6 master") and "mode $10 standalone $4 role $6 master" in raw("HELLO 2")
     assert raw("CLUSTER SLOTS") == "-ERR This instance has cluster support disabled"
     assert raw("CONFIG GET maxmemory-policy").endswith("allkeys-lru")
@@ -567,7 +567,6 @@ def test_it_serves_one_region(node, proxy):
         ({"cluster": "localhost"}, "--cluster localhost: expected HOST:PORT"),
         ({"data_dir": "data"}, "--data-dir has no effect on a proxy"),
         ({"maxmemory": "1gb"}, "--maxmemory has no effect on a proxy"),
-        ({"zone": "a"}, "add --read-from replica"),
         ({"read_from": "anywhere"}, "leader, replica"),
     ],
 )
@@ -636,9 +635,6 @@ def test_it_leaves_the_http_address_of_a_node_alone(node, proxy, monkeypatch):
 
 
 def test_unsuitable_clusters_are_refused(node, sharded):
-    peers = free_addresses(2)
-    flags = static_flags(["n1", "n2"], peers, {"r": "quorum", "w": "quorum"})
-    assert "leaderless" in refusal(cluster=addresses([node(peer=peers[0], **flags[0])]))
     assert "add --databases 4" in refusal(cluster=addresses([node(databases=4)]))
     assert "it has no peer port" in refusal(cluster=addresses([node(peer="off")]), leader_wait=0)
     assert "sharded cluster" in refusal(cluster=addresses(sharded(2, 1).nodes), read_from="replica")
