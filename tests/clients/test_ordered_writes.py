@@ -8,12 +8,14 @@ import pytest
 import redis
 from clusters import caught_up, node, pairs, until
 from conftest import free_port
+from live_members import fleet
 from memcached_client import ANY_PORT, Text, port_of
 from raw_client import Client
 from test_conditional import primary_of, race
+from test_entry_points import start_proxy
 from test_quorums import replicas
 
-__all__ = ["node", "replicas"]
+__all__ = ["fleet", "node", "replicas"]
 
 pytestmark = pytest.mark.trefoil
 
@@ -30,6 +32,8 @@ CONDITIONAL = [
     "SET k 1; DBSIZE",
     "SET k 1; SCAN 0",
     "SET weight:1 1; SORT l BY weight:*",
+    "SORT l STORE sorted; LLEN sorted",
+    "SETBIT bits 1 1; BITFIELD bits GET u8 0",
     "GET k; FLUSHDB",
     "ZREM z a; HDEL h a",
 ]
@@ -146,7 +150,7 @@ def test_regions_order_transactions_and_claims_through_followers(node, replicas)
 
 
 @SHAPES
-def test_all_writes_reply_as_in_redis_under_the_policy(node, replicas, shape):
+def test_all_writes_reply_as_in_redis_under_the_policy(node, replicas, fleet, shape):
     nodes = replicas(**shape, static=True, ordered_writes="all", memcache=ANY_PORT).nodes
     await_ordering(nodes, "all")
     clients = [it.one(decode_responses=True) for it in nodes]
@@ -181,8 +185,9 @@ def test_all_writes_reply_as_in_redis_under_the_policy(node, replicas, shape):
         before = calls(other, "get")
         assert Client(other)("INCR piped", "GET piped") == ":1|$1 1" and calls(other, "get") == before
 
-    clients.append(start_follower(node, nodes[1]).one())
-    assert sorted(race(clients, lambda it: it.incr("through a follower"))) == [*each, len(clients)]
+    clients += [start_follower(node, nodes[1]).one(), start_proxy(fleet, nodes[1], "leader").one()]
+    for at in range(8):
+        assert race_line(clients, f"INCR everywhere{at}") == list(range(1, len(clients) + 1))
     nodes[0].kill()
     until(lambda: all(it.mset(dict.fromkeys(keys, 1)) for it in clients[1:]), "new primaries")
     assert sum(race(clients[1:], lambda it: it.delete(*keys))) == len(keys)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::Shards;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_commands::{Access, Conditional, Flags, Traits};
+use trefoil_commands::{Access, Conditional, Flags, Traits, key_accesses};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
@@ -112,11 +112,9 @@ fn database(call: &QueuedCall<'_>) -> Databases {
 /// The keys that a call names, each with whether the call writes it.
 fn keys<'q>(call: &QueuedCall<'q>) -> impl Iterator<Item = (&'q [u8], bool)> + use<'q> {
     let QueuedCall { entry, args, .. } = *call;
-    let specs = entry.spec.keys.iter().filter(|keys| keys.access != Access::Channel);
-    specs.flat_map(move |keys| {
-        let is_source = matches!(keys.access, Access::Read | Access::Inspect | Access::ReadCaching);
-        let is_written = Kind::of(entry) == Kind::Write && !is_source;
-        keys.indexes(args).map(move |at| (args.get(at), is_written))
+    key_accesses(&entry.spec, args).map(move |(at, access)| {
+        let is_source = matches!(access, Access::Read | Access::Inspect | Access::ReadCaching);
+        (args.get(at), Kind::of(entry) == Kind::Write && !is_source)
     })
 }
 
