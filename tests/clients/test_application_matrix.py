@@ -1,7 +1,7 @@
 """Real applications in every topology, with a node killed under load. The package `matrix` defines and runs the cells.
 
 CI runs the samples. `cargo xtask release-check --only applications` sets ALL_APPLICATION_CELLS and runs everything.
-The selected cells of a topology share their clusters and kills, which the first of their tests runs.
+The selected cells of a topology share one cluster and one kill, which the first of their tests runs.
 """
 
 import json
@@ -12,10 +12,10 @@ import pytest
 import rq
 import tools
 from clusters import node, until  # noqa: F401
-from matrix.cells import APPLICATIONS, FLAGS, LOCK, QUEUES, RQ, Allowance, Cell, Setup, Verdict, cell_of
+from matrix.cells import APPLICATIONS, LOCK, QUEUES, RQ, Allowance, Cell, Setup, Verdict, cell_of
 from matrix.running import PROGRAMS, Journal, Running
 from matrix.scenarios import ROUND_UNITS, run_kill, run_outage
-from matrix.topologies import BASELINE, OUTAGES, TOPOLOGIES
+from matrix.topologies import BASELINE, OUTAGES, REGION_FLAGS, TOPOLOGIES
 from test_regions import Regions
 from topologies import cli
 
@@ -24,8 +24,7 @@ pytestmark = pytest.mark.trefoil
 KILL_SAMPLE = {
     "shards": ["celery", "rq", "bullmq", "sessions", "socket_io"],
     "regions": ["limits", "lock"],
-    "leaderless3": ["rq", "sidekiq", "sessions", "counter", "lock"],
-    "leaderless5": ["celery55"],
+    "leaderless3": ["celery55", "rq", "sidekiq", "sessions", "counter", "lock"],
 }
 OUTAGE_SAMPLE = {"single_leader": ["celery", "rq"]}
 UNSAFE_SAMPLE = [RQ]
@@ -181,7 +180,7 @@ def test_the_manual_quotes_the_tested_setup(setup):
     sections = {text.partition("\n")[0].lower().replace(" ", "-"): text for text in re.split(r"\n#+ ", MANUAL)}
     section = sections[re.search(r"#([\w-]+)", setup.value)[1]]
     tested = {line.strip() for path in PROGRAMS.glob("*.*") for line in path.read_text().splitlines()}
-    tested |= {f"--{name.replace('_', '-')} {value}" for name, value in FLAGS.values()}
+    tested |= {f"--{name.replace('_', '-')} {value}" for name, value in REGION_FLAGS.items()}
     quoted = {line.strip() for block in re.findall(r"```\w+\n(.*?)```", section, re.S) for line in block.splitlines()}
     assert quoted <= tested
     assert quoted or setup in (Setup.ONE_REGION, Setup.WORKERS_IN_ONE_REGION)

@@ -28,15 +28,10 @@ class Setup(enum.Enum):
 
     TAG = "[tag](#hash-tags)"
     RETRY = "[retry](#retries-for-rq)"
-    NO_ERRORS = "[no errors](#celery-on-leaderless-nodes)"
     WORKERS_IN_ONE_REGION = "[workers in one region](#one-region)"
     ONE_REGION = "[one region](#one-region)"
     QUORUM = "[quorum](#locks-across-regions)"
     PUBLISH = "[publish](#broadcasts-across-regions)"
-
-
-# The set-ups that are flags of all nodes and proxies. Cells with different flags do not share a cluster.
-FLAGS = {Setup.NO_ERRORS: ("outage_errors", "no"), Setup.PUBLISH: ("publish_across_regions", "yes")}
 
 
 @dataclass(frozen=True)
@@ -136,9 +131,6 @@ class Cell:
     setups: tuple[Setup, ...] = ()
     allowance: Allowance = Allowance()
 
-    def flags(self) -> tuple[tuple[str, str], ...]:
-        return tuple(FLAGS[setup] for setup in self.setups if setup in FLAGS)
-
     def text(self) -> str:
         return ", ".join(part.value for part in (self.verdict, *self.setups))
 
@@ -148,7 +140,6 @@ def setups_of(application: Application, traits: Trait) -> tuple[Setup, ...]:
     needed = {
         Setup.TAG: Trait.PARTITIONED in traits and is_queue,
         Setup.RETRY: Trait.EXACTLY_ONCE not in traits and application is RQ,
-        Setup.NO_ERRORS: Trait.LEADERLESS in traits and application in (CELERY, OLD_CELERY),
         Setup.WORKERS_IN_ONE_REGION: has_regions and is_queue and application is not BULLMQ,
         Setup.ONE_REGION: has_regions and application is BULLMQ,
         Setup.QUORUM: has_regions and application is LOCK,

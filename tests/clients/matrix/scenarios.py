@@ -115,16 +115,7 @@ def restart(nodes: Sequence[Node]) -> None:
 
 def run_kill(topology: Topology, applications: Sequence[Application], folder: Path) -> dict[str, Result]:
     cells = [cell_of(application, topology) for application in applications]
-    results: dict[str, Result] = {}
-    for number, flags in enumerate(sorted({cell.flags() for cell in cells})):
-        (cluster_folder := folder / f"cluster-{number}").mkdir()
-        with topology.started(cluster_folder, **dict(flags)) as cluster:
-            results |= kill_under_load([cell for cell in cells if cell.flags() == flags], cluster, cluster_folder)
-    return results
-
-
-def kill_under_load(cells: Sequence[Cell], cluster: Cluster, folder: Path) -> dict[str, Result]:
-    with launched(cells, cluster, folder) as group:
+    with topology.started(folder) as cluster, launched(cells, cluster, folder) as group:
         group.each("Before the kill", lambda it: see_refusal(it) if it.cell.verdict is Verdict.NO else work(it))
         for running in [it for it in group.live if it.cell.verdict is Verdict.NO]:
             group.finish(running)

@@ -17,6 +17,7 @@ from zones import settled
 
 # The applications that have a hash tag use this one, so that killing one node hits them all.
 PROBE = "{jobs}:probe"
+REGION_FLAGS = {"publish_across_regions": "yes"}
 
 
 def serves(node: Node) -> bool:
@@ -102,6 +103,7 @@ def shards(deployment: Deployment) -> Cluster:
 
 def regions(deployment: Deployment) -> Cluster:
     """A region of three nodes, whose leader is killed, and a region of one."""
+    deployment.options |= REGION_FLAGS
     deployment.add_peers(2)
     leader, remote = deployment.nodes
     deployment.add_followers(leader, 2)
@@ -178,8 +180,8 @@ class Topology:
     traits: Trait = Trait(0)
 
     @contextlib.contextmanager
-    def started(self, folder: Path, **flags: str) -> Iterator[Cluster]:
-        deployment = Deployment(folder, {"threads": 2, **flags})
+    def started(self, folder: Path) -> Iterator[Cluster]:
+        deployment = Deployment(folder, {"threads": 2})
         try:
             cluster = self.start(deployment)
             cluster.await_service()

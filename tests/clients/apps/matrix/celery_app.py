@@ -13,9 +13,6 @@ app.conf.worker_prefetch_multiplier = 1
 if "tag" in SETUPS:
     app.conf.broker_transport_options = {"global_keyprefix": "{jobs}"}
     app.conf.result_backend_transport_options = {"global_keyprefix": "{jobs}"}
-if "no_errors" in SETUPS:
-    app.conf.broker_transport_options |= {"retry_on_timeout": True}
-    app.conf.redis_retry_on_timeout = True
 
 
 @signals.worker_ready.connect
