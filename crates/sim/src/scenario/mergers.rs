@@ -39,6 +39,7 @@ struct Keys {
     session: u64,
     document: u64,
     lasting: u64,
+    limiter: u64,
 }
 
 struct Merger {
@@ -69,6 +70,11 @@ pub(super) fn commands(id: usize, key: &str, act: Act) -> Vec<Vec<String>> {
         ],
         Act::Extend => vec![format!("PEXPIREAT {key} {RENEWED_MS}")],
         Act::Persist => vec![format!("PERSIST {key}")],
+        Act::Request => vec![format!(
+            "EVAL return(redis.call('INCR',KEYS[1])==1)and(redis.call('PEXPIREAT',KEYS[1],ARGV[1])) \
+             1 {key} {RENEWED_MS}"
+        )],
+        Act::Reset => vec![format!("DEL {key}")],
         Act::Append => vec![read, format!("DOC.APPEND {key} {id},")],
         Act::Compact => vec![read, format!("DOC.COMPACT {key}")],
         Act::SaveVersion => vec![read, format!("DOC.VERSION SAVE {key} v{id}")],
@@ -220,7 +226,7 @@ impl Merger {
             let act = if rng.one_in(self.requests_per_write) { Act::Set } else { Act::Get };
             return (REGISTER.to_owned(), act);
         }
-        let (kind, number, act) = match rng.below(24) {
+        let (kind, number, act) = match rng.below(29) {
             0..=2 => ("number", 0, Act::Count),
             3..=6 => {
                 keys.string += u64::from(rng.one_in(4));
@@ -239,6 +245,10 @@ impl Merger {
                 // Only a node whose time is wrong can see this deadline pass.
                 keys.lasting += 1;
                 ("lasting", keys.lasting, Act::Create { deadline_ms: now_ms + 1_800_000 })
+            }
+            14..=18 => {
+                keys.limiter += u64::from(rng.one_in(6));
+                ("limiter", keys.limiter, if rng.one_in(3) { Act::Reset } else { Act::Request })
             }
             _ => {
                 keys.document += u64::from(rng.one_in(16));

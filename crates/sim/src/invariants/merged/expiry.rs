@@ -1,5 +1,6 @@
 //! P18: a set whose deadline was extended or removed in time is whole. Any other lasts until its
-//! deadline, whatever the system clocks show, and no longer.
+//! deadline, whatever the system clocks show, and no longer. A rate limiter never loses its
+//! deadline.
 
 use trefoil_node::node::Node;
 use trefoil_wire::resp::client::Value;
@@ -48,4 +49,21 @@ pub(super) fn check(
         Some(value) if !may_last => Err(("P18", format!("it was never renewed, and is {value:?}"))),
         _ => Ok(()),
     }
+}
+
+/// Whichever increments have survived the deletes, they expire.
+pub(super) fn check_limiter(
+    node: &Node,
+    operations: &[Operation],
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let Some(value) = value_of(node, &operations[0].key) else { return Ok(()) };
+    if value.soonest().is_some() {
+        coverage.note("rate limiters: checked");
+    } else if operations.iter().all(|it| it.keeps_deadlines) {
+        return Err(("P18", format!("the rate limiter never resets: {value:?}")));
+    } else {
+        coverage.note("rate limiters: excused, written below feature level 4");
+    }
+    Ok(())
 }

@@ -10,7 +10,7 @@ mod strings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_clock::{Hlc, Lsn, ShardId};
+use trefoil_clock::{FeatureLevel, Hlc, Lsn, ShardId};
 use trefoil_node::node::Node;
 use trefoil_wire::resp::client::Value;
 
@@ -35,6 +35,10 @@ pub(crate) enum Act {
     },
     Extend,
     Persist,
+    /// Increments a rate limiter, and gives a new one its deadline.
+    Request,
+    /// Deletes a rate limiter.
+    Reset,
     /// The operations on documents read the text first.
     Append,
     Compact,
@@ -57,6 +61,8 @@ struct Operation {
     key: String,
     act: Act,
     has_quorums: bool,
+    /// All running nodes had feature level 4 when it was sent.
+    keeps_deadlines: bool,
     sent_at: Micros,
     /// The region in which it runs. A leaderless node can forward it to any other.
     region: Option<ShardId>,
@@ -102,11 +108,13 @@ impl Checker {
         if node.is_some_and(|node| act == Act::Get && is_leased(world, host, node, key)) {
             self.coverage.note("merges: reads under a lease");
         }
+        let mut nodes = world.machines.iter().filter_map(|machine| machine.node());
         self.merged.operations.push(Operation {
             id,
             key: key.to_owned(),
             act,
             has_quorums,
+            keeps_deadlines: nodes.all(|it| it.replica.feature_level.allows(FeatureLevel::V0_4)),
             sent_at: world.now,
             region: node.filter(|_| !self.promises.has_quorums).map(|node| group_of(node)),
             ends: self.epochs.iter().map(|(epoch, it)| (*epoch, it.written)).collect(),
@@ -148,6 +156,7 @@ impl Checker {
                     Act::Create { .. } | Act::Extend | Act::Persist => {
                         expiry::check(node, operations, coverage)
                     }
+                    Act::Request | Act::Reset => expiry::check_limiter(node, operations, coverage),
                     _ => documents::check(&replicas, operations, coverage),
                 }
             });

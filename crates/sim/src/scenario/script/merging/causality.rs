@@ -2,7 +2,7 @@
 
 use trefoil_clock::defect::Defect;
 
-use super::{ALONE, Script, assert_detected};
+use super::{ALONE, Script, assert_detected, panics};
 use crate::invariants::{Act, handler_source};
 use crate::world::{MS, START_MS, words};
 
@@ -134,6 +134,23 @@ fn detects_an_expiry_that_no_renewal_reverses() {
         script.run(600);
         assert_eq!(script.call(1, &format!("EXISTS {KEY}")), "Integer(0)");
     });
+}
+
+#[test]
+fn a_rate_limiter_keeps_its_deadline_through_a_concurrent_reset() {
+    let mut script = two_regions();
+    script.wait_for_convergence();
+    script.perform(0, ALONE, KEY, Act::Request);
+    script.run(100);
+    script.block(&BOTH_WAYS, 500);
+    script.perform(0, ALONE, KEY, Act::Reset);
+    script.perform(1, ALONE, KEY, Act::Request);
+    script.wait_for_convergence();
+    assert_eq!(script.call(0, &format!("GET {KEY}")), "1");
+    assert_ne!(script.call(0, &format!("TTL {KEY}")), "Integer(-1)");
+    assert_eq!(script.call(0, &format!("PERSIST {KEY}")), "Integer(1)");
+    let text = panics::catch(|| script.check_merges()).expect_err("it has no deadline");
+    assert!(text.contains("P18: "), "{text}");
 }
 
 #[test]
