@@ -207,15 +207,18 @@ impl Plan {
         self.is_managed() && self.faults_for.is_multiple_of(3)
     }
 
-    /// Whether clients also connect through a proxy. This holds in half of the runs that allow one.
+    /// Whether clients also connect through a proxy. This holds in half of the runs.
     pub(super) fn has_proxy(&self) -> bool {
-        self.topology != Topology::Leaderless && self.faults_for.is_multiple_of(2)
+        self.faults_for.is_multiple_of(2)
     }
 
-    /// The flags of a proxy whose seeds are the nodes of the first shard or region.
+    /// The flags of a proxy whose seeds are the nodes of the first shard or region, or all
+    /// leaderless nodes.
     pub(super) fn proxy_flags(&self, rng: &mut Rng) -> Vec<String> {
-        let seeds: Vec<_> = (0..self.shard_size).map(|it| peer_address(it).to_string()).collect();
-        let uses_replica = self.topology != Topology::Sharded && rng.one_in(2);
+        let is_leaderless = self.topology == Topology::Leaderless;
+        let hosts = 0..if is_leaderless { self.nodes } else { self.shard_size };
+        let seeds: Vec<_> = hosts.map(|it| peer_address(it).to_string()).collect();
+        let uses_replica = self.topology != Topology::Sharded && !is_leaderless && rng.one_in(2);
         vec![
             format!("cluster-peers {}", seeds.join(",")),
             format!("read-from {}", if uses_replica { "replica" } else { "leader" }),
