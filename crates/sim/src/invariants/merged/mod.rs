@@ -61,8 +61,8 @@ struct Operation {
     key: String,
     act: Act,
     has_quorums: bool,
-    /// All running nodes had feature level 4 when it was sent.
-    keeps_deadlines: bool,
+    /// The lowest feature level of the running nodes when it was sent.
+    level: FeatureLevel,
     sent_at: Micros,
     /// The region in which it runs. A leaderless node can forward it to any other.
     region: Option<ShardId>,
@@ -108,13 +108,14 @@ impl Checker {
         if node.is_some_and(|node| act == Act::Get && is_leased(world, host, node, key)) {
             self.coverage.note("merges: reads under a lease");
         }
-        let mut nodes = world.machines.iter().filter_map(|machine| machine.node());
+        let nodes = world.machines.iter().filter_map(|machine| machine.node());
+        let level = nodes.map(|node| node.replica.feature_level.agreed()).min();
         self.merged.operations.push(Operation {
             id,
             key: key.to_owned(),
             act,
             has_quorums,
-            keeps_deadlines: nodes.all(|it| it.replica.feature_level.allows(FeatureLevel::V0_4)),
+            level: level.unwrap_or(FeatureLevel::SUPPORTED),
             sent_at: world.now,
             region: node.filter(|_| !self.promises.has_quorums).map(|node| group_of(node)),
             ends: self.epochs.iter().map(|(epoch, it)| (*epoch, it.written)).collect(),
