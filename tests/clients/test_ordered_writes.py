@@ -221,6 +221,13 @@ def test_the_policy_changes_under_load_and_needs_majorities(replicas):
         writer.result()
     assert nodes[0].ask("MGET", *keys) == [str(sum(rounds.values())).encode()] * len(keys)
 
+    # No one node could be named in a redirect.
+    many = [f"many{at}" for at in range(100)]
+    for server in nodes:
+        client = server.one()
+        client.config_set("follower-writes", "moved")
+        assert client.mset(dict.fromkeys(many, 1)) and client.delete(*many) == len(many)
+
     for words in (["KEYSPACE", "ALTER", "default"], ["CONFIG", "SET"]):
         for change in (["r", 1], ["w", "local_quorum"], ["sloppy", "yes"]):
             with pytest.raises(redis.ResponseError, match="ordered-writes all needs majorities"):

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
 use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
-use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::multi_leader;
 use trefoil_replica::regions::Regions;
 use trefoil_replication::leaderless::PrimaryRoute;
@@ -75,13 +74,14 @@ impl Router<'_> {
         let runs_here = need == Need::SinceLevel4
             && session.hops_left() == 0
             && self.replica.feature_level.required() < FeatureLevel::V0_4;
-        let is_redirected = kind == Kind::Write && self.redirects(regions, shards);
+        let is_split =
+            ordered == Ordered::All && !has_one_primary(regions, shards) && may_split(command);
+        let is_redirected =
+            kind == Kind::Write && !is_split && self.is_moved(regions, session, shards);
         let needs_primary = need != Need::None && !runs_here && !is_redirected;
         if !has_one_primary(regions, shards) {
             return match needs_primary {
-                true if ordered == Ordered::All && may_split(command) => {
-                    self.split_by_primary(regions, session, command, shards)
-                }
+                true if is_split => self.split_by_primary(regions, session, command, shards),
                 true if watched.is_none() && !session.is_from_member() => {
                     // Racing commands on the same keys meet on one node, which no term fences.
                     let first = contested.iter().chain(shards.iter()).next();
@@ -144,9 +144,8 @@ impl Router<'_> {
     }
 
     /// Whether a client gets MOVED for a command on these shards.
-    fn redirects(&self, regions: &Regions, shards: Shards) -> bool {
-        self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved
-            && !regions.quorum.served().includes(shards)
+    fn is_moved(&self, regions: &Regions, session: &Session, shards: Shards) -> bool {
+        self.redirects_to_replicas(session) && !regions.quorum.served().includes(shards)
     }
 
     /// Sends a read to the primary while the session's writes are in flight. On any other node, it
@@ -168,7 +167,7 @@ impl Router<'_> {
             && !entry.has(Traits::CURSOR)
             && !session.is_tracking();
         let shards = may_move.then(|| fenced_shards(regions, session, command))?;
-        if !has_one_primary(regions, shards) || self.redirects(regions, shards) {
+        if !has_one_primary(regions, shards) || self.is_moved(regions, session, shards) {
             return None;
         }
         self.route_to_preferred(regions, shards.iter().next()?, shards, kind)

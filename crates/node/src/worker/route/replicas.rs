@@ -76,7 +76,7 @@ impl Router<'_> {
         let may_split = is_about_all || policy == Some("multi_shard");
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
         let preferred = self.preference(session, command, regions);
-        let redirects = self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;
+        let redirects = self.redirects_to_replicas(session);
         match regions.home_of(shards, may_split, preferred, is_avoided) {
             Ok(home) if redirects && kind != Kind::End => {
                 Route::moved(first_slot(command), &home.host, home.port)
@@ -89,6 +89,13 @@ impl Router<'_> {
             Err(NoRoute::Unreachable) if self.awaits_first_links() => Route::Wait,
             Err(NoRoute::Unreachable) => Route::refuse(AWAY),
         }
+    }
+
+    /// Whether the session gets MOVED for keys that this node lacks. A session that routes a part
+    /// of a split command again does not, because the client could not repeat only that part.
+    pub(super) fn redirects_to_replicas(&self, session: &Session) -> bool {
+        self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved
+            && (session.is_peer() || !session.names.is_stream())
     }
 
     /// The node that the session should stay with, if any.
