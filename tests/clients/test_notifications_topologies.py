@@ -218,6 +218,28 @@ def test_a_redirecting_node_reports_its_own_keys(sharded):  # noqa: F811
     assert subscriber.events == [("set", own)]
 
 
+def test_a_refused_stream_is_logged_with_its_remedy(node, tmp_path):  # noqa: F811
+    users = tmp_path / "users.acl"
+    users.write_text("user default on nopass ~* &__keyevent@*__:* +@all\n")
+    leader = node(aclfile=users)
+    follower = node(aclfile=users, replicaof=f"127.0.0.1 {leader.port}", notify_keyspace_events="EA")
+    caught_up(leader, follower)
+    with Subscriber(follower.port):
+        until(lambda: follower.says("may not run PSUBSCRIBE *; set peer-secret"), "a warning")
+
+
+def test_a_follower_applies_named_remote_writes_without_stopping_its_workers(tmp_path):
+    with deploy("region-follower", tmp_path, threads=2, latency_monitor_threshold=1) as cluster:
+        _, other, follower = cluster.nodes
+        run(other.port, [words("INCR warm")])
+        until(lambda: follower.local().get("warm"), "a follower that applies")
+        follower.ask("LATENCY", "RESET")
+        run(other.port, [words(f"RPUSH list{at} " + "element " * 2_000) for at in range(5)])
+        until(lambda: follower.local().exists("list4"), "the last write")
+        with follower.local() as client:
+            assert b"exclusive" not in [row[0] for row in client.execute_command("LATENCY", "LATEST")]
+
+
 @contextlib.contextmanager
 def sessions(port, prefix):
     """Keeps writing keys that expire soon. Yields the list of the acknowledged ones."""

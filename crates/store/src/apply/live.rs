@@ -215,6 +215,9 @@ fn add_stripes(
 ) -> Result<(), Stop> {
     while !effects.is_empty() {
         let effect = Effect::decode(&mut effects).map_err(Stop::Malformed)?;
+        if effect.describes_command() {
+            continue;
+        }
         let (table, bytes) = effect.key().ok_or(Stop::NeedsExclusive)?;
         stripes.push(StripeId::new(table, keyspace.key(bytes).stripe() as u16));
     }

@@ -136,7 +136,9 @@ impl EventLoop {
             Purpose::Census { .. } if auth::may_take_census(&session.login) => {}
             Purpose::Census { .. } => return Err("ERR its user may not run PUBSUB".into()),
             Purpose::Events(_) if auth::may_receive_events(&session.login) => {}
-            Purpose::Events(_) => return Err("ERR its user may not run PSUBSCRIBE *".into()),
+            Purpose::Events(_) => {
+                return Err("ERR its user may not run PSUBSCRIBE *; set peer-secret".into());
+            }
         }
         Ok(header.purpose)
     }

@@ -161,7 +161,7 @@ impl Feeds {
                 self.inherited |= feed.leader_flags().unwrap_or(0);
                 return true;
             };
-            if feed.is_settled() && !feed.shards.is_empty() && now_ms >= self.warning_due_ms {
+            if is_on(self.classes) && !feed.shards.is_empty() && now_ms >= self.warning_due_ms {
                 self.warning_due_ms = now_ms + WARNING_INTERVAL_MS;
                 tracing::warn!("Subscribers may miss keyspace events from node {to}: {error}");
             }
