@@ -246,6 +246,20 @@ def test_the_connections_of_a_celery_worker_fail_together(tmp_path, stack):
     assert b"pong" in call(other, "PING")
 
 
+def test_a_consumer_gets_the_errors_that_are_no_outage(node, stack, tmp_path):
+    (tmp_path / "users").write_text("user default on nopass ~* &* +@all\nuser local on >word ~* +@all\n")
+    options = {"peer_secret": "the secret of this test cluster", "leader_wait": 300}
+    leader = node(**options)
+    follower = node(join=f"127.0.0.1:{leader.peer_port}", aclfile=tmp_path / "users", **options)
+    caught_up(leader, follower)
+    consumer = connect(stack, follower)
+    assert call(consumer, "BLPOP q 0.01") == NIL
+    script = [b"EVAL", b"return redis.error_reply('TRYAGAIN no free slot')", b"0"]
+    assert consumer.ask([script])[0].startswith(b"-TRYAGAIN no free slot")
+    assert call(consumer, "AUTH local word") == b"+OK\r\n"
+    assert b"the client's user" in call(consumer, "BLPOP q 0")
+
+
 def test_a_pop_that_is_sent_again_gets_the_rest_of_its_timeout(tmp_path, stack):
     world = stack.enter_context(deploy("follower", tmp_path, leader_wait=60_000))
     consumer, monitor = connect(stack, world.entry), connect(stack, world.nodes[1])

@@ -47,7 +47,7 @@ pub use forwarded::ForwardedRequest;
 pub use freshness::Freshness;
 pub(crate) use hops::CLIENT_HOPS;
 pub use login::{Caller, Identity, Login};
-pub(crate) use outage::Outage;
+pub(crate) use outage::{Outage, is_user_refusal};
 pub use presentation::{Presentation, ServerMode};
 pub use routes::Routes;
 pub(crate) use routes::SlotWatch;

@@ -32,14 +32,26 @@ impl Outage {
     /// Classifies an error's text, which may come from another node and another release.
     pub(crate) fn of(error: &str) -> Option<Outage> {
         let cause = error.strip_prefix("EXECABORT Transaction discarded because of: ");
-        match cause.unwrap_or(error).split_once(' ')? {
-            ("MASTERDOWN" | "NOQUORUM" | "NOREPLICAS" | "LOADING", _) => Some(Outage::Unavailable),
-            // MIGRATE, ONCE, documents and the changes feed use this code for their own retries.
-            ("TRYAGAIN", rest) if rest.starts_with("this node") || rest.contains("slot") => {
+        let (code, rest) = cause.unwrap_or(error).split_once(' ')?;
+        let begins = |starts: &[&str]| starts.iter().any(|start| rest.starts_with(start));
+        // A script may use these codes for errors of its own, so most need the node's wording too.
+        match (code, rest) {
+            ("MASTERDOWN", _) if !is_user_refusal(rest) => Some(Outage::Unavailable),
+            ("NOQUORUM", _) if rest.contains("nothing was done") => Some(Outage::Unavailable),
+            ("NOREPLICAS", _) if begins(&["Not enough good"]) => Some(Outage::Unavailable),
+            ("LOADING", _) if begins(&["Redis is", "this leader", "this new"]) => {
+                Some(Outage::Unavailable)
+            }
+            ("TRYAGAIN", _)
+                if begins(&[
+                    "this node cannot tell",
+                    "this slot is being",
+                    "the shard's slots",
+                ]) =>
+            {
                 Some(Outage::Unavailable)
             }
             ("MISCONF", rest) if rest.ends_with("use another node") => Some(Outage::Leaving),
-            // A script may well use this word for an error of its own.
             ("UNKNOWN", rest) if rest.contains("may or may not") || rest.contains("in part") => {
                 Some(Outage::Unknown)
             }
@@ -47,6 +59,11 @@ impl Outage {
             _ => None,
         }
     }
+}
+
+/// Whether another node has refused the client's user. That can last in a healthy cluster.
+pub(crate) fn is_user_refusal(error: &str) -> bool {
+    error.contains("the client's user has been deleted")
 }
 
 impl Session {
@@ -90,7 +107,8 @@ mod tests {
 
     #[test]
     fn only_the_errors_of_an_outage_are_recognized() {
-        let aborted = "EXECABORT Transaction discarded because of: NOQUORUM too few replicas";
+        let aborted =
+            "EXECABORT Transaction discarded because of: NOQUORUM 1 of 2; nothing was done";
         for (error, outage) in [
             (aborted, Some(Outage::Unavailable)),
             (UNDECIDED, Some(Outage::Unavailable)),
@@ -98,6 +116,9 @@ mod tests {
             (LOST, Some(Outage::LostBranch)),
             ("EXECABORT Transaction discarded because of previous errors.", None),
             ("UNKNOWN job 17", None),
+            ("TRYAGAIN no free slot", None),
+            ("LOADING the model", None),
+            ("MASTERDOWN the client's user has been deleted, or has not reached this node", None),
             ("TRYAGAIN a key was written or deleted during MIGRATE", None),
             ("MISCONF Errors writing to the log", None),
             ("READONLY You can't write against a read only replica.", None),

@@ -21,7 +21,7 @@ const TIMED_OUT: &str =
     "MASTERDOWN no leader could confirm that the keys are empty; nothing was done";
 
 impl Worker {
-    /// Returns what happens to a command instead of getting `error`, or `None` if it gets the error.
+    /// Returns what happens to a command in place of `error`, or `None` if it gets the error.
     #[cold]
     pub(super) fn withhold(
         &mut self,

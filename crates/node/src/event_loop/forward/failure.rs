@@ -14,7 +14,7 @@ use super::idle::resume_idle_pop;
 use super::{Expected, Incoming, ReplyKind, Split, Target, Upstream, naming};
 use crate::fan_out::ScatterGather;
 use crate::node::Node;
-use crate::session::{ForwardedRequest, Outage, Session, Silence, Suspended};
+use crate::session::{ForwardedRequest, Outage, Session, Silence, Suspended, is_user_refusal};
 use crate::table::Names;
 use crate::worker::{BEYOND_LOG, LOST};
 
@@ -118,6 +118,15 @@ impl LaneFailure {
         })
     }
 
+    /// Whether it is expected to pass without a change of the client or its user.
+    pub(super) fn is_outage(&self) -> bool {
+        match self {
+            LaneFailure::Fatal(_) => false,
+            LaneFailure::Rejected(error) => Outage::of(error) == Some(Outage::Unavailable),
+            _ => !is_user_refusal(self.reason()),
+        }
+    }
+
     fn is_refusal(&self) -> bool {
         matches!(self, LaneFailure::Refused(_) | LaneFailure::Rejected(_))
     }
@@ -167,6 +176,10 @@ impl Upstream {
             ReplyKind::Part => self.split.as_ref().map(|split| &split.forwarded),
             _ => None,
         }
+    }
+
+    fn owes_reads(&self) -> bool {
+        self.expected.iter().any(|it| matches!(it.kind, ReplyKind::Reads(_)))
     }
 
     fn has_blocking_pop(&self) -> bool {
@@ -316,8 +329,7 @@ impl Connection {
         upstream.progress_ms = now_ms;
         let is_resolved = matches!(failure, LaneFailure::Resolved { .. });
         // An invalidation may have overtaken a reply that was relayed a second time.
-        if is_resolved || upstream.expected.iter().any(|it| matches!(it.kind, ReplyKind::Reads(_)))
-        {
+        if is_resolved || upstream.owes_reads() {
             self.session.on_untracked_read(None);
         }
         if upstream.lanes[at].written == 0 || (is_resolved && upstream.blocked.is_none()) {
@@ -370,14 +382,9 @@ impl Connection {
         node: &Node,
         now_ms: u64,
     ) -> bool {
-        let may_pass = match failure {
-            LaneFailure::Fatal(_) => false,
-            LaneFailure::Rejected(error) => Outage::of(error) == Some(Outage::Unavailable),
-            _ => true,
-        };
         match failure {
             _ if self.closing => false,
-            _ if may_pass && self.session.waits_out_outages(node) => {
+            _ if failure.is_outage() && self.session.waits_out_outages(node) => {
                 self.session.back_off_indefinitely(node, target, now_ms);
                 true
             }

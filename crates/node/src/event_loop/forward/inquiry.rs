@@ -133,9 +133,11 @@ impl Upstream {
     ) -> Result<bool, LaneFailure> {
         let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
         let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        let answer = inquiry.read();
         let is_endless = client.session.waits_out_outages(node)
+            && answer.as_ref().err().is_none_or(LaneFailure::is_outage)
             && !(client.closing || client.peer_ended || self.cancelled().is_some());
-        match inquiry.read() {
+        match answer {
             Ok(Some(answer)) => {
                 self.replay(&inquiry, &answer, client, node);
                 return Ok(true);
