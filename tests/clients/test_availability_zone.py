@@ -46,7 +46,24 @@ def test_a_node_reports_its_zone_as_valkey_does(node, start_redis, zone):
         assert reported(server) == (zone or "", zone, zone or "")
         assert zones_by_port(server) == ({server.port: zone}, {server.port: zone})
         assert Client(server.port)("HELLO 3").startswith("%8 " if zone else "%7 ")
-    assert "can't set immutable config" in Client(server.port)("CONFIG SET availability-zone west")
+        server.ask("CONFIG", "SET", "availability-zone", "west")
+        assert reported(server) == ("west",) * 3
+        assert zones_by_port(server) == ({server.port: "west"}, {server.port: "west"})
+
+
+def test_the_parameter_falls_back_to_zone_and_never_changes_it(node, tmp_path):
+    config = tmp_path / "trefoil.conf"
+    config.write_text("zone rack\n")
+    leader = node(config=config)
+    assert reported(leader) == ("rack",) * 3
+    leader.ask("CONFIG", "REWRITE")
+    assert "availability-zone" not in config.read_text()
+    follower = node(join=f"127.0.0.1:{leader.peer_port}", zone="placed", availability_zone="told")
+    for server, zone in ((leader, "placed"), (follower, "told")):
+        until(lambda server=server, zone=zone: zones_by_port(server)[1].get(follower.port) == zone, zone)
+    assert pairs(raw(follower, "CONFIG", "GET", "zone")) == {"zone": "placed"}
+    follower.ask("CONFIG", "SET", "availability-zone", "")
+    assert reported(follower) == ("placed",) * 3
 
 
 def test_every_source_of_the_parameter_and_every_kind_of_node(node, proxy, tmp_path, monkeypatch):
@@ -70,7 +87,7 @@ def test_every_source_of_the_parameter_and_every_kind_of_node(node, proxy, tmp_p
             assert reported(server) == (zone,) * 3
     finally:
         witness.kill()
-    zones = {leader.port: "file", follower.port: "environment", replica.port: "far"}
+    zones = {leader.port: None, follower.port: "environment", replica.port: "far"}
     until(lambda: zones_by_port(follower) == (zones, zones), "the zones of all nodes")
 
 

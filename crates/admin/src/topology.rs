@@ -9,7 +9,6 @@ pub(crate) mod testing;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::PoisonError;
 
 use trefoil_clock::{Epoch, Lsn, NodeId, RegionId, ShardId};
 use trefoil_cluster::control::ControlView;
@@ -128,7 +127,7 @@ impl Topology {
 /// Builds the topology from the cluster state.
 fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -> Topology {
     let (shard, sharding) = (view.state.shards.get(&id), &view.state.sharding);
-    let rows = node.replica.replication.followers();
+    let (rows, own_zone) = (node.replica.replication.followers(), own_zone(node));
     let serves = |it: &&Member| {
         it.kind.has_data() && it.addresses.client_port != 0 && view.state.shard_of(it.node) == id
     };
@@ -150,10 +149,8 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
                 Preference::Allowed(_, priority) => priority,
                 Preference::Barred => 0,
             },
-            zone: match &member.location.zone {
-                zone if zone.is_empty() && is_own => own_zone(node),
-                zone => zone.clone(),
-            },
+            zone: if is_own && !own_zone.is_empty() { &own_zone } else { &member.location.zone }
+                .clone(),
         }
     };
     Topology {
@@ -216,10 +213,9 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
     Topology { own, slots, leader, epoch, is_granted, instances, voters: 1, failover_timeout_ms }
 }
 
-/// This node's zone, or an empty string.
+/// The zone that this node reports to clients, or an empty string.
 pub(crate) fn own_zone(node: &Node) -> String {
-    let zone =
-        node.replica.settings.replication.zone.read().unwrap_or_else(PoisonError::into_inner);
+    let zone = node.replica.settings.availability_zone();
     match &node.replica.regions {
         Some(regions) if zone.is_empty() => member_zone(regions, regions.map().own()),
         _ => String::from_utf8_lossy(&zone).into_owned(),

@@ -57,6 +57,10 @@ impl Parameter {
     /// The current value, as text.
     #[must_use]
     pub fn text(&self, settings: &Settings) -> Vec<u8> {
+        // Its value stays empty, so that CONFIG REWRITE does not save the fallback.
+        if self.name == "availability-zone" {
+            return settings.availability_zone();
+        }
         self.shape.show(&self.value(settings))
     }
 

@@ -361,10 +361,17 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Place::Text(|s| &s.replication.zone),
         "",
         "This node's failure domain within its region. Voters, shards and replicas are spread \
-         over zones, and clients can prefer the nodes of their own.",
+         over zones.",
     )
-    .also(&["availability-zone"])
     .at_start(),
+    parameter(
+        "availability-zone",
+        Shape::Text,
+        Place::Text(|s| &s.presentation.availability_zone),
+        "",
+        "The zone that this node reports to clients, so that they can read in their own. If \
+         empty, it reports `zone`. It has no effect on placement.",
+    ),
     parameter(
         "member-kind",
         Shape::Word(MEMBER_KINDS),

@@ -1,15 +1,27 @@
 //! Settings for the kind of server that a node presents itself as.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::{PoisonError, RwLock};
 
 use super::{FollowerWrites, Settings};
 
-/// `emulate-topology`, `load-balanced` and `outage-errors`.
+/// `emulate-topology`, `load-balanced`, `outage-errors` and `availability-zone`.
 #[derive(Default, Debug)]
 pub struct PresentationSettings {
     pub(crate) emulation: AtomicU8,
     pub(crate) is_load_balanced: AtomicBool,
     pub(crate) outage_errors: AtomicU8,
+    pub(crate) availability_zone: RwLock<Vec<u8>>,
+}
+
+impl Settings {
+    /// The zone that clients are told: `availability-zone`, or else `zone`.
+    #[must_use]
+    pub fn availability_zone(&self) -> Vec<u8> {
+        let read = |it: &RwLock<Vec<u8>>| it.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let given = read(&self.presentation.availability_zone);
+        if given.is_empty() { read(&self.replication.zone) } else { given }
+    }
 }
 
 impl PresentationSettings {

@@ -46,6 +46,7 @@ const PARAMETERS: &[&str] = &[
     "masterauth-file",
     "masteruser",
     "zone",
+    "availability-zone",
     "forward-timeout",
     "leader-wait",
     "outage-errors",

@@ -58,7 +58,8 @@ fn an_unreachable_follower_is_not_listed_as_a_replica() {
     view.silent_ms.insert(NodeId(2), 60_000);
     node.node.replica.control_plane.set_view(view.clone().into());
     let (one, two) = (long_id(NodeId(1)), long_id(NodeId(2)));
-    let slots = format!("*1 *3 :0 :16383 *4 $9 127.0.0.1 :7001 $40 {one} *0");
+    let zone = "*2 $17 availability-zone $1 a";
+    let slots = format!("*1 *3 :0 :16383 *4 $9 127.0.0.1 :7001 $40 {one} {zone}");
     let down = format!("CLUSTER COUNT-FAILURE-REPORTS {two}");
     node.check(&mut client, &[("CLUSTER SLOTS", &slots), (&down, ":1")]);
     let nodes = node.run(&mut client, "CLUSTER NODES");

@@ -197,6 +197,8 @@ impl Router<'_> {
 
 /// Whether the command is a CONFIG GET of only the zone, which is the proxy's own.
 fn asks_for_zone(Command { entry, args, .. }: Command<'_>) -> bool {
-    let is_zone = |name| trefoil_config::find(name).is_some_and(|it| it.name == "zone");
+    let is_zone = |name| {
+        trefoil_config::find(name).is_some_and(|it| matches!(it.name, "zone" | "availability-zone"))
+    };
     entry.full_name == "config|get" && args.iter().skip(2).all(is_zone)
 }
