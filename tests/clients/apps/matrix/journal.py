@@ -25,4 +25,4 @@ def serve(submit: Callable[[int], list[str]]) -> None:
         try:
             record("accepted", unit=unit, outcomes=submit(unit))
         except Exception as error:
-            record("failed", unit=unit, error=repr(error))
+            record("failed", unit=unit, error=f"{type(error).__name__}: {error}")
