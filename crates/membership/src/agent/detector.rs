@@ -109,12 +109,26 @@ impl Detector {
     ) {
         for (node, sighting) in book {
             let is_new = self.book.get(&node).is_none_or(|it| it.generation < sighting.generation);
-            if is_new && node != self.node && table.member_of(node).is_some() {
-                let records = [record(node, sighting.generation)];
-                self.gossip.introduce(now_ms, &records, &mut self.actions);
+            if !is_new || table.member_of(node).is_none() {
+                continue;
+            }
+            self.gossip.introduce(now_ms, &[record(node, sighting.generation)], &mut self.actions);
+            if node == self.node {
+                self.supersede(sighting.generation);
+            } else {
                 self.book.insert(node, sighting);
                 self.started.insert(node);
             }
+        }
+    }
+
+    /// An earlier process of this node had a higher generation, because its system clock was ahead.
+    /// The other nodes would ignore this one and its address for as long.
+    fn supersede(&mut self, earlier: u64) {
+        let Generation(current) = self.gossip.own().identity.generation;
+        if current > earlier {
+            self.book.entry(self.node).and_modify(|own| own.generation = current);
+            self.started.extend(self.book.keys().filter(|node| **node != self.node));
         }
     }
 

@@ -182,6 +182,25 @@ fn a_cluster_grows_shrinks_and_recovers() {
 }
 
 #[test]
+fn a_node_whose_clock_was_ahead_at_its_last_start_is_seen_again() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut world = World::new(1, 3);
+    world.has_faults = false;
+    world.settle(&[0, 1, 2]);
+    for generation in [DAY_MS, 2] {
+        world.hosts[2].is_cut_off = true;
+        let is_down = |view: View| view.liveness.get(&NodeId(2)) == Some(&Liveness::Down);
+        world.run_until(|world| (0..2).all(|at| world.view(at).is_some_and(is_down)));
+        let Host { candidate, file, agent, is_cut_off } = &mut world.hosts[2];
+        let stored = Stored::decode(file.as_ref().expect("it has joined")).expect("a valid file");
+        let endpoints = candidate.endpoints.clone();
+        *agent = Some(Agent::new(world.now_ms, NodeId(2), endpoints, generation, stored));
+        *is_cut_off = false;
+        world.settle(&[0, 1, 2]);
+    }
+}
+
+#[test]
 fn an_outdated_node_only_learns_of_its_removal() {
     let [own, removed, other] = [0, 1, 2].map(|at| candidate(at, &format!("n{at}")));
     let mut table = Table::found(ClusterId(1), Mode::Leaderless, None, &own).expect("a valid name");
