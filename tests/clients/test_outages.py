@@ -150,6 +150,30 @@ def test_idle_consumers_outlast_a_leaderless_primary(tmp_path, stack, fault):
     assert entry.info("stats")["pops_resumed"] == len(WAITS) - 1
 
 
+def test_a_pop_that_could_take_another_element_than_on_its_lost_primary_is_closed(tmp_path, stack):
+    world = stack.enter_context(deploy("leaderless", tmp_path))
+    until(lambda: world.origin.ask("SETNX", "elect", 1))
+    primary = primary_of(world.nodes)
+    entry, other = (server for server in world.nodes if server is not primary)
+    other.ask("RPUSH", "taken", "old", "older")
+    in_doubt, mover = connect(stack, entry), connect(stack, entry)
+    send(in_doubt, "BLPOP urgent normal 0")
+    send(mover, "BLMOVE one taken LEFT LEFT 0")
+    until(lambda: blocked(primary) == 2, "blocked consumers")
+    await_marks(stack, entry)
+
+    primary.freeze()
+    # The pops can reach the next primary only after these writes.
+    with entry.frozen():
+        producer = connect(stack, other)
+        send(producer, "CONSISTENCY R 1 W 1", "RPUSH normal a", "RPUSH urgent b", "RPUSH one job")
+        assert [producer.reply() for _ in range(4)] == [b"+OK\r\n"] + [b":1\r\n"] * 3
+    assert b"job" in mover.reply()
+    with pytest.raises(Closed):
+        in_doubt.reply()
+    assert other.ask("EXISTS", "urgent", "normal") == 2
+
+
 def test_consumers_outlast_the_loss_of_a_quorum(tmp_path, stack):
     world = stack.enter_context(deploy("leaderless", tmp_path, ack_timeout=500))
     until(lambda: world.origin.ask("SETNX", "elect", 1))

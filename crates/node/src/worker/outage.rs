@@ -2,8 +2,9 @@
 //! a pop that was blocked on a lost primary. [`crate::session::Outage`] decides who waits.
 
 use trefoil_clock::Lsn;
-use trefoil_commands::RouteClass;
+use trefoil_commands::{Access, RouteClass, key_accesses};
 use trefoil_replication::single_leader::Consistency;
+use trefoil_store::Kind;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::dispatch::Command;
@@ -97,29 +98,48 @@ impl Worker {
         }
     }
 
-    /// Lets a pop that was blocked on a lost primary run here only if that primary has not changed
-    /// its keys. This node's term began with all writes that earlier primaries had confirmed.
+    /// Lets a pop that was blocked on a lost primary run here only if that cannot lose an element.
+    /// This node's term began with all writes that earlier primaries had confirmed.
     pub(super) fn settle_doubt(
         &mut self,
         session: &mut Session,
-        Command { entry, args }: Command<'_>,
+        command @ Command { entry, args }: Command<'_>,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
         let mark = session.blocking_call()?.doubt?;
-        let is_idle = self.replica.regions.as_ref().is_some_and(|regions| {
+        let Some(elements) = self.count_poppable(session.db, command) else {
+            return Some(Flow::Retry);
+        };
+        let may_run = self.replica.regions.as_ref().is_some_and(|regions| {
             let keys = entry.key_indexes(args).map(|at| args.get(at));
             if mark.member == regions.map().own() {
                 // Only a relay has failed. Its stream may seem alive, with the first attempt on it.
                 return self.node.waiters.marked.end(mark.pop, &*self.node.post);
             }
+            // The old primary may have taken an element without any other replica knowing. Of
+            // several elements, this run could take another, and nobody would get the first.
             session.term().is_some()
+                && elements <= 1
                 && regions.queue_changes.are_unchanged(&self.replica, mark.member, mark.until, keys)
         });
-        if is_idle {
+        if may_run {
             session.blocking_call()?.doubt = None;
             return None;
         }
         Some(self.refuse_or_abort(session, entry, MAY_HAVE_POPPED, out))
+    }
+
+    /// The elements of the lists and sorted sets that a command pops from. A stream keeps the
+    /// entries that it delivers. Returns `None` while the worker may not read keys.
+    fn count_poppable(&mut self, db: u8, Command { entry, args }: Command<'_>) -> Option<u64> {
+        let mut reader = self.executor.reader()?;
+        let sources = key_accesses(&entry.spec, args).filter(|(_, it)| *it == Access::ReadDelete);
+        let lens = sources.filter_map(|(at, _)| {
+            let key = reader.keyspace().key(args.get(at));
+            let value = reader.key(db, &key).peek_collection(&key)?;
+            matches!(value.kind(), Kind::List | Kind::SortedSet).then(|| value.len())
+        });
+        Some(lens.sum())
     }
 
     fn close_instead(&self, session: &Session, error: &str) -> Flow {

@@ -1,7 +1,7 @@
 //! Blocking commands: a job is delivered at most once, and is otherwise still in its queue.
 //!
 //! A pop whose outcome is unknown accounts for at most one job. BLMOVE never loses one.
-//! Each attempt that a pop has left on a lost leaderless primary counts as such a pop.
+//! An attempt that a pop has left on a lost leaderless primary may move a job again, but lose none.
 
 use super::{Action, End, OperationId, Queue, count};
 use crate::invariants::Checker;
@@ -11,8 +11,8 @@ impl Checker {
     pub(super) fn check_jobs(&mut self, queue: Queue, waiting: &[usize], moved: &[usize]) {
         let (mut certain, mut delivered, mut unknown_pops) = (Vec::new(), Vec::new(), 0);
         for pop in self.operations.all.iter().filter(|it| it.action == Action::Pop(queue)) {
-            unknown_pops +=
-                usize::from(pop.end == End::Unknown || pop.may_be_lost) + pop.resumptions;
+            unknown_pops += usize::from(pop.end == End::Unknown || pop.may_be_lost);
+            unknown_pops += if queue == Queue::Moved { pop.resumptions } else { 0 };
             if let End::Delivered(job) = pop.end {
                 delivered.push(job);
                 certain.extend(pop.is_certain().then_some(job));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resumed_pop_accounts_for_one_job_and_delivers_none_twice() {
+    fn a_resumed_pop_loses_no_job_and_delivers_none_twice() {
         let passes = |pushes: usize, waiting: &[usize]| {
             let mut operations = vec![(Action::Push(Queue::Popped), End::Done); pushes];
             operations.push((Action::Pop(Queue::Popped), End::Delivered(0)));
@@ -107,8 +107,8 @@ mod tests {
             checker.check_jobs(Queue::Popped, waiting, &[]);
             checker.violation().is_none()
         };
-        assert!(passes(2, &[]));
-        assert!(!passes(3, &[]));
+        assert!(passes(2, &[1]));
+        assert!(!passes(2, &[]));
         assert!(!passes(1, &[0]));
     }
 
