@@ -1,5 +1,5 @@
 //! Keyspace notifications, published on the channels `__keyspace@db__:key` and
-//! `__keyevent@db__:event` (ADR 65).
+//! `__keyevent@db__:event` (ADR 64).
 //!
 //! Events are derived from the effects that a command logged, so no command can omit them. A node
 //! raises those of its own commands and of the records that it merges. It publishes the ones that

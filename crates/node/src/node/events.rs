@@ -1,4 +1,4 @@
-//! Decides which nodes send this one the keyspace events that it does not raise itself (ADR 65).
+//! Decides which nodes send this one the keyspace events that it does not raise itself (ADR 64).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

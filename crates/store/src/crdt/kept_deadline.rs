@@ -1,4 +1,4 @@
-//! Lets a write that survives a concurrent delete keep the deadline that its writer saw (ADR 64).
+//! Lets a write that survives a concurrent delete keep the deadline that its writer saw (ADR 63).
 //!
 //! A delete removes the deadline with everything else that it observed. A write to part of a key
 //! therefore carries the key's deadline as a *kept deadline*, which is removed only by a record
