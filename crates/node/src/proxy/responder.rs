@@ -33,7 +33,8 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// `sections` writes the INFO sections of a node's figures. `wake` must end the carrier's [`Action::Sleep`].
+    /// `sections` writes the INFO sections of a node's figures. `wake` must end the carrier's
+    /// [`Action::Sleep`].
     #[must_use]
     pub fn new(
         node: &Arc<Node>,

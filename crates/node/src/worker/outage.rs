@@ -116,11 +116,12 @@ impl Worker {
                 // Only a relay has failed. Its stream may seem alive, with the first attempt on it.
                 return self.node.waiters.marked.end(mark.pop, &*self.node.post);
             }
+            let generation = self.replica.replication.role_generation();
             // The old primary may have taken an element without any other replica knowing. Of
             // several elements, this run could take another, and nobody would get the first.
             session.term().is_some()
                 && elements <= 1
-                && regions.queue_changes.are_unchanged(&self.replica, mark.member, mark.until, keys)
+                && regions.queue_changes.are_unchanged(generation, mark.member, mark.until, keys)
         });
         if may_run {
             session.blocking_call()?.doubt = None;

@@ -22,8 +22,9 @@ impl Regions {
         majorities.contains(&quorums.reads) && majorities.contains(&quorums.writes) && !is_sloppy
     }
 
-    /// Whether `ordered-writes all` applies to commands with these quorums. The default quorums must
-    /// be majorities too, because only then do followers and proxies let this node forward any write.
+    /// Whether `ordered-writes all` applies to commands with these quorums. The default quorums
+    /// must be majorities too, because only then do followers and proxies let this node forward any
+    /// write.
     #[must_use]
     pub fn orders_all_writes(&self, replica: &Replica, quorums: impl FnOnce() -> Quorums) -> bool {
         replica.settings.replication.orders_all_writes()

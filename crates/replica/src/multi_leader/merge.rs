@@ -46,7 +46,7 @@ impl Merger {
         wall_ms: u64,
     ) -> Result<Delivery, DecodeError> {
         self.writer.now_ms = wall_ms;
-        regions.queue_changes.begin(replica);
+        regions.queue_changes.begin(replica.replication.role_generation(), &replica.keyspace);
         let (before, mut ahead) = (records.len(), records.len());
         for _ in 0..SLICE_RECORDS {
             if records.len() == ahead {
@@ -128,7 +128,9 @@ impl Merger {
                 self.has_ownership_changed |=
                     self.rebalancer.peers.on_transfer(&clock, &keyspace.clock());
                 hold(keyspace, &mut self.writer, &clock);
-                regions.queue_changes.forget(replica);
+                regions
+                    .queue_changes
+                    .forget(replica.replication.role_generation(), &replica.keyspace);
                 link.on_transfer_end();
                 self.rebalancer.on_transfer_end(peer);
                 self.counts.states += 1;

@@ -8,11 +8,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Mutex;
 
 use trefoil_clock::{Hlc, RegionId, VersionVector};
-use trefoil_store::Kind;
 use trefoil_store::record::Effect;
 use trefoil_store::txn::Foreign;
+use trefoil_store::{Keyspace, Kind};
 
-use crate::replica::Replica;
 use crate::sync::lock;
 
 /// The table takes 256 KiB once it is used.
@@ -33,18 +32,17 @@ struct State {
 
 impl QueueChanges {
     /// Must precede the merges of a role generation.
-    pub(crate) fn begin(&self, replica: &Replica) {
-        let current = Some(replica.replication.role_generation());
-        if lock(&self.0).role_generation != current {
-            self.forget(replica);
+    pub(crate) fn begin(&self, role_generation: u64, keyspace: &Keyspace) {
+        if lock(&self.0).role_generation != Some(role_generation) {
+            self.forget(role_generation, keyspace);
         }
     }
 
     /// Treats all records that the node has by now as unknown.
-    pub(crate) fn forget(&self, replica: &Replica) {
-        let (current, clock) = (replica.replication.role_generation(), replica.keyspace.clock());
+    pub(crate) fn forget(&self, role_generation: u64, keyspace: &Keyspace) {
+        let clock = keyspace.clock();
         let mut state = lock(&self.0);
-        (state.role_generation, state.unknown) = (Some(current), clock);
+        (state.role_generation, state.unknown) = (Some(role_generation), clock);
     }
 
     /// Notes a record that is about to be merged.
@@ -65,12 +63,11 @@ impl QueueChanges {
     /// Whether this node has no record in which `member` changed one of `keys` after `since`.
     pub fn are_unchanged<'k>(
         &self,
-        replica: &Replica,
+        role_generation: u64,
         member: RegionId,
         since: Hlc,
         mut keys: impl Iterator<Item = &'k [u8]>,
     ) -> bool {
-        let role_generation = replica.replication.role_generation();
         let state = lock(&self.0);
         let mut unknown = state.unknown.ends().filter(|end| end.origin.region() == member);
         state.role_generation == Some(role_generation)
