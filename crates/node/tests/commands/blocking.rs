@@ -201,9 +201,8 @@ fn a_blocked_client_moves_to_the_next_leader_after_a_role_change() {
     let mut client = node.client();
     wait(&mut node, &mut client, "BLPOP q 0");
     node.node.replica.replication.set_role(Role::Following);
-    let answer = node.run(&mut client, "BLPOP q 0");
-    assert!(answer.starts_with("-MASTERDOWN "), "no leader is known: {answer}");
-    assert!(client.session.waiting.is_none());
+    // No leader is known, so it waits for one, and no longer for the key.
+    wait(&mut node, &mut client, "BLPOP q 0");
     node.node.replica.replication.set_role(Role::Leading);
     let mut pusher = node.client();
     node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
