@@ -120,6 +120,16 @@ impl SlotOperator {
         None
     }
 
+    /// The alert of a lost slot lasts until the slot is dropped, so healing has to include that.
+    pub(super) fn on_alert(&mut self, cluster: &mut Cluster) {
+        for slot in known_slots(cluster) {
+            if self.awaited.is_none() {
+                let stream = Stream::read(&cluster.world, &self.streams[&slot.name]);
+                self.replace_if_stopped(cluster, &slot, error_of(cluster, &slot), stream.as_ref());
+            }
+        }
+    }
+
     /// Drops a slot that cannot continue, as the manual says. The next tick creates another.
     fn replace_if_stopped(
         &mut self,
