@@ -153,7 +153,7 @@ def journal_of(*lines):
         (["lost 1", "lost 2"], set()),
         (["repeated 1", "repeated 2"], set()),
     ],
-    ids=str,
+    ids=lambda value: ", ".join(sorted(map(str, value))) or "none",
 )
 def test_the_checker_excuses_only_work_in_flight(lines, passing):
     journal, disturbed = journal_of(*lines), range(1, 3)
