@@ -68,7 +68,9 @@ impl Staleness {
             let hold = hold.max(usize::from(writes));
             // The probability that every replica in the read quorum lacks the write.
             let lack = |drawn: usize| replicas.saturating_sub(hold + drawn) as f64;
-            (0..usize::from(reads)).map(|at| lack(at) / (replicas - at) as f64).product::<f64>()
+            // The sample may be from a time when the cluster was smaller than this quorum.
+            let asked = usize::from(reads).min(replicas);
+            (0..asked).map(|at| lack(at) / (replicas - at) as f64).product::<f64>()
         };
         let missed: f64 = self.delays_ms.iter().map(miss).sum();
         (!self.delays_ms.is_empty())
@@ -99,6 +101,7 @@ mod tests {
         assert_eq!(missed(2, 1, 0), Some(333_333), "two of three replicas lack it");
         assert_eq!([missed(1, 2, 0), missed(1, 2, 15)], [Some(333_333), Some(0)]);
         assert_eq!([missed(2, 2, 0), missed(1, 3, 0)], [Some(0); 2], "they always meet");
+        assert_eq!(missed(5, 1, 0), Some(0), "the cluster has grown since");
     }
 
     #[test]
