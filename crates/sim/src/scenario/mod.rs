@@ -340,11 +340,10 @@ impl Run {
             .or_else(|| self.unfinished_change())
             .or_else(|| self.cluster.proxy_complaint())
             .or(unserved.map(|client| format!("c{client} cannot write")));
-        let missing = missing.or_else(|| {
-            let alert = self.cluster.lasting_alert()?;
-            self.slots.iter_mut().for_each(|slots| slots.on_alert(&mut self.cluster));
-            Some(alert)
-        });
+        let missing = missing.or_else(|| self.cluster.lasting_alert());
+        if let Some(slots) = self.slots.as_mut().filter(|_| missing.is_some()) {
+            slots.drop_stopped(&mut self.cluster);
+        }
         let missing = missing.or_else(|| self.unrepaired_file());
         if missing.is_none() && !self.advance_final_damage() && !self.fail_once_more() {
             self.healed_at = Some(self.cluster.world.now);

@@ -120,8 +120,8 @@ impl SlotOperator {
         None
     }
 
-    /// The alert of a lost slot lasts until the slot is dropped, so healing has to include that.
-    pub(super) fn on_alert(&mut self, cluster: &mut Cluster) {
+    /// A lost slot keeps its alert, and a leaving shard, until it is dropped.
+    pub(super) fn drop_stopped(&mut self, cluster: &mut Cluster) {
         for slot in known_slots(cluster) {
             if self.awaited.is_none() {
                 let stream = Stream::read(&cluster.world, &self.streams[&slot.name]);
