@@ -100,10 +100,12 @@ impl Regions {
             || replica.vitals.drain().is_some()
             || self.is_blocked_by_doubt(replica)
             || replica.log.health() != LogHealth::Writing;
+        let sends_barriers = replica.quorums().reads > 1;
+        let mut core = self.quorum_core();
+        let has_backlog = sends_barriers && core.poll_backlog(input.steady_ms);
         // This must not wait for the cluster's level, which cannot rise while a member's disk
         // hangs.
-        let is_stalled = is_stalled && link_level >= FeatureLevel::V0_3;
-        let mut core = self.quorum_core();
+        let is_stalled = (is_stalled || has_backlog) && link_level >= FeatureLevel::V0_3;
         core.primaries.set_condition(replica.feature_level.allows(FeatureLevel::V0_3), is_stalled);
         Round::begin(&mut core, hedges, input)
     }

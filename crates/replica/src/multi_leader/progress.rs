@@ -43,6 +43,9 @@ impl Regions {
         *expiry_gate = ExpiryGate::default();
         self.quorum_core().begin_epoch(wall_ms);
         drop(expiry_gate);
+        if report.clock.ends().any(|end| end.origin.region() != map.own()) {
+            self.quorum_core().on_absence();
+        }
         let joins = replica.settings.replication.region_joins.load(Relaxed)
             && report.clock.ends().all(|end| end.origin.region() == map.own());
         if map.copies().is_none() && (joins || map.participation() == Participation::Joining) {

@@ -7,6 +7,7 @@
 //! a lock. With `n` set, [`Placement`] assigns shards to nodes and the [`Rebalancer`] moves them.
 //! Conditional commands need one winner, so [`Primaries`] elects a replica per shard to run them.
 
+mod backlog;
 mod doubt;
 mod expiry;
 mod hedging;

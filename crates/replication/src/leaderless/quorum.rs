@@ -19,6 +19,7 @@ use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
 use trefoil_wire::peer::RecordBatch;
 
+use super::backlog::BacklogProbe;
 use super::doubt::CatchUp;
 use super::level::{Quorums, bit, numbers};
 use super::read_lease::LeaseRequests;
@@ -87,7 +88,7 @@ pub struct Header {
     pub leases: Shards,
     /// The digest of the primaries' claims that the sender knows.
     pub claims: u64,
-    /// The sender cannot run writes.
+    /// The sender cannot run writes promptly.
     pub is_stalled: bool,
     /// The shards in which the sender may have lost acknowledged records.
     pub doubts: Shards,
@@ -136,6 +137,7 @@ pub struct Quorum {
     /// Barriers go to all peers, because a shard import is waiting for one.
     pub broadcasts_barriers: bool,
     catch_up: CatchUp,
+    pub(super) backlog: BacklogProbe,
     staleness: Staleness,
     /// The elections for conditional commands.
     pub primaries: Primaries,
@@ -190,6 +192,7 @@ impl Quorum {
             has_received: false,
             broadcasts_barriers: false,
             catch_up: CatchUp::default(),
+            backlog: BacklogProbe::default(),
             staleness: Staleness::default(),
             primaries: Primaries::default(),
         };
@@ -307,9 +310,22 @@ impl Quorum {
     /// The peer became reachable or unreachable.
     pub fn set_up(&mut self, id: RegionId, is_up: bool) {
         let Some(marks) = self.peer(id) else { return };
-        marks.is_up.store(is_up, Relaxed);
+        let was_up = marks.is_up.swap(is_up, Relaxed);
         marks.is_new.fetch_and(!is_up, Relaxed);
         self.recount();
+        if was_up && !self.peers().any(|peer| peer.is_up()) {
+            self.on_absence();
+        }
+    }
+
+    /// This replica may have missed many records, because it was down or cut off.
+    pub fn on_absence(&mut self) {
+        self.backlog.start();
+    }
+
+    /// Whether commands could still wait long for the records that this replica has missed.
+    pub fn poll_backlog(&mut self, steady_ms: u64) -> bool {
+        self.backlog.poll(&self.marks, steady_ms)
     }
 
     /// The inbound connection ended. The peer stays reachable unless reconnecting fails.

@@ -112,6 +112,7 @@ impl Round {
             broadcasts_barrier: hedges_barrier
                 || quorum.broadcasts_barriers
                 || quorum.is_catching_up()
+                || quorum.backlog.is_probing()
                 || quorum.primaries.is_electing(),
             wants_leases,
             awaited,

@@ -205,3 +205,24 @@ fn a_pop_whose_reply_was_lost_with_its_primary_is_not_repeated() {
     assert_eq!(script.call(other, "LLEN {race}jobs"), "Integer(1)");
     assert!(script.has_logged(entry, "may or may not have taken an element"));
 }
+
+#[test]
+fn a_primary_that_returns_with_a_backlog_leaves_its_shards_to_the_others() {
+    let (mut script, [old, a, b]) = Script::with_leased_primary(None);
+    script.kill(old);
+    script.run(300);
+    for at in 0..3_000 {
+        script.call([a, b][at % 2], "INCR backlog");
+    }
+    script.start(old);
+    let is_reported = |script: &Script| {
+        let [old, a] = [old, a].map(|host| script.cluster.world.machines[host].node());
+        let regions = old.zip(a).map(|(old, a)| [old, a].map(|it| it.replica.regions.as_ref()));
+        matches!(regions, Some([Some(old), Some(a)]) if a.quorum.is_stalled(old.map().own()))
+    };
+    script.wait(5_000, is_reported);
+    assert_eq!(script.call(a, "SET lock 1 NX"), "OK");
+    assert!(script.call(old, "INFO replication").contains("primary_shards:0"));
+    script.wait(60_000, |it| !is_reported(it));
+    assert_eq!(script.call(old, "GET backlog"), "3000");
+}
