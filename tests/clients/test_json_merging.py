@@ -155,4 +155,4 @@ def test_merged_edits_raise_events(world):
     with listening(eu, "d") as listener:
         run(us, edits)
         events = [event for key, event in events_until_marker(listener, us.one()) if key == "j"]
-    assert events == ["json.set", "json.del", "json.numincrby", "json.strappend"]
+    assert events == ["json.arrappend", "json.del", "json.numincrby", "json.strappend"]
