@@ -91,7 +91,7 @@ def data_commands(client):
 
 
 def test_every_data_command_waits_for_the_read_quorum(node):
-    world = Replicas(node, 2, {"r": 2, "w": 1, "ack_timeout": 1})
+    world = Replicas(node, 2, {"r": 2, "w": 1, "ack_timeout": 1, "outage_errors": "yes"})
     client = world.clients()[0]
     calls = [*data_commands(client), ["CONFLICT", "SIBLINGS", "k"], ["EVAL", "return 1", 0], ["FCALL", "f", 0]]
     assert len(calls) > 200
