@@ -66,6 +66,9 @@ enum Operation {
     Load,
     Acknowledge,
     Read(BatchRead),
+    /// Loads the checkpoint after a read has failed with this final error. Another replica may have
+    /// moved it while this one was cut off, and released the log before it.
+    Reload(String),
     /// Writes this checkpoint, with the entries that it covers.
     Store(Checkpoint),
     /// Waits until this time.
@@ -172,10 +175,26 @@ impl Pipeline {
                 self.needs_ack = false;
                 Ok(Some(self.read(host.now())))
             }),
-            Operation::Read(read) => read
-                .poll(&self.node, host, &mut self.cursor, || false)
-                .map_err(|error| error.to_string())?
-                .and_then(|batch| self.on_events(host, batch.events)),
+            Operation::Read(read) => {
+                match read.poll(&self.node, host, &mut self.cursor, || false) {
+                    Ok(poll) => poll.and_then(|batch| self.on_events(host, batch.events)),
+                    Err(error) if error.is_transient() || !uses_quorums(&self.node) => {
+                        Err(error.to_string())
+                    }
+                    Err(error) => {
+                        self.client.send_load()?;
+                        Ok(Poll::Ready(Some(Operation::Reload(error.to_string()))))
+                    }
+                }
+            }
+            Operation::Reload(error) => {
+                self.client.poll_append(host)?.and_then(|reply| match reply {
+                    Appended::Differs(stored) if self.is_other_checkpoint(&stored) => {
+                        self.adopt(&stored).map(|()| None)
+                    }
+                    _ => Err(std::mem::take(error)),
+                })
+            }
             Operation::Store(new) => {
                 self.client.poll_append(host)?.and_then(|it| self.on_stored(host.now(), new, it))
             }
@@ -184,6 +203,10 @@ impl Pipeline {
             }
             Operation::Pause(_) => Ok(Poll::Ready(None)),
         }
+    }
+
+    fn is_other_checkpoint(&self, bytes: &[u8]) -> bool {
+        Checkpoint::decode(bytes).is_some_and(|it| self.version.as_deref() != Some(&it.version[..]))
     }
 
     /// Gives the logs the current permissions of the slot's user.

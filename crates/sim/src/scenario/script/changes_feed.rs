@@ -1,8 +1,11 @@
 //! The changes feed on a witness, on a slow node, and when the source of a migration loses the end
 //! of its log.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
+use trefoil_node::changes::is_responsible;
 use trefoil_replica::changes::Query;
 use trefoil_replica::changes::feed::{self, Start};
 use trefoil_replica::slots::stored_holdings;
@@ -26,7 +29,7 @@ fn lose_the_log_of_a_source(is_over: impl Fn(&Script) -> bool) -> u64 {
     assert_eq!(consumer.catch_up(&mut script.cluster), None);
 
     let source = script.cluster.leader_of(ShardId(1)).expect("the cluster has formed");
-    let until = script.cluster.world.now + 20 * SECOND;
+    let until = script.cluster.world.now + 30 * SECOND;
     strand_until(&mut script.cluster, source, until);
     let is_moved = |key: &String| !key.contains("log") && slot_of(key.as_bytes()) >= 8_192;
     let write = |key| script.send(source, &format!("SET {key} unread"));
@@ -168,4 +171,36 @@ fn a_node_that_is_out_of_time_sends_every_change_in_short_batches() {
             assert_eq!(batch_sizes(start, true), [1, 1, 1]);
         }
     });
+}
+
+#[test]
+fn an_appender_that_was_cut_off_continues_where_its_substitute_stopped() {
+    // With more nodes than copies, the cursor is in several logs, and the first appender returns.
+    let mut script = Script::with_members(Topology::Leaderless, 4);
+    for node in script.cluster.world.machines.iter().filter_map(|machine| machine.node()) {
+        node.replica.settings.replication.max_retained_log.store(2_048, Relaxed);
+    }
+    assert!(script.call(0, "CHANGES SLOT CREATE s INTO out").starts_with("c1."));
+    script.run(2_000);
+    let appends = |host: &Host| {
+        let node = script.cluster.world.machines[*host].node().expect("it runs");
+        node.replica.change_slots().iter().any(|slot| is_responsible(node, slot))
+    };
+    let first = (0..4).find(appends).expect("one node appends");
+    let other = (first + 1) % 4;
+    script.isolate(first, 30_000);
+    let healed_at = script.cluster.world.now + 30 * SECOND;
+    script.run(3_000);
+    for round in 0..7 {
+        for at in 0..100 {
+            assert_eq!(script.call(other, &format!("SET key{at} {round:01000}")), "OK");
+        }
+        script.run(2_500);
+        (0..4).for_each(|host| drop(script.call(host, "BGSAVE")));
+    }
+    script.wait(20_000, |it| it.cluster.world.now > healed_at + 5 * SECOND);
+    assert_eq!(script.call(other, "XTRIM out MAXLEN 0").get(..7), Some("Integer"));
+    assert_eq!(script.call(other, "SET last 1"), "OK");
+    script.run(3_000);
+    assert_eq!(script.call(other, "XLEN out"), "Integer(1)", "{:#?}", script.logged);
 }
