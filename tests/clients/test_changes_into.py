@@ -300,7 +300,8 @@ def test_eviction_spares_the_stream_and_ends(node, limit):
     for at in range(100):
         client.set(f"k:{at}", at)
     if limit:
-        caught_up(client)
+        # Appending the large value evicts many keys, whose events can push a marker out of the stream.
+        until(lambda: client.set("k:last", 0) and "k:last" in (it["key"] for it in entries(client)), "the last entry")
         assert client.info("stats")["evicted_keys"] > 0
         assert client.dbsize() > 15_000
 
