@@ -25,7 +25,7 @@ const NO_SCRIPT: CommandError =
 const LIBRARY_WAIT_MS: u64 = 1_000;
 
 impl Worker {
-    /// Prepares a command that returned [`Flow::Forward`]. Returns its replacement, if it has one.
+    /// Prepares a command that returned `Flow::Forward`. Returns its replacement, if it has one.
     pub fn attach_scripts(&mut self, session: &mut Session, args: Args<'_>) -> Option<OwnedArgs> {
         let is_relay = session.is_peer() && may_attach(session);
         let forwarded = session.freshness.as_mut()?.forwarded.as_mut()?;
