@@ -1,0 +1,65 @@
+"""Members of both releases converge after races with deadlines and pops, and an older proxy still gets events."""
+
+import contextlib
+import itertools
+
+import pytest
+from clusters import node, until  # noqa: F401
+from releases import new, old, old_level  # noqa: F401
+from test_feature_level import NEW, level
+from test_kept_deadlines import DEADLINE_MS, merged, run
+from test_mixed_founding import start  # noqa: F401
+from test_proxy import Proxy, addresses
+from test_regions import NAMES, Regions
+from upgrades import using
+
+
+def race(world, name, remover, writer):
+    """Partitions the members, races a delete against an increment and pops one job twice. Returns the counter's key."""
+    counter, queue = f"{name}:counter", f"{name}:queue"
+    run(world.nodes[0], [(f"SET {{}} 5 PXAT {DEADLINE_MS}", counter), ("RPUSH {} a b", queue)])
+    world.agree()
+    world.sever(remover)
+    assert run(world.nodes[remover], [("DEL {}", counter), ("LPOP {}", queue)]) == [1, b"a"]
+    assert run(world.nodes[writer], [("INCR {}", counter), ("LPOP {}", queue)]) == [6, b"a"]
+    return counter
+
+
+@pytest.mark.parametrize("quorums", [{}, {"r": 1, "w": 1}], ids=["regions", "leaderless"])
+def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  # noqa: F811
+    def start_member(**options):
+        with using(old) if options["region"] == NAMES[-1] else contextlib.nullcontext():
+            return node(**options)
+
+    with contextlib.closing(Regions(start_member, quorums, static=True)) as world:
+        until(lambda: all(level(one) == old_level() for one in world.nodes[:-1]), "the older level")
+        for remover, writer in itertools.permutations([0, 2]):
+            counter = race(world, f"mixed{remover}", remover, writer)
+            assert merged(world)[counter][0] == b"1"
+
+        # Both writes precede the new level, and are merged while it rises.
+        counter = race(world, "upgrading", 2, 0)
+        assert world.nodes[2].terminate() == 0
+        world.nodes[2].restart()
+        assert merged(world)[counter][0] == b"1"
+
+        until(lambda: all(level(one) == NEW for one in world.nodes), "the new level")
+        counter = race(world, "upgraded", 0, 2)
+        assert merged(world)[counter] == (b"1", DEADLINE_MS)
+        world.settle()
+        merged(world)
+
+
+def test_events_and_info_pass_between_a_proxy_and_a_node_of_different_releases(start, old, new):  # noqa: F811
+    # Proxies need level 3.
+    pairs = [(old, new), (new, old)] if old_level() >= 3 else [(new, new)]
+    for of_node, of_proxy in pairs:
+        server = start(of_node, notify_keyspace_events="KA")
+        proxy = start(of_proxy, Proxy, cluster=addresses([server]), leader_wait=30_000)
+        with proxy.one().pubsub() as listener:
+            listener.subscribe("__keyspace@0__:k")
+            assert listener.get_message(timeout=30)["type"] == "subscribe"
+            for words in (["INCR", "k"], ["DEL", "k"]):
+                assert proxy.ask(*words) == 1
+            assert [listener.get_message(timeout=30)["data"] for _ in range(2)] == [b"incrby", b"del"]
+        assert proxy.info("everything")["role"] == "master"
