@@ -170,6 +170,13 @@ def test_a_promoted_follower_reports_the_writes_that_it_lacks(node, topology):  
         assert cut_off(f"SESSION RESUME {kept}", get) == "+OK|$3 old"
 
 
+def test_a_follower_without_a_slot_map_does_not_take_a_token_for_another_shards(node):  # noqa: F811
+    group = managed(node)
+    token = forge(write_old_value(group), version="t3", region_or_shard=1)
+    with group.connect(group.follower, "CONFIG SET session-wait 0") as client:
+        assert client(f"SESSION RESUME {token}").startswith("-TRYAGAIN")
+
+
 def test_a_session_stays_lost_on_the_followers_of_the_new_leader(node):  # noqa: F811
     old, new = replicaof(node)[:2]
     follower = node(replicaof=f"127.0.0.1 {old.port}")

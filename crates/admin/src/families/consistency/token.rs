@@ -195,6 +195,10 @@ fn resume_from(
         };
     }
     if token.shard != node.replica.sharding.shard() {
+        if !node.replica.sharding.is_enabled() && !replication.is_leading() {
+            // A node that is starting has no slot map yet, and may belong to the token's shard.
+            return wait(worker, session, timeout_ms).ok_or(BEHIND);
+        }
         // The position is in another shard's log.
         worker.router().refresh_follower();
         session.restart(&node, worker.follower());
