@@ -5,7 +5,7 @@
 //! that has observed it. A value is *timed* once such a write has made or observed it.
 //!
 //! The latest kept deadline applies if [`Place::Deadline`] is empty and all values are timed. It
-//! thus loses to any EXPIRE or PERSIST, and never applies to a key that was written anew without a
+//! thus loses to any EXPIRE or PERSIST, and never applies to a key that was recreated without a
 //! deadline.
 //!
 //! Invariants:
