@@ -19,7 +19,7 @@ use trefoil_replication::leaderless::PrimaryRoute;
 
 use super::conditional::{Need, Ordered, may_claim_token};
 use super::replicas::{AWAY, shards_of, shards_of_queue, split};
-use super::slots::request_policy;
+use super::slots::splits_by_key;
 use super::{Command, Kind, LOCAL, Route, Scope};
 use crate::mail::Mail;
 use crate::node::Node;
@@ -310,11 +310,9 @@ fn has_one_primary(regions: &Regions, shards: Shards) -> bool {
     shards.len() <= 1 || regions.map().is_fully_replicated()
 }
 
-/// Whether a write can be divided by key, because no argument precedes the first key.
+/// Whether the command is a write that can be divided by key.
 fn may_split(Command { entry, args, kind, .. }: Command<'_>) -> bool {
-    kind == Kind::Write
-        && request_policy(entry) == Some("multi_shard")
-        && entry.key_indexes(args).next() == Some(1)
+    kind == Kind::Write && splits_by_key(entry, args)
 }
 
 /// The shards whose primary has to run a command. Without `n`, all keys are in the common shard.

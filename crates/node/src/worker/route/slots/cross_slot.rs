@@ -5,7 +5,7 @@ use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 
-use super::keys::{has_foreign_pattern, request_policy};
+use super::keys::{has_foreign_pattern, splits_by_key};
 use crate::table::{Entry, Run};
 use crate::worker::Worker;
 
@@ -42,11 +42,9 @@ impl Worker {
     /// Like [`Worker::note_keys`], for a data command outside a transaction, which may be split.
     #[inline(never)]
     pub(in crate::worker) fn note_command(&self, entry: &Entry, args: Args<'_>) {
-        let is_split = request_policy(entry) == Some("multi_shard")
-            && entry.key_indexes(args).next() == Some(1);
         if has_foreign_pattern(entry, args) {
             self.count_cross_slot(entry.spec.name, &[args.get(1)]);
-        } else if !is_split {
+        } else if !splits_by_key(entry, args) {
             self.note_keys(entry.spec.name, keys_of(entry, args));
         }
     }

@@ -31,6 +31,11 @@ pub(in crate::worker) fn request_policy(entry: &Entry) -> Option<&'static str> {
     entry.spec.tips.iter().find_map(|tip| tip.strip_prefix("request_policy:"))
 }
 
+/// Whether a command can be divided by key, because no argument precedes the first key.
+pub(in crate::worker) fn splits_by_key(entry: &Entry, args: Args<'_>) -> bool {
+    request_policy(entry) == Some("multi_shard") && entry.key_indexes(args).next() == Some(1)
+}
+
 /// The error for a command that would silently miss other shards' keys.
 pub(super) fn refusal(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
     match entry.spec.name {
