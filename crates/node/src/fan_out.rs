@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use trefoil_clock::{ShardId, Shards};
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, encode_command};
@@ -22,7 +22,7 @@ const PARTLY_EXECUTED: &str =
 /// The subcommand for one node.
 pub struct Part {
     /// The target node.
-    pub home: Arc<Home>,
+    pub endpoint: Arc<Endpoint>,
     /// Restricts a keyspace scan to these shards.
     pub within: Shards,
     /// The command, encoded in RESP.
@@ -41,7 +41,7 @@ impl Part {
     pub(crate) fn of(
         (entry, args): (&Entry, Args<'_>),
         keys: &[usize],
-        (home, within): (Arc<Home>, Shards),
+        (endpoint, within): (Arc<Endpoint>, Shards),
         is_own: impl Fn(&[u8]) -> bool,
     ) -> Part {
         let (mut words, mut own) = (vec![args.name()], Vec::new());
@@ -55,7 +55,7 @@ impl Part {
         words.extend((shared..args.len()).map(|at| args.get(at)));
         let mut command = Vec::new();
         encode_command(&mut command, &words);
-        Part { home, within, command, keys: own, is_for_leader: false, shard: None }
+        Part { endpoint, within, command, keys: own, is_for_leader: false, shard: None }
     }
 }
 
@@ -270,11 +270,11 @@ mod tests {
     }
 
     fn reply_to(writes: bool, tips: &[&str], answers: Vec<(Vec<usize>, Value)>) -> String {
-        let home = Arc::new(Home { node: NodeId(1), host: "a".to_owned(), port: 1 });
+        let endpoint = Arc::new(Endpoint { node: NodeId(1), host: "a".to_owned(), port: 1 });
         let part = |keys: &Vec<usize>| Part {
             is_for_leader: false,
             shard: None,
-            home: Arc::clone(&home),
+            endpoint: Arc::clone(&endpoint),
             within: Shards::DATA,
             command: Vec::new(),
             keys: keys.clone(),

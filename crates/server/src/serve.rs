@@ -25,7 +25,7 @@ use trefoil_node::event_loop::Mailboxes;
 use trefoil_node::node::Node;
 use trefoil_node::shutdown::Handover;
 use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started, StartupError};
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 use trefoil_transport::{Connector, PeerListener, announce, text};
 
 use crate::clock::{uptime_ms, wall_ms};
@@ -232,7 +232,7 @@ fn run(
     let Listeners { clients, http, peers: connector } = listeners;
     let node = Arc::clone(&started.node);
     let mailboxes = Arc::clone(&wiring.mailboxes);
-    set_own_home(&node, &clients);
+    set_own_endpoint(&node, &clients);
     http.share_status(&node, &connector)?;
     let client_port = started.peers.client_port;
     let redis_links = crate::redis_links::start(&node, started.disk.clone(), client_port)?;
@@ -262,14 +262,14 @@ fn run(
 }
 
 /// A node reaches its own part of a command that spans several nodes like any other part.
-fn set_own_home(node: &Node, clients: &[Listener]) {
+fn set_own_endpoint(node: &Node, clients: &[Listener]) {
     let (Some(regions), Some(listener)) = (&node.replica.regions, clients.first()) else { return };
     let ip = match listener.address.ip() {
         ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
         ip => ip,
     };
     let (node, port) = (node.replica.replication.identity().node, listener.address.port());
-    regions.set_home(regions.map().own(), Home { node, host: ip.to_string(), port });
+    regions.set_endpoint(regions.map().own(), Endpoint { node, host: ip.to_string(), port });
 }
 
 fn worker_count(settings: &Settings) -> usize {

@@ -104,7 +104,7 @@ fn peer(node: &Node, link: &Peer, positions: &Positions) -> Option<Replica> {
     Some(Replica {
         id: id.0 + 1,
         name: link.name.clone(),
-        address: regions.member_home(id).map(|home| (home.host.clone(), home.port)),
+        address: regions.endpoint(id).map(|it| (it.host.clone(), it.port)),
         state: link.sent.map(|_| match link.acked {
             Some(_) => ReplicaState::Streaming,
             None => ReplicaState::Catchup,

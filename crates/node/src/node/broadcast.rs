@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
 use trefoil_replica::outbox::{Kind, Posted};
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 
 use crate::editors::is_presence;
 use crate::mail::Mail;
@@ -69,23 +69,26 @@ impl Node {
         }
         let regions = self.replica.regions.iter().filter(|_| self.publishes_to_peers());
         let peers = regions.flat_map(|regions| regions.reachable_peers());
-        peers.chain(self.other_shard_leaders()).map(|home| home.node).collect()
+        peers.chain(self.other_shard_leaders()).map(|endpoint| endpoint.node).collect()
     }
 
     /// The leaders of the regions that receive only editors' presence from this leader.
     pub(crate) fn presence_peers(&self) -> Vec<NodeId> {
         let is_needed = self.replica.replication.is_leading() && !self.publishes_to_peers();
         let regions = self.replica.regions.iter().filter(|_| is_needed);
-        regions.flat_map(|regions| regions.reachable_peers()).map(|home| home.node).collect()
+        regions
+            .flat_map(|regions| regions.reachable_peers())
+            .map(|endpoint| endpoint.node)
+            .collect()
     }
 
     /// The leaders of the other shards.
     #[must_use]
-    pub fn other_shard_leaders(&self) -> Vec<Arc<Home>> {
+    pub fn other_shard_leaders(&self) -> Vec<Arc<Endpoint>> {
         let Some(table) = self.replica.sharding.table() else { return Vec::new() };
         let others =
             table.leaders.iter().filter(|(id, it)| **id != table.own && it.epoch.is_some());
-        others.map(|(_, leader)| Arc::new(Home::from(leader))).collect()
+        others.map(|(_, leader)| Arc::new(Endpoint::from(leader))).collect()
     }
 
     /// Whether messages go to the other members: always in leaderless mode, and between regions

@@ -97,7 +97,9 @@ impl Node {
             _ => BTreeMap::new(),
         };
         if self.forwards_between_shards() {
-            peers.extend(self.other_shard_leaders().iter().map(|home| (home.node, Shards::ALL)));
+            peers.extend(
+                self.other_shard_leaders().iter().map(|endpoint| (endpoint.node, Shards::ALL)),
+            );
         }
         let peers = peers.into_iter().map(|(to, shards)| (to, (Relation::Peer, shards)));
         peers

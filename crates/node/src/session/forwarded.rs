@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::NodeId;
 use trefoil_commands::{RouteClass, Traits};
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 
 use crate::fan_out::ScatterGather;
 use crate::node::Relay;
@@ -17,7 +17,7 @@ pub struct ForwardedRequest {
     /// The target node.
     pub to: NodeId,
     /// The target's address, if it is a shard owner instead of this node's leader.
-    pub home: Option<Arc<Home>>,
+    pub endpoint: Option<Arc<Endpoint>>,
     /// Whether to relay the reply; false under CLIENT REPLY OFF or SKIP.
     pub heard: bool,
     /// The command may change data, so its outcome is unknown if the reply is lost.

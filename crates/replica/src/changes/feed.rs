@@ -77,7 +77,9 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
     } else if let Some(regions) = divided(replica) {
         let homes = regions.spread(Shards::DATA).ok_or_else(no_replica)?.into_iter();
         homes
-            .map(|(home, shards)| (Some(home.node).filter(|it| *it != own), whole.within(shards)))
+            .map(|(endpoint, shards)| {
+                (Some(endpoint.node).filter(|it| *it != own), whole.within(shards))
+            })
             .collect()
     } else {
         vec![(None, whole)]
@@ -270,10 +272,12 @@ impl Round<'_> {
                 continue;
             }
             let some = part.within(shards);
-            let home = regions.member_home(member).filter(|_| member != map.own());
-            let result = match home.filter(|_| regions.link(member).is_up) {
+            let endpoint = regions.endpoint(member).filter(|_| member != map.own());
+            let result = match endpoint.filter(|_| regions.link(member).is_up) {
                 None if member != map.own() => Err(no_replica()),
-                home => self.fetch(home.map(|home| home.node), some.clone(), some.slots),
+                endpoint => {
+                    self.fetch(endpoint.map(|endpoint| endpoint.node), some.clone(), some.slots)
+                }
             };
             match result {
                 Ok(next) => {

@@ -29,7 +29,7 @@ impl Regions {
             return sources;
         }
         let candidate = |member| {
-            let node = self.home(member)?.node;
+            let node = self.endpoint(member)?.node;
             let (serves, assigned) = (self.served_by(member), map.shards_of(member));
             let is_usable = self.link(member).is_up && current(node).is_some();
             is_usable.then_some(Candidate { member, node, serves, assigned })

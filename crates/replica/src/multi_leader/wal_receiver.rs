@@ -15,7 +15,7 @@ use super::inbound::{
     End, IDLE_TICK_US, InboundStream, ReceiverHost, Receiving, TICK_US, check_open, transport,
 };
 use crate::link::{Dial, Link, LinkDriver, Now};
-use crate::regions::Home;
+use crate::regions::Endpoint;
 use crate::replica::Replica;
 
 const REDIAL_AFTER_US: u64 = 250_000;
@@ -119,7 +119,8 @@ impl<H: ReceiverHost> WalReceiver<H> {
                     return Err(LinkError::Refused(Refusal::NotMember.to_string()).into());
                 }
                 let host = self.address.0.clone();
-                regions.set_home(id, Home { node: peer.node, host, port: peer.client_port });
+                regions
+                    .set_endpoint(id, Endpoint { node: peer.node, host, port: peer.client_port });
                 State::Streaming(Box::new(InboundStream::open(&mut self.receiving, &peer, now)?))
             }
         };

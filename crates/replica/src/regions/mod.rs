@@ -2,7 +2,7 @@
 //!
 //! Both modes replicate between peers that all accept writes: regions, or leaderless nodes. This
 //! module holds their cores and locks; [`crate::multi_leader`] and [`crate::leaderless`] drive
-//! them. Locks nest in this order: `verify`, `merger`, `homes`, `links`, `quorum_core`.
+//! them. Locks nest in this order: `verify`, `merger`, `endpoints`, `links`, `quorum_core`.
 
 mod conflict_handler;
 mod merger;
@@ -58,7 +58,7 @@ pub struct Regions {
     /// run.
     pub on_gate_busy: Hook,
     pub(crate) links: Mutex<BTreeMap<RegionId, LinkStatus>>,
-    pub(crate) homes: Mutex<BTreeMap<RegionId, Arc<Home>>>,
+    pub(crate) endpoints: Mutex<BTreeMap<RegionId, Arc<Endpoint>>>,
     pub(crate) retention: Mutex<Retention>,
     /// The merger's run as of the last complete message, for the senders.
     pub(crate) remote_run: Mutex<RemoteRun>,
@@ -74,7 +74,7 @@ pub struct Regions {
 
 /// The client address of a member's node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Home {
+pub struct Endpoint {
     /// The node's id.
     pub node: NodeId,
     /// Its host name or IP address.
@@ -105,7 +105,7 @@ impl Regions {
             redial: Redial::default(),
             on_gate_busy: Hook::default(),
             links: Mutex::default(),
-            homes: Mutex::default(),
+            endpoints: Mutex::default(),
             retention: Mutex::default(),
             remote_run: Mutex::default(),
             expiry_gate: Mutex::default(),
@@ -125,15 +125,15 @@ impl Regions {
 
     /// Drops the state of the link from a removed peer.
     pub(crate) fn forget(&self, peer: RegionId) {
-        lock(&self.homes).remove(&peer);
+        lock(&self.endpoints).remove(&peer);
         lock(&self.links).remove(&peer);
         self.rejected_by.fetch_and(!mask_bit(peer), Relaxed);
     }
 
-    /// The client address at which `peer` was last seen leading.
+    /// The client address of this node, or the one at which `peer` was last seen leading.
     #[must_use]
-    pub fn home(&self, peer: RegionId) -> Option<Arc<Home>> {
-        lock(&self.homes).get(&peer).cloned()
+    pub fn endpoint(&self, peer: RegionId) -> Option<Arc<Endpoint>> {
+        lock(&self.endpoints).get(&peer).cloned()
     }
 
     /// The data shards that a member serves, as far as this node knows.
@@ -229,9 +229,9 @@ impl Regions {
     }
 }
 
-impl From<&ShardLeader> for Home {
-    fn from(leader: &ShardLeader) -> Home {
+impl From<&ShardLeader> for Endpoint {
+    fn from(leader: &ShardLeader) -> Endpoint {
         let ShardLeader { node, addresses, .. } = leader;
-        Home { node: *node, host: addresses.client_host.clone(), port: addresses.client_port }
+        Endpoint { node: *node, host: addresses.client_host.clone(), port: addresses.client_port }
     }
 }

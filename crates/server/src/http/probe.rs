@@ -11,7 +11,7 @@ use trefoil_config::settings::FollowerWrites;
 use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
 use trefoil_replica::readiness::{no_leader, readiness, works_without_leader};
-use trefoil_replica::regions::{Home, Regions};
+use trefoil_replica::regions::{Endpoint, Regions};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -84,14 +84,15 @@ fn probe_leader(node: &Node) -> Result<(), Fault> {
     // A proxy has no shard of its own, and needs them all.
     if let Some(table) = node.proxy.get().and_then(|_| node.replica.sharding.table()) {
         let mut leaders = table.data_shards().into_iter().filter_map(|it| table.leaders.get(&it));
-        return leaders.try_for_each(|leader| probe_writes(node, &Home::from(leader)));
+        return leaders.try_for_each(|leader| probe_writes(node, &Endpoint::from(leader)));
     }
     let link = node.replica.replication.leader();
-    let leader = link.and_then(|it| Some(Home { node: it.node?, host: it.host, port: it.port }));
+    let leader =
+        link.and_then(|it| Some(Endpoint { node: it.node?, host: it.host, port: it.port }));
     probe_writes(node, &leader.ok_or_else(|| Fault::Leader(no_leader().to_string()))?)
 }
 
-fn probe_writes(node: &Node, leader: &Home) -> Result<(), Fault> {
+fn probe_writes(node: &Node, leader: &Endpoint) -> Result<(), Fault> {
     let failed = |error| failure(leader, &error);
     let mut client = NodeClient::connect(node, leader.node, TIMEOUT).map_err(failed)?;
     if node.replica.settings.freshness.follower_writes() != FollowerWrites::Forward {
@@ -113,10 +114,10 @@ fn probe_writes(node: &Node, leader: &Home) -> Result<(), Fault> {
 /// are up is already known from the replication links.
 fn probe_replicas(node: &Node) -> Result<(), Fault> {
     let mut result = Ok(());
-    for home in node.replica.regions.iter().flat_map(Regions::forwarding_targets).take(3) {
-        match NodeClient::connect(node, home.node, TIMEOUT) {
+    for endpoint in node.replica.regions.iter().flat_map(Regions::forwarding_targets).take(3) {
+        match NodeClient::connect(node, endpoint.node, TIMEOUT) {
             Ok(_) => return Ok(()),
-            Err(error) => result = Err(failure(&home, &error)),
+            Err(error) => result = Err(failure(&endpoint, &error)),
         }
     }
     result
@@ -129,9 +130,9 @@ fn probe_shards(node: &Node) -> Result<(), Fault> {
     let others = state.shards.iter().filter(|(id, _)| **id != view.shard);
     others.filter_map(|(_, shard)| state.members.get(&shard.leader)).try_for_each(|leader| {
         let (host, port) = (leader.addresses.client_host.clone(), leader.addresses.client_port);
-        let home = Home { node: leader.node, host, port };
-        let client = NodeClient::connect(node, home.node, TIMEOUT);
-        unless_for_credentials(node, client.map(drop).map_err(|error| failure(&home, &error)))
+        let endpoint = Endpoint { node: leader.node, host, port };
+        let client = NodeClient::connect(node, endpoint.node, TIMEOUT);
+        unless_for_credentials(node, client.map(drop).map_err(|error| failure(&endpoint, &error)))
     })
 }
 
@@ -146,7 +147,7 @@ fn unless_for_credentials(node: &Node, result: Result<(), Fault>) -> Result<(), 
     if has_none && node.forwards_client_passwords() { Ok(()) } else { result }
 }
 
-fn failure(to: &Home, error: &io::Error) -> Fault {
+fn failure(to: &Endpoint, error: &io::Error) -> Fault {
     Fault::Link(format!(
         "commands can't be forwarded to {}:{}: {error} (check that node and its peer port)",
         to.host, to.port

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::NodeId;
 use trefoil_node::node::Node;
-use trefoil_replica::regions::{Home, Regions};
+use trefoil_replica::regions::{Endpoint, Regions};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -50,20 +50,24 @@ impl Feeds {
             let members = view.members.iter().filter(|_| view.is_partitioned);
             missing.extend(members.filter_map(|&node| {
                 let address = view.addresses.get(&node)?;
-                Some(Arc::new(Home { node, host: address.host(), port: address.port() }))
+                Some(Arc::new(Endpoint { node, host: address.host(), port: address.port() }))
             }));
             drop(view);
             missing.extend(node.replica.replication.leader().and_then(|leader| {
-                Some(Arc::new(Home { node: leader.node?, host: leader.host, port: leader.port }))
+                Some(Arc::new(Endpoint {
+                    node: leader.node?,
+                    host: leader.host,
+                    port: leader.port,
+                }))
             }));
         }
-        missing.sort_by_key(|home| home.node);
-        missing.dedup_by_key(|home| home.node);
-        missing.retain(|home| !self.0.contains_key(&home.node));
-        for home in missing {
-            let (id, shared) = (home.node, Arc::clone(node));
+        missing.sort_by_key(|endpoint| endpoint.node);
+        missing.dedup_by_key(|endpoint| endpoint.node);
+        missing.retain(|endpoint| !self.0.contains_key(&endpoint.node));
+        for endpoint in missing {
+            let (id, shared) = (endpoint.node, Arc::clone(node));
             let thread = thread::Builder::new().name("invalidations".into());
-            match thread.spawn(move || run(&shared, &home)) {
+            match thread.spawn(move || run(&shared, &endpoint)) {
                 Ok(thread) => drop(self.0.insert(id, thread)),
                 Err(error) => {
                     tracing::warn!("Can't start a thread for an invalidation feed: {error}.");
@@ -74,18 +78,18 @@ impl Feeds {
     }
 }
 
-fn run(node: &Node, home: &Home) {
-    let result = follow(node, home);
+fn run(node: &Node, endpoint: &Endpoint) {
+    let result = follow(node, endpoint);
     node.tracking.on_remote_all_changed();
     if let Err(error) = result {
-        let Home { host, port, .. } = home;
+        let Endpoint { host, port, .. } = endpoint;
         tracing::debug!("Invalidation feed from {host}:{port} is down: {error}.");
         thread::sleep(RETRY_AFTER);
     }
 }
 
-fn follow(node: &Node, home: &Home) -> io::Result<()> {
-    let mut client = NodeClient::connect(node, home.node, HEARTBEAT)?;
+fn follow(node: &Node, endpoint: &Endpoint) -> io::Result<()> {
+    let mut client = NodeClient::connect(node, endpoint.node, HEARTBEAT)?;
     client.call(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST"])?;
     node.tracking.on_remote_all_changed();
     let mut needed_at = Instant::now();

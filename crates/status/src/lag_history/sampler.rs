@@ -38,7 +38,7 @@ impl Observation {
     #[must_use]
     pub fn of(replica: &Replica, now_ms: u64) -> Observation {
         let (status, regions) = (NodeStatus::of(replica, now_ms), replica.regions.as_ref());
-        let homes = status.peers.iter().map(|peer| Some(regions?.member_home(peer.id?)?.node));
+        let homes = status.peers.iter().map(|peer| Some(regions?.endpoint(peer.id?)?.node));
         Observation {
             now_ms,
             applied: replica.applier.applied(),

@@ -75,11 +75,11 @@ fn replicas_of(regions: &Regions, shard: ShardId) -> impl Iterator<Item = Region
 }
 
 fn peer_instance(regions: &Regions, member: RegionId) -> Option<Instance> {
-    let home = regions.member_home(member)?;
+    let endpoint = regions.endpoint(member)?;
     Some(Instance {
-        node: home.node,
-        host: home.host.clone(),
-        port: home.port,
+        node: endpoint.node,
+        host: endpoint.host.clone(),
+        port: endpoint.port,
         peer_port: regions.map().nodes(member).first().map_or(0, |(_, port)| *port),
         is_down: !regions.link(member).is_up,
         silent_ms: 0,

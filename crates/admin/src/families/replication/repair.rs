@@ -72,9 +72,9 @@ fn members(node: &Node, regions: &Regions) -> Fields {
     let peer = |member| {
         let mut fields = Fields::default();
         fields.text("name", map.name(member));
-        if let Some(home) = regions.home(member) {
-            fields.text("host", home.host.as_str());
-            fields.number("port", home.port.into());
+        if let Some(endpoint) = regions.endpoint(member) {
+            fields.text("host", endpoint.host.as_str());
+            fields.number("port", endpoint.port.into());
         }
         fields
     };

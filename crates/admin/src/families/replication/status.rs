@@ -244,9 +244,9 @@ fn group(regions: &Regions, other: RegionId) -> Fields {
     fields.text("name", map.name(other));
     fields
         .list("peers", map.nodes(other).iter().map(|(host, port)| address(host, *port)).collect());
-    if let Some(home) = regions.member_home(other) {
-        fields.text("node", home.node.to_string());
-        fields.text("address", address(&home.host, home.port));
+    if let Some(endpoint) = regions.endpoint(other) {
+        fields.text("node", endpoint.node.to_string());
+        fields.text("address", address(&endpoint.host, endpoint.port));
     }
     fields
 }

@@ -264,7 +264,7 @@ impl EventLoop {
                 // No timeout would end the wait for a member that hangs.
                 Target::Replica if upstream.blocked.is_some() && lane.to != node.id => reachable
                     .as_ref()
-                    .filter(|homes| homes.iter().all(|home| home.node != lane.to))
+                    .filter(|endpoints| endpoints.iter().all(|endpoint| endpoint.node != lane.to))
                     .map(|_| "its replication link is down"),
                 _ => None,
             };

@@ -103,7 +103,7 @@ impl LaneFailure {
         if matches!(self, LaneFailure::Rejected(text) if text == LOST || text == BEYOND_LOG) {
             return format!("{abort}{}", self.reason());
         }
-        let whom = if forwarded.home.is_some() { "replica" } else { "leader" };
+        let whom = if forwarded.endpoint.is_some() { "replica" } else { "leader" };
         format!("{abort}MASTERDOWN cannot forward to the {whom}: {}", self.reason())
     }
 

@@ -35,7 +35,7 @@ pub(super) enum Target {
 
 impl Target {
     pub(super) fn of(forwarded: &ForwardedRequest, node: &Node) -> Target {
-        match forwarded.home {
+        match forwarded.endpoint {
             Some(_) => Target::Replica,
             None if forwarded.is_follower_read => Target::Follower,
             None if node.is_leaderless_proxy() => Target::Coordinator,

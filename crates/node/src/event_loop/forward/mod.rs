@@ -312,9 +312,9 @@ impl Upstream {
         node: &Node,
     ) {
         assert!(self.expected.is_empty(), "nothing is in flight with a split command");
-        while let Some(Part { home, within, command, is_for_leader, .. }) = gather.next_part() {
+        while let Some(Part { endpoint, within, command, is_for_leader, .. }) = gather.next_part() {
             let target = if is_for_leader { Target::Leader } else { Target::Replica };
-            let lane = self.lane_to(home.node, target, session);
+            let lane = self.lane_to(endpoint.node, target, session);
             self.set_context(lane, session, within);
             self.resume_on_leader(lane, session, node);
             self.put_relayed(lane, ReplyKind::Part, session, |out| out.extend_from_slice(&command));

@@ -7,7 +7,7 @@ use trefoil_clock::ShardId;
 use trefoil_cluster::sharding::{Holdings, SlotTable};
 use trefoil_cluster::state::SlotSet;
 use trefoil_commands::Traits;
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 use trefoil_replica::slots::stored_holdings;
 use trefoil_store::KeyHash;
 use trefoil_store::catalog::Namespace;
@@ -27,7 +27,7 @@ pub(crate) struct SlotCache {
     /// The owned slots whose data this node has.
     pub(crate) readable: SlotSet,
     /// The leader of each shard.
-    pub(crate) homes: BTreeMap<ShardId, Arc<Home>>,
+    pub(crate) endpoints: BTreeMap<ShardId, Arc<Endpoint>>,
     version: u64,
     /// On a follower: the version of its holdings.
     holdings_version: Option<u64>,
@@ -114,14 +114,15 @@ impl Executor {
         let lacks_map = table.is_none()
             && holdings.is_some_and(|holdings| holdings.slots != SlotSet::ALL)
             && self.replica.control_plane.is_managed();
-        let homes = table.iter().flat_map(|table| &table.leaders);
-        let homes = homes.map(|(shard, leader)| (*shard, Arc::new(Home::from(leader)))).collect();
+        let endpoints = table.iter().flat_map(|table| &table.leaders);
+        let endpoints =
+            endpoints.map(|(shard, leader)| (*shard, Arc::new(Endpoint::from(leader)))).collect();
         self.writer.hidden = readable.map(|slots| SlotSet::ALL.without(slots).bits());
         let held = table.as_ref().filter(|table| table.is_holding());
         self.writer.frozen =
             held.and_then(|it| it.migration.as_ref()).map_or(0..0, |it| it.groups.clone());
         let readable = readable.unwrap_or(SlotSet::ALL);
-        self.slots = SlotCache { table, readable, homes, version, holdings_version, lacks_map };
+        self.slots = SlotCache { table, readable, endpoints, version, holdings_version, lacks_map };
         // These clients run their commands again, and are then held or sent to the new owner.
         for waiter in self.node.waiters.all() {
             if !self.slots.serves_keys(waiter.request.entry, waiter.request.args())

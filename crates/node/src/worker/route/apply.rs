@@ -179,14 +179,17 @@ impl Router<'_> {
     }
 
     fn send_parts(&mut self, session: &mut Session, entry: &Entry, parts: Vec<Part>) -> Flow {
-        if parts.iter().any(|part| session.is_backing_off(part.home.node, self.executor.now_ms())) {
+        if parts
+            .iter()
+            .any(|part| session.is_backing_off(part.endpoint.node, self.executor.now_ms()))
+        {
             self.retry_later();
             return Flow::Retry;
         }
-        let first = &parts[0].home;
+        let first = &parts[0].endpoint;
         let request = ForwardedRequest {
             to: first.node,
-            home: Some(Arc::clone(first)),
+            endpoint: Some(Arc::clone(first)),
             heard: true,
             writes: entry.spec.flags.has(Flags::WRITE),
             is_recorded: true,
@@ -230,7 +233,7 @@ fn discard(session: &mut Session) {
 
 /// Hands a command to the event loop.
 pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Target) -> Flow {
-    let Target { node, home, kind } = target;
+    let Target { node, endpoint, kind } = target;
     let queue = if kind == Kind::End { session.take_queue() } else { None };
     // Its queue lacks the refused commands, so the target would run only a part of it.
     debug_assert!(
@@ -239,7 +242,7 @@ pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Tar
     );
     let request = ForwardedRequest {
         to: node,
-        home,
+        endpoint,
         heard: true,
         writes: matches!(kind, Kind::Write | Kind::End),
         is_recorded: match &queue {

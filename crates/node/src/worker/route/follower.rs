@@ -134,10 +134,13 @@ impl Router<'_> {
     pub(super) fn route_to_leader(&mut self, kind: Kind) -> Route {
         // A proxy has one stream per shard, which keeps keyless commands in order with the others.
         if let (Some(_), Some(table)) = (self.node.proxy.get(), &self.executor.slots().table) {
-            return Route::to_home(Arc::clone(&self.executor.slots().homes[&table.owner(0)]), kind);
+            return Route::to_endpoint(
+                Arc::clone(&self.executor.slots().endpoints[&table.owner(0)]),
+                kind,
+            );
         }
         match self.state.follower.leader {
-            Some(node) => Route::Forward(Target { node, home: None, kind }),
+            Some(node) => Route::Forward(Target { node, endpoint: None, kind }),
             None => self.wait_for_leader(NO_LEADER),
         }
     }

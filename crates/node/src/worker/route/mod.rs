@@ -35,7 +35,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 use trefoil_replica::replication::Role;
 use trefoil_replication::leaderless::Term;
 use trefoil_wire::Args;
@@ -100,7 +100,7 @@ struct Scope {
 struct Target {
     node: NodeId,
     /// Its address, unless it is this follower's leader.
-    home: Option<Arc<Home>>,
+    endpoint: Option<Arc<Endpoint>>,
     /// How to treat the command on the way, which can differ from its own kind.
     kind: Kind,
 }
@@ -145,8 +145,8 @@ impl Route {
         Route::Redirect(format!("MOVED {slot} {host}:{port}").into())
     }
 
-    fn to_home(home: Arc<Home>, kind: Kind) -> Route {
-        Route::Forward(Target { node: home.node, home: Some(home), kind })
+    fn to_endpoint(endpoint: Arc<Endpoint>, kind: Kind) -> Route {
+        Route::Forward(Target { node: endpoint.node, endpoint: Some(endpoint), kind })
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::Flags;
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
@@ -68,15 +68,15 @@ impl Router<'_> {
             }
             // A shard's leader forwards to itself, so that the outcome can be recovered if it is
             // deposed.
-            _ => self.own_home(command).map(|home| Target {
-                node: home.node,
-                home: Some(home),
+            _ => self.own_endpoint(command).map(|endpoint| Target {
+                node: endpoint.node,
+                endpoint: Some(endpoint),
                 kind: command.kind,
             }),
         };
         let target = target.filter(|target| {
             self.may_send(session, target)
-                && self.pin(session, target.node, target.home.is_some(), shards)
+                && self.pin(session, target.node, target.endpoint.is_some(), shards)
         });
         let Some(target) = target else { return Some(Flow::Retry) };
         let freshness = session.freshness.get_or_insert_default();
@@ -88,11 +88,15 @@ impl Router<'_> {
     }
 
     /// This node's address, if it leads the shard of the command's keys.
-    fn own_home(&self, command: Command<'_>) -> Option<Arc<Home>> {
+    fn own_endpoint(&self, command: Command<'_>) -> Option<Arc<Endpoint>> {
         let table = self.executor.slots().table.as_ref()?;
-        let home =
-            self.executor.slots().homes.get(&table.own).filter(|home| home.node == self.node.id);
-        home.filter(|_| self.executor.slots().serves_keys(command.entry, command.args)).cloned()
+        let endpoint = self
+            .executor
+            .slots()
+            .endpoints
+            .get(&table.own)
+            .filter(|endpoint| endpoint.node == self.node.id);
+        endpoint.filter(|_| self.executor.slots().serves_keys(command.entry, command.args)).cloned()
     }
 
     /// Records the target of a command that has been forwarded behind all of the session's others.
@@ -102,7 +106,7 @@ impl Router<'_> {
         }
         let shards = self.independent_shards(session, command).unwrap_or(Shards::ALL);
         let request = session.freshness.as_ref().and_then(|it| it.forwarded.as_ref());
-        if let Some((to, is_replica)) = request.map(|it| (it.to, it.home.is_some())) {
+        if let Some((to, is_replica)) = request.map(|it| (it.to, it.endpoint.is_some())) {
             self.pin(session, to, is_replica, shards);
         }
     }

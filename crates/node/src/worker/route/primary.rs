@@ -183,8 +183,8 @@ impl Router<'_> {
         kind: Kind,
     ) -> Option<Route> {
         let node = regions.preferred_node(self.replica, shard, shards);
-        let home = regions.member_home(node.filter(|it| *it != regions.map().own())?)?;
-        Some(Route::to_home(home, kind))
+        let endpoint = regions.endpoint(node.filter(|it| *it != regions.map().own())?)?;
+        Some(Route::to_endpoint(endpoint, kind))
     }
 
     /// Sends each key of a command such as DEL or MSET to its own primary.
@@ -217,10 +217,12 @@ impl Router<'_> {
         if !session.try_set_relayed(is_relayed) {
             return Route::Wait;
         }
-        let homes = primaries.into_iter().map(|(it, part)| Some((regions.member_home(it)?, part)));
-        match homes.collect::<Option<Vec<_>>>() {
-            Some(mut homes) if homes.len() == 1 => Route::to_home(homes.remove(0).0, command.kind),
-            Some(homes) => split(command, homes),
+        let endpoints = primaries.into_iter().map(|(it, part)| Some((regions.endpoint(it)?, part)));
+        match endpoints.collect::<Option<Vec<_>>>() {
+            Some(mut endpoints) if endpoints.len() == 1 => {
+                Route::to_endpoint(endpoints.remove(0).0, command.kind)
+            }
+            Some(endpoints) => split(command, endpoints),
             None => Route::refuse(AWAY),
         }
     }
@@ -284,7 +286,7 @@ impl Router<'_> {
         if session.hops_left() == 0 {
             return Route::Dismiss;
         }
-        regions.member_home(primary).map_or(Route::refuse(AWAY), |it| Route::to_home(it, kind))
+        regions.endpoint(primary).map_or(Route::refuse(AWAY), |it| Route::to_endpoint(it, kind))
     }
 
     /// After a step-down, sends the clients that are blocked here to the new primary. On a member

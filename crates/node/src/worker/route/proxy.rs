@@ -81,7 +81,11 @@ impl Router<'_> {
         }
         let node = proxy.view().replica?;
         let is_in_order = !command.follows_forwarded || command.preferred == Some(node);
-        is_in_order.then_some(Route::Forward(Target { node, home: None, kind: Kind::FollowerRead }))
+        is_in_order.then_some(Route::Forward(Target {
+            node,
+            endpoint: None,
+            kind: Kind::FollowerRead,
+        }))
     }
 
     /// After `leader-wait` of an outage, such commands fail at once. A monitoring agent sends

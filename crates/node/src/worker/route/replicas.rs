@@ -10,7 +10,7 @@ use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::{Flags, parse_u64};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::leaderless::NoRoute;
-use trefoil_replica::regions::{Home, Regions};
+use trefoil_replica::regions::{Endpoint, Regions};
 use trefoil_replication::leaderless::Term;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
@@ -77,14 +77,14 @@ impl Router<'_> {
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
         let preferred = self.preference(session, command, regions);
         let redirects = self.redirects_to_replicas(session);
-        match regions.home_of(shards, may_split, preferred, is_avoided) {
-            Ok(home) if redirects && kind != Kind::End => {
-                Route::moved(first_slot(command), &home.host, home.port)
+        match regions.endpoint_of(shards, may_split, preferred, is_avoided) {
+            Ok(endpoint) if redirects && kind != Kind::End => {
+                Route::moved(first_slot(command), &endpoint.host, endpoint.port)
             }
-            Ok(home) => Route::to_home(home, kind),
-            Err(NoRoute::Scattered) if may_split => {
-                regions.spread(shards).map_or(Route::refuse(AWAY), |homes| split(command, homes))
-            }
+            Ok(endpoint) => Route::to_endpoint(endpoint, kind),
+            Err(NoRoute::Scattered) if may_split => regions
+                .spread(shards)
+                .map_or(Route::refuse(AWAY), |endpoints| split(command, endpoints)),
             Err(NoRoute::Scattered) => Route::refuse(SCATTERED_KEYS),
             Err(NoRoute::Unreachable) if self.awaits_first_links() => Route::Wait,
             Err(NoRoute::Unreachable) => Route::refuse(AWAY),
@@ -122,7 +122,7 @@ impl Router<'_> {
 /// Splits a command among nodes, each of which gets the keys in its shards.
 pub(super) fn split(
     Command { entry, args, .. }: Command<'_>,
-    homes: Vec<(Arc<Home>, Shards)>,
+    endpoints: Vec<(Arc<Endpoint>, Shards)>,
 ) -> Route {
     let keys: Vec<usize> = entry.key_indexes(args).collect();
     if keys.first().is_some_and(|first| *first != 1) {
@@ -132,12 +132,12 @@ pub(super) fn split(
     if is_incomplete(entry, args, &keys) {
         return Route::refuse(wrong_arity(&entry.full_name));
     }
-    let part = |(home, within): (Arc<Home>, Shards)| {
-        Part::of((entry, args), &keys, (home, within), |key| {
+    let part = |(endpoint, within): (Arc<Endpoint>, Shards)| {
+        Part::of((entry, args), &keys, (endpoint, within), |key| {
             within.has(shard_of_slot(slot_of(key)))
         })
     };
-    Route::Split(homes.into_iter().map(part).collect())
+    Route::Split(endpoints.into_iter().map(part).collect())
 }
 
 /// The shards of a transaction's keys, and whether one of its commands may touch any local key.

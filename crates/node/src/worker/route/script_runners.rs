@@ -6,7 +6,7 @@ use std::sync::Arc;
 use trefoil_clock::Shards;
 use trefoil_commands::Flags;
 use trefoil_config::settings::FollowerWrites;
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
@@ -44,18 +44,18 @@ impl Router<'_> {
         let leader =
             leader.filter(|_| self.executor.is_following() && writes == FollowerWrites::Forward);
         let table = slots.table.as_ref().filter(|_| session.forwards_to_shards(settings));
-        let homes: Vec<Arc<Home>> = match (table, leader, &self.replica.regions) {
+        let endpoints: Vec<Arc<Endpoint>> = match (table, leader, &self.replica.regions) {
             (Some(table), ..) => {
                 let others = table.data_shards().into_iter().filter(|shard| *shard != table.own);
                 let shards = others.chain(leader.map(|_| table.own));
-                shards.filter_map(|shard| slots.homes.get(&shard).cloned()).collect()
+                shards.filter_map(|shard| slots.endpoints.get(&shard).cloned()).collect()
             }
             // A busy leader does not report its position, which the usual stream waits for.
             (None, Some(node), _)
                 if entry.spec.flags.has(Flags::ALLOW_BUSY) && !self.node.is_leaderless() =>
             {
                 let link = self.replica.replication.leader()?;
-                vec![Arc::new(Home { node, host: link.host, port: link.port })]
+                vec![Arc::new(Endpoint { node, host: link.host, port: link.port })]
             }
             (None, Some(_), _) => return Some(self.route_to_leader(Kind::Asks)),
             (None, None, Some(regions)) => {
@@ -66,7 +66,7 @@ impl Router<'_> {
             }
             (None, None, None) => Vec::new(),
         };
-        let part = |home| Part::of((entry, args), &[], (home, Shards::NONE), |_| false);
-        (!homes.is_empty()).then(|| Route::Split(homes.into_iter().map(part).collect()))
+        let part = |endpoint| Part::of((entry, args), &[], (endpoint, Shards::NONE), |_| false);
+        (!endpoints.is_empty()).then(|| Route::Split(endpoints.into_iter().map(part).collect()))
     }
 }

@@ -14,7 +14,7 @@ use trefoil_node::node::Node;
 use trefoil_node::startup::{Endpoints, LiveRegion, Opened, Started};
 use trefoil_replica::applier::Applier;
 use trefoil_replica::membership::Admitted;
-use trefoil_replica::regions::Home;
+use trefoil_replica::regions::Endpoint;
 use trefoil_replica::single_leader::Peers;
 use trefoil_replica::slots::{CatalogSender, Exporter, SlotContext};
 use trefoil_replica::snapshot::{Pace, Snapshotter};
@@ -165,9 +165,9 @@ fn recover(
     started.node.replica.replication.transfer_shift.store(config.transfer_shift, Relaxed);
     start_long_calls(&started.node, config);
     if let Some(regions) = &started.node.replica.regions {
-        regions.set_home(
+        regions.set_endpoint(
             regions.map().own(),
-            Home { node: own, host: ip_of(host).to_string(), port: CLIENT_PORT },
+            Endpoint { node: own, host: ip_of(host).to_string(), port: CLIENT_PORT },
         );
     }
     let ControlOptions { learners_per_round, request_ms, compact_entries, controller, .. } =

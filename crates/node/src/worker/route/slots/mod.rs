@@ -93,7 +93,7 @@ impl Router<'_> {
                 self.note_remote_read(session);
                 // SPUBLISH has no effect on the data, but must not be repeated either.
                 let kind = if command.kind == Kind::Local { Kind::Write } else { command.kind };
-                Some(Route::to_home(Arc::clone(&self.executor.slots().homes[&shard]), kind))
+                Some(Route::to_endpoint(Arc::clone(&self.executor.slots().endpoints[&shard]), kind))
             }
         }
     }

@@ -98,14 +98,14 @@ impl Router<'_> {
         shards.sort_by_key(|shard| *shard != table.own);
         let keys: Vec<usize> = entry.key_indexes(args).collect();
         let part = |shard: ShardId| {
-            let home = Arc::clone(&self.executor.slots().homes[&shard]);
+            let endpoint = Arc::clone(&self.executor.slots().endpoints[&shard]);
             let is_own = |key: &[u8]| table.owner(slot_of(key)) == shard;
             let is_for_leader = shard == table.own && self.executor.is_following();
             let shard = (keys.is_empty() && entry.spec.flags.has(Flags::WRITE)).then_some(shard);
             Part {
                 is_for_leader,
                 shard,
-                ..Part::of((entry, args), &keys, (home, Shards::NONE), is_own)
+                ..Part::of((entry, args), &keys, (endpoint, Shards::NONE), is_own)
             }
         };
         Route::Split(shards.into_iter().map(part).collect())
