@@ -181,6 +181,12 @@ defects! {
     ShortLogAccepted,
     /// A new snapshot replaces the older snapshot and log without being read back.
     SnapshotNotReadBack,
+    /// A home starts to serve while one region's acceptance is still missing.
+    HomeStartsEarly,
+    /// A region accepts a change of a home although a crash or failover can still undo that.
+    HomeAcceptedEarly,
+    /// A region expires and evicts keys whose home is elsewhere.
+    ExpiryOutsideHome,
 }
 
 thread_local! {

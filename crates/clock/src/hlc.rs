@@ -4,8 +4,12 @@
 //! timestamp is greater than every one that its node has issued or observed, so timestamp order
 //! respects causality whatever the wall clock does. The caller passes the wall clock in.
 
+use serde::{Deserialize, Serialize};
+
 /// An HLC timestamp, ordered by milliseconds and then by counter.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 pub struct Hlc(pub u64);
 
 const COUNTER_BITS: u32 = 16;

@@ -5,6 +5,8 @@
 //! are delivered in order, so the newest timestamp that a replica has from an origin stands for all
 //! of that origin's earlier records.
 
+use serde::{Deserialize, Serialize};
+
 use crate::{Hlc, Origin, ShardId, Shards};
 
 /// The usual upper bound on the origins in one shard. It only tunes capacities and searches.
@@ -12,7 +14,7 @@ const ORIGINS_TYPICAL: usize = 4;
 
 /// The unique id of a record. Dots are totally ordered by timestamp and then by origin. That order
 /// extends causal order, and decides last-write-wins between concurrent writes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Dot {
     /// The record's HLC timestamp.
     pub stamp: Hlc,

@@ -58,6 +58,10 @@ impl Traits {
     pub const LOGS_REPLY: Traits = Traits(1 << 18);
     /// It acts on the session, so it cannot be part of a forwarded transaction.
     pub const ABOUT_SESSION: Traits = Traits(1 << 19);
+    /// An integer after its keys names the database in which it writes its last key.
+    pub const NAMES_DATABASE: Traits = Traits(1 << 32);
+    /// It changes the keys of all databases.
+    pub const ALL_DATABASES: Traits = Traits(1 << 33);
 
     // Admission.
 

@@ -15,6 +15,7 @@ pub mod editors;
 pub mod event_loop;
 pub mod fan_out;
 pub mod figures;
+mod homes;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 mod invoke;

@@ -25,6 +25,7 @@ pub mod fingerprint;
 pub mod follower_comparison;
 pub mod follower_view;
 pub mod health;
+pub mod homes;
 pub mod host;
 pub mod identity;
 #[cfg(all(test, shuttle))]
@@ -67,4 +68,6 @@ pub mod wal_tasks;
 pub mod watchdog;
 pub mod witness_users;
 
-pub use replica::{FeatureLevels, Held, Replica, Sharding, WriteQuorum, good_followers};
+pub use replica::{
+    FeatureLevels, Held, HomeState, HomeStatus, Replica, Sharding, WriteQuorum, good_followers,
+};

@@ -25,7 +25,7 @@ pub fn replicated(name: &[u8]) -> Option<&'static str> {
     REPLICATED_POLICIES.into_iter().find(|policy| name.eq_ignore_ascii_case(policy.as_bytes()))
 }
 
-/// Checks that `ordered-writes` would still work after these parameters have changed.
+/// Checks that `ordered-writes` and homes would still work after these parameters have changed.
 ///
 /// # Errors
 /// The reason why it would not, for the client.
@@ -39,6 +39,13 @@ pub fn check_change(replica: &Replica, pairs: &[(&[u8], &[u8])]) -> Result<(), S
         let text = new(name).map(|it| it.1.to_vec()).or_else(current).unwrap_or_default();
         String::from_utf8_lossy(&text).to_ascii_lowercase()
     };
+    if replica.has_homes() && ["r", "w"].iter().any(|it| new(it).is_some() && value(it) != "1") {
+        return Err(
+            "homed keys need r 1 and w 1; set a connection's quorums with CONSISTENCY, or \
+                    remove the rules with HOME DEL"
+                .into(),
+        );
+    }
     ordered_writes::check(replica.regions.as_ref().map(|it| it.quorum.replicas()), value)
 }
 

@@ -76,6 +76,13 @@ impl Catalog {
         all.filter_map(|(name, register)| Some((name.clone(), register.value.clone()?))).collect()
     }
 
+    /// Visits the name, dot and value of each live entry, while no entry can change.
+    pub fn visit(&self, namespace: Namespace, mut visit: impl FnMut(&[u8], Dot, &[u8])) {
+        for (name, Register { dot, value }) in &lock(&self.registers)[namespace as usize] {
+            value.iter().for_each(|value| visit(name, *dot, value));
+        }
+    }
+
     /// Appends all entries and tombstones as one effect, or nothing if there are none.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.encode_some(|_, _| true, out);

@@ -87,7 +87,9 @@ impl Pool {
             }
             while let Some(candidate) = self.candidates.pop() {
                 let key = keyspace.key(&candidate.key);
-                if !writer.may_reclaim(keyspace, key.stripe() as u16) {
+                if !writer.may_reclaim(keyspace, key.stripe() as u16)
+                    || writer.is_foreign(keyspace, candidate.table, &candidate.key)
+                {
                     continue;
                 }
                 let mut txn = Txn::single_in_table(keyspace, writer, candidate.table, &key);
@@ -122,12 +124,16 @@ impl Pool {
             _ => (RUN, samples),
         };
         let (mut evictable, now_ms) = (0, writer.now_ms);
+        let foreign_keys = writer.foreign_keys.clone();
         for draw in 0..DRAWS_MAX {
             let run = if evictable == 0 && draw >= SHORT_DRAWS { LONG_RUN } else { run };
             let consider = |table, _, entry: Entry| {
                 let is_exempt =
                     policy.population != Population::AllKeys && entry.deadline().is_none();
-                if !is_exempt && !is_internal_key(entry.key()) {
+                let is_foreign = foreign_keys
+                    .as_ref()
+                    .is_some_and(|has| has(keyspace.db_of(table), entry.key()));
+                if !is_exempt && !is_foreign && !is_internal_key(entry.key()) {
                     evictable += 1;
                     let score = score(keyspace, policy.ranking, entry, now_ms);
                     offer(&mut self.candidates, score, table, entry.key());

@@ -139,6 +139,9 @@ impl<'k> Batch<'k> {
         let own_bytes = &keyspace.tally(writer.worker).bytes;
         let bytes_before = own_bytes.get();
         for (table, bytes, confirmed_ms) in self.expired {
+            if writer.is_foreign(keyspace, table, &bytes) {
+                continue;
+            }
             writer.confirmed_ms = confirmed_ms;
             let key = keyspace.key(&bytes);
             let mut txn = Txn::single_in_table(keyspace, writer, table, &key);

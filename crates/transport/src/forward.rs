@@ -38,6 +38,9 @@ pub fn dial_for(
 }
 
 fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, SocketAddr)> {
+    if let Some(address) = node.replica.region_leader_address(to) {
+        return resolve(address).collect();
+    }
     if let Some(proxy) = node.proxy.get() {
         let address = proxy.view().addresses.get(&to).map(|it| (it.host(), it.port()));
         return address.into_iter().flat_map(resolve).collect();

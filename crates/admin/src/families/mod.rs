@@ -18,6 +18,7 @@ mod fields;
 mod handshake;
 mod help;
 mod hints;
+mod home;
 pub(crate) mod info;
 pub(crate) mod keyspace;
 mod latency;
@@ -64,6 +65,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         cluster::COMMANDS,
         conflict::COMMANDS,
         hints::COMMANDS,
+        home::COMMANDS,
         connection::COMMANDS,
         consistency::COMMANDS,
         debug::COMMANDS,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, FeatureLevel, Lsn, NodeId, RegionId};
 use trefoil_cluster::control::encode_state;
 use trefoil_cluster::feature_level::Levels;
+use trefoil_replication::multi_leader::homes::Directory;
 use trefoil_store::catalog::Namespace;
 
 use super::key_counts::count_keys;
@@ -48,6 +49,8 @@ pub(super) struct Appendix {
     member: Option<Member>,
     /// Present if the proxy has asked for them, and the node serves data.
     pub(super) figures: Option<Figures>,
+    /// [`History::homes`], if the report has a history.
+    homes: Option<Directory>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,15 +78,26 @@ pub(super) struct History {
     pub(super) file_users: Vec<(Vec<u8>, Vec<u8>)>,
     /// The hash of `requirepass`.
     pub(super) password: Option<Vec<u8>>,
+    /// The rules of homed keys. They are sent in the appendix.
+    #[serde(skip)]
+    pub(super) homes: Option<Directory>,
 }
 
 impl Report {
     /// Returns `None` if the bytes are malformed. Later releases may append fields.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Report> {
-        let (report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
-        let appendix = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
+        let (mut report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
+        let mut appendix: Option<Appendix> =
+            if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
+        if let Some((history, appendix)) = report.history_mut().zip(appendix.as_mut()) {
+            history.homes = appendix.homes.take();
+        }
         Some(Report { appendix, ..report })
+    }
+
+    fn history_mut(&mut self) -> Option<&mut History> {
+        self.leading.as_mut()?.history.as_mut()
     }
 
     pub(super) fn member(&self) -> Option<&Member> {
@@ -99,7 +113,8 @@ impl Report {
 #[derive(Default)]
 pub(super) struct Reporter {
     control: Option<(u64, u64)>,
-    /// The role generation, the epoch, the version of the users and the hash of `requirepass`.
+    /// The role generation, the epoch, the sum of the versions of the users and of the homes, and
+    /// the hash of `requirepass`.
     history: Option<(u64, Epoch, u64, Option<Vec<u8>>)>,
 }
 
@@ -113,7 +128,7 @@ impl Reporter {
         sections: Option<fn(&Node) -> String>,
     ) -> Vec<u8> {
         let Levels { required, agreed } = node.replica.feature_level.report().levels;
-        let report = Report {
+        let mut report = Report {
             node: node.id,
             cluster: node.replica.replication.cluster(),
             control_cluster: node.replica.control_plane.view().map(|view| view.state.cluster),
@@ -139,7 +154,8 @@ impl Reporter {
             let shards = if has_data { count_keys(node) } else { BTreeMap::new() };
             Figures { sections: sections(node), shards }
         });
-        let appendix = Appendix { replicas: node.replica_count(), member, figures };
+        let homes = report.history_mut().and_then(|history| history.homes.take());
+        let appendix = Appendix { replicas: node.replica_count(), member, figures, homes };
         postcard::to_extend(&(report, appendix), Vec::new()).expect("a vector takes any report")
     }
 
@@ -160,7 +176,8 @@ impl Reporter {
             return None;
         }
         let (epoch, last) = (replication.epoch(), node.replica.keyspace.sequencer().last_lsn());
-        let version = (generation, epoch, node.users_version(), requirepass_hash(node));
+        let changes = node.users_version().wrapping_add(node.replica.homes_version());
+        let version = (generation, epoch, changes, requirepass_hash(node));
         let history = (sent.as_ref() != Some(&version)).then(|| {
             let mut users = Vec::new();
             let catalog = node.replica.keyspace.catalog();
@@ -168,7 +185,8 @@ impl Reporter {
             let describe = |it: &Arc<Account>| (it.name.to_vec(), it.user.describe());
             let file_users = node.users().from_file.iter().map(describe).collect();
             let epochs = replication.epochs().entries().to_vec();
-            History { epochs, users, file_users, password: version.3.clone() }
+            let homes = node.replica.home_table().map(|table| table.directory().clone());
+            History { epochs, users, file_users, password: version.3.clone(), homes }
         });
         // A node that has stopped leading may have emptied its catalog for a full sync.
         self.history = Some(version).filter(|_| replication.role_generation() == generation);

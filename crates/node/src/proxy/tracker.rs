@@ -324,6 +324,7 @@ impl Tracker {
         node.replica.feature_level.set(report.levels);
         proxy.view().region = report.region;
         if self.history.as_ref() != Some(history) {
+            node.replica.homes.adopt(history.homes.clone());
             let own = self.own_users.get_or_insert_with(|| node.users().from_file.clone());
             if super::users::adopt(node, own, history).is_none() {
                 return tracing::error!("node {} has sent malformed ACL users", report.node);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, RegionId};
 use trefoil_commands::{RouteClass, Traits};
 use trefoil_replica::regions::Endpoint;
 
@@ -18,6 +18,8 @@ pub struct ForwardedRequest {
     pub to: NodeId,
     /// The target's address, if it is a shard owner instead of this node's leader.
     pub endpoint: Option<Arc<Endpoint>>,
+    /// Set if the target leads another region, which is the home of the keys.
+    pub home: Option<RegionId>,
     /// Whether to relay the reply; false under CLIENT REPLY OFF or SKIP.
     pub heard: bool,
     /// The command may change data, so its outcome is unknown if the reply is lost.

@@ -136,10 +136,7 @@ impl Session {
 
     /// The shards and their primary, while the session watches keys in leaderless mode.
     pub(crate) fn watched_shards(&self) -> Option<(Shards, RegionId)> {
-        self.freshness
-            .as_ref()?
-            .watched_shards
-            .filter(|_| self.needs_leader() || self.watched() > 0)
+        self.freshness.as_ref()?.watched_shards.filter(|_| self.is_watching())
     }
 
     /// The session's read consistency level.
@@ -257,7 +254,7 @@ impl Session {
         let is_placed = node.replica.regions.as_ref().is_some_and(|it| {
             it.map().copies().is_some() || it.serializes(&node.replica, self.quorums(node))
         });
-        node.replica.control_plane.is_managed() || is_placed
+        node.replica.control_plane.is_managed() || is_placed || node.replica.homes_version() != 0
     }
 
     /// Starts a backoff that does not end. It is overdue where [`Session::try_back_off`] gives up.

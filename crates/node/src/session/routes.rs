@@ -10,6 +10,7 @@ use trefoil_config::settings::Settings;
 use trefoil_replica::completions::Lookup;
 
 use super::census::PendingCensus;
+use super::homes::HomeRoutes;
 use super::hops::Hops;
 use super::{Restrictions, Session};
 use crate::node::Relay;
@@ -44,6 +45,7 @@ pub struct Routes {
     /// Whether the current command was routed with forwarding.
     is_forwarding: bool,
     pub(crate) watch: Option<SlotWatch>,
+    pub(crate) homes: HomeRoutes,
     /// The PUBSUB command that waits for other nodes.
     pub(super) census: Option<PendingCensus>,
     /// On a proxy: the ticket of the figures that INFO waits for, and when it was drawn.
@@ -143,6 +145,6 @@ impl Session {
     }
 
     pub(crate) fn slot_watch(&self) -> Option<SlotWatch> {
-        self.routes.as_ref()?.watch.filter(|_| self.needs_leader() || self.watched() > 0)
+        self.routes.as_ref()?.watch.filter(|_| self.is_watching())
     }
 }

@@ -37,8 +37,18 @@ impl Node {
     fn has_all_surviving_writes(&self, since: Position, slot_map: u64) -> bool {
         (self.replica.regions.is_none() && slot_map == self.slot_map_version())
             || since.epoch == self.replica.replication.epoch()
+            || self.has_synced_all_since(since)
             || (self.replica.replication.gates()
                 && self.replica.settings.replication.policy().on_lost == OnLost::Block)
+    }
+
+    /// Whether this node has led since `since`, and has sent no record that a restart could lose.
+    fn has_synced_all_since(&self, since: Position) -> bool {
+        let epochs = self.replica.replication.epochs();
+        let mut later = epochs.entries().iter().skip_while(|it| it.epoch != since.epoch).peekable();
+        self.replica.ships_only_synced()
+            && later.peek().is_some()
+            && later.all(|it| it.leader == self.id)
     }
 
     /// Whether an operator may yet promote a node with more of the log from `since`. A REPLICAOF

@@ -35,6 +35,8 @@ const TRAITS: &[(Traits, &str)] = &[
     (Traits::CURSOR, "scan hscan sscan zscan"),
     (Traits::MAY_CLAIM_TOKEN, "mc.get"),
     (Traits::KEY_PATTERNS, "sort sort_ro"),
+    (Traits::NAMES_DATABASE, "copy move"),
+    (Traits::ALL_DATABASES, "flushall"),
     (Traits::SPLITS_BY_SHARD, "json.mget"),
     (Traits::RESTORES_SLOTS, "restore unlink"),
     (Traits::ANY_NODE, "sunsubscribe"),

@@ -37,7 +37,10 @@ impl Regions {
     /// leave. They could not tell that from a lost disk, and would refuse it for good.
     pub(crate) fn limit_to_sync_barrier(&self, replica: &Replica, end: Lsn) -> Lsn {
         let durable = replica.log.durable();
-        if !self.is_joining(replica) && durable.0 >= self.sync_barrier.load(SeqCst) {
+        if !self.is_joining(replica)
+            && durable.0 >= self.sync_barrier.load(SeqCst)
+            && !replica.ships_only_synced()
+        {
             return end;
         }
         if end > durable {

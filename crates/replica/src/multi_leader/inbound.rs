@@ -31,6 +31,8 @@ const STALL_TIMEOUT_US: u64 = 2_000_000;
 const RELAY_ALL_FOR_US: u64 = 30_000_000;
 /// A link that delivers no heartbeat for this long counts as down, although it stays open.
 const SILENT_US: u64 = 5_000_000;
+/// It is closed after this long if a later leader of its region has subscribed here.
+const SUPERSEDED_US: u64 = 1_200_000;
 const RETRY_AFTER_US: u64 = 1_000;
 /// Merged records beyond this size go to the log before their message ends.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
@@ -80,6 +82,8 @@ pub(super) struct InboundStream {
     /// The [`member_counts`] at the time of the subscription.
     members: (usize, usize),
     sender_level: FeatureLevel,
+    /// The epoch in its last message.
+    sender_epoch: Option<Epoch>,
     pending: Option<Pending>,
     comparer: Comparer,
     idle: IdleTimer,
@@ -172,6 +176,7 @@ impl InboundStream {
             subscription,
             members,
             sender_level: FeatureLevel(sender.versions.min),
+            sender_epoch: None,
             pending: None,
             comparer: Comparer::new(rx.peer, FeatureLevel(sender.version)),
             idle: IdleTimer::default(),
@@ -191,6 +196,7 @@ impl InboundStream {
         }
         match rx.link.input.next_message().map_err(transport)? {
             Some((fence, Message::RecordBatch(message))) => {
+                self.sender_epoch = Some(fence.epoch);
                 let header = RecordBatch { bytes: &[], ..message };
                 let records = self.on_message(&rx.replica, &message, now)?;
                 if is_planted(Defect::AckBeforeMerge) {
@@ -342,6 +348,7 @@ impl InboundStream {
             tracing::info!("replication link to \"{}\" is up", regions.map().name(rx.peer));
         }
         rx.host.write_after(|| regions.on_delivered(replica, &self.delivery, epoch, header));
+        regions.tick_homes(replica, now.wall_ms);
         if regions.quorum_core().primaries.is_electing() {
             rx.tick(now);
         }
@@ -378,13 +385,18 @@ impl InboundStream {
         let timeout_seconds = rx.replica.settings.replication.repl_timeout_seconds.load(Relaxed);
         let timeout_us = timeout_seconds.max(1).saturating_mul(1_000_000);
         let idle_us = self.idle.idle_us(rx.link.receives, now.uptime_us);
-        if idle_us > timeout_us {
+        if idle_us > timeout_us || (idle_us > SUPERSEDED_US && self.is_superseded(rx.regions())) {
             return Err(LinkError::Timeout.into());
         }
         if idle_us > SILENT_US && rx.regions().link(rx.peer).is_up {
             rx.regions().set_link(rx.peer, Some(LinkError::Timeout), now.wall_ms);
         }
         Ok(())
+    }
+
+    fn is_superseded(&self, regions: &Regions) -> bool {
+        let subscriber = regions.merger().subscribers.get(&self.delivery.peer).map(|it| it.0);
+        subscriber.zip(self.sender_epoch).is_some_and(|(origin, sender)| origin.epoch() > sender)
     }
 
     /// The subscription needed now, if the current one includes it.

@@ -8,6 +8,7 @@
 mod admission;
 mod comparison;
 mod compression;
+mod homes;
 mod inbound;
 mod merge;
 mod outbound;

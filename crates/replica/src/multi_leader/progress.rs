@@ -12,7 +12,7 @@ use trefoil_store::crdt::{RegionProgress, ShardOwnership};
 use trefoil_store::txn::{hold, log_leadership_start};
 
 use super::merge::are_writes_paused;
-use crate::regions::{Merger, Regions, Retention, UnownedKeys};
+use crate::regions::{HomeProgress, Merger, Regions, Retention, UnownedKeys};
 use crate::replica::Replica;
 use crate::sync::lock;
 
@@ -80,6 +80,7 @@ impl Regions {
         merger.orphans.on_epoch_start(keyspace.ahead());
         merger.unowned_keys = UnownedKeys::ANYWHERE;
         merger.remote_run = RemoteRun::default();
+        merger.homes = HomeProgress::default();
         merger.publish(replica);
         replica.log.pass_on();
         self.quorum.set_served(merger.served(keyspace));
@@ -92,6 +93,7 @@ impl Regions {
         self.quorum.set_sloppy(replica.settings.replication.sloppy.load(Relaxed));
         self.drive_quorum(replica, |core, out| core.on_timeout(steady_ms, out));
         self.confirm_expiry(replica, wall_ms);
+        self.tick_homes(replica, wall_ms);
         self.relieve_pressure(&replica.keyspace, replica.settings.maxmemory.load(Relaxed), wall_ms);
         let mut merger = self.merger();
         // The second case is a wall clock that was set back.

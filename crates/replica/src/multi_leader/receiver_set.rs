@@ -29,6 +29,8 @@ impl ReceiverSet {
         let map = regions.map();
         if map.is_live() {
             self.deadline_us = Some(now.uptime_us + IDLE_TICK_US);
+            // A forced change of a home must not wait for a receiver that is dialing.
+            regions.tick_homes(replica, now.wall_ms);
             // Receivers run the timers, but a sole member has none.
             if map.others().next().is_none() {
                 regions.tick(replica, now.wall_ms);

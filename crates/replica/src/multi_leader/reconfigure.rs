@@ -22,6 +22,7 @@ impl Regions {
         merger.stability.on_membership(&replica.keyspace.clock(), &map);
         self.quorum_core().on_membership(&map);
         self.maps.push(map);
+        replica.homes.invalidate(replica.keyspace.catalog());
         self.publish_ownership(&merger);
         for (peer, (origin, names)) in std::mem::take(&mut merger.subscribers) {
             self.compare_members(&mut merger, peer, origin, names);

@@ -17,6 +17,7 @@ use super::inbound::{
 use crate::link::{Dial, Link, LinkDriver, Now};
 use crate::regions::Endpoint;
 use crate::replica::Replica;
+use crate::sync::lock;
 
 const REDIAL_AFTER_US: u64 = 250_000;
 const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
@@ -118,6 +119,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
                 if !regions.map().admits(peer.node, id) {
                     return Err(LinkError::Refused(Refusal::NotMember.to_string()).into());
                 }
+                lock(&regions.dialed).insert(id, (peer.node, self.address.clone()));
                 let host = self.address.0.clone();
                 regions
                     .set_endpoint(id, Endpoint { node: peer.node, host, port: peer.client_port });

@@ -10,7 +10,7 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, stand};
 
-use super::UnownedKeys;
+use super::{HomeProgress, UnownedKeys};
 use crate::exclusive::GateHandle;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
@@ -27,6 +27,7 @@ pub(crate) struct Merger {
     pub(crate) subscribers: BTreeMap<RegionId, (Origin, Vec<u8>)>,
     pub(crate) rebalancer: Rebalancer,
     pub(crate) unowned_keys: UnownedKeys,
+    pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
     /// When the cores' timers run next.
     pub(crate) tick_at_ms: u64,
@@ -60,6 +61,7 @@ impl Merger {
             subscribers: BTreeMap::new(),
             rebalancer: Rebalancer::default(),
             unowned_keys: UnownedKeys::ANYWHERE,
+            homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),
             tick_at_ms: 0,
             last: Lsn::ZERO,

@@ -2,9 +2,11 @@
 //!
 //! Both modes replicate between peers that all accept writes: regions, or leaderless nodes. This
 //! module holds their cores and locks; [`crate::multi_leader`] and [`crate::leaderless`] drive
-//! them. Locks nest in this order: `verify`, `merger`, `endpoints`, `links`, `quorum_core`.
+//! them. Locks nest in this order: `verify`, `merger`, `endpoints` or `dialed`, `links`,
+//! `quorum_core`.
 
 mod conflict_handler;
+mod home_progress;
 mod merger;
 pub(crate) mod passes;
 mod pressure;
@@ -20,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
 use trefoil_cluster::sharding::ShardLeader;
 use trefoil_config::map_history::MapHistory;
-use trefoil_config::region_map::RegionMap;
+use trefoil_config::region_map::{Address, RegionMap};
 use trefoil_replication::leaderless::{ExpiryGate, Quorum, Watermarks};
 use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun, mask_bit};
 
@@ -28,6 +30,7 @@ use crate::link::Hook;
 use crate::sync::lock;
 
 pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
+pub(crate) use home_progress::HomeProgress;
 pub(crate) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
 pub use queue_changes::QueueChanges;
@@ -59,6 +62,8 @@ pub struct Regions {
     pub on_gate_busy: Hook,
     pub(crate) links: Mutex<BTreeMap<RegionId, LinkStatus>>,
     pub(crate) endpoints: Mutex<BTreeMap<RegionId, Arc<Endpoint>>>,
+    /// The node that each link was last connected to, and its peer address.
+    pub(crate) dialed: Mutex<BTreeMap<RegionId, (NodeId, Address)>>,
     pub(crate) retention: Mutex<Retention>,
     /// The merger's run as of the last complete message, for the senders.
     pub(crate) remote_run: Mutex<RemoteRun>,
@@ -106,6 +111,7 @@ impl Regions {
             on_gate_busy: Hook::default(),
             links: Mutex::default(),
             endpoints: Mutex::default(),
+            dialed: Mutex::default(),
             retention: Mutex::default(),
             remote_run: Mutex::default(),
             expiry_gate: Mutex::default(),

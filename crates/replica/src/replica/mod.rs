@@ -9,6 +9,7 @@ mod commit;
 mod control_plane;
 mod damage;
 mod feature_level;
+mod homes;
 mod notify;
 mod pause;
 mod reconfigure;
@@ -35,6 +36,7 @@ use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, GateHandle, Wake};
 use crate::follower_comparison::FollowerComparison;
 use crate::health::Vitals;
+use crate::homes::Homes;
 use crate::host::Host;
 use crate::manifest::ManifestFile;
 use crate::notify::Notifier;
@@ -51,6 +53,7 @@ use crate::wal::LogQueue;
 pub use admission::good_followers;
 pub use commit::WriteQuorum;
 pub use feature_level::FeatureLevels;
+pub use homes::{HomeState, HomeStatus};
 pub use pause::Held;
 pub use sharding::Sharding;
 
@@ -68,6 +71,8 @@ pub struct Replica {
     pub feature_level: FeatureLevels,
     /// The routing table of a sharded cluster.
     pub sharding: Sharding,
+    /// The rules of homed keys.
+    pub homes: Homes,
     /// The leader's records that are waiting to be applied.
     pub applier: ApplyQueue,
     /// The session clocks, used on a follower.
@@ -163,6 +168,7 @@ impl Replica {
             control_plane: ControlPlane::default(),
             feature_level: FeatureLevels::new(identity.node),
             sharding: Sharding::default(),
+            homes: Homes::default(),
             sessions: Sessions::default(),
             // Besides the workers: the applier, the peer thread, the merger, Redis links, slot
             // migration, the changes feed, defragmentation and snapshots.

@@ -230,6 +230,7 @@ impl<D: Disk> Peers<D> {
         }
         self.read_links();
         self.report_log_progress_when_due();
+        self.publish_durable();
         self.ship_log();
         self.answer_inspections();
         Pass::step(&mut self.lookups, &self.replica, &self.disk);

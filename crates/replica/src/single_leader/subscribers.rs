@@ -113,6 +113,15 @@ impl<D: Disk> Peers<D> {
         self.wake_waiting();
     }
 
+    /// Publishes the position that the acceptance of a home's change waits for.
+    pub(super) fn publish_durable(&self) {
+        if let (Part::Leading(leading), 1..) = (&self.part, self.replica.homes_version()) {
+            let durable = durable(&leading.core, self.now_ms).min(self.replica.log.durable());
+            *lock(&self.replica.homes.durable) =
+                (self.replica.replication.role_generation(), durable);
+        }
+    }
+
     pub(super) fn ship_log(&mut self) {
         let Some(regions) =
             self.replica.regions.as_ref().filter(|_| !self.subscribers.links.is_empty())

@@ -12,6 +12,7 @@
 
 mod causal_delivery;
 mod clock_skew;
+pub mod homes;
 mod link;
 mod log_filter;
 mod members;

@@ -34,6 +34,9 @@ pub(crate) fn host_of(ip: &str) -> Option<Host> {
 
 /// Finds another node as the server does: through the replication link or a member list.
 pub(super) fn host_of_node(own: &Node, other: NodeId) -> Option<Host> {
+    if let Some((host, _)) = own.replica.region_leader_address(other) {
+        return host_of(&host);
+    }
     if let Some(proxy) = own.proxy.get() {
         return host_of(&proxy.view().addresses.get(&other)?.host());
     }

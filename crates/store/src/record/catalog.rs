@@ -22,10 +22,12 @@ pub enum Namespace {
     Slots = 5,
     /// The slots of the changes feed, from feature level 3.
     Changes = 6,
+    /// The rules of homed keys, from feature level 4.
+    Homes = 7,
 }
 
 impl Namespace {
-    pub(crate) const ALL: [Namespace; 7] = [
+    pub(crate) const ALL: [Namespace; 8] = [
         Namespace::Users,
         Namespace::Functions,
         Namespace::Policies,
@@ -33,6 +35,7 @@ impl Namespace {
         Namespace::Primaries,
         Namespace::Slots,
         Namespace::Changes,
+        Namespace::Homes,
     ];
 
     /// The namespaces that are the same in all shards of a cluster.

@@ -40,6 +40,8 @@ mod tentative;
 pub(crate) mod tests;
 pub mod walk;
 
+use std::sync::Arc;
+
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use trefoil_clock::{FeatureLevel, Hlc, Lsn, Shards};
@@ -81,6 +83,9 @@ pub use room::RecordTooLong;
 pub use sketch::SketchError;
 pub use stream::StreamEditor;
 
+/// Selects keys by their database and name.
+pub type KeyFilter = Arc<dyn Fn(u8, &[u8]) -> bool + Send + Sync>;
+
 /// Per-worker settings and buffers that all transactions of the worker use.
 pub struct Writer {
     /// The index of this worker's counters in the keyspace.
@@ -97,6 +102,9 @@ pub struct Writer {
     /// The stripes whose keys are being handed to another shard, which would miss their expiry or
     /// eviction. Set per batch.
     pub frozen: std::ops::Range<u16>,
+    /// The keys that another region may be serving as their home. They are hidden once they have
+    /// expired, and never deleted or evicted here. Set per batch.
+    pub foreign_keys: Option<KeyFilter>,
     /// SCAN stops at a hidden stripe, with a cursor that the stripe's owner continues; set per
     /// command.
     pub scans_all_shards: bool,
@@ -153,6 +161,7 @@ impl Writer {
             within: None,
             hidden: None,
             frozen: 0..0,
+            foreign_keys: None,
             scans_all_shards: false,
             hides_expired: false,
             ignores_expiry: false,
@@ -187,6 +196,7 @@ impl Writer {
             hides_expired,
             following_ms,
             hidden: self.hidden,
+            foreign_keys: self.foreign_keys.clone(),
             record_len_max: self.record_len_max,
             confirmed_ms: self.confirmed_ms,
             stopwatch: self.stopwatch,
@@ -226,6 +236,11 @@ impl Writer {
     #[inline]
     fn random_u64(&mut self) -> u64 {
         self.random.next_u64()
+    }
+
+    /// Whether a key is one of the [`Writer::foreign_keys`].
+    pub(crate) fn is_foreign(&self, keyspace: &Keyspace, table: u8, key: &[u8]) -> bool {
+        self.foreign_keys.as_ref().is_some_and(|has| has(keyspace.db_of(table), key))
     }
 
     /// Whether this writer may expire or evict the keys of a stripe.

@@ -95,7 +95,10 @@ impl<'a> Txn<'a> {
         };
         if self.has_expired(entry) {
             let hides = HIDES && (self.writer.hides_expired || self.may_be_renewed(key, entry));
-            if hides || self.writer.following_ms.is_some() {
+            if hides
+                || self.writer.following_ms.is_some()
+                || self.writer.is_foreign(self.keyspace, self.table, key.bytes())
+            {
                 self.saw(entry.version());
             } else {
                 self.delete_as(key, found, Cause::Expired, Removal::Expiry);

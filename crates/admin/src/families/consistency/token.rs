@@ -118,9 +118,12 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
     result?;
     session.on_token_command();
-    if worker.replica.sharding.is_enabled() || token.shard != worker.replica.sharding.shard() {
-        // The session may have written to this shard through any other. A probe covers those
-        // writes.
+    if worker.replica.sharding.is_enabled()
+        || token.shard != worker.replica.sharding.shard()
+        || (token.region != own_region(&worker.node) && worker.replica.has_homes())
+    {
+        // The session may have written to this shard or home through any other. A probe covers
+        // those writes.
         session.probe_again();
     }
     let replica = &worker.replica;

@@ -4,6 +4,7 @@ use super::{DATABASES, database_or};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{WRITES, WRITES_FAST};
+use crate::properties::Traits;
 use crate::spec::{Arg, ArgKind, Command, Flags, Group, Spec};
 
 const FLUSHES: Spec = Spec {
@@ -41,6 +42,7 @@ pub(super) const FLUSHALL: Command<DataHandler> = Command::new(
         name: "flushall",
         summary: "Deletes all keys of all databases.",
         complexity: "O(N) in the number of keys of all databases",
+        traits: Traits::ALL_DATABASES,
         ..FLUSHES
     },
     flushall,

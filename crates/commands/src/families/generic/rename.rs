@@ -4,7 +4,7 @@ use super::{KEY, database};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES, WRITES, WRITES_FAST};
-use crate::properties::Conditional;
+use crate::properties::{Conditional, Traits};
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, Form, KeySpec, Spec};
 
 const NEW_KEY: Arg = Arg::required("newkey", ArgKind::Key(1));
@@ -84,6 +84,7 @@ pub(super) const COPY: Command<DataHandler> = Command::new(
             Arg::optional("destination-db", "DB", ArgKind::Integer),
             Arg::optional("replace", "REPLACE", ArgKind::PureToken),
         ],
+        traits: Traits::NAMES_DATABASE,
         ..Spec::BASE
     },
     copy,
@@ -134,6 +135,7 @@ pub(super) const MOVE: Command<DataHandler> = Command::new(
         summary: "Moves a key to another database unless it is there already.",
         args: &[KEY, Arg::required("db", ArgKind::Integer)],
         conditional: Conditional::SinceLevel4,
+        traits: Traits::NAMES_DATABASE,
         ..Spec::BASE
     },
     move_to,

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::sharding::SlotTable;
 use trefoil_replica::regions::Regions;
 use trefoil_wire::mux::Event;
@@ -261,6 +261,7 @@ impl EventLoop {
                     Some("it no longer serves reads")
                 }
                 Target::Replica if is_deposed(table.as_deref(), lane.to) => Some(LEADER_CHANGED),
+                Target::Home(home) => home_failure(node, home, lane.to),
                 // No timeout would end the wait for a member that hangs.
                 Target::Replica if upstream.blocked.is_some() && lane.to != node.id => reachable
                     .as_ref()
@@ -287,13 +288,23 @@ impl EventLoop {
     }
 }
 
+/// Why the replies of `to`, which was the leader of a home, are no longer expected.
+fn home_failure(node: &Node, home: RegionId, to: NodeId) -> Option<&'static str> {
+    match node.replica.home_table()?.reachable_leader(home) {
+        Some(leader) => (leader != to).then_some(LEADER_CHANGED),
+        None => Some("the replication link to its region is down"),
+    }
+}
+
 /// Whether a lane's replies still arrive when its target is not this node's leader.
 fn outlasts_leader(lane: &Lane, node: &Node) -> bool {
     match lane.target {
         Target::Leader => false,
         // A proxy also leaves a working node, for a better one.
         Target::Coordinator => lane.written > 0 && node.is_member_working(lane.to),
-        Target::Follower | Target::Replica | Target::Rerouted | Target::Local => true,
+        Target::Follower | Target::Replica | Target::Home(_) | Target::Rerouted | Target::Local => {
+            true
+        }
     }
 }
 

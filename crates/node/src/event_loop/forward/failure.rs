@@ -103,7 +103,11 @@ impl LaneFailure {
         if matches!(self, LaneFailure::Rejected(text) if text == LOST || text == BEYOND_LOG) {
             return format!("{abort}{}", self.reason());
         }
-        let whom = if forwarded.endpoint.is_some() { "replica" } else { "leader" };
+        let whom = match (&forwarded.endpoint, forwarded.home) {
+            (_, Some(_)) => "key's home",
+            (Some(_), None) => "replica",
+            (None, None) => "leader",
+        };
         format!("{abort}MASTERDOWN cannot forward to the {whom}: {}", self.reason())
     }
 

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{NodeId, Position, ShardId};
+use trefoil_clock::{NodeId, Position, RegionId, ShardId};
 use trefoil_replication::single_leader::Token;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
@@ -32,6 +32,8 @@ pub(super) struct Inquiry {
     has_timed_out: bool,
     /// The shard whose leader is asked, unless that is this follower's leader.
     shard: Option<ShardId>,
+    /// The region whose leader is asked, unless that is this one.
+    home: Option<RegionId>,
     request: Vec<u8>,
     pub(super) attempt: Option<Lane>,
     scan: ReplyScan,
@@ -85,8 +87,11 @@ impl Upstream {
         };
         self.update_marks();
         let (first, lane) = (self.first_unsettled(at), &mut self.lanes[at]);
+        let home = if let Target::Home(home) = lane.target { Some(home) } else { None };
         let is_possible = !lane.has_failed
-            && (lane.target == Target::Leader || node.replica.sharding.is_enabled());
+            && (lane.target == Target::Leader
+                || home.is_some()
+                || node.replica.sharding.is_enabled());
         let mark = lane.mark.as_ref().filter(|_| is_in_doubt && is_possible);
         let Some((mark, Ok(token))) = mark.map(|it| (it, Token::decode(it.token.as_bytes())))
         else {
@@ -108,6 +113,7 @@ impl Upstream {
             // A proxy's leader is that of slot 0, which may move to another shard.
             shard: (lane.target != Target::Leader || node.proxy.get().is_some())
                 .then_some(token.shard),
+            home,
             request,
             attempt: None,
             scan: ReplyScan::default(),
@@ -134,7 +140,12 @@ impl Upstream {
         let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
         let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         let answer = inquiry.read();
-        let is_endless = client.session.waits_out_outages(node)
+        // After a forced move, a former home may never answer.
+        let may_answer = inquiry
+            .home
+            .is_none_or(|home| node.replica.home_table().is_some_and(|it| it.has_home(home)));
+        let is_endless = may_answer
+            && client.session.waits_out_outages(node)
             && answer.as_ref().err().is_none_or(LaneFailure::is_outage)
             && !(client.closing || client.peer_ended || self.cancelled().is_some());
         match answer {
@@ -144,7 +155,11 @@ impl Upstream {
             }
             Ok(None) => {}
             // Without automatic failover, no other leader is about to appear.
-            Err(LaneFailure::Gone(_)) if is_endless || node.replica.control_plane.is_managed() => {
+            Err(LaneFailure::Gone(_))
+                if is_endless
+                    || inquiry.home.is_some()
+                    || node.replica.control_plane.is_managed() =>
+            {
                 (inquiry.attempt, inquiry.failed_ms) = (None, now_ms);
             }
             Err(cause) => {
@@ -200,10 +215,15 @@ impl Upstream {
 impl Inquiry {
     /// Directs the attempt at the current leader.
     fn follow_leader(&mut self, node: &Node, now_ms: u64) {
-        let leader: Option<NodeId> = match self.shard.zip(node.replica.sharding.table()) {
-            None => known_leader(node),
-            Some((shard, table)) => table.leaders.get(&shard).map(|leader| leader.node),
-        };
+        let leader: Option<NodeId> =
+            match (self.home, self.shard.zip(node.replica.sharding.table())) {
+                (Some(home), _) => node
+                    .replica
+                    .home_table()
+                    .and_then(|it| Some(it.directory().leaders.get(&home)?.node)),
+                (None, None) => known_leader(node),
+                (None, Some((shard, table))) => table.leaders.get(&shard).map(|leader| leader.node),
+            };
         let is_current = self.attempt.as_ref().map(|attempt| attempt.to) == leader;
         let pause_ms = (now_ms.abs_diff(self.since_ms) / 50).clamp(RETRY_MS, RETRY_MS_MAX);
         let Some(leader) =

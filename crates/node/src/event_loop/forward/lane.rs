@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::ops::Range;
 
-use trefoil_clock::{NodeId, Position, Shards};
+use trefoil_clock::{NodeId, Position, RegionId, Shards};
 use trefoil_wire::resp::Protocol;
 
 use super::failure::LaneFailure;
@@ -27,6 +27,8 @@ pub(super) enum Target {
     Coordinator,
     /// A leaderless replica or a shard's leader, which may be this node.
     Replica,
+    /// The leader of another region. Its log says nothing about a session in this one.
+    Home(RegionId),
     /// A session on this node that finds other replicas for the commands of a failed lane.
     Rerouted,
     /// No stream: the commands have run on this node, and only their replies wait.
@@ -35,6 +37,9 @@ pub(super) enum Target {
 
 impl Target {
     pub(super) fn of(forwarded: &ForwardedRequest, node: &Node) -> Target {
+        if let Some(home) = forwarded.home {
+            return Target::Home(home);
+        }
         match forwarded.endpoint {
             Some(_) => Target::Replica,
             None if forwarded.is_follower_read => Target::Follower,
@@ -56,6 +61,8 @@ pub(super) struct Context {
     pub(super) protocol: Protocol,
     /// CONSISTENCY R and W.
     pub(super) quorums: [Option<&'static str>; 2],
+    /// CONSISTENCY EVENTUAL, which lets the leader read its region's copy of homed keys.
+    pub(super) uses_copy: bool,
     /// Restricts keyspace scans, unless it is empty.
     pub(super) within: Shards,
     /// SESSION ROUTING FORWARD, which lets a command name several slots and SCAN cross shards.
@@ -106,6 +113,7 @@ impl Lane {
             db: 0,
             protocol: Protocol::Resp2,
             quorums: [None; 2],
+            uses_copy: false,
             within: Shards::NONE,
             spans_shards: false,
         };

@@ -409,9 +409,16 @@ impl Upstream {
             Target::Leader if is_planted(Defect::QuorumsNotForwarded) => [None; 2],
             _ => session.quorum_overrides(),
         };
+        let uses_copy = self.lanes[lane].target == Target::Leader && session.uses_copy();
         let spans_shards = session.is_forwarding_to_shards();
-        let new =
-            Context { db: session.db, protocol: session.protocol, quorums, within, spans_shards };
+        let new = Context {
+            db: session.db,
+            protocol: session.protocol,
+            quorums,
+            uses_copy,
+            within,
+            spans_shards,
+        };
         let old = std::mem::replace(&mut self.lanes[lane].context, new);
         let mut send = |words: &[&[u8]]| self.put_words(lane, ReplyKind::Own, words);
         if old.protocol != new.protocol {
@@ -426,8 +433,11 @@ impl Upstream {
         if old.spans_shards != spans_shards {
             send(&[b"SESSION", b"ROUTING", if spans_shards { b"FORWARD" } else { b"REDIRECT" }]);
         }
-        if old.quorums != quorums {
+        if (old.quorums, old.uses_copy) != (quorums, uses_copy) {
             send(&[b"CONSISTENCY", b"DEFAULT"]);
+            if uses_copy {
+                send(&[b"CONSISTENCY", b"EVENTUAL"]);
+            }
             for (name, word) in [&b"R"[..], b"W"].into_iter().zip(quorums) {
                 word.into_iter().for_each(|word| send(&[b"CONSISTENCY", name, word.as_bytes()]));
             }

@@ -105,7 +105,7 @@ impl Upstream {
                 self.pass_on(piece, outcome.is_some(), client);
             }
             if let Some(outcome) = outcome {
-                self.on_replied(outcome, client);
+                self.on_replied(outcome, client, node);
             }
         } else if let Some(value) = self.take_own(&bytes[..used], outcome)? {
             self.on_own(value, client, node)?;
@@ -153,10 +153,17 @@ impl Upstream {
         Ok(())
     }
 
-    fn on_replied(&mut self, outcome: Outcome, client: &mut Connection) {
+    fn on_replied(&mut self, outcome: Outcome, client: &mut Connection, node: &Node) {
         client.session.on_forward_succeeded();
         let Some(mut expected) = self.pop_answered() else { return };
         let ReplyKind::Reply(forwarded) = &mut expected.kind else { return };
+        if let Some(home) = forwarded.home {
+            let latency_ms = self.progress_ms.checked_sub(expected.since_ms);
+            node.replica
+                .homes
+                .forwarding
+                .on_reply(home, latency_ms.filter(|_| !forwarded.is_timeout_exempt));
+        }
         if let (Outcome::Value, Some(db)) = (outcome, forwarded.selects) {
             forwarded.deselected = Some(client.session.db);
             client.session.select(db);

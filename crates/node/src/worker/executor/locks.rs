@@ -171,8 +171,8 @@ impl Executor {
         }
         self.publish();
         self.exclusive_since = self.stopwatch.now();
-        if self.are_slots_stale() {
-            // Slots may have been frozen since the command was routed.
+        if self.are_slots_stale() || self.are_homes_stale() {
+            // Slots may have been frozen, or a home changed, since the command was routed.
             self.leave_exclusive();
             self.needs_timed_retry = true;
             return false;

@@ -15,6 +15,7 @@ mod admit;
 mod background;
 mod eviction;
 mod expiry;
+mod home_cache;
 mod locks;
 mod memory;
 mod nested;
@@ -38,6 +39,7 @@ use trefoil_telemetry::timing::{Lap, Stopwatch};
 
 pub(crate) use admit::{Admission, Denial, Intent, Memory, NO_LEADER, READONLY, Refusal, Writes};
 pub use background::TICK;
+pub(crate) use home_cache::HomePause;
 pub use locks::Permit;
 pub(crate) use locks::{Locks, STRIPES_MAX};
 pub use reader::Reader;
@@ -63,6 +65,7 @@ pub struct Executor {
     /// The stripes that the next transaction with [`Locks::Stripes`] locks.
     stripes: Vec<StripeId>,
     slots: SlotCache,
+    homes: home_cache::HomeCache,
     /// Counts the turns. An [`Admission`] is valid only in its own.
     turn: u32,
     /// This turn's replies must wait for the log.
@@ -127,6 +130,7 @@ impl Executor {
             gate: GateHandle::new(index),
             stripes: Vec::new(),
             slots: SlotCache::default(),
+            homes: home_cache::HomeCache::default(),
             turn: 0,
             is_gated: false,
             is_leased: false,
@@ -203,6 +207,9 @@ impl Executor {
         self.refresh_commit_policy();
         self.refresh_cas_issuer();
         self.refresh_slots();
+        if self.are_homes_stale() {
+            self.load_homes();
+        }
     }
 
     /// Rereads the commit policy. A stricter one applies to the turn's later replies too.

@@ -123,9 +123,14 @@ impl Executor {
             held.and_then(|it| it.migration.as_ref()).map_or(0..0, |it| it.groups.clone());
         let readable = readable.unwrap_or(SlotSet::ALL);
         self.slots = SlotCache { table, readable, endpoints, version, holdings_version, lacks_map };
-        // These clients run their commands again, and are then held or sent to the new owner.
+        self.withdraw_unserved_clients();
+    }
+
+    /// Makes the clients that are blocked on keys of others run their commands again. They are then
+    /// held or sent to the new owner.
+    pub(super) fn withdraw_unserved_clients(&self) {
         for waiter in self.node.waiters.all() {
-            if !self.slots.serves_keys(waiter.request.entry, waiter.request.args())
+            if !self.serves_keys(waiter.db, waiter.request.entry, waiter.request.args())
                 && waiter.claim(State::Withdrawn)
             {
                 self.node.post.post(waiter.address.worker, Mail::Resume(waiter.address));

@@ -190,6 +190,7 @@ impl Router<'_> {
         let request = ForwardedRequest {
             to: first.node,
             endpoint: Some(Arc::clone(first)),
+            home: None,
             heard: true,
             writes: entry.spec.flags.has(Flags::WRITE),
             is_recorded: true,
@@ -233,7 +234,7 @@ fn discard(session: &mut Session) {
 
 /// Hands a command to the event loop.
 pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Target) -> Flow {
-    let Target { node, endpoint, kind } = target;
+    let Target { node, endpoint, home, kind } = target;
     let queue = if kind == Kind::End { session.take_queue() } else { None };
     // Its queue lacks the refused commands, so the target would run only a part of it.
     debug_assert!(
@@ -243,6 +244,7 @@ pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Tar
     let request = ForwardedRequest {
         to: node,
         endpoint,
+        home,
         heard: true,
         writes: matches!(kind, Kind::Write | Kind::End),
         is_recorded: match &queue {

@@ -22,7 +22,7 @@ impl Router<'_> {
         if self.node.is_leaderless() {
             return session.try_set_leader_forwards(true);
         }
-        if session.needs_replicas(self.node) != [true; 2] {
+        if session.needs_replicas(self.node) != [true; 2] || session.is_homed() {
             return session.try_set_leader_forwards(false);
         }
         // `ordered-writes all` applies only to leaderless nodes.

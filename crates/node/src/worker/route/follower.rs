@@ -31,9 +31,10 @@ impl Router<'_> {
         if command.follows_forwarded {
             return self.route_after_forwarded(session, kind);
         }
-        // In a sharded cluster, EXEC checks that it goes where the watches are.
+        // With shards or homes, EXEC checks that it goes where the watches are.
         if self.state.follower.leader.is_some_and(|leader| command.preferred != Some(leader))
             && session.slot_watch().is_none()
+            && !session.watches_other_region()
         {
             session.abandon_leader();
         }
@@ -140,7 +141,7 @@ impl Router<'_> {
             );
         }
         match self.state.follower.leader {
-            Some(node) => Route::Forward(Target { node, endpoint: None, kind }),
+            Some(node) => Route::Forward(Target::new(node, kind)),
             None => self.wait_for_leader(NO_LEADER),
         }
     }

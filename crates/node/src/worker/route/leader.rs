@@ -27,7 +27,10 @@ impl Router<'_> {
         if command.follows_forwarded {
             return Some(Route::Wait);
         }
-        if session.watched_shards().is_none() && session.slot_watch().is_none() {
+        if session.watched_shards().is_none()
+            && session.slot_watch().is_none()
+            && !session.watches_other_region()
+        {
             session.abandon_leader();
         }
         let has_expired = self.replica.control_plane.lease.expired_for_ms().is_some();

@@ -1,10 +1,10 @@
 //! Routing: decides where a command runs.
 //!
-//! [`Router::route`] asks, in this order, which shard owns the keys ([`slots`]), what the node's
-//! role allows ([`leader`], [`follower`]), which replica is the primary of a conditional command
-//! ([`primary`]), and which replicas store the keys ([`replicas`]). It writes no reply and sends
-//! nothing; [`apply`] does that with its answer. The only session state that it changes is that of
-//! watches, transactions and timeouts.
+//! [`Router::route`] asks, in this order, which region is the home of the keys ([`homes`]), which
+//! shard owns them ([`slots`]), what the node's role allows ([`leader`], [`follower`]), which
+//! replica is the primary of a conditional command ([`primary`]), and which replicas store the keys
+//! ([`replicas`]). It writes no reply and sends nothing; [`apply`] does that with its answer. The
+//! only session state that it changes is that of watches, transactions, homes and timeouts.
 //!
 //! Invariants: only a leader changes data. Replies keep the order of the commands, so after a
 //! forwarded command, later ones are forwarded too or wait.
@@ -16,6 +16,7 @@ mod feature_level;
 mod follower;
 mod follower_read;
 mod history;
+mod homes;
 mod kind;
 mod leader;
 mod peer;
@@ -34,7 +35,7 @@ mod transaction;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use trefoil_clock::{NodeId, Shards};
+use trefoil_clock::{NodeId, RegionId, Shards};
 use trefoil_replica::regions::Endpoint;
 use trefoil_replica::replication::Role;
 use trefoil_replication::leaderless::Term;
@@ -81,7 +82,7 @@ enum Route {
     AbortWatched,
     /// The node that has forwarded it must send it, and all later commands, to another node.
     Dismiss,
-    /// The same, because another shard owns the slot.
+    /// The same, because another shard or region owns the keys.
     DismissToOwner,
 }
 
@@ -99,10 +100,18 @@ struct Scope {
 /// The node that a command is forwarded to.
 struct Target {
     node: NodeId,
-    /// Its address, unless it is this follower's leader.
+    /// Its address, if it is a replica or a shard's leader.
     endpoint: Option<Arc<Endpoint>>,
+    /// Its region, if that is the home of the keys.
+    home: Option<RegionId>,
     /// How to treat the command on the way, which can differ from its own kind.
     kind: Kind,
+}
+
+impl Target {
+    fn new(node: NodeId, kind: Kind) -> Target {
+        Target { node, endpoint: None, home: None, kind }
+    }
 }
 
 /// A command, and its place in the session.
@@ -146,7 +155,7 @@ impl Route {
     }
 
     fn to_endpoint(endpoint: Arc<Endpoint>, kind: Kind) -> Route {
-        Route::Forward(Target { node: endpoint.node, endpoint: Some(endpoint), kind })
+        Route::Forward(Target { node: endpoint.node, endpoint: Some(endpoint), home: None, kind })
     }
 }
 
@@ -155,6 +164,9 @@ impl Router<'_> {
     fn route(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         if self.replica.settings.replication.is_witness() {
             return leader::route_idle(session, command, WITNESS);
+        }
+        if let Some(route) = self.route_by_home(session, command) {
+            return route;
         }
         if let Some(route) = self.route_on_proxy(session, command) {
             return route;

@@ -62,12 +62,15 @@ impl Worker {
         Flow::Close
     }
 
-    /// Like [`Worker::refuse_peer_commands`], for a command on another shard's slot. If this node
+    /// Like [`Worker::refuse_peer_commands`], for keys of another shard or region. If this node
     /// still leads, the refusal waits for the earlier replies to commit, and confirms that they
     /// have.
     pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Flow {
         if let Some(flow) = self.refuse_peer(session, out) {
             return flow;
+        }
+        if session.restrictions.has(Restrictions::IN_FLIGHT) {
+            return Flow::Retry;
         }
         let last = self.replica.keyspace.sequencer().last_lsn();
         session.break_transaction();

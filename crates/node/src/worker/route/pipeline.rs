@@ -71,6 +71,7 @@ impl Router<'_> {
             _ => self.own_endpoint(command).map(|endpoint| Target {
                 node: endpoint.node,
                 endpoint: Some(endpoint),
+                home: None,
                 kind: command.kind,
             }),
         };
@@ -106,7 +107,9 @@ impl Router<'_> {
         }
         let shards = self.independent_shards(session, command).unwrap_or(Shards::ALL);
         let request = session.freshness.as_ref().and_then(|it| it.forwarded.as_ref());
-        if let Some((to, is_replica)) = request.map(|it| (it.to, it.endpoint.is_some())) {
+        if let Some((to, is_replica)) =
+            request.map(|it| (it.to, it.endpoint.is_some() || it.home.is_some()))
+        {
             self.pin(session, to, is_replica, shards);
         }
     }

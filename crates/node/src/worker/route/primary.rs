@@ -42,7 +42,7 @@ impl Router<'_> {
         command: Command<'_>,
     ) -> Route {
         let kind = command.kind;
-        let is_routed = !self.executor.is_nested() && !command.is_queued;
+        let is_routed = !self.executor.is_nested() && !command.is_queued && !session.is_homed();
         let Some(regions) = self.replica.regions.as_ref().filter(|_| is_routed) else {
             return LOCAL;
         };

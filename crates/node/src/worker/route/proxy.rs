@@ -81,11 +81,7 @@ impl Router<'_> {
         }
         let node = proxy.view().replica?;
         let is_in_order = !command.follows_forwarded || command.preferred == Some(node);
-        is_in_order.then_some(Route::Forward(Target {
-            node,
-            endpoint: None,
-            kind: Kind::FollowerRead,
-        }))
+        is_in_order.then_some(Route::Forward(Target::new(node, Kind::FollowerRead)))
     }
 
     /// After `leader-wait` of an outage, such commands fail at once. A monitoring agent sends
@@ -186,6 +182,8 @@ impl Router<'_> {
             && !session.is_tracking()
             && !session.needs_leader()
             && !self.reads_from_replicas(session)
+            // The follower may not know yet that the keys have moved here.
+ && (!session.is_homed() || session.reads_copies(settings))
             // Only the leader can verify a token.
             && session.claim().is_none()
             && !session.stays(self.executor.now_ms())

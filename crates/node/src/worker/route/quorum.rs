@@ -98,6 +98,7 @@ impl Router<'_> {
             Kind::Write | Kind::Read | Kind::Scan => {}
             Kind::Watch if session.term().is_some() => {}
             Kind::Watch if is_following => return Some(Route::refuse(LOCAL_WATCH)),
+            Kind::Watch if session.is_homed() => {}
             Kind::Watch => return Some(Route::refuse(WATCH)),
             Kind::End if super::kind::needs_leader(session, entry) => {}
             _ => return None,

@@ -110,7 +110,7 @@ impl Worker {
     /// A forwarded FCALL can overtake the replication of a library that its client just loaded.
     pub(super) fn awaits_library(&mut self, session: &Session) -> bool {
         // Libraries reach other shards asynchronously, and cluster clients call those directly.
-        if !self.executor.is_partitioned()
+        if !(self.executor.is_partitioned() || session.is_homed())
             || !(session.is_peer() || self.executor.slots().table.is_some())
         {
             return false;

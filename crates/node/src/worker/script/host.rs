@@ -158,11 +158,15 @@ impl<'h, 't> ScriptHost<'h, 't> {
             }
         }
         let in_shard = self.worker.router().refusal_in_shard(entry, args).map_or(Ok(()), Err);
-        in_shard.and_then(|()| self.admit_in_region(entry, args)).map_err(|refusal| {
+        let admitted = in_shard.and_then(|()| self.admit_in_region(entry, args)).map_err(Cow::from);
+        let by_home = self.worker.router().refusal_by_home(self.session, entry, args);
+        admitted.and(by_home.map_or(Ok(()), |text| Err(text.into()))).map_err(|refusal| {
             // The script's caller would take a code such as TRYAGAIN to mean that nothing ran.
-            match self.has_written && !refusal.starts_with("ERR ") {
+            match self.has_written
+                && !["ERR ", "CROSSSLOT "].iter().any(|it| refusal.starts_with(it))
+            {
                 true => format!("{REFUSED_AFTER_WRITE}{refusal}").into(),
-                false => refusal.into(),
+                false => refusal,
             }
         })
     }

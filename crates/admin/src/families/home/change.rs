@@ -1,0 +1,160 @@
+//! HOME SET and HOME DEL.
+
+use std::collections::BTreeSet;
+
+use trefoil_clock::{FeatureLevel, RegionId};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
+use trefoil_config::region_map::RegionMap;
+use trefoil_membership::table::State;
+use trefoil_node::node::Node;
+use trefoil_node::worker::{NodeCall, NodeHandler};
+use trefoil_replica::homes::{PREFIX_LEN_MAX, RULES_MAX, Stored, rule_change};
+use trefoil_replica::regions::Regions;
+use trefoil_replication::multi_leader::homes::{Prefix, Rule};
+use trefoil_store::catalog::{Change, Namespace};
+
+use super::{BASE, NOT_MULTI_LEADER};
+
+/// A change would pause its keys for too long while a region lags by more than this.
+const LAG_MS_MAX: u64 = 5_000;
+
+const CHANGES: Spec = Spec {
+    flags: Flags::ADMIN
+        .with(Flags::CATALOG)
+        .with(Flags::MAY_REPLICATE)
+        .with(Flags::NOSCRIPT)
+        .with(Flags::NO_MULTI),
+    level: FeatureLevel::V0_4,
+    ..BASE
+};
+
+const PREFIX: Arg = Arg::required("prefix", ArgKind::String);
+const DB: Arg = Arg::optional("db", "DB", ArgKind::Integer);
+const WITHOUT: Arg = Arg { multiple: true, ..Arg::optional("lost", "WITHOUT", ArgKind::String) };
+
+pub(super) const SET: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "set",
+        arity: -4,
+        summary: "Gives the keys with a prefix a home, or moves it.",
+        args: &[PREFIX, Arg::required("region", ArgKind::String), DB, WITHOUT],
+        ..CHANGES
+    },
+    |call| {
+        let (prefix, rule) = parse(call, Some(call.args.get(3)))?;
+        let plan = |node: &Node| plan(node, &prefix, &rule);
+        call.change_catalog_and_reply(Namespace::Homes, plan, |_, reply| reply.ok())
+    },
+);
+
+pub(super) const DEL: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "del",
+        arity: -3,
+        summary: "Removes the rule for a prefix.",
+        args: &[PREFIX, DB, WITHOUT],
+        ..CHANGES
+    },
+    |call| {
+        let (prefix, rule) = parse(call, None)?;
+        let plan = |node: &Node| plan(node, &prefix, &rule);
+        call.change_catalog_and_reply(Namespace::Homes, plan, |changes, reply| {
+            reply.integer(changes.len() as i64);
+        })
+    },
+);
+
+fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), CommandError> {
+    let (node, args) = (&call.worker.node, call.args);
+    let map = node.replica.regions.as_ref().ok_or(NOT_MULTI_LEADER)?.map();
+    if home.is_some() && (node.is_leaderless() || node.replica.has_leaderless_mode()) {
+        return Err(NOT_MULTI_LEADER);
+    }
+    if args.get(2).len() > PREFIX_LEN_MAX {
+        return Err(error(format_args!("a prefix has at most {PREFIX_LEN_MAX} bytes")));
+    }
+    let mut prefix = Prefix { db: call.session.db, bytes: args.get(2).into() };
+    let mut words = args.iter().skip(3 + usize::from(home.is_some())).peekable();
+    if words.next_if(|word| word.eq_ignore_ascii_case(b"db")).is_some() {
+        let db = parse_i64(words.next().ok_or(CommandError::Syntax)?);
+        let db = u8::try_from(db.ok_or(CommandError::NotInteger)?).ok();
+        let db = db.filter(|db| *db < node.replica.keyspace.databases);
+        prefix.db = db.ok_or(CommandError::Other("ERR DB index is out of range"))?;
+    }
+    let is_forced = words.next_if(|word| word.eq_ignore_ascii_case(b"without")).is_some();
+    if is_forced != words.peek().is_some() {
+        return Err(CommandError::Syntax);
+    }
+    let home = home.map(|name| region_named(map, name)).transpose()?;
+    let without: BTreeSet<_> =
+        words.map(|name| region_named(map, name)).collect::<Result<_, _>>()?;
+    if without.contains(&map.own()) || home.is_some_and(|home| without.contains(&home)) {
+        return Err(CommandError::Other("ERR WITHOUT cannot name this region or the new home"));
+    }
+    Ok((prefix, Rule { home, without }))
+}
+
+fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, CommandError> {
+    let regions = || map.all().filter(|region| !map.is_gone(*region));
+    regions().find(|region| map.name(*region).as_bytes() == name).ok_or_else(|| {
+        let names = Vec::from_iter(regions().map(|region| map.name(region))).join(", ");
+        let name = name[..name.len().min(64)].escape_ascii();
+        error(format_args!("there is no region \"{name}\"; the regions are {names}"))
+    })
+}
+
+/// Repeating a change writes nothing, so that it neither pauses the keys nor needs other regions.
+fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, CommandError> {
+    let regions = node.replica.regions.as_ref().ok_or(NOT_MULTI_LEADER)?;
+    let (ledger, map) = (Stored::read(node.replica.keyspace.catalog()).ledger, regions.map());
+    let current = ledger.rules.get(prefix);
+    let is_repeated = current.map_or(rule.home.is_none(), |(version, current)| {
+        current.home == rule.home
+            && (rule.without.is_subset(&current.without) || ledger.is_active(map.own(), *version))
+    });
+    if is_repeated {
+        return Ok(Vec::new());
+    }
+    if let Some(home) = rule.home {
+        let count = ledger.rules.values().filter(|(_, it)| it.home.is_some()).count();
+        if count >= RULES_MAX && current.is_none_or(|(_, it)| it.home.is_none()) {
+            return Err(error(format_args!("a cluster has at most {RULES_MAX} rules; remove one")));
+        }
+        check_membership(node, map.name(home))?;
+    }
+    let mut awaited = map.others().filter(|region| !rule.without.contains(region));
+    awaited.try_for_each(|region| check_link(regions, region, rule))?;
+    Ok(vec![rule_change(prefix, rule)])
+}
+
+fn check_membership(node: &Node, home: &str) -> Result<(), CommandError> {
+    let Some(view) = node.replica.control_plane.live.view() else { return Ok(()) };
+    let state = view.table.live().find(|(_, it)| it.name == home).map(|(_, it)| it.state);
+    match state.filter(|state| *state != State::Active) {
+        Some(state) => Err(error(format_args!("region \"{home}\" is {}", state.name()))),
+        None => Ok(()),
+    }
+}
+
+fn check_link(regions: &Regions, region: RegionId, rule: &Rule) -> Result<(), CommandError> {
+    let (link, name) = (regions.link(region), regions.map().name(region));
+    let text = match link.unacked_ms {
+        _ if !link.is_up && rule.home == Some(region) => "is unreachable".into(),
+        _ if !link.is_up => format!(
+            "is unreachable, and every region must accept a change. WITHOUT {name} forces it, but \
+             the home may then lack that region's last writes, and until it learns of the change \
+             a lock can have two holders and a job can run twice"
+        ),
+        // While a region is lost, one that has restarted acknowledges nothing.
+        Some(lag_ms) if lag_ms > LAG_MS_MAX && rule.without.is_empty() => format!(
+            "has not acknowledged the last {} s of writes, and the keys would pause until it has",
+            lag_ms / 1_000
+        ),
+        _ => return Ok(()),
+    };
+    Err(CommandError::Detailed(format!("TRYAGAIN region \"{name}\" {text}; nothing was done")))
+}
+
+fn error(text: std::fmt::Arguments<'_>) -> CommandError {
+    CommandError::Detailed(format!("ERR {text}"))
+}

@@ -1,0 +1,119 @@
+//! HOME: gives keys to one region, and shows the rules.
+
+mod change;
+
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+};
+use trefoil_node::worker::{Flow, NodeHandler};
+use trefoil_replica::{HomeState, HomeStatus};
+
+use super::fields::{Fields, write_all};
+use super::help::{container, help, reply_help};
+
+/// The commands that this module adds to the command table.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+    spec: Spec {
+        name: "home",
+        arity: -2,
+        summary: "Commands that make one region run all commands on certain keys.",
+        complexity: "Depends on subcommand.",
+        ..BASE
+    },
+    run: container,
+    subcommands: &[change::DEL, HELP, LIST, OF, change::SET],
+}];
+
+const BASE: Spec = Spec {
+    group: Group::Server,
+    since: "7.2.0",
+    complexity: "O(N) in the number of rules",
+    on_proxy: Availability::Yes,
+    ..Spec::BASE
+};
+
+const READS: Flags = Flags::STALE.with(Flags::NOSCRIPT);
+
+const HELP: Command<NodeHandler> = help(|call| {
+    let lines = [
+        "HOME <subcommand> [<arg> ...]. Subcommands are:",
+        "SET <prefix> <region> [DB <n>] [WITHOUT <region> ...]",
+        "    Run all commands on the keys with this prefix in one region, or move them there.",
+        "    An empty prefix stands for the whole database. DB defaults to the selected one.",
+        "    WITHOUT does not wait for lost regions: a lock can then have two holders, and a job",
+        "    can run twice, until they learn of the change.",
+        "DEL <prefix> [DB <n>] [WITHOUT <region> ...]",
+        "    Remove a rule.",
+        "LIST",
+        "    Show each rule, its state and the regions that it waits for.",
+        "OF <key>",
+        "    Return the home of a key, or nil.",
+        "HELP",
+        "    Print this help.",
+    ];
+    reply_help(call, &lines)
+});
+
+const LIST: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "list",
+        arity: 2,
+        flags: READS.with(Flags::ADMIN),
+        summary: "Lists the rules, their states and the regions that they wait for.",
+        traits: Traits::PROXY_ASKS_LEADER,
+        ..BASE
+    },
+    |call| {
+        let rules = call.worker.replica.home_statuses().into_iter();
+        let is_listed = |rule: &HomeStatus| {
+            rule.state != HomeState::Deleted || rule.overlaps.iter().any(|it| it.1.is_none())
+        };
+        write_all(&mut call.reply(), &Vec::from_iter(rules.filter(is_listed).map(describe)));
+        Ok(Flow::Continue)
+    },
+);
+
+const OF: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "of",
+        arity: 3,
+        flags: READS,
+        summary: "Returns the home of a key.",
+        complexity: "O(log N) in the number of rules",
+        args: &[Arg::required("key", ArgKind::String)],
+        ..BASE
+    },
+    |call| {
+        let (table, db, key) =
+            (call.worker.replica.home_table(), call.session.db, call.args.get(2));
+        match table.as_ref().and_then(|table| Some(table.name(table.place(db, key).home?))) {
+            Some(name) => call.reply().bulk(name.as_bytes()),
+            None => call.reply().null(),
+        }
+        Ok(Flow::Continue)
+    },
+);
+
+const NOT_MULTI_LEADER: CommandError = CommandError::Other(
+    "ERR homes need multi-leader mode with r 1 and w 1; a single leader or majority quorums \
+     already make locks and queues exclusive",
+);
+
+/// One row of HOME LIST.
+pub(super) fn describe(rule: HomeStatus) -> Fields {
+    let overlap = |(region, until_ms): (String, Option<u64>)| {
+        let mut fields = Fields::default();
+        fields.text("region", region);
+        fields.optional("until-ms", until_ms);
+        fields
+    };
+    let mut fields = Fields::default();
+    fields.text("prefix", rule.prefix.bytes);
+    fields.number("db", rule.prefix.db.into());
+    fields.text("region", rule.home.unwrap_or_default());
+    fields.text("state", rule.state.name());
+    fields.number("changed-ms", rule.changed_ms);
+    fields.list("waiting-for", rule.waiting);
+    fields.maps("overlaps", rule.overlaps.into_iter().map(overlap).collect());
+    fields
+}

@@ -1,0 +1,114 @@
+//! Finds the homes of all keys that a command can use, including those that it does not declare.
+
+use trefoil_clock::{Dot, RegionId};
+use trefoil_commands::{Flags, Traits, parse_i64};
+use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+use trefoil_wire::Args;
+
+use crate::table::{Entry, Locking, Run};
+
+/// The homes of the keys of one or more commands. A home of `None` stands for keys without one.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Footprint {
+    /// The home of the first key, if there is a key.
+    pub(crate) first: Option<Option<RegionId>>,
+    /// The home of a key that differs from the first.
+    pub(crate) other: Option<Option<RegionId>>,
+    /// The version of a rule that must become active first.
+    pub(crate) awaits: Option<Dot>,
+    /// A command changes whole databases.
+    pub(crate) flushes: bool,
+    /// Another region that is the home of keys in those databases.
+    pub(crate) flushed_home: Option<RegionId>,
+}
+
+impl Footprint {
+    #[inline]
+    pub(crate) fn of(table: &HomeTable, db: u8, entry: &Entry, args: Args<'_>) -> Footprint {
+        let mut footprint = Footprint::default();
+        footprint.add_command(table, db, entry, args);
+        footprint
+    }
+
+    /// The home of the first key, if it has one.
+    pub(crate) fn home(&self) -> Option<RegionId> {
+        self.first.flatten()
+    }
+
+    /// Whether this region may run the commands now.
+    #[inline]
+    pub(crate) fn is_served(&self, table: &HomeTable) -> bool {
+        self.other.is_none()
+            && self.flushed_home.is_none()
+            && table.serves(Placement { home: self.home(), awaits: self.awaits })
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, Placement { home, awaits }: Placement) {
+        if *self.first.get_or_insert(home) != home {
+            self.other = Some(home);
+        }
+        self.awaits = self.awaits.or(awaits);
+    }
+
+    #[inline]
+    pub(crate) fn add_command(&mut self, table: &HomeTable, db: u8, entry: &Entry, args: Args<'_>) {
+        match entry.run {
+            Run::Data(_, Locking::Single) => self.add(table.place(db, args.get(1))),
+            _ => self.add_any_command(table, db, entry, args),
+        }
+    }
+
+    fn add_any_command(&mut self, table: &HomeTable, db: u8, entry: &Entry, args: Args<'_>) {
+        let (entry, args) = entry.unwrapped(args);
+        if let Some((to, key)) = destination(entry, args) {
+            self.add(table.place(db, args.get(1)));
+            return self.add(table.place(to, key));
+        }
+        let mut keys = entry.key_indexes(args).peekable();
+        if keys.peek().is_none() && entry.runs_script() {
+            // It belongs to the home of its whole database, if there is one.
+            self.add(table.place(db, b""));
+        }
+        keys.for_each(|at| self.add(table.place(db, args.get(at))));
+        if entry.has(Traits::KEY_PATTERNS) {
+            self.add_sort_options(table, db, args);
+        }
+        let is_keyless = matches!(entry.run, Run::Data(..)) && entry.spec.keys.is_empty();
+        if entry.has(Traits::ALL_DATABASES) {
+            self.add_flush(table, table.placements());
+        } else if is_keyless && entry.spec.flags.has(Flags::WRITE) {
+            self.add_flush(table, table.place_all(db, b""));
+        }
+    }
+
+    fn add_sort_options(&mut self, table: &HomeTable, db: u8, args: Args<'_>) {
+        let mut words = args.iter().skip(2);
+        while let Some(option) = words.next() {
+            if option.eq_ignore_ascii_case(b"store") {
+                words.next().into_iter().for_each(|key| self.add(table.place(db, key)));
+            } else if (option.eq_ignore_ascii_case(b"by") || option.eq_ignore_ascii_case(b"get"))
+                && let Some(pattern) = words.next()
+                && let Some(star) = pattern.iter().position(|&byte| byte == b'*')
+            {
+                table.place_all(db, &pattern[..star]).for_each(|it| self.add(it));
+            }
+        }
+    }
+
+    fn add_flush(&mut self, table: &HomeTable, placements: impl Iterator<Item = Placement>) {
+        self.flushes = true;
+        for Placement { home, awaits } in placements {
+            self.awaits = self.awaits.or(awaits);
+            self.flushed_home =
+                self.flushed_home.or(home.filter(|it| *it != table.directory().own));
+        }
+    }
+}
+
+/// The database and the key that MOVE or COPY writes, if the call names a database.
+fn destination<'a>(entry: &Entry, args: Args<'a>) -> Option<(u8, &'a [u8])> {
+    let key_at = entry.has(Traits::NAMES_DATABASE).then(|| entry.key_indexes(args).last())??;
+    let db = (key_at + 1..args.len()).rev().find_map(|at| parse_i64(args.get(at)))?;
+    Some((db.try_into().ok()?, args.get(key_at)))
+}

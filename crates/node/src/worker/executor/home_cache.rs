@@ -1,0 +1,81 @@
+//! A worker's copy of the table of homed keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{Dot, RegionId};
+use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+use trefoil_store::internal_keys::is_internal_key;
+use trefoil_store::txn::KeyFilter;
+use trefoil_wire::Args;
+
+use super::Executor;
+use crate::homes::Footprint;
+use crate::table::Entry;
+
+/// A reason for which commands on homed keys wait.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum HomePause {
+    /// This version of a rule is not active yet.
+    Change(Dot),
+    /// This home has no reachable leader.
+    Unreachable(RegionId),
+}
+
+/// The table, and what a worker derives from it.
+#[derive(Default)]
+pub(crate) struct HomeCache {
+    /// `None` until there has been a rule.
+    pub(crate) table: Option<Arc<HomeTable>>,
+    /// When this worker first saw each current pause, in Unix milliseconds.
+    pub(crate) paused_since_ms: BTreeMap<HomePause, u64>,
+    version: u64,
+}
+
+impl Executor {
+    /// The table that commands are routed by. No acceptance is logged while the worker is in the
+    /// gate, so it holds for that long.
+    #[inline]
+    pub(crate) fn homes(&self) -> &HomeCache {
+        &self.homes
+    }
+
+    /// Whether this node's shard and region may change all keys of a command now.
+    pub(crate) fn serves_keys(&self, db: u8, entry: &Entry, args: Args<'_>) -> bool {
+        let is_home = |table| Footprint::of(table, db, entry, args).is_served(table);
+        self.slots.serves_keys(entry, args) && self.homes.table.as_deref().is_none_or(is_home)
+    }
+
+    #[inline]
+    pub(super) fn are_homes_stale(&self) -> bool {
+        self.replica.homes_version() != self.homes.version
+    }
+
+    /// Call it after entering the gate.
+    #[cold]
+    pub(super) fn load_homes(&mut self) {
+        let (version, table) = (self.replica.homes_version(), self.replica.home_table());
+        let since_ms = |it| *self.homes.paused_since_ms.get(&it).unwrap_or(&self.writer.now_ms);
+        let pauses = table.iter().flat_map(|it| it.placements().filter_map(|at| pause_of(it, at)));
+        let paused_since_ms = pauses.map(|pause| (pause, since_ms(pause))).collect();
+        let has_foreign_keys = |table: &Arc<HomeTable>| {
+            !table.placements().all(|it| table.serves(it)) && !is_planted(Defect::ExpiryOutsideHome)
+        };
+        self.writer.foreign_keys =
+            table.clone().filter(has_foreign_keys).map(|table| -> KeyFilter {
+                // A stored reply has the home of its command, whatever its name.
+                Arc::new(move |db, key| {
+                    !table.serves(table.place(db, key)) && !is_internal_key(key)
+                })
+            });
+        self.homes = HomeCache { table, paused_since_ms, version };
+        self.withdraw_unserved_clients();
+    }
+}
+
+fn pause_of(table: &HomeTable, Placement { home, awaits }: Placement) -> Option<HomePause> {
+    let is_away =
+        |it: &RegionId| *it != table.directory().own && table.reachable_leader(*it).is_none();
+    awaits.map(HomePause::Change).or(home.filter(is_away).map(HomePause::Unreachable))
+}

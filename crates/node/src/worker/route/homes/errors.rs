@@ -1,0 +1,53 @@
+//! The error replies about homed keys.
+
+use trefoil_clock::RegionId;
+use trefoil_replication::multi_leader::homes::HomeTable;
+
+use crate::worker::executor::HomePause;
+
+pub(super) const CHANGING_IN_SCRIPT: &str =
+    "TRYAGAIN the home of a key that the script has not declared is changing; pass the key in KEYS";
+pub(super) const NOT_FORWARDABLE: &str =
+    "ERR it runs in another region, but has a command that acts on this node or connection";
+
+fn describe(table: &HomeTable, home: Option<RegionId>) -> String {
+    home.map_or("no home".into(), |home| format!("the home \"{}\"", table.name(home)))
+}
+
+pub(super) fn mixed(table: &HomeTable, one: Option<RegionId>, other: Option<RegionId>) -> String {
+    let [one, other] = [one, other].map(|home| describe(table, home));
+    format!(
+        "CROSSSLOT Keys in request don't have the same home: one has {one}, and another has \
+         {other}; see HOME OF"
+    )
+}
+
+pub(super) fn undeclared(
+    table: &HomeTable,
+    own: Option<RegionId>,
+    key: Option<RegionId>,
+) -> String {
+    let [own, key] = [own, key].map(|home| describe(table, home));
+    format!(
+        "CROSSSLOT Script attempted to access a key that has {key}, but its KEYS have {own}; see \
+         HOME OF"
+    )
+}
+
+pub(super) fn flush(table: &HomeTable, home: Option<RegionId>) -> String {
+    format!(
+        "CROSSSLOT a flush cannot run in this region together with keys that have {}; run it \
+         there, or remove the rules with HOME DEL",
+        describe(table, home)
+    )
+}
+
+pub(super) fn paused(table: &HomeTable, pause: HomePause) -> String {
+    let cause = match pause {
+        HomePause::Change(_) => "is changing, and not all regions have accepted that".into(),
+        HomePause::Unreachable(it) => {
+            format!("is region \"{}\", which is unreachable", table.name(it))
+        }
+    };
+    format!("MASTERDOWN the key's home {cause} (see HOME LIST); nothing was done")
+}

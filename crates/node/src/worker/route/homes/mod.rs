@@ -1,0 +1,180 @@
+//! Routing of homed keys: a command runs in the region that is the home of its keys.
+//!
+//! The client's own node or proxy sends it straight to that region's leader. No other node forwards
+//! it again, so one log decides whether it has run.
+
+mod errors;
+mod transaction;
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::RegionId;
+use trefoil_commands::types::may_block;
+use trefoil_commands::{Flags, RouteClass};
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+use trefoil_wire::Args;
+
+use super::{Command, Kind, Route, Router, Target};
+use crate::homes::Footprint;
+use crate::session::Session;
+use crate::table::{Entry, Locking, Run};
+use crate::worker::executor::HomePause;
+
+impl Router<'_> {
+    /// Returns `None` if this region handles the command.
+    #[inline]
+    pub(super) fn route_by_home(
+        &mut self,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Option<Route> {
+        let table = self.executor.homes().table.as_deref()?;
+        if self.executor.is_nested() {
+            return None;
+        }
+        // The usual command has one key, which this region serves.
+        if let Run::Data(_, Locking::Single) = command.entry.run
+            && let placement = table.place(session.db, command.args.get(1))
+            && table.serves(placement)
+        {
+            note_home(session, command, placement.home);
+            return None;
+        }
+        let route = self.route_any_by_home(table, session, command)?;
+        if matches!(route, Route::Wait) {
+            self.retry_later();
+        }
+        Some(route)
+    }
+
+    fn route_any_by_home(
+        &self,
+        table: &HomeTable,
+        session: &mut Session,
+        command @ Command { entry, args, kind, .. }: Command<'_>,
+    ) -> Option<Route> {
+        let state = &mut session.routes().homes;
+        (state.current, state.uses_copy) = (None, false);
+        let last_write = state.last_write;
+        match kind {
+            _ if command.is_queued => None,
+            Kind::Read | Kind::Write => {
+                let footprint = Footprint::of(table, session.db, entry, args);
+                self.route_footprint(table, session, command, footprint)
+            }
+            Kind::Watch if session.queue().is_none() => self.route_watch(table, session, command),
+            Kind::End | Kind::Unwatch => self.route_end(table, session, command),
+            Kind::Asks if entry.spec.route == RouteClass::CountsReplicas => {
+                let home =
+                    last_write.filter(|it| *it != table.directory().own && table.has_home(*it))?;
+                Some(self.route_to_region(table, session, home, kind))
+            }
+            _ => None,
+        }
+    }
+
+    fn route_footprint(
+        &self,
+        table: &HomeTable,
+        session: &mut Session,
+        command: Command<'_>,
+        footprint: Footprint,
+    ) -> Option<Route> {
+        let home = footprint.home();
+        note_home(session, command, home);
+        if footprint.is_served(table) {
+            return None;
+        }
+        if footprint.other.is_none() && self.may_use_copy(session, command) {
+            session.routes().homes.uses_copy = true;
+            return None;
+        }
+        let remote = home.filter(|home| *home != table.directory().own);
+        Some(match (footprint.awaits, footprint.other, remote) {
+            (Some(_), _, Some(_)) if session.is_peer() => Route::DismissToOwner,
+            (Some(version), ..) => self.pause(table, session, HomePause::Change(version)),
+            (_, Some(other), _) => Route::Redirect(errors::mixed(table, home, other).into()),
+            (.., Some(home)) if !footprint.flushes => {
+                self.route_to_region(table, session, home, command.kind)
+            }
+            _ => Route::refuse(errors::flush(table, footprint.flushed_home.or(remote))),
+        })
+    }
+
+    /// Whether a command stays in this region although its keys are not served here.
+    fn may_use_copy(&self, session: &Session, command: Command<'_>) -> bool {
+        let (Command { entry, args, kind, .. }, settings) = (command, &self.replica.settings);
+        let only_reads = match kind {
+            Kind::Read => !may_block(&entry.spec, args),
+            Kind::End => session.queue().is_some_and(|it| !it.flags().has(Flags::WRITE)),
+            _ => false,
+        };
+        // Such a follower refuses writes by itself, and runs scripts and transactions as reads.
+        let is_read_only = self.executor.is_following()
+            && settings.freshness.follower_writes() != FollowerWrites::Forward;
+        (only_reads && session.reads_copies(settings) && !session.is_watching())
+            || (is_read_only && kind != Kind::Read)
+            || session.read_stream_generation().is_some()
+    }
+
+    fn route_to_region(
+        &self,
+        table: &HomeTable,
+        session: &Session,
+        home: RegionId,
+        kind: Kind,
+    ) -> Route {
+        match table.reachable_leader(home) {
+            _ if session.is_peer() => Route::DismissToOwner,
+            Some(node) => Route::Forward(Target { home: Some(home), ..Target::new(node, kind) }),
+            None => self.pause(table, session, HomePause::Unreachable(home)),
+        }
+    }
+
+    /// Delays a command. Once the pause has lasted for `leader-wait`, commands fail at once.
+    fn pause(&self, table: &HomeTable, session: &Session, pause: HomePause) -> Route {
+        let wait_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        let since_ms = self.executor.homes().paused_since_ms.get(&pause);
+        match since_ms.is_none_or(|it| self.executor.now_ms().abs_diff(*it) < wait_ms) {
+            true => Route::Wait,
+            // The client's node decides whether the client keeps waiting.
+            false if session.is_peer() => Route::DismissToOwner,
+            false => Route::refuse(errors::paused(table, pause)),
+        }
+    }
+
+    /// Why a script may not call a command. It may use only keys with the home of its own.
+    pub(in crate::worker) fn refusal_by_home(
+        &self,
+        session: &mut Session,
+        entry: &Entry,
+        args: Args<'_>,
+    ) -> Option<String> {
+        let table = self.executor.homes().table.as_deref()?;
+        let (mut footprint, home) = (Footprint::default(), session.routes().homes.current);
+        footprint.add(Placement { home, awaits: None });
+        footprint.add_command(table, session.db, entry, args);
+        let reads_copy = session.uses_copy() && !entry.spec.flags.has(Flags::WRITE);
+        match footprint {
+            Footprint { other: Some(other), .. } => Some(errors::undeclared(table, home, other)),
+            Footprint { flushed_home: home @ Some(_), .. } => Some(errors::flush(table, home)),
+            _ if reads_copy || footprint.is_served(table) => None,
+            _ => Some(errors::CHANGING_IN_SCRIPT.into()),
+        }
+    }
+}
+
+#[inline]
+fn note_home(session: &mut Session, command: Command<'_>, home: Option<RegionId>) {
+    let writes = match command.kind {
+        Kind::Write => !command.is_queued,
+        Kind::End => session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE)),
+        _ => false,
+    };
+    let state = &mut session.routes().homes;
+    (state.current, state.uses_copy) = (home, false);
+    if writes {
+        state.last_write = home;
+    }
+}

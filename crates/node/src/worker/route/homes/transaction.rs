@@ -1,0 +1,83 @@
+//! Routes WATCH and EXEC. A transaction and its watches have one home, or none.
+//!
+//! A forwarding node does not keep the watched keys, so any change of the rules ends all watches.
+
+use trefoil_clock::RegionId;
+use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+
+use super::errors::NOT_FORWARDABLE;
+use crate::homes::Footprint;
+use crate::session::{HomeWatch, Session};
+use crate::worker::route::{Command, Kind, Route, Router, is_about_connection};
+
+impl Router<'_> {
+    pub(super) fn route_watch(
+        &self,
+        table: &HomeTable,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Option<Route> {
+        let mut footprint = Footprint::of(table, session.db, command.entry, command.args);
+        if !add_watches(table, session, &mut footprint) {
+            if command.follows_forwarded {
+                return Some(Route::Wait);
+            }
+            session.abandon_leader();
+            session.unwatch();
+            session.lose_watch();
+        }
+        let route = self.route_footprint(table, session, command, footprint);
+        if matches!(route, None | Some(Route::Forward(_))) {
+            session.routes().homes.watch = Some(watch_in(table, footprint.home()));
+        }
+        route
+    }
+
+    /// Routes EXEC, DISCARD and UNWATCH.
+    pub(super) fn route_end(
+        &self,
+        table: &HomeTable,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Option<Route> {
+        let Some(queue) = session.queue().filter(|it| command.is_exec() && !it.is_broken()) else {
+            let ends_watches = session.queue().is_some() || command.kind == Kind::Unwatch;
+            if ends_watches && session.watches_other_region() {
+                if command.follows_forwarded {
+                    return Some(Route::Wait);
+                }
+                session.abandon_leader();
+            }
+            return None;
+        };
+        let mut footprint = Footprint::default();
+        queue.calls().for_each(|it| footprint.add_command(table, it.db, it.entry, it.args));
+        let has_local_commands = queue.calls().any(|it| is_about_connection(it.entry));
+        if !add_watches(table, session, &mut footprint)
+            || session.has_lost_watch(self.replica.replication.role_generation())
+        {
+            return Some(Route::AbortWatched);
+        }
+        match self.route_footprint(table, session, command, footprint)? {
+            Route::Forward(_) if has_local_commands => Some(Route::refuse(NOT_FORWARDABLE)),
+            // The keys were watched on this node while it forwarded no transactions.
+            Route::Forward(_) if session.watched() > 0 => Some(Route::AbortWatched),
+            route => Some(route),
+        }
+    }
+}
+
+/// Where keys with this home are watched now.
+fn watch_in(table: &HomeTable, home: Option<RegionId>) -> HomeWatch {
+    let at = home.and_then(|home| table.directory().leaders.get(&home)).map(|it| it.node);
+    HomeWatch { home, at, generation: table.generation() }
+}
+
+/// Adds the home of the watched keys. Returns false if they may have changed unnoticed.
+fn add_watches(table: &HomeTable, session: &mut Session, footprint: &mut Footprint) -> bool {
+    if !session.is_watching() {
+        return true;
+    }
+    let watch = session.routes().homes.watch.filter(|it| *it == watch_in(table, it.home));
+    watch.inspect(|watch| footprint.add(Placement { home: watch.home, awaits: None })).is_some()
+}

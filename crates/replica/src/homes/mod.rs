@@ -1,0 +1,74 @@
+//! The rules of homed keys as a replica stores and publishes them.
+//!
+//! `trefoil_replication::multi_leader::homes` decides, and `multi_leader::homes` drives it. The
+//! routing table follows from the catalog alone, so followers have their leader's, and a restart
+//! or failover keeps it.
+
+mod forwarding;
+mod stored;
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use trefoil_clock::Lsn;
+use trefoil_config::region_map::RegionMap;
+use trefoil_replication::multi_leader::homes::{Directory, HomeTable};
+use trefoil_store::catalog::{Catalog, Namespace};
+
+use crate::sync::lock;
+pub use forwarding::{Forwarded, Forwarding};
+pub use stored::{Stored, rule_change};
+pub(crate) use stored::{acceptance_change, leaders_change};
+
+/// The most rules of a cluster.
+pub const RULES_MAX: usize = 256;
+/// The longest prefix, in bytes.
+pub const PREFIX_LEN_MAX: usize = 1_024;
+
+/// The state that a node's threads share.
+#[derive(Default)]
+pub struct Homes {
+    /// The table, and the version that it was built for.
+    table: Mutex<(u64, Option<Arc<HomeTable>>)>,
+    /// Counts the changes that the catalog does not show.
+    invalidations: AtomicU64,
+    /// A role generation, and its newest record that no crash or failover can lose.
+    pub(crate) durable: Mutex<(u64, Lsn)>,
+    /// The commands that this node has sent to other regions.
+    pub forwarding: Forwarding,
+}
+
+impl Homes {
+    #[inline]
+    pub(crate) fn version(&self, catalog: &Catalog) -> u64 {
+        catalog.version(Namespace::Homes) + self.invalidations.load(SeqCst)
+    }
+
+    /// The current table. Without a `map`, it is the one that a proxy has adopted.
+    pub(crate) fn table<'m>(
+        &self,
+        catalog: &Catalog,
+        map: impl FnOnce() -> Option<&'m RegionMap>,
+    ) -> Option<Arc<HomeTable>> {
+        let (mut cached, version) = (lock(&self.table), self.version(catalog));
+        if let Some(map) = map().filter(|_| cached.0 != version) {
+            *cached =
+                (version, Some(Arc::new(HomeTable::new(Stored::read(catalog).directory(map)))));
+        }
+        cached.1.clone()
+    }
+
+    /// Has the table built again, because the regions have changed.
+    pub(crate) fn invalidate(&self, catalog: &Catalog) {
+        self.invalidations.fetch_add((self.version(catalog) != 0).into(), SeqCst);
+    }
+
+    /// Makes a proxy route by its leader's directory.
+    pub fn adopt(&self, directory: Option<Directory>) {
+        let mut cached = lock(&self.table);
+        if cached.1.as_deref().map(HomeTable::directory) != directory.as_ref() {
+            cached.1 = directory.map(|it| Arc::new(HomeTable::new(it)));
+            self.invalidations.fetch_add(1, SeqCst);
+        }
+    }
+}

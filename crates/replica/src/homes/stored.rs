@@ -1,0 +1,127 @@
+//! The entries of [`Namespace::Homes`] (docs/formats/homes.md).
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use trefoil_clock::{Dot, RegionId};
+use trefoil_config::region_map::RegionMap;
+use trefoil_replication::multi_leader::homes::{
+    Acceptance, Directory, Ledger, Prefix, RegionLeader, Rule,
+};
+use trefoil_store::catalog::{Catalog, Change, Namespace};
+
+/// The first byte of an entry's name.
+const RULE: u8 = b'r';
+const ACCEPTANCE: u8 = b'a';
+const LEADERS: u8 = b'l';
+
+type Leaders = BTreeMap<RegionId, RegionLeader>;
+
+/// The decoded namespace.
+#[derive(PartialEq, Default, Debug)]
+pub struct Stored {
+    /// The rules and acceptances.
+    pub ledger: Ledger,
+    /// For each region, the other regions' leaders as it sees them.
+    leaders: BTreeMap<RegionId, Leaders>,
+}
+
+impl Stored {
+    /// Reads all entries at one moment.
+    #[must_use]
+    pub fn read(catalog: &Catalog) -> Stored {
+        let mut stored = Stored::default();
+        catalog.visit(Namespace::Homes, |name, dot, value| {
+            if stored.add(name, dot, value).is_none() {
+                tracing::error!("cannot decode the entry \"{}\" of the homes", name.escape_ascii());
+            }
+        });
+        stored
+    }
+
+    fn add(&mut self, name: &[u8], dot: Dot, value: &[u8]) -> Option<()> {
+        let Ledger { rules, acceptances } = &mut self.ledger;
+        match *name {
+            [RULE, db, ref bytes @ ..] => {
+                let rule = postcard::from_bytes(value).ok()?;
+                rules.insert(Prefix { db, bytes: bytes.into() }, (dot, rule));
+            }
+            [ACCEPTANCE, id] => {
+                acceptances.insert(RegionId(id.into()), (dot, postcard::from_bytes(value).ok()?));
+            }
+            [LEADERS, id] => {
+                self.leaders.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// The leaders of the remaining regions, as this region has last logged them.
+    pub(crate) fn leaders(&self, map: &RegionMap) -> Leaders {
+        let mut leaders = self.leaders.get(&map.own()).cloned().unwrap_or_default();
+        leaders.retain(|region, _| !map.is_gone(*region));
+        leaders
+    }
+
+    pub(super) fn directory(&self, map: &RegionMap) -> Directory {
+        Directory {
+            own: map.own(),
+            rules: self.ledger.states(map.own()),
+            names: map.all().map(|region| map.name(region).to_owned()).collect(),
+            leaders: self.leaders(map),
+        }
+    }
+}
+
+/// The change that makes a new version of a rule.
+#[must_use]
+pub fn rule_change(prefix: &Prefix, rule: &Rule) -> Change {
+    change([&[RULE, prefix.db], &prefix.bytes[..]].concat(), rule)
+}
+
+pub(crate) fn acceptance_change(own: RegionId, acceptance: &Acceptance) -> Change {
+    change(vec![ACCEPTANCE, own.0 as u8], acceptance)
+}
+
+pub(crate) fn leaders_change(own: RegionId, leaders: &Leaders) -> Change {
+    change(vec![LEADERS, own.0 as u8], leaders)
+}
+
+fn change(name: Vec<u8>, value: &impl Serialize) -> Change {
+    let value = postcard::to_extend(value, Vec::new()).expect("a vector takes any value");
+    Change { name, value: Some(value) }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Hlc, NodeId, Origin};
+
+    use super::*;
+
+    #[test]
+    fn the_entries_keep_their_bytes() {
+        let (us, eu, dot) = (RegionId(0), RegionId(1), Dot { stamp: Hlc(5), origin: Origin(6) });
+        let prefix = Prefix { db: 3, bytes: b"q:".into() };
+        let rule = Rule { home: Some(eu), without: [RegionId(2)].into() };
+        let acceptance =
+            Acceptance { members: 3, accepted: [(dot, 9)].into(), active: [dot].into() };
+        let leader = RegionLeader { node: NodeId(7), address: ("h".into(), 8), is_reachable: true };
+        let leaders = Leaders::from([(eu, leader)]);
+        let entries: [(Change, &[u8], &[u8]); 3] = [
+            (rule_change(&prefix, &rule), b"r\x03q:", &[1, 1, 1, 2]),
+            (acceptance_change(eu, &acceptance), b"a\x01", &[3, 1, 5, 6, 9, 1, 5, 6]),
+            (leaders_change(us, &leaders), b"l\x00", &[1, 1, 7, 1, b'h', 8, 1]),
+        ];
+        let mut stored = Stored::default();
+        for (change, name, value) in entries {
+            assert_eq!(change, Change { name: name.into(), value: Some(value.into()) });
+            assert_eq!(stored.add(name, dot, &value[..value.len() - 1]), None);
+            assert_eq!(stored.add(name, dot, value), Some(()));
+        }
+        let (rules, acceptances) =
+            ([(prefix, (dot, rule))].into(), [(eu, (dot, acceptance))].into());
+        let ledger = Ledger { rules, acceptances };
+        assert_eq!(stored, Stored { ledger, leaders: [(us, leaders)].into() });
+    }
+}

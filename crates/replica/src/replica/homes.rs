@@ -1,0 +1,131 @@
+//! A replica's view of the rules of homed keys, for routing and for operators.
+
+use std::sync::Arc;
+
+use trefoil_clock::{Dot, NodeId, RegionId};
+use trefoil_config::region_map::Address;
+use trefoil_config::settings::Fsync;
+use trefoil_replication::multi_leader::homes::{HomeTable, Prefix, Rule};
+
+use super::Replica;
+use crate::homes::Stored;
+use crate::regions::Regions;
+
+/// What commands on a rule's keys do in this region.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HomeState {
+    /// They run in the home.
+    Active,
+    /// They wait until the regions have accepted a change.
+    Changing,
+    /// They fail, because this region has no link to the home.
+    Unreachable,
+    /// They fail, because the home has been removed from the cluster.
+    Orphaned,
+    /// They follow a shorter rule, or none.
+    Deleted,
+}
+
+impl HomeState {
+    /// Its name in replies.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            HomeState::Active => "active",
+            HomeState::Changing => "changing",
+            HomeState::Unreachable => "unreachable",
+            HomeState::Orphaned => "orphaned",
+            HomeState::Deleted => "deleted",
+        }
+    }
+}
+
+/// One rule, as this node sees it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HomeStatus {
+    /// Its keys.
+    pub prefix: Prefix,
+    /// The name of its home, unless it is deleted or being deleted.
+    pub home: Option<String>,
+    /// What its commands do.
+    pub state: HomeState,
+    /// When it was last changed, in Unix milliseconds.
+    pub changed_ms: u64,
+    /// The regions that have yet to accept that change.
+    pub waiting: Vec<String>,
+    /// The remaining regions that it was forced without, and when each has learned of it. Until
+    /// then, such a region may have run commands on the keys too.
+    pub overlaps: Vec<(String, Option<u64>)>,
+}
+
+impl Replica {
+    /// Increases whenever [`Replica::home_table`] changes. It is 0 until there has been a rule.
+    #[inline]
+    #[must_use]
+    pub fn homes_version(&self) -> u64 {
+        self.homes.version(self.keyspace.catalog())
+    }
+
+    /// The table that homed keys are routed by, once there has been a rule.
+    #[inline]
+    #[must_use]
+    pub fn home_table(&self) -> Option<Arc<HomeTable>> {
+        if self.homes_version() == 0 {
+            return None;
+        }
+        self.homes.table(self.keyspace.catalog(), || self.regions.as_ref().map(Regions::map))
+    }
+
+    /// Whether any rule is in force or changing.
+    #[must_use]
+    pub fn has_homes(&self) -> bool {
+        self.home_table().is_some_and(|table| !table.is_empty())
+    }
+
+    /// The peer address of `node`, if it leads another region and there are homes.
+    #[must_use]
+    pub fn region_leader_address(&self, node: NodeId) -> Option<Address> {
+        let table = self.home_table().filter(|table| !table.is_empty())?;
+        table.directory().leaders.values().find(|it| it.node == node).map(|it| it.address.clone())
+    }
+
+    /// Whether other regions receive only synced records. A write that a power failure took from a
+    /// home would otherwise come back from them, after later writes that had not seen it.
+    #[must_use]
+    pub fn ships_only_synced(&self) -> bool {
+        self.log.fsync() == Fsync::Always && self.has_homes()
+    }
+
+    /// Describes all rules, including deleted ones, ordered by database and prefix.
+    #[must_use]
+    pub fn home_statuses(&self) -> Vec<HomeStatus> {
+        let Some(map) = self.regions.as_ref().map(Regions::map) else { return Vec::new() };
+        let (stored, clock) = (Stored::read(self.keyspace.catalog()), self.keyspace.clock());
+        let (ledger, leaders) = (&stored.ledger, stored.leaders(map));
+        let name = |region: RegionId| map.name(region).to_owned();
+        let is_reachable =
+            |it| it == map.own() || leaders.get(&it).is_some_and(|it| it.is_reachable);
+        let describe = |(prefix, current @ (version, rule)): (&Prefix, &(Dot, Rule))| {
+            let is_active = ledger.is_active(map.own(), *version);
+            let waiting = if is_active { Vec::new() } else { ledger.awaited(current, map, &clock) };
+            let without = rule.without.iter().filter(|region| !map.is_gone(**region));
+            HomeStatus {
+                prefix: prefix.clone(),
+                home: rule.home.map(name),
+                state: match rule.home {
+                    _ if !is_active => HomeState::Changing,
+                    None => HomeState::Deleted,
+                    Some(home) if map.is_gone(home) => HomeState::Orphaned,
+                    Some(home) if is_reachable(home) => HomeState::Active,
+                    Some(_) => HomeState::Unreachable,
+                },
+                changed_ms: version.stamp.millis(),
+                waiting: waiting.into_iter().map(name).collect(),
+                overlaps: without
+                    .map(|it| (name(*it), ledger.accepted_ms(*it, *version)))
+                    .collect(),
+            }
+        };
+        ledger.rules.iter().map(describe).collect()
+    }
+}

@@ -1,0 +1,16 @@
+//! Homed keys: rules that give all keys with a prefix to one region (ADR 66).
+//!
+//! A rule is a last-writer-wins register whose dot is its version. The [`Ledger`] decides when a
+//! version takes effect, and workers route by the [`HomeTable`] that follows from it.
+//!
+//! Invariants, unless a change was forced without a region:
+//! * While a region serves a key as its home, no other region serves that key.
+//! * A region starts to serve a key only after it has all earlier writes to it.
+
+mod ledger;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use ledger::{Acceptance, Ledger, Prefix, Rule};
+pub use table::{Directory, HomeTable, Placement, RegionLeader, RuleState};

@@ -1,0 +1,160 @@
+//! Finds the home of a key by its longest matching prefix.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::{Dot, NodeId, RegionId};
+
+use super::Prefix;
+
+/// All that a node needs to route homed keys. A proxy receives it from its leader.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Directory {
+    /// The region that routes by it.
+    pub own: RegionId,
+    /// All rules, including deleted ones.
+    pub rules: BTreeMap<Prefix, RuleState>,
+    /// The name of each region, by id.
+    pub names: Vec<String>,
+    /// The last known leaders of the other regions. A removed region has none.
+    pub leaders: BTreeMap<RegionId, RegionLeader>,
+}
+
+/// The current version of a rule in one region.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RuleState {
+    /// The dot of the write that made it.
+    pub version: Dot,
+    /// `None` if the rule is deleted.
+    pub home: Option<RegionId>,
+    /// The region has all acceptances of this version.
+    pub is_active: bool,
+}
+
+/// Another region's leader. It is only a hint: a node that does not lead refuses commands.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RegionLeader {
+    /// Its id.
+    pub node: NodeId,
+    /// Its host and peer port.
+    pub address: (String, u16),
+    /// This region's leader is receiving its log.
+    pub is_reachable: bool,
+}
+
+/// Where the commands on a key run.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Placement {
+    /// `None` if every region runs them.
+    pub home: Option<RegionId>,
+    /// The version of a rule that must become active first.
+    pub awaits: Option<Dot>,
+}
+
+struct Row {
+    prefix: Prefix,
+    placement: Placement,
+    /// The index of the longest shorter prefix, which is less than this row's.
+    parent: Option<usize>,
+}
+
+/// A [`Directory`] with an index of its rules.
+pub struct HomeTable {
+    directory: Directory,
+    /// Sorted by prefix, without the deletions that are complete.
+    rows: Vec<Row>,
+    generation: u128,
+}
+
+impl HomeTable {
+    /// Indexes a directory.
+    #[must_use]
+    pub fn new(directory: Directory) -> HomeTable {
+        let (mut rows, mut generation) = (Vec::<Row>::new(), 0);
+        for (prefix, &RuleState { version, home, is_active }) in &directory.rules {
+            generation += u128::from(version.stamp.0) << 32 | u128::from(version.origin.0);
+            if home.is_some() || !is_active {
+                let parent = longest_match(&rows, prefix.db, &prefix.bytes);
+                let home = home.or_else(|| rows[parent?].placement.home);
+                let placement = Placement { home, awaits: (!is_active).then_some(version) };
+                rows.push(Row { prefix: prefix.clone(), placement, parent });
+            }
+        }
+        HomeTable { directory, rows, generation }
+    }
+
+    /// The rules, names and leaders.
+    #[inline]
+    #[must_use]
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// Whether all rules have been deleted.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// A number that increases whenever a rule gets a new version.
+    #[must_use]
+    pub fn generation(&self) -> u128 {
+        self.generation
+    }
+
+    /// A region's name.
+    #[must_use]
+    pub fn name(&self, region: RegionId) -> &str {
+        self.directory.names.get(region.0 as usize).map_or("?", String::as_str)
+    }
+
+    /// A region's leader, unless it is unknown or unreachable.
+    #[must_use]
+    pub fn reachable_leader(&self, region: RegionId) -> Option<NodeId> {
+        self.directory.leaders.get(&region).filter(|it| it.is_reachable).map(|it| it.node)
+    }
+
+    /// The placement of a key.
+    #[inline]
+    #[must_use]
+    pub fn place(&self, db: u8, key: &[u8]) -> Placement {
+        longest_match(&self.rows, db, key).map(|at| self.rows[at].placement).unwrap_or_default()
+    }
+
+    /// The placements of all keys that start with `prefix`.
+    pub fn place_all(&self, db: u8, prefix: &[u8]) -> impl Iterator<Item = Placement> {
+        let is_below = move |it: &&Row| it.prefix.db == db && it.prefix.bytes.starts_with(prefix);
+        self.rows.iter().filter(is_below).map(|row| row.placement).chain([self.place(db, prefix)])
+    }
+
+    /// The placements of all rules.
+    pub fn placements(&self) -> impl Iterator<Item = Placement> {
+        self.rows.iter().map(|row| row.placement)
+    }
+
+    /// Whether `region` is the home of any keys.
+    #[must_use]
+    pub fn has_home(&self, region: RegionId) -> bool {
+        self.placements().any(|it| it.home == Some(region))
+    }
+
+    /// Whether this region may change the keys with this placement now.
+    #[inline]
+    #[must_use]
+    pub fn serves(&self, placement: Placement) -> bool {
+        placement.awaits.is_none() && placement.home.is_none_or(|it| it == self.directory.own)
+    }
+}
+
+/// Every prefix of a key is also a prefix of the last row that sorts at or before that key.
+#[inline]
+fn longest_match(rows: &[Row], db: u8, key: &[u8]) -> Option<usize> {
+    let is_before = |row: &Row| (row.prefix.db, &row.prefix.bytes[..]) <= (db, key);
+    // Starting at the first row needs no comparison, so a single rule costs only one.
+    let mut at = rows.get(1..)?.partition_point(is_before);
+    while !rows[at].prefix.matches(db, key) {
+        at = rows[at].parent?;
+    }
+    Some(at)
+}
