@@ -9,6 +9,11 @@ use super::Session;
 /// What routing by home remembers about a session.
 #[derive(Default)]
 pub(crate) struct HomeRoutes {
+    /// The session is a stream from another region. Its client would not find the writes to keys
+    /// whose rule has been deleted meanwhile, so those commands go back.
+    pub(crate) is_from_other_region: bool,
+    /// On a proxy: the version of the table that routed the last command.
+    pub(crate) version: u64,
     /// The home of the current command's keys.
     pub(crate) current: Option<RegionId>,
     /// The current command only reads, and may use this region's copy.

@@ -22,6 +22,8 @@ pub(crate) use stored::{acceptance_change, leaders_change};
 
 /// The most rules of a cluster.
 pub const RULES_MAX: usize = 256;
+/// The most prefixes that have ever had a rule. A deleted rule leaves a tombstone.
+pub const PREFIXES_MAX: usize = 4_096;
 /// The longest prefix, in bytes.
 pub const PREFIX_LEN_MAX: usize = 1_024;
 

@@ -66,7 +66,7 @@ impl Regions {
         {
             return Vec::new();
         }
-        reload(replica, progress);
+        reload(replica, map.own(), progress);
         let (generation, durable) = *lock(&replica.homes.durable);
         let is_durable = |version: Dot| {
             let lsn = progress.logged_by[&version];
@@ -78,8 +78,8 @@ impl Regions {
             generation == replica.replication.role_generation() && lsn <= durable
         };
         let ledger = &progress.stored.ledger;
-        let acceptance =
-            ledger.next_acceptance(map, &replica.keyspace.clock(), is_durable, wall_ms);
+        let next = || ledger.next_acceptance(map, &replica.keyspace.clock(), is_durable, wall_ms);
+        let acceptance = if progress.logged_by.is_empty() { None } else { next() };
         let mut changes = Vec::from_iter(acceptance.map(|it| acceptance_change(map.own(), &it)));
         let logged = progress.stored.leaders(map);
         let leaders = self.leaders(&logged);
@@ -105,12 +105,15 @@ impl Regions {
 }
 
 /// Reads the catalog again if it has changed.
-fn reload(replica: &Replica, progress: &mut HomeProgress) {
+fn reload(replica: &Replica, own: RegionId, progress: &mut HomeProgress) {
     let version = replica.homes_version();
     if std::mem::replace(&mut progress.version, version) != version {
         progress.stored = Stored::read(replica.keyspace.catalog());
         let last = replica.keyspace.sequencer().last_lsn();
         let logged_by = |it| (it, progress.logged_by.get(&it).copied().unwrap_or(last));
-        progress.logged_by = progress.stored.ledger.versions().map(logged_by).collect();
+        let ledger = &progress.stored.ledger;
+        let is_open =
+            |it: &Dot| ledger.accepted_ms(own, *it).is_none() || !ledger.is_active(own, *it);
+        progress.logged_by = ledger.versions().filter(is_open).map(logged_by).collect();
     }
 }

@@ -115,7 +115,9 @@ impl Replica {
                 state: match rule.home {
                     _ if !is_active => HomeState::Changing,
                     None => HomeState::Deleted,
-                    Some(home) if map.is_gone(home) => HomeState::Orphaned,
+                    Some(home) if map.all().any(|it| it == home) && map.is_gone(home) => {
+                        HomeState::Orphaned
+                    }
                     Some(home) if is_reachable(home) => HomeState::Active,
                     Some(_) => HomeState::Unreachable,
                 },

@@ -8,7 +8,7 @@ use trefoil_config::region_map::RegionMap;
 use trefoil_membership::table::State;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{NodeCall, NodeHandler};
-use trefoil_replica::homes::{PREFIX_LEN_MAX, RULES_MAX, Stored, rule_change};
+use trefoil_replica::homes::{PREFIX_LEN_MAX, PREFIXES_MAX, RULES_MAX, Stored, rule_change};
 use trefoil_replica::regions::Regions;
 use trefoil_replication::multi_leader::homes::{Prefix, Rule};
 use trefoil_store::catalog::{Change, Namespace};
@@ -116,22 +116,60 @@ fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, Comman
         return Ok(Vec::new());
     }
     if let Some(home) = rule.home {
+        check_redis_source(node, map.name(home))?;
         let count = ledger.rules.values().filter(|(_, it)| it.home.is_some()).count();
         if count >= RULES_MAX && current.is_none_or(|(_, it)| it.home.is_none()) {
             return Err(error(format_args!("a cluster has at most {RULES_MAX} rules; remove one")));
         }
-        check_membership(node, map.name(home))?;
+        if current.is_none() && ledger.rules.len() >= PREFIXES_MAX {
+            let text = format_args!("{PREFIXES_MAX} prefixes have had a rule; reuse one of them");
+            return Err(error(text));
+        }
     }
+    check_membership(node, map, rule)?;
+    check_followers(node, map.name(map.own()))?;
     let mut awaited = map.others().filter(|region| !rule.without.contains(region));
     awaited.try_for_each(|region| check_link(regions, region, rule))?;
     Ok(vec![rule_change(prefix, rule)])
 }
 
-fn check_membership(node: &Node, home: &str) -> Result<(), CommandError> {
+/// A joining region accepts nothing until it has copied the data, and a leaving one is no home.
+fn check_membership(node: &Node, map: &RegionMap, rule: &Rule) -> Result<(), CommandError> {
     let Some(view) = node.replica.control_plane.live.view() else { return Ok(()) };
-    let state = view.table.live().find(|(_, it)| it.name == home).map(|(_, it)| it.state);
-    match state.filter(|state| *state != State::Active) {
-        Some(state) => Err(error(format_args!("region \"{home}\" is {}", state.name()))),
+    for (_, member) in view.table.live().filter(|(_, member)| member.state != State::Active) {
+        let (name, state) = (&member.name, member.state.name());
+        let is_it = |region: &RegionId| map.name(*region) == name;
+        if member.state == State::Joining && !rule.without.iter().any(is_it) {
+            return Err(try_again(
+                name,
+                "is joining, and the keys would pause until it has the data",
+            ));
+        }
+        if rule.home.iter().any(is_it) {
+            return Err(error(format_args!("region \"{name}\" is {state}")));
+        }
+    }
+    Ok(())
+}
+
+/// Without acknowledgements, a change survives a failover only once every member has it.
+fn check_followers(node: &Node, own: &str) -> Result<(), CommandError> {
+    let replication = &node.replica.replication;
+    let is_missing = replication.followers().iter().any(|it| it.is_member && !it.state.is_online());
+    if replication.is_degraded() || (is_missing && !replication.gates()) {
+        let cause = "could lose the change in a failover; start its missing follower, or remove it";
+        return Err(try_again(own, cause));
+    }
+    Ok(())
+}
+
+fn check_redis_source(node: &Node, home: &str) -> Result<(), CommandError> {
+    match node.replica.redis_source().filter(|source| source.region != home) {
+        Some(source) => Err(error(format_args!(
+            "region \"{}\" writes all keys while it follows {source}, so only it can be a home \
+             until REPLICAOF NO ONE",
+            source.region
+        ))),
         None => Ok(()),
     }
 }
@@ -152,7 +190,11 @@ fn check_link(regions: &Regions, region: RegionId, rule: &Rule) -> Result<(), Co
         ),
         _ => return Ok(()),
     };
-    Err(CommandError::Detailed(format!("TRYAGAIN region \"{name}\" {text}; nothing was done")))
+    Err(try_again(name, &text))
+}
+
+fn try_again(region: &str, cause: &str) -> CommandError {
+    CommandError::Detailed(format!("TRYAGAIN region \"{region}\" {cause}; nothing was done"))
 }
 
 fn error(text: std::fmt::Arguments<'_>) -> CommandError {

@@ -183,6 +183,7 @@ impl EventLoop {
                         None => (node.id, Purpose::Reroute(lane.to.0)),
                     },
                     Target::Follower => (lane.to, Purpose::Reads),
+                    Target::Home(_) => (lane.to, Purpose::HomedCommands),
                     _ if lane.hops > 0 => (lane.to, Purpose::RelayedCommands(lane.hops)),
                     _ if names == Names::Original => (lane.to, Purpose::RecordedCommands),
                     _ => (lane.to, Purpose::Commands),

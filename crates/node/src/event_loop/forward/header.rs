@@ -32,6 +32,8 @@ pub enum Purpose {
     RerouteToShard(u128, u32),
     /// Carries keyspace events to the dialer. It starts no session, and needs feature level 4.
     Events(Relation),
+    /// Like `RecordedCommands`, from another region. The target runs them only as their home.
+    HomedCommands,
     /// Like `Commands`, and the target may forward them this many times. It is encoded as
     /// `Commands` with a trailing byte, which earlier releases ignore.
     #[serde(skip)]

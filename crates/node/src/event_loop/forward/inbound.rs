@@ -101,19 +101,15 @@ impl EventLoop {
         let role_generation = node.replica.replication.role_generation();
         let freshness = session.freshness.get_or_insert_default();
         match header.purpose {
-            Purpose::Commands | Purpose::RecordedCommands | Purpose::RelayedCommands(_)
-                if self.worker.serves_peers() =>
-            {
-                freshness.peer_generation = Some(role_generation);
-                if header.purpose == Purpose::RecordedCommands && logs_replies(node) {
-                    let now_ms = self.environment.wall_ms();
-                    let owner = (session.address, session.login.name());
-                    session.journal = Some(node.streams.open(owner, node.id.0, now_ms).into());
+            Purpose::Commands
+            | Purpose::RecordedCommands
+            | Purpose::HomedCommands
+            | Purpose::RelayedCommands(_) => {
+                if !self.worker.serves_peers() {
+                    return Err("it is not the leader".into());
                 }
-                grant_hops(session, header.purpose, origin.node, node);
-            }
-            Purpose::Commands | Purpose::RecordedCommands | Purpose::RelayedCommands(_) => {
-                return Err("it is not the leader".into());
+                freshness.peer_generation = Some(role_generation);
+                self.start_commands(session, header.purpose, origin.node);
             }
             Purpose::Reads => {
                 freshness.consistency = Some(Consistency::Session);
@@ -141,6 +137,19 @@ impl EventLoop {
             }
         }
         Ok(header.purpose)
+    }
+
+    fn start_commands(&self, session: &mut Session, purpose: Purpose, sender: NodeId) {
+        let (node, is_homed) = (&self.worker.node, purpose == Purpose::HomedCommands);
+        if is_homed {
+            session.routes().homes.is_from_other_region = true;
+        }
+        if (is_homed || purpose == Purpose::RecordedCommands) && logs_replies(node) {
+            let now_ms = self.environment.wall_ms();
+            let owner = (session.address, session.login.name());
+            session.journal = Some(node.streams.open(owner, node.id.0, now_ms).into());
+        }
+        grant_hops(session, purpose, sender, node);
     }
 }
 

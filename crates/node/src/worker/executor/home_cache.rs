@@ -30,7 +30,7 @@ pub(crate) struct HomeCache {
     pub(crate) table: Option<Arc<HomeTable>>,
     /// When this worker first saw each current pause, in Unix milliseconds.
     pub(crate) paused_since_ms: BTreeMap<HomePause, u64>,
-    version: u64,
+    pub(crate) version: u64,
 }
 
 impl Executor {

@@ -76,6 +76,14 @@ impl Router<'_> {
         if entry.has(Traits::PROXY_ASKS_LEADER) && !asks_for_zone(command) {
             return Some(self.ask_leader(proxy));
         }
+        let version = self.executor.homes().version;
+        if version != 0
+            && !command.follows_forwarded
+            && std::mem::replace(&mut session.routes().homes.version, version) != version
+        {
+            // The follower may lack the session's writes in a former home.
+            session.probe_again();
+        }
         if !self.may_read_from_follower(session, command) {
             return None;
         }
@@ -182,7 +190,7 @@ impl Router<'_> {
             && !session.is_tracking()
             && !session.needs_leader()
             && !self.reads_from_replicas(session)
-            // The follower may not know yet that the keys have moved here.
+            // The follower may lack writes that the session has made through another region.
  && (!session.is_homed() || session.reads_copies(settings))
             // Only the leader can verify a token.
             && session.claim().is_none()

@@ -37,6 +37,7 @@ impl Router<'_> {
         if let Run::Data(_, Locking::Single) = command.entry.run
             && let placement = table.place(session.db, command.args.get(1))
             && table.serves(placement)
+            && (placement.home.is_some() || !session.routes().homes.is_from_other_region)
         {
             note_home(session, command, placement.home);
             return None;
@@ -82,7 +83,12 @@ impl Router<'_> {
         footprint: Footprint,
     ) -> Option<Route> {
         let home = footprint.home();
-        note_home(session, command, home);
+        if home.is_none() && session.routes().homes.is_from_other_region {
+            return Some(Route::DismissToOwner);
+        }
+        if footprint.first.is_some() {
+            note_home(session, command, home);
+        }
         if footprint.is_served(table) {
             return None;
         }
