@@ -101,12 +101,6 @@ def test_consumers_outlast_the_outage_of_a_leader(tmp_path, stack, mode):
         assert [call(poller, "BRPOP polled 0.1") for _ in range(2)] == [NIL, NIL]
         send(poller, "MULTI", f"INCR beats-{name}", "EXEC")
         await_refusal(stack, server)
-    if mode == "follower":
-        # Nil would tell this client that its queue is empty.
-        strict = connect(stack, world.entry)
-        assert call(strict, "CONSISTENCY LINEARIZABLE") == b"+OK\r\n"
-        with pytest.raises(Closed):
-            call(strict, "BLPOP polled 0.05")
 
     for server in lost:
         server.start()
@@ -114,6 +108,35 @@ def test_consumers_outlast_the_outage_of_a_leader(tmp_path, stack, mode):
         assert [poller.reply() for _ in range(3)] == [b"+OK\r\n", b"+QUEUED\r\n", b"*1\r\n:1\r\n"]
     until(lambda: world.entry.ask("SET", "plain", 2), "a leader")
     serve_all(world.entry, consumers)
+
+
+@pytest.mark.parametrize("lost", ["leader", "followers"])
+def test_a_linearizable_pop_outlasts_its_timeout_and_gets_its_true_reply(tmp_path, stack, lost):
+    """Nil would say that the queue is empty, and a closed connection that the pop may have run."""
+    world = stack.enter_context(deploy("follower", tmp_path, leader_wait=300))
+    entry, *others = world.nodes[::-1] if lost == "leader" else world.nodes
+    world.origin.ask("RPUSH", "full", "job", "job")
+    caught_up(*world.nodes)
+    replies = {
+        "BLPOP full 0.01": b"*2\r\n$4\r\nfull\r\n$3\r\njob\r\n",
+        "BLMOVE full taken LEFT LEFT 0.01": b"$3\r\njob\r\n",
+        "BLPOP empty 0.01": NIL,
+        "XREAD BLOCK 10 STREAMS empty 0": NIL,
+    }
+    consumers = {line: connect(stack, entry) for line in replies}
+    for server in others:
+        server.kill()
+    until(lambda: call(connect(stack, entry), "SET plain 1").startswith((*OUTAGE, b"-NOREPLICAS")), "a refusal")
+    for line, consumer in consumers.items():
+        assert call(consumer, "CONSISTENCY LINEARIZABLE") == b"+OK\r\n"
+        send(consumer, line)
+    # This pop's timeout ends after theirs.
+    assert call(connect(stack, entry), "BLPOP full 0.5") == NIL
+
+    for server in others:
+        server.start()
+    assert {line: consumer.reply() for line, consumer in consumers.items()} == replies
+    assert entry.info("stats")["outage_disconnections"] == 0
 
 
 def test_consumers_outlast_the_outage_of_another_shard_and_a_slot_move(node, stack):

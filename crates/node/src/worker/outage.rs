@@ -18,8 +18,6 @@ const RETRY_MS: u64 = 50;
 
 const MAY_HAVE_POPPED: &str = "UNKNOWN the primary was lost while the command was blocked; it may \
     or may not have taken an element";
-const TIMED_OUT: &str =
-    "MASTERDOWN no leader could confirm that the keys are empty; nothing was done";
 
 impl Worker {
     /// Returns what happens to a command in place of `error`, or `None` if it gets the error.
@@ -58,11 +56,11 @@ impl Worker {
             call.is_interrupted = true;
             call.until_ms()
         });
-        if !is_in_doubt && timeout_ms.is_some_and(|until_ms| now_ms >= until_ms) {
-            if session.consistency(&self.replica.settings) == Consistency::Linearizable {
-                // Nil would claim that the keys are empty.
-                return self.close_instead(session, TIMED_OUT);
-            }
+        // A linearizable command outlasts its timeout. Nil would claim that the keys are empty, and
+        // a closed connection that the command may have taken an element.
+        let may_time_out = !is_in_doubt
+            && session.consistency(&self.replica.settings) != Consistency::Linearizable;
+        if may_time_out && timeout_ms.is_some_and(|until_ms| now_ms >= until_ms) {
             Reply::new(out, session.protocol).null_array();
             return Flow::Continue;
         }
