@@ -19,12 +19,12 @@ use std::collections::BTreeMap;
 use crate::excerpt::excerpt;
 use crate::findings::Findings;
 use crate::history::{Action, End, Operation, Reply};
-use search::{Outcome, Search, Stuck};
+use search::{Outcome, Stuck, search};
 
 /// Bounds on the search.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The maximum number of configurations to visit for each key.
+    /// The maximum number of configurations to visit in one search of a key.
     pub configurations_max: u64,
 }
 
@@ -39,7 +39,7 @@ pub fn check(history: &[Operation], limits: Limits) -> Findings {
     let mut findings = Findings::default();
     for (key, operations) in by_key(history) {
         findings.count(operations.len());
-        match Search::new(&operations, limits.configurations_max).run() {
+        match search(&operations, limits.configurations_max) {
             Outcome::Explained => {}
             Outcome::Stuck(stuck) => findings.broken("P6", explain(key, &operations, &stuck)),
             Outcome::GaveUp { answers } => findings.undecided.push(format!(

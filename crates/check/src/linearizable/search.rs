@@ -9,6 +9,9 @@ use crate::history::{Action, Operation};
 /// The maximum number of possible values to list in a report.
 const VALUES_SHOWN: usize = 8;
 
+/// The most unanswered operations that take effect in a restricted search.
+const RESTRICTED_UNANSWERED_MAX: usize = 4;
+
 /// How a search ended.
 pub(super) enum Outcome {
     Explained,
@@ -27,8 +30,20 @@ pub(super) struct Stuck {
     pub(super) values: Vec<Option<String>>,
 }
 
-/// A search over operations that are sorted by invocation time.
-pub(super) struct Search<'a> {
+/// Searches for a linearization of operations that are sorted by invocation time.
+///
+/// The full search tries every order of the unanswered operations before each reply, although few
+/// of them have usually taken effect. Restricted searches, which apply only a few, therefore come
+/// first. Any order that they find is a linearization, but only the full search can rule one out.
+pub(super) fn search(operations: &[&Operation], visited_max: u64) -> Outcome {
+    let unanswered = operations.iter().filter(|operation| operation.reply().is_none()).count();
+    let run = |unanswered_max| Search::new(operations, unanswered_max, visited_max).run();
+    let mut restricted = (0..=RESTRICTED_UNANSWERED_MAX).take(unanswered).map(run);
+    restricted.find(|it| matches!(it, Outcome::Explained)).unwrap_or_else(|| run(unanswered))
+}
+
+/// One pass over a key's operations.
+struct Search<'a> {
     operations: &'a [&'a Operation],
     /// For each unanswered operation, the previous unanswered one with an equal action. The two are
     /// interchangeable, so the search always applies the earlier one first.
@@ -36,6 +51,8 @@ pub(super) struct Search<'a> {
     /// The pending operations, in ascending order. One that never gets a reply stays pending.
     open: Vec<u32>,
     configurations: Vec<Configuration>,
+    /// The most unanswered operations that may take effect.
+    unanswered_max: usize,
     visited: u64,
     visited_max: u64,
 }
@@ -48,19 +65,20 @@ enum EventKind {
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(operations: &'a [&'a Operation], visited_max: u64) -> Search<'a> {
+    fn new(operations: &'a [&'a Operation], unanswered_max: usize, visited_max: u64) -> Search<'a> {
         let nothing = Configuration { value: None, answered: Vec::new(), unanswered: Vec::new() };
         Search {
             operations,
             twins: twins(operations),
             open: Vec::new(),
             configurations: vec![nothing],
+            unanswered_max,
             visited: 0,
             visited_max,
         }
     }
 
-    pub(super) fn run(mut self) -> Outcome {
+    fn run(mut self) -> Outcome {
         let mut events = Vec::new();
         for (index, operation) in (0..).zip(self.operations) {
             events.push((operation.invoked_us, EventKind::Request, index));
@@ -141,7 +159,8 @@ impl<'a> Search<'a> {
         let operation = self.operations[next as usize];
         let reply = operation.reply();
         let taken = if reply.is_some() { &before.answered } else { &before.unanswered };
-        if taken.binary_search(&next).is_ok() {
+        let is_at_limit = reply.is_none() && taken.len() == self.unanswered_max;
+        if is_at_limit || taken.binary_search(&next).is_ok() {
             return None;
         }
         let twin = self.twins[next as usize];

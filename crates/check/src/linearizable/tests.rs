@@ -138,6 +138,36 @@ fn hundreds_of_writes_without_an_answer_do_not_blow_up_the_search() {
 }
 
 #[test]
+fn a_queue_is_decided_if_few_of_its_unanswered_operations_took_effect() {
+    let mut history = Vec::new();
+    for n in 0..5 {
+        let actions = [Action::Push(format!("u{n}")), Action::Pop, Action::Rotate];
+        history.extend(actions.map(|action| unknown(answered("q", action, (n, 0), Reply::Done))));
+    }
+    history.push(pop(Some("u3"), (8, 9)));
+    for at in (10..1_000).step_by(10) {
+        let value = format!("v{at}");
+        history.extend([push(&value, (at, at + 1), 1), pop(Some(&value), (at + 2, at + 3))]);
+    }
+    let limits = Limits { configurations_max: 10_000 };
+    assert!(check(&history, limits).holds());
+    history.push(pop(Some("u3"), (2_000, 2_001)));
+    assert!(!check(&history, limits).holds(), "a value was popped twice");
+}
+
+#[test]
+fn each_unanswered_pop_explains_one_missing_value_and_no_more() {
+    for lost in 0..8 {
+        let pushes = (0..10).zip(1..).map(|(n, len)| push(&n.to_string(), (n, n), len));
+        let pops = (0..lost).map(|_| unknown(pop(None, (20, 0))));
+        let start: Vec<Operation> = pushes.chain(pops).collect();
+        let then = |next: u64| [&start[..], &[pop(Some(&next.to_string()), (30, 31))]].concat();
+        assert!(check_history(&then(lost)).holds(), "{lost}");
+        broken(&then(lost + 1));
+    }
+}
+
+#[test]
 fn an_abandoned_search_is_reported() {
     let mut history: Vec<Operation> =
         (0..12).map(|n| set("a", &n.to_string(), (n, 1000 + n))).collect();
