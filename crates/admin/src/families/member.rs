@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId, RegionId};
 use trefoil_cluster::state::Drain;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
 use trefoil_membership::table::{
@@ -95,7 +95,7 @@ fn rows(node: &Node, view: &View, id: ReplicaId, member: &Member) -> Vec<Fields>
         .regions
         .as_ref()
         .filter(|_| assigned.is_some())
-        .map(|regions| regions.served_by(trefoil_clock::RegionId(id.into())).len() as u64);
+        .map(|regions| regions.served_by(RegionId(id.into())).len() as u64);
     let mut rows = Vec::new();
     for (node, at) in &member.nodes {
         let mut fields = Fields::default();
@@ -139,12 +139,25 @@ const REMOVE: Command<NodeHandler> = Command::new(
                 Target::Member(id) => {
                     let left = table.live().filter(|(other, _)| *other != id).count();
                     check_quorums(own, left.max(1))?;
+                    check_homes(own, RegionId(id.into()))?;
                     Ok(Request::Change(Change::Drain(id)))
                 }
             }
         })
     },
 );
+
+/// Refuses to drain a home. A lost one can be removed, which leaves its rules orphaned.
+fn check_homes(own: &Node, region: RegionId) -> Result<(), CommandError> {
+    match own.replica.home_table().filter(|table| table.has_home(region)) {
+        Some(table) => Err(CommandError::Detailed(format!(
+            "ERR region \"{}\" is the home of keys (see HOME LIST); first move them with HOME SET \
+             or `trefoil home set PREFIX REGION`",
+            table.name(region)
+        ))),
+        None => Ok(()),
+    }
+}
 
 /// Whether a node of this region is drained for removal, and can no longer become its leader.
 fn is_released(own: &Node, node: NodeId) -> bool {

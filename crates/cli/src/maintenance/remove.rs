@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use trefoil_cluster::state::Drain;
+use trefoil_status::record::rows;
 
 use super::spare::{is_whole_member, obstacle_to_removal, weakens_acks};
 use super::steps::{self, REQUEST_TIMEOUT, Step, checked, survivor};
@@ -18,12 +19,28 @@ pub(super) fn run(target: &Target, survey: &Survey, id: &str, grace: u32) -> Res
     let home =
         survivor(target, survey, &ids, group).with_context(|| format!("cannot remove {label}"))?;
     let current = check(&home, id)?;
+    if is_whole_member(&current, id)
+        && current.report(id).is_some()
+        && has_homed_keys(&home, group)?
+    {
+        bail!(
+            "cannot remove {label}: region {group} is the home of keys (see `trefoil home list`); \
+             first move them with `trefoil home set PREFIX REGION`"
+        );
+    }
     warn_about_acks(&current, &ids);
     notice::around(&home, &current, &ids, grace, || remove(&home, id, &ids))?;
     if survey.report(id).is_some() {
         say(&format!("Stop {label} now. It can join again only with an empty data directory."));
     }
     Ok(())
+}
+
+/// MEMBER REMOVE checks this too, but only after the drain has sent the clients away. Earlier
+/// releases refuse HOME LIST.
+fn has_homed_keys(target: &Target, region: &str) -> Result<bool> {
+    let rules = target.connect()?.ask(&["HOME", "LIST"]);
+    Ok(rules.is_ok_and(|rules| rows(&rules).iter().any(|rule| rule.text("region") == region)))
 }
 
 /// Prints a warning if writes will no longer wait for a follower.
