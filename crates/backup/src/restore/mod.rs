@@ -75,6 +75,9 @@ pub struct Restored {
     pub ends_early: bool,
     /// The stream lacks writes that another member had accepted by then.
     pub is_stale: bool,
+    /// The rules of homed keys, as the commands that would set them. They are never restored,
+    /// because they name the old cluster's regions.
+    pub home_rules: Vec<String>,
 }
 
 /// A restore that has been planned from a listing.
@@ -207,6 +210,7 @@ impl<'i> Restore<'i> {
             shards,
             slots: None,
             is_stale: false,
+            home_rules: Vec::new(),
             ends_early: plan.ends_at.is_some() && plan.until != END_OF_TIME,
         }
     }

@@ -185,7 +185,8 @@ fn plain_keyspace() -> Keyspace {
     Keyspace::new(KeyHasher::new(rand::random()), Sequencer::starting_after(Lsn::ZERO, Hlc(0)), 1)
 }
 
-/// Encodes the users, the functions and the conflict handler. Policies stay with the old cluster.
+/// Encodes the users, the functions and the conflict handler. Policies and homes stay with the old
+/// cluster.
 fn metadata(keyspace: &Keyspace) -> Vec<u8> {
     let (copy, mut writer, mut bytes) = (plain_keyspace(), Writer::new(0, 1), Vec::new());
     for namespace in [Namespace::Users, Namespace::Functions] {

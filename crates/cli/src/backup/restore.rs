@@ -71,6 +71,9 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
     progress.finish();
     describe(&restored);
     describe_expired(restore.expired(), request.expiry_policy);
+    for rule in restored.iter().flat_map(|it| &it.home_rules) {
+        say(&format!("Warning: a rule of homed keys is not restored; set it again: {rule}"));
+    }
     let flags = [("region", &options.region), ("regions", &options.regions), ("n", &options.n)];
     let flags =
         flags.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", value.as_ref()?)));
@@ -84,9 +87,7 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
 
 /// Says which state was rebuilt.
 pub(crate) fn describe(restored: &[Restored]) {
-    for Restored { source, branch, backup, position, hlc, shards, slots, ends_early, is_stale } in
-        restored
-    {
+    for stream @ Restored { source, branch, backup, position, hlc, shards, slots, .. } in restored {
         let source =
             branch.as_ref().map_or(source.clone(), |name| format!("{source}, branch {name}"));
         let part = match slots {
@@ -96,10 +97,10 @@ pub(crate) fn describe(restored: &[Restored]) {
         };
         let time = format_time(hlc.millis());
         say(&format!("Restore point{part}: {position} ({time}), from {source}, backup {backup}."));
-        if *is_stale {
+        if stream.is_stale {
             say("Warning: no member had every write at that point. --source chooses another one.");
         }
-        if *ends_early {
+        if stream.ends_early {
             say(
                 "Warning: that archive ends before the requested time. Any later writes are missing.",
             );

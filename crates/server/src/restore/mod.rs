@@ -137,9 +137,13 @@ fn with_progress(
 fn commit(staged: Staged) -> Result<()> {
     let restored = staged.restored.clone();
     let branch = staged.commit()?;
-    for Restored { source, backup, position, hlc, ends_early, is_stale, .. } in restored {
+    for Restored { source, backup, position, hlc, ends_early, is_stale, home_rules, .. } in restored
+    {
         let time = format_time(hlc.millis());
         tracing::info!("restored {source} at position {position} ({time}) from backup {backup}");
+        for rule in home_rules {
+            tracing::warn!("a rule of homed keys is not restored; set it again: {rule}");
+        }
         if is_stale {
             tracing::warn!("no member had every write at that point, so some may be missing");
         }
