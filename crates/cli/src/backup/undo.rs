@@ -123,12 +123,15 @@ pub(super) fn run(options: &UndoOptions) -> Result<()> {
 impl Undo<'_> {
     fn batch(&mut self, db: u8, keys: &[OldKey]) -> Result<()> {
         self.select(db)?;
+        // A pipeline waits for a round trip whenever the home changes between two keys.
+        let mut keys = Vec::from_iter(keys);
+        keys.sort_unstable_by_key(|key| &key.name);
         let reads = keys
             .iter()
             .flat_map(|key| [vec![&b"DUMP"[..], &key.name], vec![b"PEXPIRETIME", &key.name]]);
         let live = self.send(&Vec::from_iter(reads))?;
         let mut writes = Vec::new();
-        for (key, [payload, deadline]) in keys.iter().zip(live.as_chunks::<2>().0) {
+        for (key, [payload, deadline]) in keys.into_iter().zip(live.as_chunks::<2>().0) {
             check(payload)
                 .and(check(deadline))
                 .with_context(|| format!("cannot read {}", key.label(db)))?;

@@ -122,7 +122,9 @@ impl Exporter<'_> {
                 !self.left_out.iter().any(|name| name.as_bytes() == *key)
                     && seen.insert([0, 1].map(|half| hasher.hash_one((half, key))))
             };
-            let keys = Vec::from_iter(keys.iter().filter_map(Value::as_bytes).filter(is_new));
+            let mut keys = Vec::from_iter(keys.iter().filter_map(Value::as_bytes).filter(is_new));
+            // A pipeline waits for a round trip whenever the home changes between two keys.
+            keys.sort_unstable();
             self.keys(db, &keys)?;
             progress.set(self.exported);
             if next == b"0" {

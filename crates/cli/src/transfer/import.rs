@@ -3,6 +3,7 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -147,6 +148,8 @@ fn count_expired(target: &Target, data: &Resolved) -> Result<Option<u64>> {
 /// A key whose command has not been answered.
 struct Pending {
     key: Vec<u8>,
+    /// Its command in [`Pipeline::request`].
+    command: Range<usize>,
     /// The time at which the key disappears by itself, in Unix milliseconds.
     end_ms: Option<u64>,
 }
@@ -184,8 +187,10 @@ impl<'t> Pipeline<'t> {
     fn run(&mut self, data: &Resolved, encode: impl Fn(Entry<'_>, &mut Vec<u8>)) -> Result<()> {
         data.each_key(|entry| {
             self.make_room(entry.db).map_err(io::Error::other)?;
+            let start = self.request.len();
             encode(entry, &mut self.request);
-            self.pending.push(Pending { key: entry.key.to_vec(), end_ms: end_of(entry) });
+            let command = start..self.request.len();
+            self.pending.push(Pending { key: entry.key.to_vec(), command, end_ms: end_of(entry) });
             Ok(())
         })?;
         self.flush()
@@ -207,8 +212,12 @@ impl<'t> Pipeline<'t> {
 
     fn flush(&mut self) -> Result<()> {
         let (target, mut refused, mut absent) = (self.target, None, Vec::new());
+        // A pipeline waits for a round trip whenever the home changes between two keys.
+        self.pending.sort_by(|a, b| a.key.cmp(&b.key));
+        let commands =
+            Vec::from_iter(self.pending.iter().map(|it| &self.request[it.command.clone()]));
         self.connection
-            .send(REPLY_TIMEOUT, &self.request)
+            .send(REPLY_TIMEOUT, &commands.concat())
             .map_err(|error| target.explain(error))?;
         self.request.clear();
         for pending in self.pending.drain(..) {
