@@ -65,6 +65,10 @@ impl Footprint {
             self.add(table.place(db, args.get(1)));
             return self.add(table.place(to, key));
         }
+        if entry.has(Traits::APPENDS_CHANGES) {
+            // The checkpoint has the home of its stream, whatever its name.
+            return self.add(table.place(db, args.get(1)));
+        }
         let mut keys = entry.key_indexes(args).peekable();
         if keys.peek().is_none() && entry.runs_script() {
             // It belongs to the home of its whole database, if there is one.
@@ -74,7 +78,9 @@ impl Footprint {
         if entry.has(Traits::KEY_PATTERNS) {
             self.add_sort_options(table, db, args);
         }
-        let is_keyless = matches!(entry.run, Run::Data(..)) && entry.spec.keys.is_empty();
+        // MC.FLUSHAT is the first half of `flush_all`, and must be refused with the second.
+        let is_about_data = matches!(entry.run, Run::Data(..)) || entry.has(Traits::MEMCACHED);
+        let is_keyless = is_about_data && entry.spec.keys.is_empty();
         if entry.has(Traits::ALL_DATABASES) {
             self.add_flush(table, table.placements());
         } else if is_keyless && entry.spec.flags.has(Flags::WRITE) {

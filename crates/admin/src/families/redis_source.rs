@@ -214,6 +214,9 @@ fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError>
             current.region
         )));
     }
+    node.replica
+        .check_homes_for_redis()
+        .map_err(|it| CommandError::Detailed(format!("ERR {it}")))?;
     store(call, Some(target))
 }
 

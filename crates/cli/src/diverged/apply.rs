@@ -96,8 +96,8 @@ fn report(reply: &Value, id: &str) -> String {
     let number = |name: &str| record.number(name).unwrap_or(0);
     format!(
         "{} changes from {} records were reapplied\n{} skipped: their keys have changed \
-         since\n{} skipped: they had expired, were evicted, or affect whole databases\nThe \
-         archive is kept; `trefoil diverged drop {id}` deletes it.\n",
+         since\n{} skipped: they had expired, were evicted, affect whole databases, or belong to \
+         another shard or home\nThe archive is kept; `trefoil diverged drop {id}` deletes it.\n",
         number("applied"),
         number("records"),
         number("skipped-changed"),

@@ -49,6 +49,7 @@ pub(super) fn run(mut ingest: Ingest<'_>) {
 /// Runs one connection.
 fn follow(ingest: &mut Ingest<'_>) -> Result<(), Fault> {
     let (context, address) = (ingest.context, ingest.address());
+    ingest.check_homes()?;
     let mut link = client::open(context, &address)?;
     if ingest.part.is_none() {
         match client::describe(&mut link)?.mode.as_str() {

@@ -86,12 +86,18 @@ impl<'c> Ingest<'c> {
         }
     }
 
+    /// Fails if another region is a home. Commands prevent that, unless they are concurrent.
+    pub(super) fn check_homes(&self) -> io::Result<()> {
+        self.context.replica.check_homes_for_redis().map_err(io::Error::other)
+    }
+
     /// Opens a batch, unless one is open. Waits while the leader may not write.
     pub(super) fn acquire(&mut self) -> io::Result<()> {
         while self.gate.is_none() {
             thread::sleep(BATCH_GAP.saturating_sub(self.released_at.elapsed()));
             let gate = self.context.exclusive()?;
             self.check_current()?;
+            self.check_homes()?;
             self.replayer.writer.now_ms = wall_ms();
             self.replayer.writer.feature_level = self.context.replica.feature_level.agreed();
             if may_write(&self.context.replica, self.replayer.writer.now_ms) {
@@ -183,6 +189,7 @@ pub(super) fn may_write(replica: &Replica, now_ms: u64) -> bool {
         && !replica.replication.is_blocked()
         && replica.control_plane.lease.holds()
         && replica.sharding.table().is_none_or(|table| !table.is_holding())
+        && replica.home_table().is_none_or(|table| table.placements().all(|it| table.serves(it)))
         && replica
             .regions
             .as_ref()

@@ -13,6 +13,7 @@ use trefoil_store::record::{Cause, Effect};
 use trefoil_store::txn::{StripeId, Txn, Writer, WrongType};
 
 use super::DivergedError;
+use super::reapply::is_foreign_key;
 use super::show::{SHOWN_MAX, line};
 
 /// The maximum number of partial updates reported per key.
@@ -64,7 +65,8 @@ pub enum Verdict {
     Writes,
     /// Skipped: the key has changed since the fork.
     Changed,
-    /// Skipped: the value is already the same, or no client made the change.
+    /// Skipped: the value is already the same, no client made the change, or another shard or
+    /// region owns the key.
     Nothing,
 }
 
@@ -162,6 +164,9 @@ impl Diff {
                 (row.last, row.last_ms) = (record.lsn, record.hlc.millis());
                 let now_ms = place.writer.now_ms;
                 row.take(&effect, now_ms);
+                if is_foreign_key(keyspace, place.writer, table, key) {
+                    row.verdict = Verdict::Nothing;
+                }
             }
         }
         Ok(true)

@@ -2,7 +2,8 @@
 //!
 //! A key has changed if its version is later than the fork. A missing key has no version, so
 //! effects that create it are applied even if the new history deleted it, and partial updates are
-//! skipped. FLUSHDB, SWAPDB, expiry and eviction are never reapplied.
+//! skipped. FLUSHDB, SWAPDB, expiry and eviction are never reapplied, and neither are changes to
+//! keys that another shard or region owns.
 //!
 //! A forwarded write whose reply may not have arrived is an exception: its node may have sent it
 //! again. It creates no key that the new history may have deleted.
@@ -127,7 +128,7 @@ impl Target<'_> {
         let is_foreign = |effect: &&Effect<'_>| {
             effect
                 .key()
-                .is_some_and(|(_, key)| self.writer.hides(keyspace.key(key).stripe() as u16))
+                .is_some_and(|(table, key)| is_foreign_key(keyspace, self.writer, table, key))
         };
         let (foreign, effects): (Vec<&Effect<'_>>, Vec<_>) =
             effects.iter().filter(|it| !it.describes_command()).partition(is_foreign);
@@ -156,6 +157,12 @@ impl Target<'_> {
             }
         }
     }
+}
+
+/// Whether another shard owns a key, or another region may be its home.
+pub(super) fn is_foreign_key(keyspace: &Keyspace, writer: &Writer, table: u8, key: &[u8]) -> bool {
+    writer.hides(keyspace.key(key).stripe() as u16)
+        || writer.foreign_keys.as_ref().is_some_and(|has| has(keyspace.db_of(table), key))
 }
 
 fn apply(

@@ -87,6 +87,23 @@ impl Replica {
         Source { host: host.into(), port, since_ms, region: self.link_owner(), is_cluster: false }
     }
 
+    /// Checks that this region may write any key, as a link to a Redis server does.
+    ///
+    /// # Errors
+    /// Another region is a home.
+    pub fn check_homes_for_redis(&self) -> Result<(), String> {
+        let Some(table) = self.home_table() else { return Ok(()) };
+        let mut homes = table.placements().filter_map(|it| it.home);
+        match homes.find(|home| *home != table.directory().own) {
+            Some(home) => Err(format!(
+                "a link to a Redis server writes all keys, but region \"{}\" is the home of some; \
+                 move them here with HOME SET until the cutover",
+                table.name(home)
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Whether the cluster follows a Redis server or has ever done so.
     #[must_use]
     pub fn has_followed_redis(&self) -> bool {
