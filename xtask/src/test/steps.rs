@@ -197,6 +197,7 @@ fn lint(options: &Options) -> Result<()> {
         "tests/clients/matrix",
         "examples/changes",
         "examples/python",
+        "examples/signup",
     ];
     workspace::run(Command::new(peers::python()?).args(mypy).current_dir(workspace::root()))?;
     if !can_run(&Group::named("node")?, 1 + TYPED_JAVASCRIPT.len(), options)? {
