@@ -12,7 +12,7 @@ import pytest
 import rq
 import tools
 from clusters import node, until  # noqa: F401
-from matrix.cells import APPLICATIONS, LOCK, QUEUES, RQ, Allowance, Cell, Setup, Verdict, cell_of
+from matrix.cells import APPLICATIONS, LOCK, OLD_CELERY, QUEUES, RQ, Allowance, Cell, Setup, Verdict, cell_of
 from matrix.running import PROGRAMS, Journal, Running
 from matrix.scenarios import ROUND_UNITS, run_kill, run_outage
 from matrix.topologies import BASELINE, OUTAGES, REGION_FLAGS, TOPOLOGIES
@@ -183,4 +183,10 @@ def test_the_manual_quotes_the_tested_setup(setup):
     tested |= {f"--{name.replace('_', '-')} {value}" for name, value in REGION_FLAGS.items()}
     quoted = {line.strip() for block in re.findall(r"```\w+\n(.*?)```", section, re.S) for line in block.splitlines()}
     assert quoted <= tested
-    assert quoted or setup in (Setup.ONE_REGION, Setup.WORKERS_IN_ONE_REGION)
+    assert quoted or setup in (Setup.ONE_REGION, Setup.WORKERS_IN_ONE_REGION, Setup.HOME)
+
+
+def test_the_manual_shows_the_tested_rules():
+    # The two Celery versions differ only in the number of their database.
+    tested = {it.title: it.home.command("us") for it in APPLICATIONS if it.home and it is not OLD_CELERY}
+    assert dict(re.findall(r"^\| (.*?) \| `(trefoil home .*?)` \|", MANUAL, re.M)) == tested

@@ -193,6 +193,7 @@ fn test_damage(binary: &Path) -> Result<()> {
 fn test_applications(binary: &Path) -> Result<()> {
     let mut tests = pytest()?;
     tests.args(["-n", "0", "-v", "tests/clients/test_application_matrix.py"]);
+    tests.arg("tests/clients/test_homed_queues.py");
     run_pytest(tests.env("ALL_APPLICATION_CELLS", "1").env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 import tools
 
+from .homes import Rule
 from .topologies import Topology, Trait
 
 WORKERS = 2
@@ -31,6 +32,7 @@ class Setup(enum.Enum):
     WORKERS_IN_ONE_REGION = "[workers in one region](#one-region)"
     ONE_REGION = "[one region](#one-region)"
     QUORUM = "[quorum](#locks-across-regions)"
+    HOME = "[home](#homes)"
     PUBLISH = "[publish](#broadcasts-across-regions)"
 
 
@@ -57,6 +59,8 @@ class Application:
     database: int = 0
     # The start of the key from which a worker takes a job, or of the lock's key.
     contended_key: str = ""
+    # The rule that covers all its keys, if it needs one in several regions.
+    home: Rule | None = None
 
 
 PYTHON = sys.executable
@@ -66,7 +70,9 @@ CELERY_WORKER = (PYTHON, "-m", "celery", "-A", "celery_app", "worker", "--concur
 # that it runs and the one that it has fetched. It and the producer can each send a task twice.
 CELERY_ALLOWANCE = Allowance(lost=2 * WORKERS, repeated=3 * WORKERS + 1)
 
-CELERY = Application("celery", "Celery", CELERY_PRODUCER, CELERY_WORKER, CELERY_ALLOWANCE, contended_key="celery")
+CELERY = Application(
+    "celery", "Celery", CELERY_PRODUCER, CELERY_WORKER, CELERY_ALLOWANCE, contended_key="celery", home=Rule("", 1)
+)
 OLD_CELERY = Application(
     "celery55",
     "Celery 5.5",
@@ -76,6 +82,7 @@ OLD_CELERY = Application(
     environment={"PYTHONPATH": str(tools.ROOT / "target/peers/celery-5.5")},
     # It has the same key names as the other Celery.
     database=1,
+    home=Rule("", 3),
 )
 RQ = Application(
     "rq",
@@ -85,6 +92,7 @@ RQ = Application(
     # A job whose BLMOVE got no reply stays in the intermediate queue. The producer can send a job twice.
     Allowance(lost=WORKERS, repeated=1),
     contended_key="rq:queue:default",
+    home=Rule("rq:"),
 )
 BULLMQ = Application(
     "bullmq",
@@ -95,6 +103,7 @@ BULLMQ = Application(
     Allowance(repeated=WORKERS + 1),
     needs=("node",),
     contended_key="bull:mail:",
+    home=Rule("bull:mail:"),
 )
 SIDEKIQ = Application(
     "sidekiq",
@@ -105,12 +114,13 @@ SIDEKIQ = Application(
     Allowance(lost=2 * WORKERS, repeated=WORKERS + 1),
     needs=("sidekiq",),
     contended_key="queue:queue-",
+    home=Rule("", 2),
 )
 # A subscriber misses everything until it has reconnected.
 SESSIONS = Application("sessions", "Sessions", (PYTHON, "sessions.py"), allowance=Allowance(lost=ANY_NUMBER))
-LIMITER = Application("limits", "Limiter, script", (PYTHON, "limiter.py", "script"))
-COUNTER = Application("counter", "Limiter, INCR", (PYTHON, "limiter.py", "counter"))
-LOCK = Application("lock", "Lock", (PYTHON, "lock.py"), contended_key="{jobs}:lock")
+LIMITER = Application("limits", "Limiter, script", (PYTHON, "limiter.py", "script"), home=Rule("LIMITS:"))
+COUNTER = Application("counter", "Limiter, INCR", (PYTHON, "limiter.py", "counter"), home=Rule("hits:"))
+LOCK = Application("lock", "Lock", (PYTHON, "lock.py"), contended_key="{jobs}:lock", home=Rule("{jobs}:lock"))
 SOCKET_IO = Application(
     "socket_io",
     "Socket.IO",
@@ -131,19 +141,30 @@ class Cell:
     setups: tuple[Setup, ...] = ()
     allowance: Allowance = Allowance()
 
+    @property
+    def rule(self) -> Rule | None:
+        return self.application.home if Setup.HOME in self.setups else None
+
+    @property
+    def database(self) -> int:
+        return (self.rule or self.application).database
+
     def text(self) -> str:
         return ", ".join(part.value for part in (self.verdict, *self.setups))
 
 
 def setups_of(application: Application, traits: Trait) -> tuple[Setup, ...]:
     is_queue, has_regions = application in QUEUES, Trait.REGIONS in traits
+    is_homed = Trait.HOMES in traits and application.home is not None
+    merges = has_regions and not is_homed
     needed = {
         Setup.TAG: Trait.PARTITIONED in traits and is_queue,
         Setup.RETRY: Trait.EXACTLY_ONCE not in traits and application is RQ,
-        Setup.WORKERS_IN_ONE_REGION: has_regions and is_queue and application is not BULLMQ,
-        Setup.ONE_REGION: has_regions and application is BULLMQ,
-        Setup.QUORUM: has_regions and application is LOCK,
-        Setup.PUBLISH: has_regions and application is SOCKET_IO,
+        Setup.WORKERS_IN_ONE_REGION: merges and is_queue and application is not BULLMQ,
+        Setup.ONE_REGION: merges and application is BULLMQ,
+        Setup.QUORUM: merges and application is LOCK,
+        Setup.HOME: is_homed,
+        Setup.PUBLISH: (has_regions and application is SOCKET_IO) or (is_homed and application.worker == CELERY_WORKER),
     }
     return tuple(setup for setup in Setup if needed[setup])
 
@@ -153,7 +174,7 @@ def cell_of(application: Application, topology: Topology) -> Cell:
     setups = setups_of(application, traits)
     if application is SIDEKIQ and Trait.PARTITIONED in traits:
         return Cell(application, Verdict.NO)
-    if application in (LIMITER, COUNTER) and Trait.REGIONS in traits:
+    if application in (LIMITER, COUNTER) and Trait.REGIONS in traits and Setup.HOME not in setups:
         return Cell(application, Verdict.APPROXIMATE)
     if application is COUNTER and Trait.LEADERLESS in traits and Trait.ORDERED_WRITES not in traits:
         return Cell(application, Verdict.APPROXIMATE)

@@ -111,6 +111,7 @@ class Running:
         folder.mkdir()
         self.file = (folder / "journal").open("a+b", buffering=0)
         self.unread = b""
+        self.last_activity = time.monotonic()
 
     @property
     def workers(self) -> set[str]:
@@ -118,7 +119,7 @@ class Running:
 
     def launch(self, name: str, words: Sequence[str], nodes: Sequence[Node]) -> None:
         variables = {
-            "REDIS_URLS": " ".join(f"redis://127.0.0.1:{node.port}/{self.cell.application.database}" for node in nodes),
+            "REDIS_URLS": " ".join(f"redis://127.0.0.1:{node.port}/{self.cell.database}" for node in nodes),
             "PROGRAM": name,
             "SETUPS": " ".join(setup.name.lower() for setup in self.cell.setups),
             "JOURNAL": self.file.name,
@@ -153,6 +154,7 @@ class Running:
     def submit(self, count: int) -> range:
         units = range(self.submitted, self.submitted + count)
         self.submitted += count
+        self.last_activity = time.monotonic()
         # `check` reports a producer that has exited.
         with contextlib.suppress(BrokenPipeError):
             pipe = self.processes["producer"].stdin
@@ -164,6 +166,7 @@ class Running:
         *lines, self.unread = (self.unread + self.file.read()).split(b"\n")
         for line in lines:
             self.journal.add(json.loads(line))
+            self.last_activity = time.monotonic()
         return self.journal
 
     def check(self) -> None:
@@ -187,21 +190,20 @@ class Running:
         units = range(self.submitted)
         self.wait(lambda: self.journal.is_settled(self.cell, self.disturbed, units), "every outcome")
 
-    def keep_loaded(self, count: int, pause: float) -> None:
-        """Submits rounds of `count` units until one is complete and every worker has had work.
+    def keep_loaded(self, count: int, pause: float, workers: set[str] | None = None) -> None:
+        """Submits rounds of `count` units until one is complete and the `workers`, by default all, have had work.
 
-        A round that is incomplete after `pause` seconds does not hold up the next.
+        An incomplete round holds up the next until the journal has been silent for `pause` seconds. So a slow
+        machine builds up no backlog.
         """
-        first, rounds, due = self.submitted, [self.submit(count)], time.monotonic() + pause
+        first, rounds = self.submitted, [self.submit(count)]
 
         def has_worked() -> bool:
-            nonlocal due
             complete = [all(map(self.journal.is_complete, units)) for units in rounds]
-            if any(complete) and self.workers <= self.journal.active(range(first, self.submitted)):
+            if any(complete) and (workers or self.workers) <= self.journal.active(range(first, self.submitted)):
                 return True
-            if complete[-1] or time.monotonic() > due:
+            if complete[-1] or time.monotonic() > self.last_activity + pause:
                 rounds.append(self.submit(count))
-                due = time.monotonic() + pause
             return False
 
         self.wait(has_worked, "a complete round, and work on every worker")
@@ -212,7 +214,9 @@ class Running:
     def summary(self) -> str:
         journal = self.journal
         lost, repeated = len(journal.missing(range(self.submitted))), len(journal.repeated())
-        return f"{self.submitted} units: {len(journal.failed)} failed, {lost} without an outcome, {repeated} repeated"
+        text = f"{self.submitted} units: {len(journal.failed)} failed, {lost} without an outcome, {repeated} repeated"
+        shares = collections.Counter(name for unit in range(self.submitted) for name in journal.active([unit]))
+        return text + "".join(f", {shares[name]} on {name}" for name in sorted(self.workers))
 
     def details(self) -> str:
         missing = list(self.journal.missing(range(self.submitted)).items())[:QUOTED_LINES]

@@ -14,6 +14,7 @@ from founding import start_together
 from test_proxy import Proxy
 
 from .cells import Application, Cell, Setup, Verdict, cell_of
+from .homes import set_homes
 from .running import WAIT_SECONDS, Running
 from .topologies import Cluster, Topology
 
@@ -59,27 +60,31 @@ class Group:
             running.submit(count)
 
 
-@contextlib.contextmanager
-def launched(cells: Sequence[Cell], cluster: Cluster, folder: Path) -> Iterator[Group]:
-    group = Group(cells, folder)
-    try:
-        for running in group.live:
-            launch(running, cluster)
-        group.each("At the start", Running.await_ready)
-        yield group
-    finally:
-        for running in list(group.live):
-            group.finish(running)
-
-
 def launch(running: Running, cluster: Cluster) -> None:
     setups = running.cell.setups
+    if rule := running.cell.rule:
+        set_homes([rule], cluster.victim.options["region"], cluster.entries)
     entries = cluster.one_region if Setup.ONE_REGION in setups else cluster.entries
     if running.cell.application.worker:
         running.launch_workers(cluster.one_region if Setup.WORKERS_IN_ONE_REGION in setups else entries)
         running.launch_producer(entries[-1:])
     else:
         running.launch_producer(entries)
+
+
+@contextlib.contextmanager
+def launched(
+    cells: Sequence[Cell], cluster: Cluster, folder: Path, start: Callable[[Running, Cluster], None] = launch
+) -> Iterator[Group]:
+    group = Group(cells, folder)
+    try:
+        for running in group.live:
+            start(running, cluster)
+        group.each("At the start", Running.await_ready)
+        yield group
+    finally:
+        for running in list(group.live):
+            group.finish(running)
 
 
 def work(running: Running) -> None:
@@ -113,6 +118,16 @@ def restart(nodes: Sequence[Node]) -> None:
     wait_ready(*(node for node in nodes if isinstance(node, HttpNode)))
 
 
+def crash(group: Group, cluster: Cluster) -> None:
+    cluster.confirm_victim()
+    group.each("Before the kill", start_burst)
+    cluster.victim.freeze()
+    group.submit(ROUND_UNITS)
+    time.sleep(FROZEN_SECONDS)
+    cluster.victim.kill()
+    group.submit(ROUND_UNITS)
+
+
 def run_kill(topology: Topology, applications: Sequence[Application], folder: Path) -> dict[str, Result]:
     cells = [cell_of(application, topology) for application in applications]
     with topology.started(folder) as cluster, launched(cells, cluster, folder) as group:
@@ -121,13 +136,7 @@ def run_kill(topology: Topology, applications: Sequence[Application], folder: Pa
             group.finish(running)
 
         victim, is_lone = cluster.victim, cluster.victim in cluster.entries
-        cluster.confirm_victim()
-        group.each("Before the kill", start_burst)
-        victim.freeze()
-        group.submit(ROUND_UNITS)
-        time.sleep(FROZEN_SECONDS)
-        victim.kill()
-        group.submit(ROUND_UNITS)
+        crash(group, cluster)
         if is_lone:
             restart([victim])
         cluster.await_service()

@@ -165,6 +165,8 @@ class Trait(enum.Flag):
     EXACTLY_ONCE = enum.auto()
     PARTITIONED = enum.auto()
     REGIONS = enum.auto()
+    # The victim's region is the home of the keys that cannot merge.
+    HOMES = enum.auto()
     LEADERLESS = enum.auto()
     ORDERED_WRITES = enum.auto()
     # The clients' nodes stay up, and raise all keyspace events themselves instead of getting them from another node.
@@ -200,6 +202,7 @@ TOPOLOGIES = [
     Topology("proxy", "Single-leader, through proxies", proxies, Trait.EXACTLY_ONCE),
     Topology("shards", "Shards, with `shard-routing forward`", shards, Trait.EXACTLY_ONCE | Trait.PARTITIONED),
     Topology("regions", "Regions", regions, Trait.EXACTLY_ONCE | Trait.REGIONS),
+    Topology("homes", "Regions with homes", regions, Trait.EXACTLY_ONCE | Trait.REGIONS | Trait.HOMES),
     Topology("leaderless3", "Leaderless, three nodes", leaderless, Trait.LEADERLESS | Trait.LOCAL_EVENTS),
     Topology(
         "ordered",

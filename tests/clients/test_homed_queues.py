@@ -1,0 +1,66 @@
+"""Celery, Sidekiq and BullMQ with workers in two regions 150 ms apart. `matrix.distant` has the scenario.
+
+CI runs a sample. `cargo xtask release-check --only applications` sets ALL_APPLICATION_CELLS and runs everything.
+"""
+
+import os
+import re
+
+import pytest
+import redis
+from clusters import until
+from live_members import trefoil
+from matrix.cells import BULLMQ, CELERY, SIDEKIQ
+from matrix.distant import PROBE, check_cut, check_delay, run_baseline, run_faults
+from ports import CLUSTER_PORT_OFFSETS, free_base_port
+from test_local_cluster import local_cluster
+from test_local_cluster_faults import fault
+
+pytestmark = [pytest.mark.trefoil, pytest.mark.timing]
+
+IS_WHOLE = "ALL_APPLICATION_CELLS" in os.environ
+QUEUES = [CELERY, SIDEKIQ, BULLMQ]
+# Where the applications connect in each region.
+SAMPLE = "follower-proxy"
+ENTRIES = [SAMPLE, "follower-follower", "proxy-proxy", "proxy-leader", "valkey"] if IS_WHOLE else [SAMPLE]
+
+
+def failures(results):
+    for name, result in sorted(results.items()):
+        print(f"{name}: {result.summary}")
+    return [f"{name}: {result.failure}" for name, result in results.items() if result.failure]
+
+
+@pytest.mark.needs("node", "sidekiq")
+@pytest.mark.parametrize("entries", ENTRIES)
+def test_workers_in_two_regions_share_a_queue_through_faults(tmp_path, entries):
+    is_baseline = entries == "valkey"
+    results = run_baseline(QUEUES, tmp_path) if is_baseline else run_faults(entries.split("-"), QUEUES, tmp_path)
+    if found := failures(results):
+        pytest.fail("\n\n".join(found), pytrace=False)
+    assert results.keys() == {queue.name for queue in QUEUES}
+
+
+@pytest.mark.needs("node", "sidekiq")
+def test_without_the_rules_both_regions_run_a_job(tmp_path):
+    queues = QUEUES if IS_WHOLE else [BULLMQ]
+    found = failures(run_faults(SAMPLE.split("-"), queues, tmp_path, has_rules=False))
+    assert len(found) == len(queues)
+    for failure in found:
+        assert re.search(r"was repeated: .*'(worker-\d)', '(?!\1)", failure), failure
+
+
+def test_a_local_cluster_delays_and_cuts_a_followers_link_to_the_home(tmp_path):
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    with local_cluster(tmp_path, port, "--regions", "us,eu", "--nodes", "3", "--round-trip", "150"):
+        trefoil("status", "-p", port, "--wait")
+        trefoil("home", "set", PROBE.prefix, "eu", "-p", port + 2)
+        leader, home, follower = (redis.Redis(port=port + at) for at in range(3))
+        assert follower.info("replication")["role"] == "slave"
+        check_delay(leader)
+        check_delay(follower)
+        fault(tmp_path, "partition", "eu")
+        check_cut(follower, home)
+        fault(tmp_path, "heal")
+        until(lambda: follower.set(PROBE.prefix, "healed"), "a forwarded write")
+        assert home.get(PROBE.prefix) == b"healed"
