@@ -10,7 +10,7 @@ from manual_examples import Terminal, parse
 pytestmark = pytest.mark.trefoil
 
 TUTORIAL = Path(__file__).parents[2] / "docs/tutorial"
-CHAPTERS = ["getting-started", "replication", "lost-writes", "conflicts", "quorums", "undo"]
+CHAPTERS = ["getting-started", "replication", "lost-writes", "conflicts", "homes", "quorums", "undo"]
 
 
 @pytest.mark.parametrize("chapter", CHAPTERS)
