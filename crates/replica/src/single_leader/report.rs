@@ -24,7 +24,8 @@ impl<D: Disk> Peers<D> {
             self.report_at_ms = self.now_ms + REPORT_MS;
             self.report_regions();
             self.report_details();
-            if self.is_managed() {
+            // Other regions also forward to a home of one node, which has no failover.
+            if self.is_managed() || self.replica.homes_version() != 0 {
                 self.replica.log.reply_hold.configure(&self.replica.settings);
             }
         }
