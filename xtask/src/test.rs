@@ -20,6 +20,13 @@ use steps::Step;
 pub(crate) use steps::pytest;
 pub(crate) use tally::run_pytest;
 
+/// The number of a failed step's last lines that are repeated at the end of the run.
+const EXCERPT_LINES: usize = 60;
+
+/// The limit for all excerpts together. With the table of times, they fit into a log that keeps
+/// only its last 200 lines.
+const EXCERPT_LINES_TOTAL: usize = 150;
+
 /// Options of `cargo xtask test`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -80,6 +87,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let failed = names(outcomes.iter().filter(|it| !it.passed).map(|it| it.step));
     if !failed.is_empty() {
+        print!("{}", failure_excerpts(&outcomes));
         bail!("failed: {failed}; see target/test-logs, or run `cargo xtask test --only {failed}`");
     }
     Ok(())
@@ -128,4 +136,47 @@ fn print_timings(outcomes: &[Outcome], start: Instant) {
     }
     table.add_row(["all", "", &start.elapsed().as_secs().to_string(), ""]);
     println!("\n{table}");
+}
+
+/// The end of each failed step's output, which the output of later steps has buried.
+fn failure_excerpts(outcomes: &[Outcome]) -> String {
+    let failed: Vec<&Outcome> = outcomes.iter().filter(|it| !it.passed).collect();
+    let excerpt = |Outcome { step, output, .. }: &Outcome| {
+        let limit = EXCERPT_LINES.min(EXCERPT_LINES_TOTAL / failed.len());
+        let lines: Vec<&str> = output.lines().collect();
+        let last = lines[lines.len().saturating_sub(limit)..].join("\n");
+        format!("\n--- the end of target/test-logs/{step}.log ---\n{last}\n")
+    };
+    failed.iter().copied().map(excerpt).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn outcome(step: Step, passed: bool, lines: usize) -> Outcome {
+        let output = Vec::from_iter((1..=lines).map(|line| format!("{step} {line}"))).join("\n");
+        Outcome { step, started: Duration::ZERO, took: Duration::ZERO, passed, output }
+    }
+
+    #[test]
+    fn only_the_last_lines_of_failed_steps_are_repeated() {
+        let text = failure_excerpts(&[
+            outcome(Step::Chaos, false, 100),
+            outcome(Step::Clients, true, 100),
+            outcome(Step::Book, false, 2),
+        ]);
+        assert!(text.contains("chaos.log ---\nchaos 41\n") && text.contains("chaos 100\n"));
+        assert!(text.ends_with("book.log ---\nbook 1\nbook 2\n") && !text.contains("clients"));
+    }
+
+    #[test]
+    fn many_failed_steps_share_the_lines() {
+        let steps = [Step::Clients, Step::Realtime, Step::Chaos, Step::Test, Step::Book];
+        let text = failure_excerpts(&steps.map(|step| outcome(step, false, 100)));
+        assert_eq!(text.lines().count(), EXCERPT_LINES_TOTAL + 2 * steps.len());
+        assert!(steps.iter().all(|step| text.contains(&format!("{step} 100\n"))));
+    }
 }
