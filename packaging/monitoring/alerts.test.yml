@@ -248,7 +248,7 @@ tests:
           - exp_labels: { instance: a, kind: duplicate-pop, severity: warning }
             exp_annotations:
               summary: Node a found elements that two replicas both popped, so jobs may have run twice.
-              action: Run `trefoil status` to see the keys. Consume them in one region, or use majority quorums.
+              action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
       - { eval_time: 2m, alertname: TrefoilJobRanTwice, exp_alerts: [] }
       - { eval_time: 1m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
       - eval_time: 2m
@@ -257,8 +257,56 @@ tests:
           - exp_labels: { instance: a, kind: duplicate-lock, severity: warning }
             exp_annotations:
               summary: Node a found locks that two replicas both granted.
-              action: Run `trefoil status` to see the keys. Take these locks in one region, or use majority quorums.
+              action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
       - { eval_time: 3m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
+
+  - name: TrefoilHomeUnavailable
+    interval: 1m
+    input_series:
+      - series: trefoil_home_rules{instance="a",home="eu",state="unreachable"}
+        values: 0 1 1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilHomeUnavailable, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilHomeUnavailable
+        exp_alerts:
+          - exp_labels: { instance: a, home: eu, state: unreachable, severity: critical }
+            exp_annotations:
+              summary: Keys with the home eu fail on a, because they are unreachable.
+              action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves its keys.
+      - { eval_time: 3m, alertname: TrefoilHomeUnavailable, exp_alerts: [] }
+
+  - name: TrefoilHomeChangeStuck
+    interval: 1m
+    input_series:
+      - series: trefoil_home_rules{instance="a",home="eu",state="changing"}
+        values: 0 1 1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilHomeChangeStuck, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilHomeChangeStuck
+        exp_alerts:
+          - exp_labels: { instance: a, home: eu, state: changing, severity: critical }
+            exp_annotations:
+              summary: A change of home is not complete on a, so its keys fail.
+              action: Run `trefoil status` to see which regions it waits for.
+      - { eval_time: 3m, alertname: TrefoilHomeChangeStuck, exp_alerts: [] }
+
+  - name: TrefoilHomeOverlap
+    interval: 1m
+    input_series:
+      - series: trefoil_home_overlaps{instance="a"}
+        values: 0 1 1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilHomeOverlap, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilHomeOverlap
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: Node a has a forced change of home that another region has not learned of.
+              action: Run `trefoil status` to see the region. Stop its clients until it is reconnected, or remove it.
+      - { eval_time: 3m, alertname: TrefoilHomeOverlap, exp_alerts: [] }
 
   - name: a late backup
     interval: 1m

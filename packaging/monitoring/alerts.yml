@@ -115,7 +115,7 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} found elements that two replicas both popped, so jobs may have run twice.
-          action: Run `trefoil status` to see the keys. Consume them in one region, or use majority quorums.
+          action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
 
       - alert: TrefoilLockGrantedTwice
         expr: trefoil_region_duplicate_keys{kind="duplicate-lock"} > 0
@@ -123,7 +123,34 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} found locks that two replicas both granted.
-          action: Run `trefoil status` to see the keys. Take these locks in one region, or use majority quorums.
+          action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+
+      - alert: TrefoilHomeUnavailable
+        expr: trefoil_home_rules{state=~"unreachable|orphaned"} > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Keys with the home {{ $labels.home }} fail on {{ $labels.instance }}, because they are {{ $labels.state }}.
+          action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves its keys.
+
+      - alert: TrefoilHomeChangeStuck
+        expr: trefoil_home_rules{state="changing"} > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: A change of home is not complete on {{ $labels.instance }}, so its keys fail.
+          action: Run `trefoil status` to see which regions it waits for.
+
+      - alert: TrefoilHomeOverlap
+        expr: trefoil_home_overlaps > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has a forced change of home that another region has not learned of.
+          action: Run `trefoil status` to see the region. Stop its clients until it is reconnected, or remove it.
 
       - alert: TrefoilBackupLate
         expr: trefoil_backup_ok == 0

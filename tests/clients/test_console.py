@@ -210,6 +210,20 @@ def test_multi_leader_shows_lag_and_conflicting_keys_as_text(page, world):
     expect(page.locator("main img, main script")).to_have_count(0)
 
 
+def test_homes_are_listed_as_text_and_a_lost_home_has_a_remedy(page, world):
+    world.start("regions")
+    here, home = world.nodes
+    until(lambda: here.ask("HOME", "SET", HOSTILE_KEY, "n1"), "a home")
+    until(lambda: here.ask("SET", HOSTILE_KEY, 1), "a forwarded write")
+    visit(page, here)
+    cells = [HOSTILE_KEY, "0", "n1", "active", "not met by n0, n1", "s from n0"]
+    expect(page.locator("#homes td")).to_contain_text(cells)
+    home.kill()
+    expect(page.locator("#homes .state.bad")).to_have_text("unreachable")
+    expect(page.locator("[data-kind=home-unreachable] .remedies code")).to_contain_text("n0 --without n1")
+    expect(page.locator("main img, main script")).to_have_count(0)
+
+
 def test_slots_of_the_changes_feed_are_listed_with_their_patterns_as_text(page, world):
     node = world.add(changes_max_retained_log="1mb")
     visit(page, node)

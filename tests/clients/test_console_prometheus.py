@@ -53,6 +53,7 @@ def test_real_nodes_export_every_metric_in_use(tmp_path):
     selected = ['role="leader"', 'state="detached"', 'state="lost"', 'state="at-risk"']
     with deploy("region-follower", tmp_path, max_lag_ms=5000, backup_to=tmp_path / "backups") as world:
         until(lambda: world.origin.ask("CHANGES", "SLOT", "CREATE", "search"), "a slot")
+        until(lambda: world.origin.ask("HOME", "SET", "lock:", "n0"), "a home")
 
         def scrape():
             return [http_get(node, "/metrics")[1] for node in world.nodes]

@@ -17,6 +17,7 @@ mod diverged;
 mod failover;
 mod generate;
 mod healthcheck;
+mod home;
 mod keyspace;
 mod log_tool;
 mod maintenance;
@@ -77,6 +78,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Healthcheck(options)) => healthcheck::run(options).map(done),
         Some(Command::Failover(options)) => failover::run(&options),
         Some(Command::Keyspace(options)) => keyspace::run(&options),
+        Some(Command::Home(command)) => home::run(&command).map(done),
         Some(Command::Config(command)) => config::run(&command),
         Some(Command::Changes(options)) => changes::run(&options).map(done),
         Some(Command::Diverged(options)) => diverged::run(&options),

@@ -59,6 +59,9 @@ pub(crate) enum Command {
     Failover(crate::failover::FailoverOptions),
     /// List, show or change keyspaces and their policies.
     Keyspace(crate::keyspace::KeyspaceOptions),
+    /// Give keys a home region, so that locks and queues are exclusive across regions.
+    #[command(subcommand)]
+    Home(crate::home::HomeCommand),
     /// Show or change parameters on all nodes of a cluster.
     #[command(subcommand)]
     Config(crate::config::ConfigCommand),

@@ -22,6 +22,7 @@ const PANELS = {
   shards: views.shards,
   nodes: views.nodes,
   links: views.links,
+  homes: views.homes,
   "changes-slots": views.changesSlots,
   scrub: details.scrub,
   guarantee: details.guarantee,

@@ -18,6 +18,8 @@ export interface Status {
   conflicts: { total: number; recent: Conflict[] } | null;
   "cross-slot": { text: string; advice: string; samples: CrossSlotSample[] } | null;
   hints: Hint[];
+  homes: Home[];
+  "home-forwarding": { from: string; to: string; commands: number; "latency-ms": number | null }[];
   "changes-slots": ChangesSlot[];
   placement: { n: number; moving: number; shards: Shard[] } | null;
   membership: { change: string | null } | null;
@@ -46,6 +48,7 @@ export interface Alert {
   text: string;
   advice: string;
   command: string;
+  remedies: string[];
 }
 
 export interface LagHistory {
@@ -172,6 +175,19 @@ export interface Conflict {
   "kept-region": string;
   "kept-at-ms": number;
   "lost-region": string;
+}
+
+export interface Home {
+  prefix: string;
+  db: number;
+  region: string | null;
+  state: string;
+  "changed-ms": number;
+  "waiting-for": string[];
+  overlaps: { region: string; "until-ms": number | null }[];
+  "unreachable-from": string[];
+  durable: boolean | null;
+  "not-durable": string[];
 }
 
 export interface Hint {

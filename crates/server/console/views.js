@@ -1,9 +1,9 @@
-// The panels about the cluster's present state: overview, alerts, shards, nodes, links and slots of the changes feed.
+// The panels about the cluster's present state: overview, alerts, shards, nodes, links, homes and feed slots.
 
-/** @import { Health, LagHistory, Member, Rebalance, Status } from "./status.js" */
+/** @import { Health, Home, LagHistory, Member, Rebalance, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
 import { badge, command, heading, html, literal, table, withAttributes } from "./dom.js";
-import { UNKNOWN, bytes, count, displayName, duration, largest, linkTone, nodeTone, plural } from "./format.js";
+import { UNKNOWN, bytes, count, date, displayName, duration, largest, linkTone, nodeTone, plural } from "./format.js";
 
 /** @type {Record<Health, { tone: Tone, title: string, severity: string }>} */
 const HEALTH = {
@@ -14,6 +14,9 @@ const HEALTH = {
 
 /** @type {Map<string, Tone>} */
 const SLOT_TONES = new Map([["ok", "good"], ["lost", "bad"]]);
+
+/** @type {Map<string, Tone>} */
+const HOME_TONES = new Map([["active", "good"], ["changing", "warn"], ["deleted", "plain"]]);
 
 const HOST_AND_PORT = /^([\w.-]+|\[[\da-f:.]+\]):\d+$/i;
 
@@ -87,6 +90,7 @@ export function alerts(status) {
       `div.alert.${alertTone}`,
       html("div", badge(alertTone, severity), html("strong", alert.text), alert.advice && html("p", alert.advice)),
       command(alert.command),
+      alert.remedies.length > 0 && html("div.remedies", "Remedy:", alert.remedies.map(command)),
     );
     return withAttributes(element, { "data-kind": alert.kind });
   });
@@ -200,6 +204,39 @@ export function links(status) {
   return [
     heading("Replication links", plural(rows.length, "link")),
     table(["Link", "State", ">Lag", ">Records", ">Bytes"], rows),
+  ];
+}
+
+/** @param {Home} home */
+function homeGuarantee({ region, overlaps, durable, "not-durable": lacking }) {
+  const unaware = overlaps.filter((overlap) => overlap["until-ms"] == null).map((overlap) => overlap.region);
+  if (unaware.length) return [html("span.state.warn", "suspended"), html("small", `forced without ${unaware.join(", ")}`)];
+  if (!region) return UNKNOWN;
+  if (durable == null) return "unknown";
+  return durable ? html("span.state.good", "holds") : html("span.state.warn", `not met by ${lacking.join(", ")}`);
+}
+
+/** @param {Status} status */
+export function homes(status) {
+  if (status.homes.length === 0) return null;
+  const rows = status.homes.map((home) => [
+    home.prefix ? literal(home.prefix) : html("span.muted", "whole database"),
+    String(home.db),
+    home.region ? literal(home.region) : UNKNOWN,
+    [
+      html(`span.state.${HOME_TONES.get(home.state) ?? "bad"}`, home.state),
+      home["waiting-for"].length > 0 && html("small", `waiting for ${home["waiting-for"].join(", ")}`),
+      home["unreachable-from"].length > 0 && html("small", `no link in ${home["unreachable-from"].join(", ")}`),
+    ],
+    homeGuarantee(home),
+    status["home-forwarding"]
+      .filter((row) => row.to === home.region)
+      .map((row) => html("div", `${duration(row["latency-ms"])} from `, literal(row.from))),
+    date(home["changed-ms"]),
+  ]);
+  return [
+    heading("Homes", plural(rows.length, "rule")),
+    table(["Prefix", "DB", "Home", "State", "Guarantee P24", "Forwarding latency", ">Changed"], rows),
   ];
 }
 

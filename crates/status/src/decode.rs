@@ -45,6 +45,10 @@ impl<'de> Deserializer<'de> for Lenient<'_> {
         visitor.visit_string(text(self.0).unwrap_or_default())
     }
 
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bytes(self.0.as_bytes().unwrap_or_default())
+    }
+
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if *self.0 == Value::Null || matches!(text(self.0).as_deref(), Some("" | "-1")) {
             return visitor.visit_none();
@@ -71,7 +75,7 @@ impl<'de> Deserializer<'de> for Lenient<'_> {
     }
 
     serde::forward_to_deserialize_any! {
-        i8 i16 i32 i64 u8 u16 u32 f32 f64 char str bytes byte_buf unit unit_struct newtype_struct
+        i8 i16 i32 i64 u8 u16 u32 f32 f64 char str byte_buf unit unit_struct newtype_struct
         tuple tuple_struct map enum identifier ignored_any
     }
 }

@@ -10,6 +10,7 @@ mod answer;
 #[expect(missing_docs, reason = "most fields are JSON keys, which docs/monitoring.md describes")]
 pub mod cluster;
 mod decode;
+mod home_figures;
 pub mod lag_history;
 mod names;
 mod node;
@@ -19,5 +20,6 @@ pub mod report;
 pub mod text;
 
 pub use answer::{Answer, Contact, contacts, distinct, local_group};
+pub use home_figures::HomeFigures;
 pub use names::{FindError, Identity, Names};
 pub use node::{NodeStatus, Peer, Positions, ROLES, is_master};

@@ -9,7 +9,7 @@ use prometheus_client::registry::Unit;
 use trefoil_node::node::Node;
 use trefoil_replica::change_slots::SlotStatus;
 use trefoil_status::report::Scrub;
-use trefoil_status::{NodeStatus, Positions};
+use trefoil_status::{HomeFigures, NodeStatus, Positions};
 use trefoil_telemetry::counters::Totals;
 
 /// The state sampled once per scrape.
@@ -21,6 +21,7 @@ pub(super) struct Seen<'a> {
     pub(super) positions: Positions,
     pub(super) changes_slots: Vec<SlotStatus>,
     pub(super) scrub: Scrub,
+    pub(super) homes: Option<HomeFigures>,
 }
 
 impl Seen<'_> {
@@ -33,6 +34,7 @@ impl Seen<'_> {
             positions: Positions::of(&node.replica),
             changes_slots: node.replica.change_slot_statuses(),
             scrub: Scrub::of(&node.replica, now_ms),
+            homes: HomeFigures::of(&node.replica),
         }
     }
 }

@@ -8,6 +8,7 @@ mod changes;
 mod clock;
 mod data;
 mod format;
+mod homes;
 mod links;
 mod metric;
 mod process;
@@ -45,6 +46,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("Followers (reported by the leader)", links::OF_FOLLOWERS),
     ("Leader link (reported by followers)", links::OF_LEADER),
     ("Other regions", regions::METRICS),
+    ("Homed keys (reported by nodes and proxies once there has been a rule)", homes::METRICS),
     ("Sharded single-leader clusters", sharding::METRICS),
     ("Proxies", proxy::METRICS),
 ];

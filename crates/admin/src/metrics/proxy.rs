@@ -1,7 +1,7 @@
 //! A proxy's view of its cluster.
 
 use super::metric::{Metric, gauge};
-use super::{process, replication, server};
+use super::{homes, process, replication, server};
 
 /// The replication metrics that count the outcomes of forwarded commands.
 const FORWARDING: [&str; 3] = [
@@ -36,5 +36,10 @@ pub(super) const METRICS: &[Metric] = &[
 /// All metrics of a proxy. The others would describe a follower without data.
 pub(super) fn all() -> impl Iterator<Item = &'static Metric> {
     let forwarding = replication::METRICS.iter().filter(|it| FORWARDING.contains(&it.name));
-    process::METRICS.iter().chain(server::METRICS).chain(forwarding).chain(METRICS)
+    process::METRICS
+        .iter()
+        .chain(server::METRICS)
+        .chain(forwarding)
+        .chain(homes::METRICS)
+        .chain(METRICS)
 }

@@ -22,6 +22,7 @@ use crate::target::Target;
 use gather::{Scope, gather};
 pub(crate) use gather::{all_answers, all_nodes, named_nodes, nodes, report};
 pub(crate) use survey::Survey;
+pub(crate) use tables::home_cells;
 
 /// Options of `trefoil status`.
 #[derive(Args, Debug)]

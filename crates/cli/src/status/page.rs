@@ -28,6 +28,8 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     let (has_peers, has_leader) = (!local.name.is_empty(), status.mode != "leaderless");
     section("NODES", has_peers.then(|| tables::nodes(status, look)));
     section("LINKS", tables::links(status, look));
+    section("HOMES", tables::homes(status, look));
+    section("FORWARDING TO HOMES", tables::home_forwarding(status, look));
     section(
         "MEMBERSHIP",
         status.membership.as_ref().map(|table| member_table::render(table, look)),
@@ -151,8 +153,9 @@ fn alerts(status: &Status, look: Look, text: &mut String) {
         let tone = if alert.health == Health::Healthy { Tone::Strong } else { tone(alert.health) };
         let word = look.paint(tone, &format!("{word:<8}"));
         text.push_str(&format!("{word}  {}\n", look.paint(Tone::Usual, &alert.text)));
-        let command = format!("run: {}", alert.command);
-        for line in [&alert.advice, &command].into_iter().filter(|line| !line.is_empty()) {
+        let lines = [alert.advice.clone(), format!("run: {}", alert.command)];
+        let remedies = alert.remedies.iter().map(|command| format!("remedy: {command}"));
+        for line in lines.into_iter().chain(remedies).filter(|line| !line.is_empty()) {
             text.push_str(&look.paint(Tone::Faint, &format!("          {line}")));
             text.push('\n');
         }

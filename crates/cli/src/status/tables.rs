@@ -1,8 +1,9 @@
 //! The cluster-wide tables of `trefoil status`. A table without rows is `None`.
 
+use trefoil_replica::HomeState;
 use trefoil_replica::scrub_status::Check;
-use trefoil_status::cluster::{Group, Hints, Link, Node, Status};
-use trefoil_status::report::{ChangesSlot, Failover, Shard};
+use trefoil_status::cluster::{Group, Hints, Home, Link, Node, Status};
+use trefoil_status::report::{ChangesSlot, Failover, HomeForwarding, HomeRule, Shard};
 use trefoil_status::text::{bytes, span, utc};
 
 use crate::paint::{Look, Tone, usual};
@@ -62,6 +63,52 @@ pub(super) fn links(status: &Status, look: Look) -> Option<String> {
     };
     let links = status.links.iter().filter(|link| link.kind == "peer" && is_local(&link.to));
     table(look, ["from", "to", "state", "lag", "unsent records"], &Vec::from_iter(links.map(row)))
+}
+
+/// A rule's prefix, database, home and state, for a table.
+pub(crate) fn home_cells(rule: &HomeRule) -> [(Tone, String); 4] {
+    let (mut state, unaware) = (vec![rule.state.clone()], rule.unaware());
+    if !rule.waiting_for.is_empty() {
+        state.push(format!("waiting for {}", rule.waiting_for.join(", ")));
+    }
+    if !unaware.is_empty() {
+        state.push(format!("forced without {}", unaware.join(", ")));
+    }
+    let tone = match rule.is(HomeState::Unreachable) || rule.is(HomeState::Orphaned) {
+        true => Tone::Bad,
+        false if rule.is(HomeState::Changing) || !unaware.is_empty() => Tone::Warning,
+        false => Tone::Good,
+    };
+    [
+        usual(rule.prefix.to_string()),
+        usual(rule.db.to_string()),
+        usual(rule.region.as_deref().unwrap_or("-")),
+        (tone, state.join("; ")),
+    ]
+}
+
+pub(super) fn homes(status: &Status, look: Look) -> Option<String> {
+    let row = |home: &Home| {
+        let [prefix, db, region, state] = home_cells(&home.rule);
+        let guarantee = match home.durable {
+            _ if home.rule.region.is_none() => usual("-"),
+            _ if !home.rule.unaware().is_empty() => (Tone::Warning, "suspended".into()),
+            Some(true) => (Tone::Good, "holds".into()),
+            Some(false) => (Tone::Warning, format!("not met by {}", home.not_durable.join(", "))),
+            None => usual("unknown"),
+        };
+        [prefix, db, region, state, guarantee]
+    };
+    let rows: Vec<_> = status.homes.iter().map(row).collect();
+    table(look, ["prefix", "db", "home", "state", "guarantee P24"], &rows)
+}
+
+pub(super) fn home_forwarding(status: &Status, look: Look) -> Option<String> {
+    let row = |HomeForwarding { from, to, commands, latency_ms }: &HomeForwarding| {
+        [usual(from), usual(to), usual(commands.to_string()), optional(*latency_ms, span)]
+    };
+    let rows: Vec<_> = status.home_forwarding.iter().map(row).collect();
+    table(look, ["from", "to", "commands", "latency"], &rows).filter(|_| !status.homes.is_empty())
 }
 
 /// The shards of a single-leader cluster.

@@ -53,6 +53,11 @@ pub(super) enum Kind {
     Scrub,
     DuplicatePop,
     DuplicateLock,
+    HomeStuck,
+    HomeUnreachable,
+    HomeRemoved,
+    HomeOverlap,
+    HomeOverlapEnded,
 }
 
 /// Something that the operator should know.
@@ -66,13 +71,15 @@ pub struct Alert {
     pub advice: String,
     /// The command to run first. It changes nothing.
     pub command: String,
+    /// Commands that would end it, under the conditions in `advice`. They change the cluster.
+    pub remedies: Vec<String>,
 }
 
 impl Alert {
-    /// Whether it is about how clients use the cluster, so that it says nothing about its nodes.
+    /// Whether it is about what clients have done, so that it says nothing about its nodes.
     #[must_use]
     pub fn is_about_clients(&self) -> bool {
-        matches!(self.kind, Kind::DuplicatePop | Kind::DuplicateLock)
+        matches!(self.kind, Kind::DuplicatePop | Kind::DuplicateLock | Kind::HomeOverlapEnded)
     }
 }
 
@@ -115,8 +122,15 @@ impl Found {
         text: String,
         advice: String,
     ) {
-        let command = command(kind, &self.address);
-        self.alerts.push(Alert { kind, cause: None, health, text, advice, command });
+        let (command, remedies) = (command(kind, &self.address), Vec::new());
+        self.alerts.push(Alert { kind, cause: None, health, text, advice, command, remedies });
+    }
+
+    /// Sets the remedies of the last alert.
+    pub(super) fn suggest(&mut self, remedies: Vec<String>) {
+        if let Some(alert) = self.alerts.last_mut() {
+            alert.remedies = remedies;
+        }
     }
 
     /// Adds an alert with the cause and the advice of a node's problem.
@@ -143,6 +157,9 @@ fn command(kind: Kind, address: &str) -> String {
         Kind::ShardNodes => trefoil("cluster members"),
         Kind::Rebalance | Kind::Migration => trefoil("cluster rebalance --dry-run"),
         Kind::Parameters => trefoil("config get"),
+        Kind::HomeStuck | Kind::HomeUnreachable | Kind::HomeRemoved | Kind::HomeOverlap => {
+            trefoil("home list")
+        }
         Kind::Diverged => trefoil("diverged list"),
         Kind::WritesRefused | Kind::DegradedAcks | Kind::Lag | Kind::LinkDown => {
             redis_cli("REPLICATION LAG")
@@ -154,7 +171,9 @@ fn command(kind: Kind, address: &str) -> String {
         Kind::Clock => redis_cli("REPLICATION CLOCK"),
         Kind::OpenNode => redis_cli("ACL GETUSER default"),
         Kind::Scrub => redis_cli("REPLICATION SCRUB STATUS"),
-        Kind::DuplicatePop | Kind::DuplicateLock => redis_cli("CONFLICT LOG"),
+        Kind::DuplicatePop | Kind::DuplicateLock | Kind::HomeOverlapEnded => {
+            redis_cli("CONFLICT LOG")
+        }
         Kind::Hints => redis_cli("HINTS"),
         Kind::Backup => redis_cli("INFO persistence"),
     }

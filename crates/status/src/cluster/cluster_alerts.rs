@@ -8,6 +8,7 @@ use super::changes_slots::about_changes_slots;
 use super::duplicates::about_duplicates;
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
+use super::homes::about_homes;
 use super::naming::explain_generated;
 use super::parameters::about_parameters;
 use super::shard_alerts::about_shards;
@@ -55,7 +56,8 @@ pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> 
     open_nodes(answers, &mut found);
     about_parameters(status, answers, &mut found);
     found.alerts.iter_mut().for_each(|alert| explain_generated(&mut alert.text, &status.nodes));
-    about_duplicates(&status.mode, answers, &mut found);
+    about_homes(status, &mut found);
+    about_duplicates(status, answers, &mut found);
     found.alerts.sort_by_key(|alert| std::cmp::Reverse(alert.health));
     found.alerts
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::Status;
 use super::alerts::{Found, Health, Kind};
+use super::homes::against_duplicates;
 use crate::answer::Answer;
 use crate::report::DuplicatedKey;
 use crate::text::span;
@@ -10,6 +12,14 @@ use crate::text::span;
 /// The most keys that an alert names, and the most characters of each.
 const NAMED_MAX: usize = 5;
 const KEY_CHARS_MAX: usize = 100;
+
+const USE_QUORUMS: &str = "use majority quorums (r and w quorum, sloppy no), and give the keys of \
+                           one command a common {tag}; see docs/applications.md";
+const SET_HOME: &str = "give these keys a home, so that one region runs their commands; the prefix \
+                        must cover all keys that are used with them, so Celery and Sidekiq need '' \
+                        (the whole database); see docs/homes.md#set-a-home";
+const HAS_HOME: &str = "these keys have a home now; if the counts still rise, check that all \
+                        regions are within guarantee P24";
 
 /// The keys that any node reports, the most recent first. Several nodes find the same duplicate,
 /// so each key has the highest count.
@@ -24,7 +34,7 @@ pub(super) fn duplicated_keys(answers: &[&Answer]) -> Vec<DuplicatedKey> {
     keys
 }
 
-pub(super) fn about_duplicates(mode: &str, answers: &[&Answer], found: &mut Found) {
+pub(super) fn about_duplicates(status: &Status, answers: &[&Answer], found: &mut Found) {
     let kinds = [
         (
             Kind::DuplicatePop,
@@ -33,18 +43,6 @@ pub(super) fn about_duplicates(mode: &str, answers: &[&Answer], found: &mut Foun
         ),
         (Kind::DuplicateLock, "duplicate-lock", "granted the same locks"),
     ];
-    let (replicas, advice) = match mode {
-        "leaderless" => (
-            "nodes",
-            "use majority quorums (r and w quorum, sloppy no), and give the keys of one command a \
-             common {tag}; see docs/applications.md",
-        ),
-        _ => (
-            "regions",
-            "consume and lock these keys in one region, or use majority quorums; see \
-             docs/applications.md#one-region",
-        ),
-    };
     let all = duplicated_keys(answers);
     for (kind, name, what) in kinds {
         let keys = Vec::from_iter(all.iter().filter(|key| key.kind == name));
@@ -55,6 +53,13 @@ pub(super) fn about_duplicates(mode: &str, answers: &[&Answer], found: &mut Foun
         let named = Vec::from_iter(keys.iter().take(NAMED_MAX).map(|key| describe(key))).join(", ");
         let more = if keys.len() > NAMED_MAX { " and more" } else { "" };
         let age = span(newest.age_ms);
+        let remedies =
+            (status.mode != "leaderless").then(|| against_duplicates(status, &all, name));
+        let (replicas, advice) = match remedies.as_deref() {
+            None => ("nodes", USE_QUORUMS),
+            Some([]) => ("regions", HAS_HOME),
+            Some(_) => ("regions", SET_HOME),
+        };
         let text = format!("two {replicas} {what}: {named}{more}; last found {age} ago");
         found.at(&reporter.contact.address).add_verbatim(
             kind,
@@ -62,10 +67,12 @@ pub(super) fn about_duplicates(mode: &str, answers: &[&Answer], found: &mut Foun
             text,
             advice.into(),
         );
+        found.suggest(remedies.unwrap_or_default());
     }
 }
 
 fn describe(DuplicatedKey { db, key, count, .. }: &DuplicatedKey) -> String {
+    let key = String::from_utf8_lossy(&key.0);
     let shown: String = key.chars().take(KEY_CHARS_MAX).collect();
     let cut = if shown.len() < key.len() { "..." } else { "" };
     let db = if *db == 0 { String::new() } else { format!(" in db {db}") };

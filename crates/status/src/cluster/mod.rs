@@ -14,6 +14,7 @@ mod duplicates;
 mod group;
 mod group_alerts;
 mod history;
+mod homes;
 mod members;
 mod naming;
 mod parameters;
@@ -30,7 +31,9 @@ use serde::Serialize;
 
 use crate::answer::{Answer, distinct, local_group};
 use crate::names::Names;
-use crate::report::{ChangesSlot, Failover, MemberTable, OtherGroup, Receipt, SlotMap};
+use crate::report::{
+    ChangesSlot, Failover, HomeForwarding, MemberTable, OtherGroup, Receipt, SlotMap,
+};
 pub use alerts::{Alert, Health};
 use changes_slots::changes_slots;
 use cluster_alerts::alerts;
@@ -39,6 +42,7 @@ pub use discovery::NodeFilter;
 use group::GroupSummary;
 pub use group::{Group, Keyspace, Member};
 use history::{Conflicts, conflicts, failovers, receipts};
+pub use homes::Home;
 pub use policies::NumericQuorums;
 pub use shards::Hints;
 use shards::{Placement, hints, placement};
@@ -73,6 +77,9 @@ pub struct Status {
     pub conflicts: Option<Conflicts>,
     pub cross_slot: Option<CrossSlot>,
     pub hints: Vec<Hints>,
+    /// The rules of homed keys, ordered by database and prefix.
+    pub homes: Vec<Home>,
+    pub home_forwarding: Vec<HomeForwarding>,
     /// The slots of the changes feed, ordered by name.
     pub changes_slots: Vec<ChangesSlot>,
     pub placement: Option<Placement>,
@@ -146,6 +153,8 @@ impl Status {
             conflicts: (!local_name.is_empty()).then(|| conflicts(&answers)),
             cross_slot: None,
             hints: hints(&topology, &answers),
+            homes: homes::homes(local_name, &groups, &answers),
+            home_forwarding: homes::forwarding(&answers),
             changes_slots: changes_slots(&groups, &answers),
             placement: source.and_then(|source| placement(&topology, source)),
             upgrade: Upgrade::of(&topology.nodes, &answers),
@@ -162,14 +171,20 @@ impl Status {
         let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);
         status.summary = status.headline(&quorums);
         status.cross_slot = CrossSlot::of(&status, &answers);
-        // The size of a local quorum depends on the node that is asked.
-        let is_global = status.mode == "leaderless" && !status.has_local_quorums;
-        let promise = status.local.promise.as_ref().filter(|it| is_global && it.w > 0);
-        let sizes = promise.map(|it| (it.r as usize, it.w as usize));
-        status.alerts = alerts(&status, &groups, &answers);
-        status.health = status.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
-        status.tolerance = tolerance::tolerance(&status, &groups, sizes);
+        status.assess(&groups, &answers);
         status
+    }
+
+    /// Fills in the alerts, the health and the fault tolerance.
+    fn assess(&mut self, groups: &[Group], answers: &[&Answer]) {
+        // The size of a local quorum depends on the node that is asked.
+        let is_global = self.mode == "leaderless" && !self.has_local_quorums;
+        let promise = self.local.promise.as_ref().filter(|it| is_global && it.w > 0);
+        let sizes = promise.map(|it| (it.r as usize, it.w as usize));
+        self.alerts = alerts(self, groups, answers);
+        self.health = self.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
+        self.tolerance = tolerance::tolerance(self, groups, sizes);
+        self.tolerance.extend(homes::tolerance(&self.homes));
     }
 
     /// The display name of the node with this `name`, which may have left the cluster.

@@ -11,7 +11,7 @@ use super::{Group, Health, Keyspace, Member, Node, Status};
 /// The worst outcome of one kind of failure.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Tolerance {
-    /// `any node`, `any 2 nodes` or `zone NAME`.
+    /// `any node`, `any 2 nodes`, `zone NAME`, or `region NAME` for a home.
     pub failure: String,
     /// Whether all keys would stay readable and writable without an operator.
     pub available: bool,

@@ -3,6 +3,8 @@
 //! The reply is a released format: nodes and tools of different releases exchange it during an
 //! upgrade. It embeds the replies of several commands, and INFO as text. Only this module reads it.
 
+mod homes;
+mod key_bytes;
 mod member_table;
 mod node;
 mod scrub;
@@ -19,6 +21,8 @@ use trefoil_wire::resp::client::Value;
 use crate::decode::decode;
 use crate::node::NodeStatus;
 use crate::record::Record;
+pub use homes::{HomeForwarding, HomeRule, Overlap};
+pub use key_bytes::KeyBytes;
 pub use member_table::{MemberRow, MemberTable};
 pub use scrub::{Scrub, ScrubCheck};
 pub use slot_map::{Move, Rebalance, Shard, SlotMap};
@@ -83,6 +87,11 @@ pub struct Report {
     pub(crate) parameters: Vec<ParameterValue>,
     /// Releases before 0.4.0 and caches do not scrub.
     pub(crate) scrub: Option<Scrub>,
+    /// Releases before 0.4.0 have no homed keys.
+    pub(crate) homes: Vec<HomeRule>,
+    pub(crate) home_forwarding: Vec<HomeForwarding>,
+    /// Whether this region has the policies that P24 needs.
+    pub(crate) durable_home: Option<bool>,
 }
 
 impl Report {
@@ -285,7 +294,7 @@ pub(crate) struct Conflict {
 pub(crate) struct DuplicatedKey {
     pub(crate) kind: String,
     pub(crate) db: u64,
-    pub(crate) key: String,
+    pub(crate) key: KeyBytes,
     pub(crate) count: u64,
     /// The time since the last duplicate was found.
     pub(crate) age_ms: u64,

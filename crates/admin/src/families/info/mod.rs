@@ -5,6 +5,7 @@ mod backup;
 mod cluster;
 mod combine;
 mod commands;
+mod homes;
 mod memory;
 mod proxy;
 mod redis_links;

@@ -65,4 +65,6 @@ fn proxy(seen: &InfoContext<'_>, lines: &mut Lines) {
         let state = if *is_up { "up" } else { "down" };
         lines.field(&format!("proxy_link{at}"), format_args!("address={address},state={state}"));
     }
+    drop(view);
+    super::homes::homes(seen.node, lines);
 }

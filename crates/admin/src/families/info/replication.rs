@@ -215,6 +215,7 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("region_duplicate_pops", duplicates(ClaimKind::Pop));
     lines.field("region_duplicate_locks", duplicates(ClaimKind::Lock));
     lines.field("region_conflict_handler_failures", trefoil_replica::regions::handler_failures());
+    super::homes::homes(node, lines);
 }
 
 fn peer(peer: &Peer, lines: &mut Lines) {

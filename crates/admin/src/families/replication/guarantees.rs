@@ -8,7 +8,7 @@ use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_replication::leaderless::{majority, quorum};
 use trefoil_replication::single_leader::{Acks, Consistency, OnLost};
-use trefoil_status::is_master;
+use trefoil_status::{HomeFigures, is_master};
 
 use crate::families::keyspace::Mode;
 
@@ -68,6 +68,7 @@ impl<'a> Guarantees<'a> {
             (20, merges && has_level_3),
             (21, merges && has_level_3),
             (22, has_level_3),
+            (24, node.replica.has_homes() && self.is_durable_home() && !self.has_open_overlap()),
         ];
         conditions.iter().filter(|(_, holds)| *holds).map(|(id, _)| format!("P{id}")).collect()
     }
@@ -84,6 +85,20 @@ impl<'a> Guarantees<'a> {
             }
         };
         Mode::of(self.node) != Mode::Leaderless && policy.acks != Acks::Async && is_enforced
+    }
+
+    /// P24's condition on each region: no failover or power failure makes it forget a write.
+    pub(super) fn is_durable_home(self) -> bool {
+        let replica = &self.node.replica;
+        let is_alone = is_master(&replica.replication)
+            && replica.replication.followers().is_empty()
+            && replica.control_plane.view().is_none_or(|view| view.state.members.len() <= 1);
+        self.is_lossless() || (is_alone && replica.log.fsync() == Fsync::Always)
+    }
+
+    /// Whether some region has not learned of a forced change of home, which suspends P24.
+    pub(super) fn has_open_overlap(self) -> bool {
+        HomeFigures::of(&self.node.replica).is_some_and(|it| it.overlaps > Some(0))
     }
 
     /// Whether the connection's commands are governed by `r` and `w`.

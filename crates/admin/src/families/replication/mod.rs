@@ -8,6 +8,7 @@ mod diverged;
 mod drain;
 mod followers;
 mod guarantees;
+mod homes;
 mod lag;
 mod members;
 mod peer;

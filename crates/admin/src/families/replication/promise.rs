@@ -167,9 +167,10 @@ fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
         Some(regions) if guarantees.uses_quorums() => {
             sentences.extend(of_quorums(guarantees, regions));
         }
-        Some(_) => sentences.push(OTHER_REGIONS.into()),
+        Some(_) => sentences.push(format!("{OTHER_REGIONS}{}", unless_homed(node))),
         None => {}
     }
+    sentences.extend(node.replica.has_homes().then(|| of_homes(guarantees).into()));
     if node.replica.settings.replication.orders_all_writes() && !guarantees.orders_all_writes() {
         sentences.push(NOT_ORDERED.into());
     }
@@ -183,6 +184,23 @@ const OTHER_REGIONS: &str = "other regions receive writes asynchronously: losing
 
 const NOT_ORDERED: &str = "ordered-writes all is not in force: it needs feature level 4, sloppy \
                            no, and majorities for r and w by default and on this connection";
+
+fn unless_homed(node: &Node) -> &'static str {
+    if node.replica.has_homes() { ", unless the key has a home" } else { "" }
+}
+
+fn of_homes(guarantees: Guarantees<'_>) -> &'static str {
+    if guarantees.has_open_overlap() {
+        "a region has not learned of a forced change of home: on those keys, a lock can have two \
+         holders and a job can run twice (HOME LIST)"
+    } else if guarantees.is_durable_home() {
+        "P24: writes to the keys of a home run in one order, and each sees all earlier ones, if the \
+         leaders of the other regions list this guarantee too"
+    } else {
+        "a failover or power failure in this region can give a homed lock two holders: each \
+         region needs enforced acks other than async, or a single node with fsync always"
+    }
+}
 
 fn exactly_once(guarantees: Guarantees<'_>) -> String {
     let node = guarantees.node;
@@ -279,7 +297,7 @@ fn of_quorums(guarantees: Guarantees<'_>, regions: &Regions) -> Vec<String> {
              return different numbers; clients with smaller quorums are not ordered with them"
         }
         true => "; plain writes and clients with smaller quorums are not ordered with them",
-        false => "",
+        false => unless_homed(guarantees.node),
     };
     sentences.push(format!("{outcome}{limits}"));
     sentences
@@ -328,6 +346,10 @@ fn linearizable_scope(node: &Node) -> &'static str {
 fn linearizable(node: &Node, with_single_leader: &'static str) -> &'static str {
     match Mode::of(node) {
         Mode::SingleLeader => with_single_leader,
+        Mode::MultiLeader if node.replica.has_homes() => {
+            "linearizable within this region only, or within the key's home: a read of a key \
+             without a home may return a value that another region has already overwritten"
+        }
         Mode::MultiLeader => {
             "linearizable within this region only: a read may return a value that another region \
              has already overwritten"

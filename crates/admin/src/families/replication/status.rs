@@ -26,7 +26,7 @@ use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
 use super::guarantees::Guarantees;
-use super::{ABOUT, clock, lag, promise, scrub};
+use super::{ABOUT, clock, homes, lag, promise, scrub};
 use crate::families::fields::Fields;
 use crate::families::{cluster, conflict, hints, info, keyspace, member};
 
@@ -112,6 +112,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
         fields.maps("hints", hints::rows(node));
         fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
         fields.maps("duplicates", conflict::duplicates(node, now_ms));
+        homes::describe(node, now_ms, &mut fields);
     }
     if let Some(disk) = is_persistent.then(|| diverged::disk(&node.replica.settings).ok()).flatten()
     {

@@ -1,0 +1,49 @@
+//! The fields of REPLICATION STATUS about homed keys.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_node::node::Node;
+use trefoil_replica::homes::Forwarded;
+use trefoil_replica::{HomeState, HomeStatus};
+use trefoil_status::HomeFigures;
+
+use super::guarantees::Guarantees;
+use crate::families::fields::Fields;
+use crate::families::home;
+
+/// A change is stuck after `leader-wait`, when commands start to fail, but within these bounds.
+const STUCK_MS_MIN: u64 = 2_000;
+const STUCK_MS_MAX: u64 = 5_000;
+/// How long a deleted rule is still reported after its overlap has ended.
+const DELETED_REPORT_MS: u64 = 24 * 3_600_000;
+
+pub(super) fn describe(node: &Node, now_ms: u64, fields: &mut Fields) {
+    fields.flag("durable-home", Guarantees::by_default(node).is_durable_home());
+    let Some(figures) = HomeFigures::of(&node.replica) else { return };
+    let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+    let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < DELETED_REPORT_MS;
+    let is_reported = |rule: &HomeStatus| {
+        rule.state != HomeState::Deleted
+            || rule.overlaps.iter().any(|(_, until_ms)| until_ms.is_none_or(is_recent))
+    };
+    let row = |rule: HomeStatus| {
+        // A timestamp from a fast clock must not hide a stuck change.
+        let age_ms = now_ms.abs_diff(rule.changed_ms);
+        let is_stuck = rule.state == HomeState::Changing
+            && age_ms >= wait_ms.clamp(STUCK_MS_MIN, STUCK_MS_MAX);
+        let mut fields = home::describe(rule);
+        fields.optional("stuck-ms", is_stuck.then_some(age_ms));
+        fields
+    };
+    let rules = node.replica.home_statuses().into_iter().filter(is_reported);
+    fields.maps("homes", rules.map(row).collect());
+    fields.maps("home-forwarding", figures.forwarded.into_iter().map(forwarding).collect());
+}
+
+fn forwarding((home, figures): (String, Forwarded)) -> Fields {
+    let mut fields = Fields::default();
+    fields.text("to", home);
+    fields.number("commands", figures.commands);
+    fields.optional("latency-ms", figures.recent_ms.map(|ms| ms.round() as u64));
+    fields
+}

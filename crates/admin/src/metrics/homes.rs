@@ -1,0 +1,57 @@
+//! The rules of homed keys, and the commands that are forwarded to their homes.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use trefoil_replica::homes::Forwarded;
+use trefoil_status::HomeFigures;
+
+use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};
+
+const HOME: &[&str] = &["home"];
+
+pub(super) const METRICS: &[Metric] = &[
+    gauge(
+        "trefoil_home_rules",
+        "Rules that are active, changing, unreachable or orphaned. One that is being removed has \
+         an empty home.",
+        rules,
+    )
+    .labels(&["home", "state"]),
+    gauge(
+        "trefoil_home_overlaps",
+        "Rules with a forced change that some region has not learned of; absent on proxies.",
+        |seen, out| seen.homes.iter().filter_map(|it| it.overlaps).try_for_each(|it| out.put(it)),
+    ),
+    counter(
+        "trefoil_home_forwarded_commands",
+        "Commands that were forwarded to a home in another region, and answered.",
+        |seen, out| each(seen, out, |it| it.commands.into()),
+    )
+    .labels(HOME),
+    counter("trefoil_home_timed_commands", "Forwarded commands that cannot block.", |seen, out| {
+        each(seen, out, |it| it.timed.into())
+    })
+    .labels(HOME),
+    counter("trefoil_home_forwarding", "The sum of the timed commands' latencies.", |seen, out| {
+        each(seen, out, |it| seconds(it.total_ms).into())
+    })
+    .seconds()
+    .labels(HOME),
+];
+
+fn rules(seen: &Seen<'_>, out: &mut Samples<'_>) -> fmt::Result {
+    let rules = || seen.homes.iter().flat_map(|homes| &homes.rules);
+    for home in BTreeSet::from_iter(rules().map(|(home, _)| home)) {
+        for state in HomeFigures::STATES {
+            let count = rules().filter(|rule| rule.0 == *home && rule.1 == state).count();
+            out.put_for(&[home, state.name()], count)?;
+        }
+    }
+    Ok(())
+}
+
+fn each(seen: &Seen<'_>, out: &mut Samples<'_>, number: fn(&Forwarded) -> Number) -> fmt::Result {
+    let mut homes = seen.homes.iter().flat_map(|homes| &homes.forwarded);
+    homes.try_for_each(|(home, figures)| out.put_for(&[home], number(figures)))
+}

@@ -1,0 +1,196 @@
+//! `trefoil home set` and `remove`: start a change, and wait until it is complete.
+
+use std::ffi::OsString;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use clap::Args;
+use trefoil_replica::HomeState;
+use trefoil_status::record::Record;
+use trefoil_status::report::{HomeRule, KeyBytes};
+
+use super::KeyOptions;
+use crate::connection::{AskError, Connection};
+use crate::progress::say;
+use crate::status::Survey;
+use crate::target::Target;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A forwarded command may have to wait for an election.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A quicker change prints no progress.
+const QUIET: Duration = Duration::from_secs(1);
+const PUBLISH: &str = "publish-across-regions";
+
+/// The options that `set` and `remove` share.
+#[derive(Args, Debug)]
+pub(crate) struct ChangeOptions {
+    /// The first bytes of the keys, not a pattern. '' stands for the whole database.
+    #[arg(value_name = "PREFIX")]
+    prefix: OsString,
+    #[command(flatten)]
+    keys: KeyOptions,
+    /// Do not wait for these lost regions, separated by commas. Needs --force.
+    #[arg(long, value_name = "REGION", value_delimiter = ',')]
+    without: Vec<String>,
+    /// Carry out a change with --without. Without this flag, the command only shows the risks.
+    #[arg(long, requires = "without")]
+    force: bool,
+    /// Stop waiting after this many seconds. The change stays pending.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    timeout: u32,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Sets the rule, or removes it if there is no `home`.
+pub(super) fn run(options: &ChangeOptions, home: Option<&str>) -> Result<()> {
+    let mut wanted = HomeRule::default();
+    wanted.prefix = KeyBytes(options.keys.bytes(&options.prefix)?);
+    (wanted.db, wanted.region) = (options.keys.db.into(), home.map(str::to_owned));
+    let (target, keys) = (&options.target, wanted.keys());
+    let mut connection = target.connect()?;
+    let before = current(&mut connection, &wanted).map_err(|error| target.explain(error))?;
+    confirm(options)?;
+    start(&mut connection, options, &wanted)?;
+    wait(&mut connection, options, &wanted, before.as_ref())?;
+    match home {
+        Some(home) => {
+            say(&format!("The home of {keys} is {home}."));
+            print_notes(&mut connection, target, &wanted);
+        }
+        None if before.is_some() => say(&format!("The rule for {keys} is removed.")),
+        None => say(&format!("There is no rule for {keys}.")),
+    }
+    Ok(())
+}
+
+fn confirm(options: &ChangeOptions) -> Result<()> {
+    if options.without.is_empty() {
+        return Ok(());
+    }
+    say(&format!("A change without {} has these risks:", options.without.join(", ")));
+    say("  - A lost region's last writes to these keys are missing until it returns.");
+    say("  - Until it learns of the change, a lock can have two holders and a job can run twice.");
+    say("  - Its writes merge when it returns, and can replace values written in the meantime.");
+    ensure!(options.force, "nothing was changed; stop its clients if you can, then add --force");
+    Ok(())
+}
+
+fn start(connection: &mut Connection, options: &ChangeOptions, wanted: &HomeRule) -> Result<()> {
+    let db = wanted.db.to_string();
+    let mut words: Vec<&[u8]> = match &wanted.region {
+        Some(home) => vec![b"HOME", b"SET", &wanted.prefix.0, home.as_bytes()],
+        None => vec![b"HOME", b"DEL", &wanted.prefix.0],
+    };
+    words.extend(["DB", &db].map(str::as_bytes));
+    if !options.without.is_empty() {
+        words.push(b"WITHOUT");
+        words.extend(options.without.iter().map(String::as_bytes));
+    }
+    connection.ask_bytes(REPLY_TIMEOUT, &words).map(drop).map_err(|error| {
+        let advice = match &error {
+            AskError::Refused(text) if text.starts_with("TRYAGAIN") && text.contains("WITHOUT") => {
+                "\nRestore the link and try again. If the region is lost, name it in --without."
+            }
+            AskError::Refused(_) => "",
+            AskError::Unreachable(_) => "\nThe change may have started; see `trefoil home list`.",
+        };
+        anyhow!("{}{advice}", options.target.explain(error))
+    })
+}
+
+/// The node's rule for the same keys.
+fn current(connection: &mut Connection, wanted: &HomeRule) -> Result<Option<HomeRule>, AskError> {
+    let rules = HomeRule::list(&connection.ask_within(REPLY_TIMEOUT, &["HOME", "LIST"])?);
+    Ok(rules.into_iter().find(|rule| rule.db == wanted.db && rule.prefix == wanted.prefix))
+}
+
+fn wait(
+    connection: &mut Connection,
+    options: &ChangeOptions,
+    wanted: &HomeRule,
+    before: Option<&HomeRule>,
+) -> Result<()> {
+    let (begun, mut shown) = (Instant::now(), String::new());
+    let version = |rule: Option<&HomeRule>| rule.map(|it| (it.changed_ms, it.region.clone()));
+    let mut has_changed = false;
+    loop {
+        let awaited = match current(connection, wanted) {
+            Ok(rule) => {
+                has_changed |= version(rule.as_ref()) != version(before);
+                awaited(wanted, rule.as_ref(), has_changed)?
+            }
+            Err(AskError::Refused(text)) if text.starts_with("MASTERDOWN") => {
+                Some("this region to elect a leader".into())
+            }
+            Err(error) => {
+                return Err(options.target.explain(error))
+                    .context("the change has started, but `trefoil home list` must confirm it");
+            }
+        };
+        let Some(awaited) = awaited else { return Ok(()) };
+        ensure!(
+            begun.elapsed().as_secs() < options.timeout.into(),
+            "timed out after {} s of waiting for {awaited}\nThe change is not undone, and commands \
+             on its keys fail until it is complete; see `trefoil status`.",
+            options.timeout
+        );
+        if awaited != shown && begun.elapsed() >= QUIET {
+            say(&format!("Waiting for {awaited}."));
+            shown = awaited;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// What the change still needs, given the node's rule. Fails if it can no longer complete.
+fn awaited(
+    wanted: &HomeRule,
+    rule: Option<&HomeRule>,
+    has_changed: bool,
+) -> Result<Option<String>> {
+    let (home, keys) = (rule.and_then(|rule| rule.region.as_deref()), wanted.keys());
+    if home != wanted.region.as_deref() {
+        match home {
+            _ if !has_changed => return Ok(Some("this node to receive the change".into())),
+            Some(home) => bail!("a concurrent change has won, and gives {keys} the home {home}"),
+            None => bail!("a concurrent change has won, and removes the rule for {keys}"),
+        }
+    }
+    let Some(rule) = rule.filter(|it| !it.is(HomeState::Active) && !it.is(HomeState::Deleted))
+    else {
+        return Ok(None);
+    };
+    let home = home.unwrap_or_default();
+    ensure!(!rule.is(HomeState::Orphaned), "{home} has left the cluster; choose another home");
+    Ok(Some(match &rule.waiting_for[..] {
+        _ if rule.is(HomeState::Unreachable) => format!("the link to {home}"),
+        [] => "this region's leader to complete the change".into(),
+        regions => format!("{} to accept the change", regions.join(", ")),
+    }))
+}
+
+/// The change is complete, so a failure here must not fail the command.
+fn print_notes(connection: &mut Connection, target: &Target, wanted: &HomeRule) {
+    if wanted.prefix.0.ends_with(b"*") {
+        say("Note: a prefix is not a pattern, so its * matches only a * in a key.");
+    }
+    let homes = Survey::of_cluster(target).map(|it| it.status.homes).unwrap_or_default();
+    let needs = "Each region needs acks other than async, or a single node with fsync always";
+    match homes.first().and_then(|it| Some((it.durable?, it.not_durable.join(", ")))) {
+        Some((true, _)) => {}
+        Some((false, regions)) => say(&format!(
+            "Note: guarantee P24 is not met by {regions}, so after a failover or power failure \
+             there, a lock can have two holders. {needs}; see `trefoil keyspace alter`."
+        )),
+        None => say(&format!("Note: guarantee P24 cannot be checked from here. {needs}.")),
+    }
+    let reply = connection.ask(&["CONFIG", "GET", PUBLISH]);
+    if reply.is_ok_and(|reply| Record::new(&reply).text(PUBLISH) == "no") {
+        say(&format!(
+            "Note: libraries that wake workers by pub/sub need `trefoil config set {PUBLISH} yes`."
+        ));
+    }
+}

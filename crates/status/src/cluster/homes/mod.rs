@@ -1,0 +1,116 @@
+//! The rules of homed keys and their forwarding, combined from the reports of all regions.
+
+mod alerts;
+mod remedy;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use trefoil_replica::HomeState;
+
+use super::{Group, Tolerance};
+use crate::answer::Answer;
+use crate::report::{HomeForwarding, HomeRule};
+pub(super) use alerts::about_homes;
+pub(super) use remedy::against_duplicates;
+
+/// The newest version of a rule, in the worst state that any region reports for it.
+#[derive(Clone, Default, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Home {
+    #[serde(flatten)]
+    pub rule: HomeRule,
+    /// The regions that have no link to the home.
+    pub unreachable_from: BTreeSet<String>,
+    /// Whether every region has the policies that P24 needs. `None` if that cannot be checked.
+    pub durable: Option<bool>,
+    /// The regions that are known to lack those policies.
+    pub not_durable: Vec<String>,
+    /// The change is not complete in the region that was asked, so it can be forced there.
+    #[serde(skip)]
+    is_changing_here: bool,
+}
+
+impl Home {
+    /// Adds another node's view of the same version.
+    fn merge(&mut self, region: &str, is_local: bool, seen: &HomeRule) {
+        let ranked = [HomeState::Unreachable, HomeState::Changing, HomeState::Orphaned];
+        let rank = |rule: &HomeRule| ranked.iter().position(|state| rule.is(*state));
+        let rule = &mut self.rule;
+        if rank(seen) > rank(rule) {
+            rule.state.clone_from(&seen.state);
+        }
+        if seen.is(HomeState::Unreachable) {
+            self.unreachable_from.insert(region.into());
+        }
+        // The sides of a partition wait for each other, so their lists cannot be added up.
+        if seen.is(HomeState::Changing) && !self.is_changing_here {
+            rule.waiting_for.clone_from(&seen.waiting_for);
+            self.is_changing_here = is_local;
+        }
+        rule.stuck_ms = rule.stuck_ms.max(seen.stuck_ms);
+        for overlap in &mut rule.overlaps {
+            let same = seen.overlaps.iter().find(|it| it.region == overlap.region);
+            overlap.until_ms = overlap.until_ms.or(same.and_then(|it| it.until_ms));
+        }
+    }
+}
+
+/// All rules, ordered by database and prefix. A follower may lag, so it counts only if its leader
+/// did not answer.
+pub(super) fn homes(local: &str, groups: &[Group], answers: &[&Answer]) -> Vec<Home> {
+    let leader = |group: &Group| {
+        answers.iter().copied().find(|it| it.is_master() && it.node() == group.leader)
+    };
+    let mut merged = BTreeMap::<_, Home>::new();
+    for group in groups {
+        let members = answers.iter().copied().filter(|it| it.region() == Some(&group.name));
+        let sources = leader(group).map_or_else(|| members.collect(), |it| vec![it]);
+        for seen in sources.into_iter().flat_map(|answer| &answer.report.homes) {
+            let first = || Home { rule: seen.clone(), ..Home::default() };
+            let home = merged.entry((seen.db, &seen.prefix)).or_insert_with(first);
+            if seen.changed_ms > home.rule.changed_ms {
+                *home = first();
+            }
+            if seen.changed_ms == home.rule.changed_ms {
+                home.merge(&group.name, group.name == local, seen);
+            }
+        }
+    }
+    let is_durable = |group: &Group| leader(group)?.report.durable_home;
+    let lacking = groups.iter().filter(|group| is_durable(group) == Some(false));
+    let not_durable = Vec::from_iter(lacking.map(|group| group.name.clone()));
+    let is_known = !not_durable.is_empty() || groups.iter().all(|it| is_durable(it).is_some());
+    let durable = is_known.then_some(not_durable.is_empty());
+    let with_durability = |home| Home { durable, not_durable: not_durable.clone(), ..home };
+    merged.into_values().map(with_durability).collect()
+}
+
+/// One row for each region and each home that it has forwarded commands to.
+pub(super) fn forwarding(answers: &[&Answer]) -> Vec<HomeForwarding> {
+    let mut merged = BTreeMap::<_, HomeForwarding>::new();
+    for answer in answers {
+        let from = answer.region().unwrap_or_default();
+        for row in &answer.report.home_forwarding {
+            let first = || HomeForwarding { from: from.into(), commands: 0, ..row.clone() };
+            let all = merged.entry((from, &row.to)).or_insert_with(first);
+            all.commands = all.commands.saturating_add(row.commands);
+            all.latency_ms = all.latency_ms.max(row.latency_ms);
+        }
+    }
+    merged.into_values().collect()
+}
+
+/// The effect of losing each region that is a home.
+pub(super) fn tolerance(homes: &[Home]) -> impl Iterator<Item = Tolerance> {
+    let rules = homes.iter().map(|home| &home.rule).filter(|it| !it.is(HomeState::Orphaned));
+    let regions = BTreeSet::from_iter(rules.filter_map(|rule| rule.region.as_ref()));
+    regions.into_iter().map(|region| Tolerance {
+        failure: format!("region {region}"),
+        available: false,
+        lossless: false,
+        reason: Some("its homed keys fail in every region until an operator moves them".into()),
+    })
+}
