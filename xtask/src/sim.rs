@@ -13,7 +13,7 @@ use crate::workspace;
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
-    /// `zones`, `regions` (multi-leader), `leaderless`, or the unit model `durability`
+    /// `zones`, `regions` (multi-leader), `homes`, `leaderless`, or the unit model `durability`
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// The first seed; alone: only this one, with its trace

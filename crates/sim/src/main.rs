@@ -69,6 +69,8 @@ enum Mode {
     Durability,
     /// Regions of one or several nodes, whose members change.
     Regions,
+    /// Regions with homed keys, whose homes keep moving.
+    Homes,
     /// A leaderless cluster whose members change.
     #[value(alias = "races")]
     Leaderless,
@@ -145,24 +147,21 @@ fn sweep(options: &Options, totals: &Mutex<Totals>, started: Instant) {
 }
 
 fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
-    let topology = match options.mode {
-        Mode::Cluster => Topology::Managed,
-        Mode::Zones => Topology::Zones,
-        Mode::Replicaof => Topology::Manual,
-        Mode::Sharded => Topology::Sharded,
+    let keep = if options.trace { Keep::Text } else { Keep::Hash };
+    let simulate = |topology| trefoil_sim::run(topology, seed, options.defect, keep);
+    let outcome = match options.mode {
+        Mode::Cluster => simulate(Topology::Managed),
+        Mode::Zones => simulate(Topology::Zones),
+        Mode::Replicaof => simulate(Topology::Manual),
+        Mode::Sharded => simulate(Topology::Sharded),
         Mode::Durability => {
             let failure = durability::run(seed, Sabotage::Nothing).err();
             return (failure.map(|it| it.what), Coverage::default());
         }
-        Mode::Regions => Topology::Regions,
-        Mode::Leaderless => Topology::Leaderless,
+        Mode::Regions => simulate(Topology::Regions),
+        Mode::Homes => trefoil_sim::run_homes(seed, options.defect, keep),
+        Mode::Leaderless => simulate(Topology::Leaderless),
     };
-    let outcome = trefoil_sim::run(
-        topology,
-        seed,
-        options.defect,
-        if options.trace { Keep::Text } else { Keep::Hash },
-    );
     print!("{}", outcome.trace.unwrap_or_default());
     (outcome.violation, outcome.coverage)
 }

@@ -76,7 +76,7 @@ impl Checker {
             || sent_at < promises.below_level_at + FIRST_MARK
             || (error.contains("another region or shard")
                 && (promises.is_merging || promises.is_sharded)
-                && !promises.is_always_strict)
+                && !(promises.is_always_strict || promises.has_homes))
             || (error.contains("another cluster") && promises.is_forced);
         if missing_record(error).is_some_and(|lsn| self.is_trimmed(world, host, sent_at, lsn)) {
             self.coverage.note("forwarded UNKNOWN: excused, the log was trimmed");
@@ -92,7 +92,9 @@ impl Checker {
     /// The leaders that `host` can have asked since `sent_at`.
     fn leaders_asked(&self, host: Host, sent_at: Micros) -> impl Iterator<Item = Host> {
         (0..self.nodes.len()).filter(move |&leader| {
-            (self.promises.is_sharded || self.nodes[leader].group == self.nodes[host].group)
+            (self.promises.is_sharded
+                || self.promises.has_homes
+                || self.nodes[leader].group == self.nodes[host].group)
                 && self.nodes[leader].led_at >= Some(sent_at)
         })
     }

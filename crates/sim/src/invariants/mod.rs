@@ -15,6 +15,7 @@ mod convergence;
 mod exactly_once;
 mod fresh_reads;
 mod history;
+mod homes;
 mod honest_errors;
 mod honest_health;
 mod losses;
@@ -47,6 +48,7 @@ pub(crate) use convergence::stores;
 pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
 };
+pub(crate) use homes::HomedHistory;
 pub(crate) use honest_errors::is_refusal;
 pub(crate) use honest_health::{alerts, status};
 pub(crate) use merged::{Act, RENEWED_MS, SET_MEMBERS, handler_source, merged_state, witness_key};
@@ -68,6 +70,8 @@ pub(crate) struct Promises {
     pub(crate) has_lone_members: bool,
     /// Reads and writes use majority quorums.
     pub(crate) has_quorums: bool,
+    /// Commands are forwarded between regions, which all meet the conditions of P24.
+    pub(crate) has_homes: bool,
     /// The members that have been removed while they were running.
     pub(crate) departed: BTreeSet<NodeId>,
     /// The shards that have been removed.
@@ -110,6 +114,7 @@ pub(crate) struct Checker {
     pub(crate) promises: Promises,
     pub(crate) history: History,
     pub(crate) races: Races,
+    pub(crate) homed: HomedHistory,
     pub(crate) operations: paths::Operations,
     pub(crate) times: time::Times,
     merged: merged::Ledger,
@@ -168,6 +173,7 @@ impl Checker {
         self.check_freshness(&lists);
         self.check_merged(&leaders, &survivors);
         self.check_lock();
+        self.check_homed();
         self.check_ledger(&leaders);
         self.check_reported_losses(&survivors);
         self.check_delivered(&lists, &survivors);

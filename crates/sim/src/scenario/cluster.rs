@@ -137,6 +137,11 @@ impl Cluster {
         leaders.max_by_key(|(_, node)| node.replica.replication.epoch()).map(|(host, _)| host)
     }
 
+    /// The region of a node, or of the proxy, which is in the first one.
+    pub(super) fn region_of(&self, host: Host) -> ShardId {
+        self.shard_of.get(host).copied().unwrap_or(ShardId(0))
+    }
+
     /// The leader of a node's shard, or else the node.
     pub(super) fn leader_near(&self, host: Host) -> Host {
         self.leader_of(self.shard_of[host]).unwrap_or(host)

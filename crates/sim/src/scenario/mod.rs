@@ -5,6 +5,7 @@ mod cluster;
 mod consumer;
 mod damage;
 mod entry_points;
+mod homes;
 mod mergers;
 mod nemesis;
 mod operator;
@@ -27,6 +28,7 @@ use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, W
 use client::Client;
 use cluster::Cluster;
 use consumer::Consumer;
+use homes::Homes;
 use mergers::Mergers;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
@@ -128,6 +130,24 @@ pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) ->
         Some(defect) => matches!(defect, Defect::CheckpointIgnored | Defect::FailedBatchSkipped),
     };
     run.slots = has_slots.then(|| SlotOperator::new(seed));
+    simulate(run, defect)
+}
+
+/// Like [`run`], for two or three regions with homed keys.
+#[must_use]
+pub fn run_homes(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
+    let mut rng = Rng::new(seed);
+    // Even a short sweep includes every shape.
+    let (regions, region_size) = [(3, 3), (2, 1), (2, 3), (3, 1), (2, 3)][(seed % 5) as usize];
+    let plan = Plan::draw_homes(regions, region_size, &mut rng);
+    let mut world = World::new(rng, keep);
+    world.trace(format_args!("{plan:?}"));
+    let mut run = Run::new(Cluster::new(plan, world));
+    run.homes = Some(Homes::new(&mut run.cluster));
+    simulate(run, defect)
+}
+
+fn simulate(mut run: Run, defect: Option<Defect>) -> Outcome {
     plant(defect);
     let result = panics::catch(|| run.run());
     plant(None);
@@ -163,6 +183,7 @@ struct Run {
     slots: Option<SlotOperator>,
     paths: Paths,
     mergers: Mergers,
+    homes: Option<Homes>,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -183,6 +204,7 @@ impl Run {
             slots: None,
             paths: Paths::default(),
             mergers: Mergers::default(),
+            homes: None,
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -197,6 +219,7 @@ impl Run {
             let timers = timers.chain(self.clients.iter().map(|client| client.due));
             let timers = timers.chain([self.paths.deadline()]);
             let timers = timers.chain(self.mergers.deadline());
+            let timers = timers.chain(self.homes.as_ref().map(Homes::deadline));
             let deadline =
                 timers.chain(self.cluster.start_at.iter().copied()).fold(NEVER, Micros::min);
             let cluster = &mut self.cluster;
@@ -221,6 +244,9 @@ impl Run {
                 }
                 Happening::Readable(owner) if Mergers::owns(owner) => {
                     self.mergers.on_readable(cluster, owner);
+                }
+                Happening::Readable(owner) if Homes::owns(owner) => {
+                    self.homes.iter_mut().for_each(|it| it.on_readable(cluster, owner));
                 }
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
@@ -265,9 +291,11 @@ impl Run {
         }
         self.paths.on_due(cluster);
         self.mergers.on_due(cluster);
+        self.homes.iter_mut().for_each(|it| it.on_due(cluster, &mut self.nemesis));
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
             self.paths.on_check(cluster, self.stage);
+            self.homes.iter_mut().for_each(|it| it.on_check(cluster, self.stage));
             cluster.checker.check_health(&cluster.world);
             if let Some(slots) = self.slots.as_mut().filter(|_| self.stage != Stage::Forming) {
                 slots.on_tick(cluster);
@@ -310,13 +338,14 @@ impl Run {
         let missing = cluster
             .complaint()
             .or(change)
-            .or((!is_configured).then(|| "the policies are not set".to_owned()));
+            .or((!is_configured).then(|| "the policies are not set".to_owned()))
+            .or_else(|| self.homes.as_mut()?.warm_up(cluster));
         if missing.is_none() {
             cluster.world.trace(format_args!("*** the cluster has formed"));
             cluster.checker.promises.max_loss = cluster.plan.max_loss;
             cluster.checker.promises.is_failover_manual = cluster.plan.is_failover_manual;
             self.stage = Stage::Faults;
-            if cluster.plan.has_proxy() {
+            if cluster.plan.has_proxy() && cluster.world.proxy.is_none() {
                 cluster.start_proxy();
             }
             self.clients = (0..cluster.plan.clients)
@@ -471,7 +500,8 @@ impl Run {
             .then(|| "a request is unanswered".to_owned())
             .or(change)
             .or_else(|| cluster.complaint())
-            .or_else(|| self.paths.finish(cluster));
+            .or_else(|| self.paths.finish(cluster))
+            .or_else(|| self.homes.as_mut()?.finish(cluster));
         let missing =
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
         let missing =

@@ -86,6 +86,8 @@ pub(super) enum Focus {
     Zones,
     /// Files are damaged. This replaces the other faults that destroy data.
     DamagedFiles,
+    /// Regions are cut off or lose their leaders, while clients use homed keys.
+    Homes,
 }
 
 impl Plan {
@@ -277,6 +279,7 @@ impl Plan {
             is_merging: self.is_merging(),
             has_lone_members: self.shard_size == 1,
             has_quorums: self.topology == Topology::Leaderless,
+            has_homes: self.has_homes(),
             keeps_commits: true,
             witness: self.witness,
             is_always_strict: blocks && !self.alters_policy && !self.is_merging(),

@@ -194,10 +194,11 @@ impl Nemesis {
     }
 }
 
-/// Whether regions of one node keep a majority if one of them is lost.
+/// Whether regions of one node keep a majority if one of them is lost. P24 excludes that loss.
 fn can_lose_region(cluster: &Cluster) -> bool {
     cluster.plan.shard_size == 1
         && cluster.plan.shards > 2
+        && !cluster.plan.has_homes()
         && cluster.checker.promises.lost.is_empty()
 }
 

@@ -9,6 +9,7 @@ mod losses;
 mod network;
 mod partial;
 mod proxy;
+mod regions;
 mod zones;
 
 use trefoil_log::FaultDisk;
@@ -164,6 +165,7 @@ impl Nemesis {
             Some(Focus::LaggingFollowers) => return self.stall_applier(cluster, any),
             Some(Focus::Races) => return self.isolate_primary(cluster),
             Some(Focus::Zones) => return self.strike_zone(cluster, host),
+            Some(Focus::Homes) => return self.strike_region(cluster, host),
             Some(Focus::DamagedFiles) | None => {}
         }
         match cluster.world.rng.below(16) {

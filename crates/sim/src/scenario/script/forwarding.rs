@@ -104,7 +104,7 @@ impl Script {
     }
 
     /// Fills several segments, and lets snapshots on `hosts` cover each for `ms`.
-    fn cover_log(&mut self, hosts: &[Host], ms: u64) {
+    pub(super) fn cover_log(&mut self, hosts: &[Host], ms: u64) {
         for _ in 0..4 {
             assert_eq!(self.call(0, &format!("SET key {}", "x".repeat(100_000))), "OK");
             hosts.iter().for_each(|host| _ = self.call(*host, "BGSAVE"));

@@ -4,6 +4,7 @@
 mod causality;
 mod clocks;
 mod documents;
+mod homes;
 mod overlap;
 
 use trefoil_clock::defect::{Defect, plant};

@@ -1,0 +1,135 @@
+//! The operator who creates, moves and deletes rules, without waiting for earlier changes.
+
+use trefoil_clock::FeatureLevel;
+use trefoil_replica::HomeState;
+
+use super::workload::{FORCED, OUTER, PREFIXES, text};
+use crate::scenario::cluster::Cluster;
+use crate::world::{Connection, Host, Micros, SECOND, words};
+
+/// How long the operator waits for a reply.
+const TIMEOUT: Micros = 20 * SECOND;
+
+/// A command that awaits its reply.
+struct Order {
+    connection: Connection,
+    sent_at: Micros,
+    /// The coverage counter of its success.
+    counter: &'static str,
+}
+
+/// The commands in flight.
+pub(super) struct Mover {
+    owner: usize,
+    orders: Vec<Order>,
+    /// The last error reply.
+    pub(super) error: Option<String>,
+}
+
+impl Mover {
+    pub(super) fn new(owner: usize) -> Mover {
+        Mover { owner, orders: Vec::new(), error: None }
+    }
+
+    fn send(&mut self, cluster: &mut Cluster, host: Host, line: &str, counter: &'static str) {
+        cluster.world.trace(format_args!("mover tells n{host}: {line}"));
+        let connection = Connection::open(&cluster.world.network, host, self.owner);
+        connection.send(&[words(line)]);
+        self.orders.push(Order { connection, sent_at: cluster.world.now, counter });
+    }
+
+    pub(super) fn poll(&mut self, cluster: &mut Cluster) {
+        let world = &mut cluster.world;
+        self.orders.retain_mut(|Order { connection, sent_at, counter }| {
+            let reply = match connection.receive() {
+                Ok(Some(reply)) => reply,
+                Ok(None) => {
+                    return world.node_at(connection.host).is_some()
+                        && world.now < *sent_at + TIMEOUT;
+                }
+                Err(_) => return false,
+            };
+            world.trace(format_args!("mover gets from n{}: {:?}", connection.host, text(&reply)));
+            match reply.is_error() {
+                true => self.error = text(&reply),
+                false => world.coverage.note(counter),
+            }
+            false
+        });
+    }
+
+    /// Changes a rule through any node or the proxy, and sometimes in a second region at once.
+    pub(super) fn change(&mut self, cluster: &mut Cluster, may_force: bool) {
+        let hosts = cluster.world.endpoints().len() as u64;
+        let (host, prefix) = (cluster.world.rng.below(hosts), cluster.world.rng.one_of(PREFIXES));
+        self.change_on(cluster, host as Host, prefix, may_force);
+        if cluster.world.rng.one_in(3) {
+            let (rival, any) = (cluster.any_host(), cluster.world.rng.one_of(PREFIXES));
+            let prefix = cluster.world.rng.one_of([prefix, prefix, any]);
+            self.change_on(cluster, rival, prefix, may_force);
+        }
+    }
+
+    fn change_on(&mut self, cluster: &mut Cluster, host: Host, prefix: &str, may_force: bool) {
+        let Some(table) = cluster.world.node_at(host).and_then(|it| it.replica.home_table()) else {
+            return;
+        };
+        let (own, current) = (table.directory().own, table.place(0, prefix.as_bytes()).home);
+        let regions = table.directory().leaders.keys().copied().chain([own]);
+        let others: Vec<_> = regions.filter(|it| Some(*it) != current).collect();
+        let home = table.name(*cluster.world.rng.pick(&others).unwrap_or(&own));
+        let (line, counter) = match current.filter(|it| *it != own) {
+            Some(lost) if may_force && prefix == FORCED => {
+                cluster.checker.homed.forced.insert(FORCED);
+                let lost = table.name(lost);
+                (format!("HOME SET {prefix} {home} WITHOUT {lost}"), "homes: rules forced")
+            }
+            _ if ![OUTER, FORCED].contains(&prefix) && cluster.world.rng.one_in(3) => {
+                (format!("HOME DEL {prefix}"), "homes: rules deleted")
+            }
+            _ => (format!("HOME SET {prefix} {home}"), "homes: rules set"),
+        };
+        self.send(cluster, host, &line, counter);
+    }
+
+    /// Gives each key a home in a region that will not be removed. Returns what is missing until
+    /// all rules are active everywhere.
+    pub(super) fn settle(&mut self, cluster: &mut Cluster) -> Option<String> {
+        if !self.orders.is_empty() {
+            return Some("a HOME command is unanswered".to_owned());
+        }
+        let node = cluster.world.node_at(0);
+        let Some(node) = node.filter(|it| it.replica.feature_level.allows(FeatureLevel::V0_4))
+        else {
+            return Some("n0 is not ready for rules".to_owned());
+        };
+        let lasting: Vec<_> = (0..cluster.plan.shards).map(|it| format!("r{it}")).collect();
+        let table = node.replica.home_table();
+        let home_of = |prefix: &str| {
+            let table = table.as_ref()?;
+            Some(table.name(table.place(0, prefix.as_bytes()).home?).to_owned())
+        };
+        let is_homeless = |prefix: &&str| home_of(prefix).is_none_or(|it| !lasting.contains(&it));
+        let Some(prefix) = PREFIXES.into_iter().find(is_homeless) else {
+            return inactive_rule(cluster);
+        };
+        let home = cluster.world.rng.pick(&lasting).expect("a cluster has regions");
+        self.send(cluster, 0, &format!("HOME SET {prefix} {home}"), "homes: rules set");
+        Some(format!("{prefix} gets no lasting home: {:?}", self.error))
+    }
+}
+
+/// Why the nodes and the proxy do not all route by the same active rules, if they do not.
+pub(in crate::scenario) fn inactive_rule(cluster: &Cluster) -> Option<String> {
+    let world = &cluster.world;
+    let rules = |host| Some(world.node_at(host)?.replica.home_table()?.directory().rules.clone());
+    world.endpoints().filter(|host| !cluster.parked.contains(host)).find_map(|host| {
+        if rules(host).is_none() || rules(host) != rules(0) {
+            return Some(format!("n{host} has the rules {:?}, and n0 {:?}", rules(host), rules(0)));
+        }
+        let mut statuses = world.node_at(host)?.replica.home_statuses().into_iter();
+        let rule =
+            statuses.find(|it| !matches!(it.state, HomeState::Active | HomeState::Deleted))?;
+        Some(format!("a rule does not become active on n{host}: {rule:?}"))
+    })
+}

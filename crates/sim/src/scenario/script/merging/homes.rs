@@ -1,0 +1,173 @@
+//! P24: the moments of a move at which two regions could serve the same key.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::defect::Defect;
+
+use super::{Script, assert_detected};
+use crate::rng::Rng;
+use crate::scenario::homes::{Call, Client, FORCED, OUTER, inactive_rule};
+use crate::scenario::plan::Plan;
+use crate::world::{Host, MS, Thread, words};
+
+const BOTH_WAYS: [(Host, Host); 2] = [(0, 1), (1, 0)];
+
+fn two_regions() -> Script {
+    Script::with_homes(2, true)
+}
+
+impl Script {
+    /// Regions of one node, of which `r0` is the home of both prefixes.
+    fn with_homes(regions: usize, syncs_always: bool) -> Script {
+        let mut rng = Rng::new(1);
+        let drawn = Plan::draw_homes(regions, 1, &mut rng);
+        let plan =
+            Plan { syncs_always, discovers: true, restart_after: MS, scrub_interval_s: 0, ..drawn };
+        let mut script = Script::of(plan, rng);
+        for prefix in [OUTER, FORCED] {
+            assert_eq!(script.call(0, &format!("HOME SET {prefix} r0")), "OK");
+        }
+        script.wait_for_rules();
+        script
+    }
+
+    #[track_caller]
+    fn wait_for_rules(&mut self) {
+        self.wait(20_000, |it| inactive_rule(&it.cluster).is_none());
+    }
+
+    fn begin_homed(&mut self, host: Host, prefix: &'static str, call: Call) -> Client {
+        let mut client = Client::connect(&mut self.cluster, host, host, true);
+        client.send(&mut self.cluster, &[(prefix, call)]);
+        client
+    }
+
+    /// Waits for the client's replies, and returns the last error among them.
+    #[track_caller]
+    fn finish_homed(&mut self, mut client: Client) -> Option<String> {
+        for _ in 0..20_000 {
+            client.poll(&mut self.cluster);
+            self.run(1);
+            if client.is_idle() {
+                return client.error;
+            }
+        }
+        panic!("a call is unanswered: {:#?}", self.logged);
+    }
+
+    /// Sends a call to these nodes at once. Each must succeed.
+    #[track_caller]
+    fn perform_homed(&mut self, hosts: &[Host], prefix: &'static str, call: Call) {
+        let clients: Vec<_> = hosts.iter().map(|it| self.begin_homed(*it, prefix, call)).collect();
+        for client in clients {
+            assert_eq!(self.finish_homed(client), None);
+        }
+    }
+}
+
+#[test]
+fn detects_a_home_that_starts_before_the_last_acceptance() {
+    let three_regions = || Script::with_homes(3, true);
+    assert_detected(Defect::HomeStartsEarly, "P24", three_regions, |script| {
+        script.isolate(0, 700);
+        assert_eq!(script.call(1, "HOME SET h: r1"), "OK");
+        script.perform_homed(&[0, 1], OUTER, Call::Lock);
+    });
+}
+
+/// With `fsync always`, a region sends only synced records anyway, so this uses `everysec`.
+#[test]
+fn detects_an_acceptance_that_a_power_failure_undoes() {
+    let form = || Script::with_homes(2, false);
+    assert_detected(Defect::HomeAcceptedEarly, "P24", form, |script| {
+        script.run(1_500);
+        let world = &mut script.cluster.world;
+        let synced = world.machines[0].copy_disk().expect("the disk works");
+        world.machines[0].syncs_hang_until = world.now + 300 * MS;
+        assert_eq!(script.call(1, "HOME SET h: r1"), "OK");
+        script.run(200);
+        script.cluster.power_off(0);
+        script.cluster.world.machines[0].disk = synced;
+        script.block(&BOTH_WAYS, 1_500);
+        script.run(1_000);
+        script.perform_homed(&[0, 1], OUTER, Call::Lock);
+    });
+}
+
+/// The new home gets a renewal after the old deadline, and starts before P18 could restore the key.
+#[test]
+fn detects_an_expiry_outside_the_home() {
+    assert_detected(Defect::ExpiryOutsideHome, "P24", two_regions, |script| {
+        script.perform_homed(&[0], OUTER, Call::Lock);
+        assert_eq!(script.call(0, "PEXPIRE h:lock 300"), "Integer(1)");
+        script.run(100);
+        script.block(&[(0, 1)], 800);
+        script.block(&[(1, 0)], 1_500);
+        assert_eq!(script.call(0, "PERSIST h:lock"), "Integer(1)");
+        assert_eq!(script.call(0, "HOME SET h: r1"), "OK");
+        script.run(900);
+        script.perform_homed(&[1], OUTER, Call::Lock);
+    });
+}
+
+#[test]
+fn regions_converge_after_a_forced_move() {
+    let mut script = two_regions();
+    script.isolate(0, 15_000);
+    script.run(6_000);
+    assert!(script.call(1, "HOME SET f: r1").starts_with("TRYAGAIN"));
+    script.cluster.checker.homed.forced.insert(FORCED);
+    assert_eq!(script.call(1, "HOME SET f: r1 WITHOUT r0"), "OK");
+    for call in [Call::Lock, Call::Increment, Call::Push] {
+        script.perform_homed(&[0, 1], FORCED, call);
+    }
+    assert_ne!(script.call(0, "GET f:lock"), script.call(1, "GET f:lock"));
+    let unforced = script.begin_homed(1, OUTER, Call::Lock);
+    assert!(script.finish_homed(unforced).is_some_and(|error| error.contains("MASTERDOWN")));
+    script.wait_for_rules();
+    script.perform_homed(&[0, 1], OUTER, Call::Lock);
+    script.check_merges();
+    assert_eq!(script.call(0, "HOME OF f:count"), "r1");
+    assert_eq!(script.call(0, "INCR f:count"), "Integer(3)");
+    assert_eq!(script.call(0, "LLEN f:queue"), "Integer(2)");
+}
+
+#[test]
+fn a_home_of_one_node_keeps_a_lost_reply_through_snapshots() {
+    let mut script = two_regions();
+    assert_eq!(script.call(0, "CONFIG SET max-retained-log 16mb"), "OK");
+    script.run(200);
+    let mut client = script.send(1, "INCR h:count");
+    assert_eq!(script.reply(1_000, &mut client), "Integer(1)");
+    script.block(&[(0, 1)], 100);
+    client.send(&[words("INCR h:count")]);
+    script.run(50);
+    script.stall(1, &Thread::WORKERS, 8_000);
+    (0..100).for_each(|_| _ = script.cluster.world.network.lock().reset_any());
+    script.run(1_000);
+    script.cover_log(&[0], 1_000);
+    assert_eq!(script.reply(10_000, &mut client), "Integer(2)");
+    let node = script.cluster.world.machines[1].node().expect("it runs");
+    assert_eq!(node.replica.replication.recovered.load(Relaxed), 1);
+}
+
+#[test]
+fn a_new_home_gets_its_rule_and_the_last_writes_by_state_transfer() {
+    // A region keeps its log for its most advanced peer, so this needs a third one.
+    let mut script = Script::with_homes(3, true);
+    let calls = [Call::Increment, Call::Lock, Call::Push, Call::IncrementPair];
+    script.isolate(1, 500);
+    calls.into_iter().for_each(|call| script.perform_homed(&[0], OUTER, call));
+    assert_eq!(script.call(0, "HOME SET h: r1"), "OK");
+    script.kill(1);
+    (0..2).for_each(|_| script.cover_log(&[0, 2], 1_000));
+    script.start(1);
+    script.wait(1_000, |it| it.cluster.world.machines[1].is_serving());
+    script.perform_homed(&[1], OUTER, Call::Increment);
+    script.wait_for_rules();
+    calls.into_iter().for_each(|call| script.perform_homed(&[0, 1], OUTER, call));
+    script.check_merges();
+    let node = script.cluster.world.machines[1].node().expect("it runs");
+    let regions = node.replica.regions.as_ref().expect("it is a region");
+    assert!(regions.map().others().any(|peer| regions.link(peer).states > 0));
+}
