@@ -94,11 +94,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// The environment variables that size the seed sweeps, with their values in a soak run.
-const SOAK_SIZES: [(&str, &str); 6] = [
+const SOAK_SIZES: [(&str, &str); 7] = [
     ("MEMBERSHIP_SEEDS", "2000"),
     ("TREFOIL_SIM_SEEDS", "2000"),
     ("TREFOIL_RAFT_SEEDS", "2000"),
     ("TREFOIL_HISTORIES", "10000"),
+    ("TREFOIL_HOME_RULES", "2"),
     ("TREFOIL_CASES", "50000"),
     ("TREFOIL_INTERLEAVINGS", "50000"),
 ];

@@ -225,7 +225,9 @@ fn no_order_of_two_changes_gives_a_key_two_owners() {
 
 #[test]
 fn no_order_of_three_changes_gives_a_key_two_owners() {
-    for concurrent in sequences(2, 3).filter(|it| it.is_sorted()) {
+    // Changes of two rules have 900,000 states, which `cargo xtask soak` visits.
+    let rules = std::env::var("TREFOIL_HOME_RULES").map_or(1, |it| it.parse().expect("a number"));
+    for concurrent in sequences(rules, 3).filter(|it| it.is_sorted()) {
         assert_eq!(Model::find_second_owner(&[vec![0, 1], concurrent].concat(), 2), None);
     }
 }
