@@ -167,7 +167,8 @@ def test_a_home_moves_under_load_without_an_error(entries):
             for prefix, region in [("far:", "n0"), ("far:q:", "n1"), ("far:q:", None), ("far:", "n1")]:
                 nodes = nodes[1:] + nodes[:1]
                 set_home(nodes, prefix, region)
-                until(lambda goal=len(counts) + 200: len(counts) > goal, "progress")
+                goal = len(counts) + 200
+                until(lambda goal=goal: len(counts) > goal, "progress")
         finally:
             stop.set()
             concurrent.futures.wait(producers)

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.trefoil
 
 ROOT = Path(__file__).parents[2]
 PAGES = ["README.md", "docs/single-leader.md", "docs/failover.md", "docs/regions.md", "docs/leaderless.md"]
+PAGES += ["docs/homes.md"]
 PAGES += ["docs/json.md", "docs/changes.md"]
 
 
