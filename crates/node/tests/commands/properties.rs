@@ -46,7 +46,7 @@ const TRAITS: &[(Traits, &str)] = &[
         Traits::PROXY_ASKS_LEADER,
         "session|token config|get commandlog|get commandlog|len commandlog|reset lastsave \
          latency|doctor latency|graph latency|histogram latency|history latency|latest \
-         latency|reset memory|doctor memory|stats slowlog|get slowlog|len slowlog|reset",
+         latency|reset memory|doctor memory|stats slowlog|get slowlog|len slowlog|reset home|list",
     ),
     (Traits::LOGS_REPLY, "conflict|resolve"),
     (
@@ -212,6 +212,7 @@ fn is_expected_on_proxy(entry: &Entry) -> bool {
         ("cluster", "info" | "nodes" | "shards" | "slots" | "keyslot") | ("sentinel", _) => true,
         ("acl", "save") | ("session", _) => false,
         _ if entry.has(Traits::PROXY_ASKS_LEADER) => true,
+        ("home", _) => true,
         ("acl" | "command" | "info" | "module" | "role" | "shutdown" | "time", _) => true,
         _ => matches!(entry.spec.group, Group::Connection | Group::Pubsub | Group::Scripting),
     }
