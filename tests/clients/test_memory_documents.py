@@ -43,7 +43,8 @@ def test_overwritten_maps_stay_near_maxmemory(node):  # noqa: F811
     dump = leader.ask("DUMP", 0)
     assert all(leader.ask("RESTORE", key, 0, dump) for key in range(1, 20))
     caught_up(leader, follower)
-    # No eviction runs between the commands of a transaction.
+    # No eviction runs between the commands of a transaction. Decoding all documents in one stalls the leader.
+    leader.alter(failover_timeout=60_000)
     for server, is_transaction in [(leader, True), (follower, False)]:
         reads = server.local().pipeline(transaction=is_transaction)
         for key in range(20):
