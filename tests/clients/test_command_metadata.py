@@ -19,6 +19,7 @@ UNORDERED = {"flags", "categories", "tips"}
 OURS = (
     "changes",
     "hints",
+    "home",
     "conflict",
     "consistency",
     "doc.",
