@@ -203,6 +203,7 @@ export interface ChangesSlot {
   match: string | null;
   into: string | null;
   state: string;
+  error: string | null;
   "lag-bytes": number | null;
   "lag-ms": number | null;
   group: string | null;

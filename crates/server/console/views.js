@@ -13,7 +13,7 @@ const HEALTH = {
 };
 
 /** @type {Map<string, Tone>} */
-const SLOT_TONES = new Map([["ok", "good"], ["lost", "bad"]]);
+const SLOT_TONES = new Map([["ok", "good"], ["stalled", "bad"], ["lost", "bad"]]);
 
 /** @type {Map<string, Tone>} */
 const HOME_TONES = new Map([["active", "good"], ["changing", "warn"], ["deleted", "plain"]]);

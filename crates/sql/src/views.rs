@@ -140,7 +140,7 @@ fn slot_row(replica: &Replica) -> Vec<Value> {
 fn logical_slot_row(slot: &LogicalSlot) -> Vec<Value> {
     let is_retained = slot.state != SlotState::Lost;
     let status = match slot.state {
-        SlotState::Ok => "reserved",
+        SlotState::Ok | SlotState::Stalled => "reserved",
         SlotState::AtRisk if slot.safe_bytes >= 0 => "extended",
         SlotState::AtRisk => "unreserved",
         SlotState::Lost => "lost",

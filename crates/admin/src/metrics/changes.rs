@@ -7,7 +7,7 @@ use super::metric::{Metric, Seen, gauge, seconds};
 pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_changes_slot_state",
-        "1 for the slot's current state: ok, at-risk or lost.",
+        "1 for the slot's current state: ok, at-risk, stalled or lost.",
         |seen, out| {
             let all = SlotState::ALL.map(SlotState::name);
             slots(seen).try_for_each(|it| out.put_state(&[&it.slot.name], &all, it.state.name()))

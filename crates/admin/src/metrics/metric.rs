@@ -32,7 +32,7 @@ impl Seen<'_> {
             totals: node.counters.totals(),
             status: NodeStatus::of(&node.replica, now_ms),
             positions: Positions::of(&node.replica),
-            changes_slots: node.replica.change_slot_statuses(),
+            changes_slots: node.change_slot_statuses(),
             scrub: Scrub::of(&node.replica, now_ms),
             homes: HomeFigures::of(&node.replica),
         }

@@ -156,7 +156,7 @@ pub(super) fn changes_slots(status: &Status, look: Look) -> Option<String> {
     let row = |slot: &ChangesSlot| {
         let tone = match slot.state.as_str() {
             "ok" => Tone::Good,
-            "lost" => Tone::Bad,
+            "stalled" | "lost" => Tone::Bad,
             _ => Tone::Warning,
         };
         [

@@ -1,26 +1,87 @@
-//! Why slots of the changes feed cannot append to their streams, for CHANGES SLOT LIST.
+//! Decides whether the slots of the changes feed can deliver, beyond what the log says of them.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use trefoil_replica::change_slots::{Cursor, Slot, SlotState, SlotStatus};
 use trefoil_replica::sync::lock;
 
-/// The current error of each slot that this node appends for, by the slot's id.
+use super::Node;
+
+/// About a minute. A working slot with INTO moves at least every 10 seconds, even without events.
+/// Ticks are counted, because a pause of this process or a step of its clock proves nothing.
+const UNMOVED_TICKS_MAX: u32 = 600;
+const UNMOVED: &str = "TRYAGAIN it has not advanced for a minute; the node or region that appends \
+    to its stream is failing or unreachable";
+
+/// This node's evidence that slots do not deliver, by the slot's id.
 #[derive(Default)]
-pub struct SlotErrors(Mutex<BTreeMap<u64, String>>);
+pub struct SlotErrors {
+    /// The current error of each slot that this node appends for.
+    appends: Mutex<BTreeMap<u64, String>>,
+    /// The cursor of each slot with INTO, and the ticks since it changed.
+    unmoved: Mutex<BTreeMap<u64, (Cursor, u32)>>,
+}
 
 impl SlotErrors {
-    /// Sets or clears a slot's error.
+    /// Sets or clears the error of a slot's appender.
     pub fn set(&self, id: u64, error: Option<String>) {
         match error {
-            Some(error) => lock(&self.0).insert(id, error),
-            None => lock(&self.0).remove(&id),
+            Some(error) => lock(&self.appends).insert(id, error),
+            None => lock(&self.appends).remove(&id),
         };
     }
 
-    /// A slot's error, if it has one.
+    /// That error, if there is one.
     #[must_use]
     pub fn get(&self, id: u64) -> Option<String> {
-        lock(&self.0).get(&id).cloned()
+        lock(&self.appends).get(&id).cloned()
+    }
+
+    /// Watches the progress of slots with INTO, which shows the failures that no appender reports.
+    pub(crate) fn on_tick(&self, slots: &[Slot]) {
+        let mut unmoved = lock(&self.unmoved);
+        unmoved
+            .retain(|id, (cursor, _)| slots.iter().any(|it| it.id == *id && it.cursor == *cursor));
+        for slot in slots.iter().filter(|slot| slot.into.is_some()) {
+            let (_, ticks) = unmoved.entry(slot.id).or_insert_with(|| (slot.cursor.clone(), 0));
+            *ticks = ticks.saturating_add(1);
+        }
+    }
+
+    fn of(&self, slot: &Slot) -> Option<String> {
+        let ticks = lock(&self.unmoved).get(&slot.id).map_or(0, |(_, ticks)| *ticks);
+        self.get(slot.id).or_else(|| (ticks > UNMOVED_TICKS_MAX).then(|| UNMOVED.into()))
+    }
+}
+
+impl Node {
+    /// This node's view of each slot. Only a slot without an error is `ok`.
+    #[must_use]
+    pub fn change_slot_statuses(&self) -> Vec<SlotStatus> {
+        let mut statuses = self.replica.change_slot_statuses();
+        for SlotStatus { slot, state, error, .. } in &mut statuses {
+            *error = self.slot_errors.of(slot).or_else(|| self.owner_error(slot));
+            *state = match error.as_deref().and_then(|error| error.split(' ').next()) {
+                Some("GAP" | "LOSTBRANCH") => SlotState::Lost,
+                Some(_) => SlotState::Stalled.max(*state),
+                None => *state,
+            };
+        }
+        statuses
+    }
+
+    /// Why the owner of a slot without INTO cannot consume it.
+    fn owner_error(&self, slot: &Slot) -> Option<String> {
+        let owner = slot.owner.as_deref().filter(|_| slot.into.is_none())?;
+        let cause = match self.users().get(owner).map(|account| &account.user) {
+            None => "has been deleted",
+            Some(user) if !user.is_on => "is disabled",
+            Some(user) if user.may_run("changes|read") && user.may_run("changes|slot") => {
+                return None;
+            }
+            Some(_) => "needs CHANGES READ and CHANGES SLOT",
+        };
+        Some(format!("NOPERM user {} {cause}", owner.escape_ascii()))
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use trefoil_replica::change_slots::Slot;
+use trefoil_replica::changes::Databases;
 use trefoil_wire::Args;
 
 use crate::acl::account::{Account, Source};
@@ -94,6 +96,35 @@ impl Login {
         self.may_run("changes|read")
             && (self.unrestricted_at != NEVER
                 || xadd.is_some_and(|it| self.allows(it, call.args())))
+    }
+
+    /// Whether the user, as of the last refresh, may use a database. Every connection starts in 0.
+    #[must_use]
+    pub fn may_select(&self, db: u8) -> bool {
+        let is_allowed = |select| {
+            let mut call = OwnedArgs::default();
+            call.push(&[b"select"]);
+            call.push(&[db.to_string().as_bytes()]);
+            self.allows(select, call.args())
+        };
+        db == 0
+            || self.unrestricted_at != NEVER
+            || TABLE.meaning(Names::Original, b"select").is_some_and(is_allowed)
+    }
+
+    /// The databases that pass [`Login::may_select`].
+    #[must_use]
+    pub fn databases(&self) -> Databases {
+        Databases::matching(|db| self.may_select(db))
+    }
+
+    /// Whether the user is a slot's owner, or the slot has none. A user who may change users could
+    /// log in as the owner, and so counts too.
+    #[must_use]
+    pub fn may_use_slot(&self, slot: &Slot) -> bool {
+        slot.owner
+            .as_deref()
+            .is_none_or(|owner| owner == self.name() || self.may_run("acl|setuser"))
     }
 
     /// A login of the same user, for work that another thread does for the session.

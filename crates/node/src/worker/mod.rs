@@ -143,6 +143,7 @@ impl Worker {
             self.warn_of_cross_slot_calls();
             self.executor.limit_caches();
             self.replica.retain_for_slots();
+            self.node.slot_errors.on_tick(&self.replica.change_slots());
         }
         self.replica.applier.fit_to(self.replica.settings.maxmemory.load(Relaxed));
         self.executor.on_tick();

@@ -1,10 +1,11 @@
 //! Slots: named cursors in the catalog.
 //!
-//! A slot has two entries, so that an acknowledgement in one region or shard cannot undo a
-//! concurrent DROP in another. The position counts only if it has the id of the definition.
+//! A slot has several entries, so that an acknowledgement in one region or shard cannot undo a
+//! concurrent DROP in another. The position and the owner count only with the definition's id.
 
 use std::sync::{Arc, Mutex};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use trefoil_clock::Lsn;
 use trefoil_store::catalog::{Catalog, Change, Namespace};
@@ -14,6 +15,7 @@ use crate::sync::lock;
 
 const DEFINITION: &str = "slot/";
 const POSITION: &str = "position/";
+const OWNER: &str = "owner/";
 
 /// A consumer's durable position.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,6 +30,9 @@ pub struct Slot {
     pub into: Option<Target>,
     /// The last acknowledged position.
     pub cursor: Cursor,
+    /// The ACL user that it is reserved for.
+    #[serde(skip)]
+    pub owner: Option<Vec<u8>>,
 }
 
 /// The stream of a slot that was created with INTO.
@@ -45,13 +50,15 @@ pub struct Target {
     pub len_max: u64,
 }
 
-/// Whether a node's log has what a slot needs.
+/// Whether a slot can deliver its changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SlotState {
-    /// It has.
+    /// It can.
     Ok,
     /// The slot lags by more than half of `changes-max-retained-log`.
     AtRisk,
+    /// It cannot deliver now, but has lost nothing.
+    Stalled,
     /// The records after the slot's position are gone.
     Lost,
 }
@@ -69,6 +76,8 @@ pub struct SlotStatus {
     pub lag_bytes: u64,
     /// How much newer the last record is than the slot's position.
     pub lag_ms: u64,
+    /// Why it cannot deliver, if the cause lies outside this node's log.
+    pub error: Option<String>,
 }
 
 /// The slots as of one version of the catalog.
@@ -99,10 +108,17 @@ impl Slot {
         self.change(POSITION, Some(encode(&(self.id, cursor))))
     }
 
+    /// The change that reserves it for a user. It needs feature level 4.
+    #[must_use]
+    pub fn ownership(&self, user: &[u8]) -> Change {
+        self.change(OWNER, Some(encode(&(self.id, user))))
+    }
+
     /// The changes that drop it.
     #[must_use]
     pub fn removal(&self) -> Vec<Change> {
-        vec![self.change(DEFINITION, None), self.change(POSITION, None)]
+        let prefixes = [DEFINITION, POSITION].into_iter().chain(self.owner.as_ref().map(|_| OWNER));
+        prefixes.map(|prefix| self.change(prefix, None)).collect()
     }
 
     fn change(&self, prefix: &str, value: Option<Vec<u8>>) -> Change {
@@ -112,7 +128,8 @@ impl Slot {
 
 impl SlotState {
     /// All states, from the best to the worst.
-    pub const ALL: [SlotState; 3] = [SlotState::Ok, SlotState::AtRisk, SlotState::Lost];
+    pub const ALL: [SlotState; 4] =
+        [SlotState::Ok, SlotState::AtRisk, SlotState::Stalled, SlotState::Lost];
 
     /// The name in replies, status and metrics.
     #[must_use]
@@ -120,6 +137,7 @@ impl SlotState {
         match self {
             SlotState::Ok => "ok",
             SlotState::AtRisk => "at-risk",
+            SlotState::Stalled => "stalled",
             SlotState::Lost => "lost",
         }
     }
@@ -144,14 +162,24 @@ fn decode_all(catalog: &Catalog) -> Arc<[Slot]> {
     let decode = |(name, value): &(Vec<u8>, Arc<[u8]>)| {
         let name = name.strip_prefix(DEFINITION.as_bytes())?;
         let mut slot: Slot = postcard::from_bytes(value).ok()?;
-        let position = [POSITION.as_bytes(), name].concat();
-        if let Ok(at) = entries.binary_search_by(|(name, _)| name.cmp(&position))
-            && let Ok((id, cursor)) = postcard::from_bytes::<(u64, Cursor)>(&entries[at].1)
-            && id == slot.id
-        {
+        if let Some(cursor) = attribute(&entries, POSITION, name, slot.id) {
             slot.cursor = cursor;
         }
+        slot.owner = attribute(&entries, OWNER, name, slot.id);
         Some(slot)
     };
     entries.iter().filter_map(decode).collect()
+}
+
+/// The value of a slot's further entry, unless that belongs to an earlier slot of the same name.
+fn attribute<T: DeserializeOwned>(
+    entries: &[(Vec<u8>, Arc<[u8]>)],
+    prefix: &str,
+    name: &[u8],
+    id: u64,
+) -> Option<T> {
+    let wanted = [prefix.as_bytes(), name].concat();
+    let at = entries.binary_search_by(|(name, _)| name.cmp(&wanted)).ok()?;
+    let (stored_id, value) = postcard::from_bytes::<(u64, T)>(&entries[at].1).ok()?;
+    (stored_id == id).then_some(value)
 }

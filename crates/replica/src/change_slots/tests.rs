@@ -87,7 +87,14 @@ fn a_late_acknowledgement_neither_revives_a_slot_nor_moves_its_successor() {
         change_catalog(&keyspace, &mut Writer::new(0, 1), Namespace::Changes, changes);
         cache.get(keyspace.catalog()).iter().map(|slot| slot.cursor.clone()).collect()
     };
-    let old = Slot { name: "s".into(), id: 1, pattern: None, into: None, cursor: cursor_at(1) };
+    let old = Slot {
+        name: "s".into(),
+        id: 1,
+        pattern: None,
+        into: None,
+        owner: None,
+        cursor: cursor_at(1),
+    };
     let new = Slot { id: 2, cursor: cursor_at(7), ..old.clone() };
     assert_eq!(cursors_after(&[old.creation()]), [cursor_at(1)]);
     assert_eq!(cursors_after(&[old.acknowledgement(&cursor_at(5))]), [cursor_at(5)]);
@@ -99,7 +106,8 @@ fn a_late_acknowledgement_neither_revives_a_slot_nor_moves_its_successor() {
 #[test]
 fn version_1_slots_keep_their_bytes() {
     let pattern = Some(b"a*".to_vec());
-    let slot = Slot { name: "s".into(), id: 9, pattern, into: None, cursor: cursor_at(5) };
+    let slot =
+        Slot { name: "s".into(), id: 9, pattern, into: None, owner: None, cursor: cursor_at(5) };
     let cursor = [0, 1, 0, 0, 0, 1, 5, 0, 0, 1, 0, 255, 7, 0, 0];
     let entry = |name: &str, head: &[u8]| Change {
         name: name.into(),
@@ -107,6 +115,8 @@ fn version_1_slots_keep_their_bytes() {
     };
     assert_eq!(slot.creation(), entry("slot/s", b"\x01s\x09\x01\x02a*\x00"));
     assert_eq!(slot.acknowledgement(&slot.cursor), entry("position/s", &[9]));
+    let owner = Change { name: "owner/s".into(), value: Some(b"\x09\x03ann".into()) };
+    assert_eq!(slot.ownership(b"ann"), owner);
 }
 
 #[test]

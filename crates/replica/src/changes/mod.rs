@@ -7,6 +7,7 @@
 //! or because a later event has the key's whole value. Anything else is an error.
 
 mod causal;
+mod databases;
 mod drain;
 mod encoded;
 mod error;
@@ -19,6 +20,7 @@ mod records;
 mod request;
 mod targets;
 
+pub use databases::Databases;
 pub use encoded::Encoded;
 pub use error::FeedError;
 pub use fetch::LogReader;

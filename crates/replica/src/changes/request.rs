@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use trefoil_store::slot::SLOTS;
 
-use super::Encoded;
+use super::{Databases, Encoded};
 use crate::change_slots::Part;
 
 /// What a client wants of the feed.
@@ -51,6 +51,8 @@ pub struct Fetched {
 pub struct Reading<'r> {
     /// Whether the reader's ACL allows a key.
     pub may_read: &'r dyn Fn(&[u8]) -> bool,
+    /// The databases that it allows.
+    pub databases: Databases,
     /// Pauses briefly for a commit or the exclusive gate. It returns false to give up.
     pub wait: &'r mut dyn FnMut() -> bool,
     /// Whether the batch should end now, so that a slow node still replies before a timeout.

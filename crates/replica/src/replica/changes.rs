@@ -60,7 +60,14 @@ impl Replica {
                 true => SlotState::AtRisk,
                 false => SlotState::Ok,
             };
-            SlotStatus { slot: slot.clone(), state, position: after, lag_bytes, lag_ms }
+            SlotStatus {
+                slot: slot.clone(),
+                state,
+                position: after,
+                lag_bytes,
+                lag_ms,
+                error: None,
+            }
         };
         self.change_slots().iter().map(status).collect()
     }

@@ -67,7 +67,8 @@ impl ClusterLogs {
             waited < WAIT_TIMEOUT
         };
         let may_read = &self.login.readable_by("changes|read");
-        let reading = &mut Reading { may_read, wait, is_late, now_ms: wall_ms() };
+        let databases = self.login.databases();
+        let reading = &mut Reading { may_read, databases, wait, is_late, now_ms: wall_ms() };
         self.local.fetch(&self.node.replica, request, reading)
     }
 

@@ -49,6 +49,7 @@ pub(super) enum Kind {
     OpenNode,
     Parameters,
     ChangesSlotAtRisk,
+    ChangesSlotStalled,
     ChangesSlotLost,
     Scrub,
     DuplicatePop,
@@ -168,6 +169,7 @@ fn command(kind: Kind, address: &str) -> String {
         Kind::NodeState | Kind::ChangesSlotAtRisk | Kind::ChangesSlotLost => {
             redis_cli("INFO replication")
         }
+        Kind::ChangesSlotStalled => redis_cli("CHANGES SLOT LIST"),
         Kind::Clock => redis_cli("REPLICATION CLOCK"),
         Kind::OpenNode => redis_cli("ACL GETUSER default"),
         Kind::Scrub => redis_cli("REPLICATION SCRUB STATUS"),

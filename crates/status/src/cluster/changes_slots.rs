@@ -22,7 +22,9 @@ impl ChangesSlot {
     fn worst(self, other: ChangesSlot) -> ChangesSlot {
         let (lag_bytes, lag_ms) =
             (self.lag_bytes.max(other.lag_bytes), self.lag_ms.max(other.lag_ms));
-        let rank = |it: &ChangesSlot| (it.known_state(), it.lag_bytes);
+        // The appending node knows the cause. The others only see that the slot does not advance.
+        let has_cause = |it: &ChangesSlot| it.error.iter().any(|it| !it.starts_with("TRYAGAIN"));
+        let rank = |it: &ChangesSlot| (it.known_state(), has_cause(it), it.lag_bytes);
         let worse = if rank(&other) > rank(&self) { other } else { self };
         ChangesSlot { lag_bytes, lag_ms, ..worse }
     }
@@ -62,6 +64,7 @@ pub(super) fn about_changes_slots(slots: &[ChangesSlot], groups: &[Group], found
         };
         let name = &slot.name;
         let place = if groups.len() > 1 { format!(" in {}", group.name) } else { String::new() };
+        let cause = slot.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
         let (kind, text, advice) = match slot.known_state() {
             Some(SlotState::AtRisk) => (
                 Kind::ChangesSlotAtRisk,
@@ -78,10 +81,17 @@ pub(super) fn about_changes_slots(slots: &[ChangesSlot], groups: &[Group], found
                     }
                 ),
             ),
+            Some(SlotState::Stalled) => (
+                Kind::ChangesSlotStalled,
+                format!("changes slot {name} cannot deliver{place}{cause}"),
+                format!(
+                    "remove the cause before it lags by changes-max-retained-log, or if it is unused: CHANGES SLOT DROP {name}"
+                ),
+            ),
             Some(SlotState::Lost) => (
                 Kind::ChangesSlotLost,
                 format!(
-                    "changes slot {name} is lost: the log{place} no longer continues from its position"
+                    "changes slot {name} is lost: the log{place} no longer continues from its position{cause}"
                 ),
                 format!(
                     "run CHANGES SLOT DROP {name}; to resume, discard the consumer's copy and create the slot again with SNAPSHOT"

@@ -379,8 +379,10 @@ pub struct ChangesSlot {
     pub pattern: Option<String>,
     /// The stream that its events are appended to.
     pub into: Option<String>,
-    /// `ok`, `at-risk` or `lost`. The cluster status has `unknown` if no leader has reported.
+    /// `ok`, `at-risk`, `stalled` or `lost`. It is `unknown` if no leader has reported.
     pub state: String,
+    /// Why it cannot deliver.
+    pub error: Option<String>,
     pub lag_bytes: Option<u64>,
     pub lag_ms: Option<u64>,
     /// The group in which it has this state and lags most.

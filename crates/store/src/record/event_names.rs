@@ -19,6 +19,19 @@ pub struct EventNames<'a> {
 }
 
 impl<'a> EventNames<'a> {
+    /// Ends a record that removes expired hash fields, in every mode. No command has these names.
+    pub(crate) const FIELD_EXPIRY: EventNames<'static> =
+        EventNames { change: "hexpired", removal: "" };
+
+    /// Whether a record with these effects removes hash fields because they have expired.
+    #[must_use]
+    pub fn is_field_expiry(mut effects: &[u8]) -> bool {
+        // The suffix spares other records the decoding.
+        effects.ends_with(EventNames::FIELD_EXPIRY.change.as_bytes())
+            && std::iter::from_fn(|| Effect::decode(&mut effects).ok())
+                .any(|it| matches!(it, Effect::Note(Note::Events(EventNames::FIELD_EXPIRY))))
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let change = if self.change.is_empty() { 0 } else { HAS_CHANGE };
         let removal = match self.removal {
@@ -65,6 +78,22 @@ impl Effect<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_its_own_note_marks_a_field_expiry() {
+        let encode = |note: Note<'_>| {
+            let mut bytes = Vec::new();
+            note.encode(&mut bytes);
+            bytes
+        };
+        let marker = encode(Note::Events(EventNames::FIELD_EXPIRY));
+        assert_eq!(marker, b"\x25\x00\x01\x08hexpired");
+        assert!(EventNames::is_field_expiry(&marker));
+        let of_command = Note::Events(EventNames { change: "hexpire", removal: "hexpired" });
+        for other in [of_command, Note::Unchanged { table: 0, key: &marker }] {
+            assert!(!EventNames::is_field_expiry(&encode(other)));
+        }
+    }
 
     #[test]
     fn event_names_keep_their_version_4_bytes() {

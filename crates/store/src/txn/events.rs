@@ -1,4 +1,4 @@
-//! Keeps the facts that keyspace notifications need in the merging modes, beyond the effects.
+//! Keeps the facts that keyspace notifications and the changes feed need, beyond the effects.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +45,13 @@ impl Txn<'_> {
     pub fn log_event_names(&mut self, start: usize, names: EventNames<'_>) {
         if self.needs_event_names() && !self.effects_since(start).is_empty() {
             Note::Events(names).encode(self.writer.log.effects());
+        }
+    }
+
+    /// Ends a record whose effects have removed expired hash fields.
+    pub(super) fn log_field_expiry(&mut self) {
+        if self.logs() && self.writer.feature_level >= FeatureLevel::V0_4 {
+            Note::Events(EventNames::FIELD_EXPIRY).encode(self.writer.log.effects());
         }
     }
 

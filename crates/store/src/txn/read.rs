@@ -136,7 +136,14 @@ impl<'a> Txn<'a> {
 
     /// Deletes a key if it has expired, or else some of its expired fields. Returns how many.
     pub(crate) fn delete_expired(&mut self, key: &Key<'_>) -> usize {
-        if self.find(key).is_none() { 1 } else { self.expire_fields(key) }
+        if self.find(key).is_none() {
+            return 1;
+        }
+        let count = self.expire_fields(key);
+        if count > 0 {
+            self.log_field_expiry();
+        }
+        count
     }
 
     #[inline]

@@ -6,6 +6,7 @@ mod slot;
 use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::node::Node;
+use trefoil_node::session::Login;
 use trefoil_node::worker::NodeHandler;
 use trefoil_replica::change_slots::{Cursor, Slot};
 
@@ -43,12 +44,15 @@ const HELP: Command<NodeHandler> = help(|call| {
             "READ (<cursor>|$|0|SNAPSHOT|SLOT <name>) [MATCH <pattern>] [COUNT <n>] [BLOCK <ms>]",
             "    Return the next cursor, the committed changes before it, and 1 during a snapshot.",
             "SLOT CREATE <name> [MATCH <pattern>] [SNAPSHOT] [INTO <stream> [MAXLEN <n>]]",
+            "            [OWNER <user>]",
             "    Create a durable position, for which the cluster keeps its log.",
             "    With INTO, the cluster appends each change to the stream.",
             "SLOT ACK <name> <cursor>",
             "    Move a slot forward.",
             "SLOT DROP <name>",
             "    Remove a slot.",
+            "SLOT OWNER <name> <user>",
+            "    Let only this user and administrators read, move or drop a slot.",
             "SLOT LIST",
             "    Return the slots with their state and lag.",
             "HELP",
@@ -66,4 +70,12 @@ fn find_slot(node: &Node, name: &[u8]) -> Result<Slot, CommandError> {
     let found =
         node.replica.change_slots().iter().find(|slot| slot.name.as_bytes() == name).cloned();
     found.ok_or(CommandError::Other("NOSLOT no such slot; see CHANGES SLOT LIST"))
+}
+
+/// Finds a slot that is not reserved for another user.
+fn find_own_slot(node: &Node, login: &Login, name: &[u8]) -> Result<Slot, CommandError> {
+    let slot = Some(find_slot(node, name)?).filter(|slot| login.may_use_slot(slot));
+    slot.ok_or(CommandError::Other(
+        "NOPERM this slot belongs to another user; see CHANGES SLOT LIST",
+    ))
 }

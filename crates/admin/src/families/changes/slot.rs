@@ -1,15 +1,16 @@
 //! CHANGES SLOT: creates, moves, drops and lists slots.
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::{AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_node::node::Node;
-use trefoil_node::session::Restrictions;
+use trefoil_node::session::{Login, Restrictions};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::change_slots::{Slot, SlotStatus, Target};
 use trefoil_replica::changes::feed::{Start, check_cluster};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::internal_keys::is_internal_key;
 
-use super::{BASE, find_slot, parse_cursor};
+use super::{BASE, find_own_slot, find_slot, parse_cursor};
 use crate::families::fields::{Fields, write_all};
 
 const PATTERN_LEN_MAX: usize = 4_096;
@@ -34,6 +35,7 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
                         Arg::optional("snapshot", "SNAPSHOT", ArgKind::PureToken),
                         Arg::optional("stream", "INTO", ArgKind::String),
                         Arg::optional("entries", "MAXLEN", ArgKind::Integer),
+                        Arg::optional("user", "OWNER", ArgKind::String),
                     ]),
                 ),
                 Arg::with_token(
@@ -42,6 +44,11 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
                     ArgKind::Block(&[NAME, Arg::required("cursor", ArgKind::String)]),
                 ),
                 Arg::with_token("name", "DROP", ArgKind::String),
+                Arg::with_token(
+                    "owner",
+                    "OWNER",
+                    ArgKind::Block(&[NAME, Arg::required("user", ArgKind::String)]),
+                ),
                 Arg::word("list", "LIST"),
             ]),
         )],
@@ -53,8 +60,9 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
         (b"ACK", 5) => acknowledge(call),
         (b"DROP", 4) => {
             let name = call.args.get(3);
-            change(call, |node| Ok(find_slot(node, name)?.removal()))
+            change(call, |node, login| Ok(find_own_slot(node, login, name)?.removal()))
         }
+        (b"OWNER", 5) => set_owner(call),
         (b"LIST", 3) => list(call),
         _ => Err(CommandError::Other("ERR syntax error; see CHANGES HELP")),
     },
@@ -65,12 +73,13 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let invalid = "ERR a slot's name has 1 to 63 letters, digits, '_', '-' and '.'";
     let name = Slot::check_name(args.get(3)).ok_or(CommandError::Other(invalid))?;
     let (mut start, mut pattern, mut options) = (Start::Now, None, args.iter().skip(4));
-    let (mut stream, mut len_max) = (None, None);
+    let (mut stream, mut len_max, mut owner) = (None, None, None);
     while let Some(option) = options.next() {
         match &option.to_ascii_uppercase()[..] {
             b"MATCH" => pattern = Some(options.next().ok_or(CommandError::Syntax)?.to_vec()),
             b"SNAPSHOT" => start = Start::Snapshot,
             b"INTO" => stream = Some(options.next().ok_or(CommandError::Syntax)?),
+            b"OWNER" => owner = Some(options.next().ok_or(CommandError::Syntax)?),
             b"MAXLEN" => len_max = Some(options.next().ok_or(CommandError::Syntax)?),
             _ => return Err(CommandError::Syntax),
         }
@@ -87,8 +96,13 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     let stored = call.store_new_cursor(start, into.clone().as_ref(), |call, cursor| {
         let id = call.new_slot_id();
-        let slot = Slot { name: name.into(), id, pattern, into, cursor: cursor.clone() };
-        let plan = |node: &Node| check_room(node, name).map(|()| vec![slot.creation()]);
+        let slot =
+            Slot { name: name.into(), id, pattern, into, cursor: cursor.clone(), owner: None };
+        let plan = |node: &Node| {
+            check_room(node, name)?;
+            let owned = owner.map(|user| ownership(node, &slot, user)).transpose()?;
+            Ok([slot.creation()].into_iter().chain(owned).collect())
+        };
         let flow = call.change_catalog_and_reply(Namespace::Changes, plan, |_, reply| {
             reply.bulk(cursor.encode().as_bytes());
         });
@@ -129,11 +143,27 @@ fn check_room(node: &Node, name: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
+fn set_owner(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let (name, user) = (call.args.get(3), call.args.get(4));
+    change(call, |node, login| Ok(vec![ownership(node, &find_own_slot(node, login, name)?, user)?]))
+}
+
+fn ownership(node: &Node, slot: &Slot, user: &[u8]) -> Result<Change, CommandError> {
+    // An earlier release would ignore the owner.
+    let level = node.replica.feature_level.check(FeatureLevel::V0_4, "OWNER");
+    level.map_err(CommandError::Detailed)?;
+    let unknown = CommandError::Other("ERR the owner must be an existing user; see ACL USERS");
+    Login::named(node, user).map(|_| slot.ownership(user)).ok_or(unknown)
+}
+
 fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (name, cursor) = (call.args.get(3), parse_cursor(call.args.get(4))?);
     let appending = call.session.appending_slot();
-    change(call, |node| {
-        let slot = find_slot(node, name)?;
+    change(call, |node, login| {
+        let slot = match appending {
+            Some(_) => find_slot(node, name)?,
+            None => find_own_slot(node, login, name)?,
+        };
         if appending != slot.into.is_some().then_some(slot.id) {
             return Err(CommandError::Other(
                 "ERR a slot with INTO acknowledges itself; use XACK on its stream",
@@ -149,13 +179,15 @@ fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 fn change(
     call: &mut NodeCall<'_>,
-    plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
+    plan: impl FnOnce(&Node, &Login) -> Result<Vec<Change>, CommandError>,
 ) -> Result<Flow, CommandError> {
+    let login = call.session.login.duplicate();
+    let plan = |node: &Node| plan(node, &login);
     call.change_catalog_and_reply(Namespace::Changes, plan, |_, reply| reply.ok())
 }
 
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let describe = |SlotStatus { slot, state, lag_bytes, lag_ms, .. }| {
+    let describe = |SlotStatus { slot, state, lag_bytes, lag_ms, error, .. }| {
         let mut fields = Fields::default();
         fields.text("name", slot.name);
         fields.text("match", slot.pattern.unwrap_or_else(|| b"*".into()));
@@ -166,11 +198,11 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         fields.text("state", state.name());
         fields.number("lag-bytes", lag_bytes);
         fields.number("lag-ms", lag_ms);
-        fields.text("error", call.worker.node.slot_errors.get(slot.id).unwrap_or_default());
+        fields.text("error", error.unwrap_or_default());
+        fields.text("owner", slot.owner.unwrap_or_default());
         fields
     };
-    let slots: Vec<_> =
-        call.worker.replica.change_slot_statuses().into_iter().map(describe).collect();
+    let slots: Vec<_> = call.worker.node.change_slot_statuses().into_iter().map(describe).collect();
     write_all(&mut call.reply(), &slots);
     Ok(Flow::Continue)
 }

@@ -142,7 +142,7 @@ fn backlog(node: &Node, floor: Lsn, end: Lsn, lines: &mut Lines) {
 
 /// The slots of the changes feed, as this node's log serves them.
 fn changes_slots(node: &Node, lines: &mut Lines) {
-    let slots = node.replica.change_slot_statuses();
+    let slots = node.change_slot_statuses();
     lines.field("changes_slots", slots.len());
     for (index, SlotStatus { slot, state, position, lag_bytes, lag_ms, .. }) in
         slots.iter().enumerate()

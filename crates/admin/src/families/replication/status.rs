@@ -95,10 +95,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.map("keyspace", Some(keyspace::describe(node)));
     fields.text("info", info::status_sections(node, now_ms));
     fields.maps("failovers", failovers(node, now_ms));
-    fields.maps(
-        "changes-slots",
-        node.replica.change_slot_statuses().iter().map(changes_slot).collect(),
-    );
+    fields.maps("changes-slots", node.change_slot_statuses().iter().map(changes_slot).collect());
     fields.maps("parameters", parameters(node));
     fields.maps("cross-slot", cross_slot(node, now_ms));
     let holdouts = node.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
@@ -189,6 +186,7 @@ fn changes_slot(status: &SlotStatus) -> Fields {
     fields.text("state", status.state.name());
     fields.number("lag-bytes", status.lag_bytes);
     fields.number("lag-ms", status.lag_ms);
+    fields.text("error", status.error.as_deref().unwrap_or_default());
     fields
 }
 

@@ -211,11 +211,14 @@ impl Pipeline {
 
     /// Gives the logs the current permissions of the slot's user.
     fn log_in(&self, host: &mut dyn FeedHost) -> Result<(), String> {
-        let Target { user, key, .. } = &self.target;
+        let Target { db, user, key, .. } = &self.target;
         let denied = |cause| format!("NOPERM user {} {cause}", user.escape_ascii());
         let login = Login::named(&self.node, user).ok_or_else(|| denied("has been deleted"))?;
         if !login.may_feed_stream(key) {
             return Err(denied("needs CHANGES READ, and XADD on the stream"));
+        }
+        if !login.may_select(*db) {
+            return Err(denied("needs SELECT for the stream's database"));
         }
         host.logs().map_err(|error| error.to_string())?.log_in(&login);
         Ok(())

@@ -11,7 +11,7 @@ use trefoil_log::Disk;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::internal_keys::is_internal_key;
 use trefoil_store::record::codec::Table;
-use trefoil_store::record::{CatalogEntries, Cause, Effect, Note, Stamp};
+use trefoil_store::record::{CatalogEntries, Cause, Effect, EventNames, Note, Stamp};
 use trefoil_store::slot::{SLOTS, slot_of};
 
 use super::events::Events;
@@ -20,7 +20,7 @@ use super::position::{
 };
 use super::records::Records;
 use super::targets::{Targets, checkpoint_slot, writes_stream_in};
-use super::{Encoded, FeedError, Fetched, Query, Reading, Request, causal, migration};
+use super::{Databases, Encoded, FeedError, Fetched, Query, Reading, Request, causal, migration};
 use crate::Replica;
 use crate::change_slots::{Part, fold_id};
 use crate::slots::{HOLDINGS, SOURCE, decode_holdings, decode_source};
@@ -216,6 +216,11 @@ impl<'f, 'r> Fetch<'f, 'r> {
         }
         while self.lsn < end && !self.must_stop && !(may_pause && self.is_full()) {
             let (stamp, effects) = records.next(self.replica, self.lsn, end)?;
+            if let Err(error) = self.reading.databases.check_swaps(effects) {
+                // The reader gets the earlier events first.
+                self.must_stop = may_pause && self.lsn > start;
+                return if self.must_stop { Ok(()) } else { Err(error) };
+            }
             let origin = match self.part.causal.as_mut().filter(|_| !effects.is_empty()) {
                 Some(it) => match causal::advance(it, self.within, stamp.hlc, effects) {
                     // The next replica may have no log before this point.
@@ -247,7 +252,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
 
     fn on_record(&mut self, mut effects: &[u8], origin: Option<Origin>) -> Result<(), FeedError> {
         // A merge logs every deletion as a command's, so the remote effects have the cause.
-        let (mut cause, mut remote) = ("command", &[][..]);
+        let (mut cause, mut remote) = (record_cause(effects), &[][..]);
         let appended = self.query.appending_slot.and_then(|_| checkpoint_slot(effects));
         while !effects.is_empty() {
             match Effect::decode(&mut effects)? {
@@ -260,6 +265,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
                 Effect::Note(Note::State { .. }) => cause = "sync",
                 Effect::Note(Note::Merged { effects, .. }) => {
                     remote = effects;
+                    if cause != "sync" {
+                        cause = record_cause(effects);
+                    }
                     self.on_remote(effects)?;
                 }
                 Effect::Swap { a, b } => {
@@ -360,6 +368,8 @@ impl<'f, 'r> Fetch<'f, 'r> {
         !is_internal_key(key)
             && (self.targets.slots.is_empty() || !self.targets.is_own(self.part.db_of(table), key))
             && self.query.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key))
+            && (self.reading.databases == Databases::ALL
+                || self.reading.databases.has(self.part.db_of(table)))
             && (self.reading.may_read)(key)
     }
 
@@ -377,6 +387,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
     }
 
     fn put_keyless(&mut self, db: u8, op: &'static str, details: &[(&'static str, Detail<'_>)]) {
+        if !self.reading.databases.has(db) {
+            return;
+        }
         self.begin_tx();
         self.events.put(db, None, "command", Operation { op, type_name: None, details });
     }
@@ -387,6 +400,11 @@ impl<'f, 'r> Fetch<'f, 'r> {
         let member = map.map(|map| map.name(origin.map_or(map.own(), Origin::region)));
         self.events.begin_tx(lsn, member, self.part.time_ms);
     }
+}
+
+/// The cause of a record's events, unless an effect has its own.
+fn record_cause(effects: &[u8]) -> &'static str {
+    if EventNames::is_field_expiry(effects) { "expiry" } else { "command" }
 }
 
 /// The cause of a deletion that no command asked for. `remote` has the effects of a merged record.

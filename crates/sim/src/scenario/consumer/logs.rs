@@ -3,7 +3,7 @@
 use trefoil_clock::NodeId;
 use trefoil_node::node::Node;
 use trefoil_replica::changes::feed::Logs;
-use trefoil_replica::changes::{FeedError, Fetched, LogReader, Reading, Request};
+use trefoil_replica::changes::{Databases, FeedError, Fetched, LogReader, Reading, Request};
 
 use crate::world::{Host, Thread, World};
 
@@ -52,7 +52,8 @@ impl Logs for ReachableLogs<'_> {
         let request = Request::decode(&request.encode()).expect("a request is valid");
         let now_ms = machine.clock.wall_ms(world.now);
         let is_late = &|| self.is_slow;
-        let reading = &mut Reading { may_read: &|_| true, wait: &mut || false, is_late, now_ms };
+        let (may_read, databases) = (&|_: &[u8]| true, Databases::ALL);
+        let reading = &mut Reading { may_read, databases, wait: &mut || false, is_late, now_ms };
         // The reader ends with the request, so it retains no log.
         let fetch = || LogReader::new(machine.disk.clone()).fetch(&node.replica, &request, reading);
         let result = machine.clock.during(world.now, fetch);

@@ -158,7 +158,8 @@ impl Logs for SimulatedHost<'_> {
         });
         open.used_at = now;
         let (may_read, now_ms) = (&login.readable_by("changes|read"), machine.clock.wall_ms(now));
-        let reading = &mut Reading { may_read, wait: &mut || false, is_late, now_ms };
+        let databases = login.databases();
+        let reading = &mut Reading { may_read, databases, wait: &mut || false, is_late, now_ms };
         machine.clock.during(now, || open.reader.fetch(&node.replica, request, reading))
     }
 }
