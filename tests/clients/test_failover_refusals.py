@@ -29,8 +29,10 @@ def test_too_few_reports_need_the_missing_nodes_or_force(numbered):
     nodes = numbered.grow(5)
     nodes[0].ask("CLUSTER", "VOTERS", 5)
     until(lambda: all(row["vote"] == "voter" for row in members(nodes[4])), "five voters")
-    nodes[0].kill()
+    until(lambda: all(row["electable"] for row in members(nodes[4])), "five electable nodes")
+    # A follower that outlives its leader for a moment reports its log, and four reports are enough.
     nodes[1].kill()
+    nodes[0].kill()
     output = refusal(nodes[4])
     assert all(part in output for part in ("only 3 of 5 electable", "db-0", "db-1", "--force")), output
     trefoil("failover", "--force", "-p", nodes[4].port)

@@ -112,15 +112,18 @@ def test_a_lagging_follower_is_recovered_after_the_only_electable_node_is_lost(t
         caught_up(leader, follower)
         until(lambda: follower.info("cluster")["cluster_voters"] == 3, "three voters")
         name = members(leader)[peer(follower)]["node"]
+        until(lambda: name in electable(witness), "an electable follower")
         follower.kill()
         until(lambda: leader.ask("REPLICATION", "FORGET", name), "a follower that is not electable")
         until(lambda: len(electable(witness)) == 1, "one electable node")
         until(lambda: leader.ask("SET", "key", "lost"), "a write")
         leader.kill()
+        generation = members(witness)[peer(follower)]["generation"]
         follower.start()
         page = until(lambda: "all electable nodes are unreachable" in (it := status(follower)) and it, "the alert")
         assert "trefoil cluster recover" in page
-        until(lambda: len(electable(follower)) == 1, "a follower that knows that it is not electable")
+        # The restart commits only once the follower has stored the whole control log.
+        until(lambda: members(witness)[peer(follower)]["generation"] > generation, "a registered restart")
         follower.kill()
 
         assert "Any number of acknowledged writes" in recover(follower, "--force").stdout
