@@ -327,10 +327,15 @@ impl<'f, 'r> Fetch<'f, 'r> {
 
     fn on_effect(&mut self, effect: &Effect<'_>, cause: &'static str) -> Result<(), FeedError> {
         let Some((table, key)) = effect.key() else { return Ok(()) };
-        let needs_slot = self.copied < SLOTS || self.within.is_some();
-        let is_read =
-            |slot| slot < self.copied && (self.within.is_none() || self.part.slots.has_slot(slot));
-        if (needs_slot && !is_read(slot_of(key))) || !self.is_wanted(table, key) {
+        let is_read = self.within.is_none() || self.part.slots.has_slot(slot_of(key));
+        if !is_read || !self.is_wanted(table, key) {
+            return Ok(());
+        }
+        if self.copied < SLOTS && slot_of(key) >= self.copied {
+            // The consumer may have the key from a reply that it applied but did not acknowledge.
+            if matches!(effect, Effect::Delete { .. }) && self.query.appending_slot.is_none() {
+                self.put(effect, cause);
+            }
             return Ok(());
         }
         if (cause == "sync" || self.is_syncing()) && self.is_target(table, key) {
