@@ -23,13 +23,21 @@ pub struct Sequencer {
 struct State {
     lsn: Lsn,
     clock: HlcClock,
+    /// The timestamp of record `lsn`. The clock can be ahead of it.
+    record_hlc: Hlc,
+    first_issued: Option<(Hlc, Stamp)>,
 }
 
 impl Sequencer {
     /// Creates a sequencer that continues after the last recovered record.
     #[must_use]
     pub fn starting_after(lsn: Lsn, hlc: Hlc) -> Sequencer {
-        let state = State { lsn, clock: HlcClock::starting_after(hlc) };
+        let state = State {
+            lsn,
+            clock: HlcClock::starting_after(hlc),
+            record_hlc: hlc,
+            first_issued: None,
+        };
         Sequencer {
             state: Mutex::new(state),
             last: AtomicU64::new(lsn.0),
@@ -56,7 +64,23 @@ impl Sequencer {
         state.lsn = state.lsn.next();
         let hlc = state.clock.tick(self.stamp_ms(wall_ms));
         self.last.store(state.lsn.0, Ordering::Release);
-        Stamp { lsn: state.lsn, hlc }
+        let stamp = Stamp { lsn: state.lsn, hlc };
+        let previous = std::mem::replace(&mut state.record_hlc, hlc);
+        state.first_issued.get_or_insert((previous, stamp));
+        stamp
+    }
+
+    /// The first record that this process has numbered, after the timestamp of the one before it.
+    #[must_use]
+    pub fn first_issued(&self) -> Option<(Hlc, Stamp)> {
+        lock(&self.state).first_issued
+    }
+
+    /// The last record. Unlike [`Sequencer::last`], it has that record's own timestamp.
+    #[must_use]
+    pub fn last_record(&self) -> Stamp {
+        let state = lock(&self.state);
+        Stamp { lsn: state.lsn, hlc: state.record_hlc }
     }
 
     /// Returns a timestamp that sorts after all earlier ones and before all later ones, without
@@ -84,7 +108,9 @@ impl Sequencer {
     #[inline]
     pub fn resume(&self, lsn: Lsn, hlc: Hlc) {
         let mut state = lock(&self.state);
-        state.lsn = state.lsn.max(lsn);
+        if lsn > state.lsn {
+            (state.lsn, state.record_hlc) = (lsn, hlc);
+        }
         state.clock.observe(hlc);
         self.last.store(state.lsn.0, Ordering::Release);
     }
@@ -93,7 +119,7 @@ impl Sequencer {
     /// increasing. No other thread may access the data meanwhile.
     pub fn reset(&self, lsn: Lsn, hlc: Hlc) {
         let mut state = lock(&self.state);
-        state.lsn = lsn;
+        (state.lsn, state.record_hlc) = (lsn, hlc);
         state.clock.observe(hlc);
         self.last.store(lsn.0, Ordering::Release);
     }

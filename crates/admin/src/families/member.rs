@@ -7,7 +7,7 @@ use trefoil_clock::{Lsn, NodeId, RegionId};
 use trefoil_cluster::state::Drain;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
 use trefoil_membership::table::{
-    Command as Change, IDS_MAX, Member, Refusal, ReplicaId, Table, Target,
+    Command as Change, IDS_MAX, Member, Refusal, ReplicaId, State, Table, Target,
 };
 use trefoil_membership::{Liveness, Request, View};
 use trefoil_node::node::Node;
@@ -80,11 +80,26 @@ pub(super) fn describe(node: &Node) -> Option<Fields> {
     fields.text("raft-leader", view.leader.map(|node| node.to_string()).unwrap_or_default());
     fields.optional("n", table.placement.as_ref().map(|placement| placement.n.into()));
     fields.number("ids-left", (IDS_MAX - table.members.len()) as u64);
-    fields.text("change", table.progress().unwrap_or_default());
+    let change = table.progress().map(|progress| progress + &slot_advice(node, &view));
+    fields.text("change", change.unwrap_or_default());
     let vacancy = table.vacancy.map(|id| table.members[usize::from(id)].name.as_str());
     fields.text("awaits-replacement", vacancy.unwrap_or_default());
     fields.maps("nodes", table.live().flat_map(|(id, it)| rows(node, &view, id, it)).collect());
     Some(fields)
+}
+
+/// Names a slot of the changes feed that the change may be waiting for.
+fn slot_advice(node: &Node, view: &View) -> String {
+    let is_leaving = |log: u32| {
+        view.table.members.get(log as usize).is_some_and(|it| it.state == State::Leaving)
+    };
+    let slots = node.replica.change_slots();
+    let slot = slots.iter().find(|slot| slot.cursor.places().any(|place| is_leaving(place.log)));
+    let name = node.replica.delaying_slot().or_else(|| slot.map(|slot| slot.name.clone()));
+    name.map(|name| {
+        format!("; if this lasts, read and acknowledge changes slot {name}, or drop it")
+    })
+    .unwrap_or_default()
 }
 
 /// One row for each node of a member.

@@ -63,14 +63,24 @@ impl Rebalancer {
             return None;
         }
         let id = shard.0;
-        if self.unread_ms.get(&shard).is_some_and(|at_ms| now_ms < at_ms + UNREAD_MS) {
+        let is_confirmed =
+            |it: &ShardId| self.reports_since_unread.get(it) >= Some(&CONFIRMING_REPORTS);
+        // A slot may be known only in the shard that created it.
+        let is_needed_by = |(other, at_ms): (&ShardId, &u64)| match *other == shard {
+            true => now_ms < at_ms + UNREAD_MS,
+            false => {
+                level >= FeatureLevel::V0_4
+                    && state.shards.contains_key(other)
+                    && !is_confirmed(other)
+            }
+        };
+        if self.unread_ms.iter().any(is_needed_by) {
             return Some(format!(
                 "shard {id} is kept until the changes feed has been read and acknowledged; see \
                  CHANGES SLOT LIST, and drop any abandoned slot"
             ));
         }
-        let is_confirmed = self.reports_since_unread.get(&shard) >= Some(&CONFIRMING_REPORTS);
-        (may_have_had_slots(state, shard) && !is_confirmed).then(|| {
+        (may_have_had_slots(state, shard) && !is_confirmed(&shard)).then(|| {
             format!(
                 "shard {id} is kept because no leader of it reports whether the changes feed needs \
                  it; start its nodes, or give up its unread changes with CLUSTER REPLACE-SHARD \
@@ -168,6 +178,21 @@ mod tests {
         assert!(!is_kept(&rebalancer));
         rebalancer.on_unread_changes(FIRST_SHARD, 0);
         assert!(is_kept(&rebalancer));
+    }
+
+    #[test]
+    fn a_slot_that_only_another_shard_knows_keeps_a_shard() {
+        let (state, mut rebalancer) = (cluster(2), Rebalancer::default());
+        let is_kept = |it: &Rebalancer, level| {
+            it.reason_to_keep(&state, ShardId(1), level, UNREAD_MS).is_some()
+        };
+        rebalancer.on_unread_changes(FIRST_SHARD, 0);
+        assert!(!is_kept(&rebalancer, FeatureLevel::V0_3), "its shards report any slot");
+        for _ in 0..CONFIRMING_REPORTS {
+            assert!(is_kept(&rebalancer, FeatureLevel::V0_4));
+            rebalancer.on_report(NodeId(0), &report(true), &state);
+        }
+        assert!(!is_kept(&rebalancer, FeatureLevel::V0_4));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The drivers of the changes feed: one for each CHANGES command, and one for each slot with INTO.
+//! The drivers of the changes feed: one for each CHANGES command, and one for each slot with work.
 //!
 //! They decide what to read, append and retry. Their caller is a [`FeedHost`], which supplies time,
 //! randomness, logs and a socket. It repeats a driver's step, and waits as each step asks.
@@ -7,6 +7,7 @@ mod client;
 mod into;
 mod job;
 mod read;
+mod slot_driver;
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -17,8 +18,9 @@ use trefoil_replica::changes::feed::Logs;
 
 use crate::node::Node;
 use crate::session::Login;
-pub use into::{Appender, is_responsible};
+pub use into::is_responsible;
 pub use job::JobDriver;
+pub use slot_driver::SlotDriver;
 
 /// A batch up to this size is never refused for lack of memory.
 const ORDINARY_BATCH_BYTES: u64 = 4 << 20;

@@ -44,6 +44,16 @@ impl BatchRead {
         }
     }
 
+    /// Moves a consumer's own cursor to a slot that has skipped the log after it, if there is one.
+    fn rejoin_slot(&self, node: &Node, cursor: &mut Cursor) -> bool {
+        let (slots, pattern) = (node.replica.change_slots(), self.query.pattern.as_deref());
+        let Some(slot) = slots.iter().find(|it| it.has_skipped(cursor, pattern)) else {
+            return false;
+        };
+        cursor.slot = std::mem::replace(cursor, slot.cursor.clone()).slot;
+        true
+    }
+
     /// Runs a round if one is due, and advances the cursor past the events that it returns.
     pub(super) fn poll(
         &mut self,
@@ -76,6 +86,7 @@ impl BatchRead {
                     return Ok(Poll::Pending(Wait::NONE));
                 }
             }
+            Err(FeedError::Gap(_) | FeedError::NoShard(_)) if self.rejoin_slot(node, cursor) => {}
             Err(error) if !error.is_transient() => return Err(error),
             Err(_) if is_cancelled => return Ok(Poll::Ready(Batch::default())),
             Err(error) => {

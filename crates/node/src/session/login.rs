@@ -133,6 +133,11 @@ impl Login {
         Login { account: self.account.clone(), password: self.password.clone(), ..*self }
     }
 
+    /// Whether the user, as of the last refresh, may do everything.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.unrestricted_at != NEVER
+    }
+
     /// Whether the users are unchanged since [`Login::refresh`].
     #[must_use]
     pub fn is_current(&self, node: &Node) -> bool {

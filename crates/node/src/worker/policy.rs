@@ -8,7 +8,7 @@ use super::Worker;
 use super::executor::{Intent, Locks, Memory, Writes};
 
 impl Worker {
-    /// Applies the catalog's policies, and publishes a founder's defaults.
+    /// Applies the catalog's policies, and publishes a founder's defaults and the feed's updates.
     pub(super) fn sync_policies(&mut self) {
         let (node, executor) = (&self.replica, &mut self.executor);
         if let Err(error) = policy::apply(node) {
@@ -20,7 +20,8 @@ impl Worker {
         if let Ok(permit) = admission.and_then(|it| executor.lock(it, Locks::Stripes)) {
             let defaults = policy::unpublished_defaults(node);
             executor.write(permit, |keyspace, writer| {
-                change_catalog(keyspace, writer, Namespace::Policies, &defaults)
+                change_catalog(keyspace, writer, Namespace::Policies, &defaults);
+                change_catalog(keyspace, writer, Namespace::Changes, &node.take_feed_updates());
             });
             // No reply waits for this record.
             executor.take_dependency();

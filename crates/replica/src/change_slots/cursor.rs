@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{EpochTable, Lsn, Origin, Position, Shards, VersionVector};
+use trefoil_clock::{EpochTable, Hlc, Lsn, Origin, Position, Shards, VersionVector};
 use trefoil_cluster::state::SlotSet;
 use trefoil_store::key::shard_of_stripe;
 use trefoil_store::record::codec::{TABLES, Table};
@@ -19,6 +19,9 @@ pub struct Cursor {
     /// The snapshot has reached this hash slot. Changes to later slots are not delivered yet.
     pub(crate) copied: u16,
     pub(crate) parts: Vec<Part>,
+    /// The id of the slot that it was read from. Only the text has it, from feature level 4.
+    #[serde(skip)]
+    pub slot: Option<u64>,
 }
 
 /// How far a cursor has read one log.
@@ -45,8 +48,7 @@ pub(crate) struct Part {
     pub(crate) leader: u32,
     /// The last record that was read.
     pub(crate) position: Position,
-    /// When that record was written or, if it was the last one, read. Unix milliseconds.
-    pub(crate) time_ms: u64,
+    pub(crate) time: RecordTime,
     /// The table of each database at `position`.
     #[serde(with = "tables_form")]
     pub(crate) tables: [Table; TABLES as usize],
@@ -57,6 +59,37 @@ pub(crate) struct Part {
     pub(crate) awaits: Option<(u32, Position)>,
     /// Set in multi-leader and leaderless modes.
     pub(crate) causal: Option<Causal>,
+}
+
+/// The time of the last record that a part has read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub(crate) struct RecordTime {
+    /// When it was written or, if it was the last one, read. Unix milliseconds.
+    pub(crate) ms: u64,
+    /// A hash of its exact timestamp, or 0. Copies of a data directory can have different records
+    /// at one position.
+    pub(crate) fingerprint: u16,
+}
+
+impl RecordTime {
+    const MS_BITS: u32 = 48;
+
+    pub(crate) fn fingerprint_of(stamp: Hlc) -> u16 {
+        (fold_id(stamp.0.into()) as u16).max(1)
+    }
+}
+
+impl From<u64> for RecordTime {
+    fn from(bits: u64) -> RecordTime {
+        RecordTime { ms: bits % (1 << Self::MS_BITS), fingerprint: (bits >> Self::MS_BITS) as u16 }
+    }
+}
+
+impl From<RecordTime> for u64 {
+    fn from(time: RecordTime) -> u64 {
+        (u64::from(time.fingerprint) << RecordTime::MS_BITS) | time.ms
+    }
 }
 
 /// What a consumer has, in terms that every region and replica understands.
@@ -101,6 +134,7 @@ impl Cursor {
     #[must_use]
     pub fn encode(&self) -> String {
         let mut bytes = postcard::to_allocvec(self).expect("a cursor has no maps of unknown size");
+        bytes.extend(self.slot.into_iter().flat_map(u64::to_le_bytes));
         bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
@@ -111,9 +145,10 @@ impl Cursor {
         let text = text.strip_prefix(PREFIX.as_bytes()).filter(|it| it.len() <= TEXT_LEN_MAX)?;
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (body, sum) = bytes.split_last_chunk()?;
-        let (cursor, rest) = postcard::take_from_bytes::<Cursor>(body).ok()?;
+        let (mut cursor, rest) = postcard::take_from_bytes::<Cursor>(body).ok()?;
+        cursor.slot = rest.try_into().ok().map(u64::from_le_bytes);
         let is_valid = crc_fast::crc32_iscsi(body) == u32::from_le_bytes(*sum)
-            && rest.is_empty()
+            && (rest.is_empty() || cursor.slot.is_some())
             && cursor.is_valid();
         is_valid.then_some(cursor)
     }
@@ -163,7 +198,7 @@ impl Part {
             cluster: 0,
             leader: 0,
             position: Position::default(),
-            time_ms: 0,
+            time: RecordTime::default(),
             tables: UNSWAPPED,
             slots,
             awaits: None,

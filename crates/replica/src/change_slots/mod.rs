@@ -9,7 +9,7 @@ mod slot;
 mod tests;
 
 pub use checkpoint::Checkpoint;
-pub(crate) use cursor::{Causal, Part, fold_id};
+pub(crate) use cursor::{Causal, Part, RecordTime, fold_id};
 pub use cursor::{Cursor, Place};
 pub(crate) use slot::SlotCache;
 pub use slot::{Slot, SlotState, SlotStatus, Target};

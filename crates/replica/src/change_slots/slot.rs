@@ -15,6 +15,7 @@ use crate::sync::lock;
 
 const DEFINITION: &str = "slot/";
 const POSITION: &str = "position/";
+const QUIET: &str = "quiet/";
 const OWNER: &str = "owner/";
 
 /// A consumer's durable position.
@@ -28,8 +29,12 @@ pub struct Slot {
     pub pattern: Option<Vec<u8>>,
     /// The stream that its events are appended to.
     pub into: Option<Target>,
-    /// The last acknowledged position.
+    /// The position from which it delivers.
     pub cursor: Cursor,
+    /// The last acknowledged position, if the cluster has moved `cursor` past it. There are no
+    /// events between the two.
+    #[serde(skip)]
+    pub quiet_since: Option<Cursor>,
     /// The ACL user that it is reserved for.
     #[serde(skip)]
     pub owner: Option<Vec<u8>>,
@@ -82,7 +87,11 @@ pub struct SlotStatus {
 
 /// The slots as of one version of the catalog.
 #[derive(Default)]
-pub(crate) struct SlotCache(Mutex<(u64, Arc<[Slot]>)>);
+pub(crate) struct SlotCache {
+    decoded: Mutex<(u64, Arc<[Slot]>)>,
+    /// Slots without events up to these cursors, until a worker stores that.
+    pub(crate) skips: Mutex<Vec<(Slot, Cursor)>>,
+}
 
 impl Slot {
     /// The most slots that CREATE allows in a cluster.
@@ -108,6 +117,24 @@ impl Slot {
         self.change(POSITION, Some(encode(&(self.id, cursor))))
     }
 
+    /// The change that moves it past records without events, until the next acknowledgement.
+    pub(crate) fn skip(&self, to: &Cursor) -> Change {
+        let from = self.quiet_since.as_ref().unwrap_or(&self.cursor);
+        self.change(QUIET, Some(encode(&(self.id, from, to))))
+    }
+
+    /// Whether a reader with this cursor and pattern misses nothing if it continues from the slot.
+    #[must_use]
+    pub fn has_skipped(&self, cursor: &Cursor, pattern: Option<&[u8]>) -> bool {
+        let is_between = |from: &Cursor| {
+            from.is_covered_by(cursor)
+                && (cursor.is_covered_by(from) || cursor.is_covered_by(&self.cursor))
+        };
+        self.pattern.as_deref().is_none_or(|own| own == pattern.unwrap_or(b"*"))
+            && self.quiet_since.as_ref().is_some_and(is_between)
+            && !self.cursor.is_covered_by(cursor)
+    }
+
     /// The change that reserves it for a user. It needs feature level 4.
     #[must_use]
     pub fn ownership(&self, user: &[u8]) -> Change {
@@ -117,7 +144,8 @@ impl Slot {
     /// The changes that drop it.
     #[must_use]
     pub fn removal(&self) -> Vec<Change> {
-        let prefixes = [DEFINITION, POSITION].into_iter().chain(self.owner.as_ref().map(|_| OWNER));
+        let prefixes =
+            [DEFINITION, POSITION, QUIET].into_iter().chain(self.owner.as_ref().map(|_| OWNER));
         prefixes.map(|prefix| self.change(prefix, None)).collect()
     }
 
@@ -145,7 +173,7 @@ impl SlotState {
 
 impl SlotCache {
     pub(crate) fn get(&self, catalog: &Catalog) -> Arc<[Slot]> {
-        let (mut cached, version) = (lock(&self.0), catalog.version(Namespace::Changes));
+        let (mut cached, version) = (lock(&self.decoded), catalog.version(Namespace::Changes));
         if cached.0 != version {
             *cached = (version, decode_all(catalog));
         }
@@ -164,6 +192,11 @@ fn decode_all(catalog: &Catalog) -> Arc<[Slot]> {
         let mut slot: Slot = postcard::from_bytes(value).ok()?;
         if let Some(cursor) = attribute(&entries, POSITION, name, slot.id) {
             slot.cursor = cursor;
+        }
+        if let Some((from, to)) = attribute::<(Cursor, Cursor)>(&entries, QUIET, name, slot.id)
+            && from == slot.cursor
+        {
+            (slot.quiet_since, slot.cursor) = (Some(from), to);
         }
         slot.owner = attribute(&entries, OWNER, name, slot.id);
         Some(slot)

@@ -8,7 +8,7 @@ use trefoil_store::stream::StreamId;
 use trefoil_store::txn::{Writer, change_catalog};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
-use super::{Checkpoint, Cursor, Part, Slot, SlotCache, Target};
+use super::{Checkpoint, Cursor, Part, RecordTime, Slot, SlotCache, Target};
 
 /// Version 1 cursors. They must decode in every later release.
 const TWO_SHARDS: &str =
@@ -18,7 +18,11 @@ const REGION_IN_SNAPSHOT: &str =
 
 fn cursor_at(lsn: u64) -> Cursor {
     let position = Position { epoch: Epoch(1), lsn: Lsn(lsn) };
-    Cursor { copied: 0, parts: vec![Part { position, ..Part::at_start(0, SlotSet::ALL) }] }
+    Cursor {
+        slot: None,
+        copied: 0,
+        parts: vec![Part { position, ..Part::at_start(0, SlotSet::ALL) }],
+    }
 }
 
 #[test]
@@ -93,6 +97,7 @@ fn a_late_acknowledgement_neither_revives_a_slot_nor_moves_its_successor() {
         pattern: None,
         into: None,
         owner: None,
+        quiet_since: None,
         cursor: cursor_at(1),
     };
     let new = Slot { id: 2, cursor: cursor_at(7), ..old.clone() };
@@ -101,13 +106,28 @@ fn a_late_acknowledgement_neither_revives_a_slot_nor_moves_its_successor() {
     assert_eq!(cursors_after(&old.removal()), []);
     assert_eq!(cursors_after(&[old.acknowledgement(&cursor_at(6))]), []);
     assert_eq!(cursors_after(&[new.creation()]), [cursor_at(7)]);
+
+    assert_eq!(cursors_after(&[new.skip(&cursor_at(9))]), [cursor_at(9)]);
+    let quiet = Slot { pattern: Some(b"a*".into()), ..cache.get(keyspace.catalog())[0].clone() };
+    let skipped = [6, 7, 8, 9, 10].map(|lsn| quiet.has_skipped(&cursor_at(lsn), Some(b"a*")));
+    assert_eq!(skipped, [false, true, true, false, false]);
+    assert!(!quiet.has_skipped(&cursor_at(8), None), "a wider pattern");
+    assert_eq!(cursors_after(&[new.acknowledgement(&cursor_at(12))]), [cursor_at(12)]);
+    assert_eq!(cursors_after(&[quiet.skip(&cursor_at(10))]), [cursor_at(12)], "a late skip");
 }
 
 #[test]
 fn version_1_slots_keep_their_bytes() {
     let pattern = Some(b"a*".to_vec());
-    let slot =
-        Slot { name: "s".into(), id: 9, pattern, into: None, owner: None, cursor: cursor_at(5) };
+    let slot = Slot {
+        name: "s".into(),
+        id: 9,
+        pattern,
+        into: None,
+        owner: None,
+        quiet_since: None,
+        cursor: cursor_at(5),
+    };
     let cursor = [0, 1, 0, 0, 0, 1, 5, 0, 0, 1, 0, 255, 7, 0, 0];
     let entry = |name: &str, head: &[u8]| Change {
         name: name.into(),
@@ -115,6 +135,7 @@ fn version_1_slots_keep_their_bytes() {
     };
     assert_eq!(slot.creation(), entry("slot/s", b"\x01s\x09\x01\x02a*\x00"));
     assert_eq!(slot.acknowledgement(&slot.cursor), entry("position/s", &[9]));
+    assert_eq!(slot.skip(&slot.cursor), entry("quiet/s", &[&[9][..], &cursor].concat()));
     let owner = Change { name: "owner/s".into(), value: Some(b"\x09\x03ann".into()) };
     assert_eq!(slot.ownership(b"ann"), owner);
 }
@@ -134,4 +155,13 @@ fn version_1_targets_and_checkpoints_keep_their_bytes() {
     for tail in [&b""[..], b"\x00x", b"\x01\x04\x06"] {
         assert_eq!(Checkpoint::decode(&[&head, tail].concat()), None);
     }
+}
+
+#[test]
+fn a_cursor_with_a_slot_and_a_fingerprint_keeps_its_text() {
+    let text = "c1.AAEAAAABBYOAgICAgEAAAQD_BwAACQAAAAAAAACCvrjx";
+    let mut cursor = Cursor { slot: Some(9), ..cursor_at(5) };
+    cursor.parts[0].time = RecordTime { ms: 3, fingerprint: 1 };
+    assert_eq!(cursor.encode(), text);
+    assert_eq!(Cursor::decode(text.as_bytes()), Some(cursor));
 }

@@ -53,6 +53,10 @@ impl FeedError {
         matches!(self, FeedError::Unavailable(_) | FeedError::NoShard(_))
     }
 
+    pub(super) fn rolled_back() -> FeedError {
+        FeedError::LostBranch("the data has gone back to a copy from before the cursor".into())
+    }
+
     pub(super) fn foreign() -> FeedError {
         FeedError::Invalid("the cursor belongs to another cluster".into())
     }

@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use trefoil_clock::{NodeId, RegionId, ShardId, Shards};
 use trefoil_cluster::sharding::{Holdings, SlotTable};
 use trefoil_cluster::state::{GROUP_SLOTS, SlotSet};
+use trefoil_membership::table::State;
 use trefoil_store::slot::SLOTS;
 
-use super::position::{check_origin, lagging};
+use super::position::{check_origin, lagging, lost};
 use super::{Encoded, FeedError, Fetched, Query, Request};
 use crate::Replica;
 use crate::change_slots::{Causal, Cursor, Part};
@@ -68,7 +69,7 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
             Some(_) => Part { log: NO_LOG, causal: Some(Causal::default()), ..whole },
             None => whole,
         };
-        return Ok(Cursor { copied, parts: vec![part] });
+        return Ok(Cursor { copied, parts: vec![part], slot: None });
     }
     let own = replica.replication.identity().node;
     let sources: Vec<(Option<NodeId>, Part)> = if let Some(table) = &table {
@@ -89,16 +90,32 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
         parts.push(logs.fetch(node, &Request { part, query: None, copied, copy_end: 0 })?.part);
     }
     match is_partition(&parts) {
-        true => Ok(Cursor { copied, parts }),
+        true => Ok(Cursor { copied, parts, slot: None }),
         false => Err(FeedError::Unavailable("slots are moving between shards".into())),
     }
 }
 
-/// Checks that a cursor is from this cluster, as far as this node can tell.
+/// Checks that a cursor is from this cluster's history, as far as this leader can tell without
+/// reading a log.
 ///
 /// # Errors
 /// It is not.
-pub fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
+pub fn check_history(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
+    check_cluster(replica, cursor)?;
+    let (epochs, last) = (replica.replication.epochs(), replica.keyspace.sequencer().last_lsn());
+    cursor.parts.iter().try_for_each(|part| {
+        let is_own_shard = part.causal.is_none() && part.log == replica.log_id();
+        if replica.has_rolled_back_part(part) {
+            Err(FeedError::rolled_back())
+        } else if is_own_shard && (!part.is_in(&epochs) || part.position.lsn > last) {
+            Err(lost(part))
+        } else {
+            Ok(())
+        }
+    })
+}
+
+fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
     cursor.parts.iter().try_for_each(|part| check_origin(replica, part))?;
     let parts = &cursor.parts[..];
     let logs: BTreeSet<u32> = parts.iter().map(|part| part.log).collect();
@@ -111,7 +128,7 @@ pub fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError
 }
 
 /// Whether each hash slot is in exactly one part.
-fn is_partition(parts: &[Part]) -> bool {
+pub(super) fn is_partition(parts: &[Part]) -> bool {
     let covered = parts.iter().fold(SlotSet::NONE, |all, part| all.with(part.slots));
     let count: u32 = parts.iter().map(|part| part.slots.slot_count()).sum();
     covered == SlotSet::ALL && count == u32::from(SLOTS)
@@ -154,7 +171,7 @@ pub fn read(
     match round.failure {
         Some(error) if round.batch.count == 0 && !round.batch.has_more => Err(error),
         _ => {
-            *cursor = Cursor { copied: round.copied, parts };
+            *cursor = Cursor { copied: round.copied, parts, slot: cursor.slot };
             Ok(round.batch)
         }
     }
@@ -203,6 +220,14 @@ impl Round<'_> {
         let node = table.and_then(|table| node_of(table, part.log));
         // While two shards hold a slot, either copy may be stale.
         let sole = others.clone().fold(part.slots, |slots, other| slots.without(other.slots));
+        // A member that leaves has sent its clients away, but only its log has their exact events.
+        let (former, is_leaving) = former_member(self.replica, part).unzip();
+        if is_leaving == Some(true)
+            && let Ok(next) = self.fetch(former, part.clone(), sole)
+        {
+            parts[at] = next;
+            return Ok(());
+        }
         let mut result = match is_local || node.is_some() {
             true => self.fetch(node, part.clone(), sole),
             false => Err(FeedError::NoShard(part.log)),
@@ -213,6 +238,10 @@ impl Round<'_> {
             |error: &FeedError| matches!(error, FeedError::Gap(_)) || *error == lagging();
         if is_local && leader.is_some() && result.as_ref().is_err_and(lacks_log) {
             result = self.fetch(leader, part.clone(), sole);
+        }
+        // A member has no log from before it joined.
+        if former.is_some() && matches!(result, Err(FeedError::Gap(_))) {
+            result = self.fetch(former, part.clone(), sole).or(result);
         }
         let is_needed = || {
             !part.slots.is_empty() || others.clone().any(is_awaited) || table.is_some_and(has_slots)
@@ -334,6 +363,17 @@ fn add_part(parts: &mut Vec<Part>, part: Part) {
         same.complete.join(&causal.complete);
         same.seen.join(&causal.seen);
     }
+}
+
+/// The leader of the other region or replica that a part is from, and whether that is leaving.
+fn former_member(replica: &Replica, part: &Part) -> Option<(NodeId, bool)> {
+    let (regions, member) = (replica.regions.as_ref()?, RegionId(part.log));
+    let node = regions
+        .endpoint(member)
+        .filter(|_| member != regions.map().own() && regions.link(member).is_up)?
+        .node;
+    let view = replica.control_plane.live.view();
+    Some((node, view.is_some_and(|view| view.table.state_of(node) == State::Leaving)))
 }
 
 /// The leader of another shard.

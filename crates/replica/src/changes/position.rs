@@ -1,8 +1,10 @@
 //! Places a cursor in this node's log: at its end, where the cursor was, or where a cursor from
 //! another region or replica can continue.
 
+use std::cmp::Ordering;
+
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, Lsn, Shards, VersionVector};
+use trefoil_clock::{Dot, Lsn, Position, RegionId, Shards, VersionVector};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_cluster::state::SlotSet;
 use trefoil_log::Disk;
@@ -10,11 +12,15 @@ use trefoil_store::catalog::Namespace;
 use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::{Effect, Note};
 
-use super::FeedError;
 use super::records::Records;
+use super::{FeedError, Reading};
 use crate::change_slots::{Causal, Part, fold_id};
 use crate::slots::stored_holdings;
+use crate::sync::lock;
 use crate::{Replica, committed_log};
+
+/// A cursor from an unknown epoch or member gets a final error at this age.
+const SUPERSEDED_AFTER_MS: u64 = 30_000;
 
 /// The last record that is committed, in the log's files and applied.
 pub(super) fn committed(replica: &Replica) -> Result<Lsn, FeedError> {
@@ -92,9 +98,16 @@ pub(super) fn move_to_end(
 /// Fails if a part is from another cluster. All shards have the same cluster id, but regions do
 /// not.
 pub(super) fn check_origin(replica: &Replica, part: &Part) -> Result<(), FeedError> {
-    let is_comparable =
-        part.cluster != 0 && (part.causal.is_none() || part.log == replica.log_id());
-    let is_other = is_comparable && part.cluster != fold_id(replica.replication.cluster().0);
+    let expected = match replica.regions.as_ref().filter(|_| part.log != replica.log_id()) {
+        Some(regions) => {
+            let member = RegionId(part.log);
+            let id = lock(&regions.cluster_ids).get(&member).copied();
+            // A node that refused the link may not have joined its region yet.
+            id.filter(|_| regions.link(member).is_up)
+        }
+        None => Some(replica.replication.cluster()),
+    };
+    let is_other = part.cluster != 0 && expected.is_some_and(|id| part.cluster != fold_id(id.0));
     match is_other || part.causal.is_some() != replica.regions.is_some() {
         // A witness, or a node that has yet to join, has a cluster id of its own.
         true => committed(replica).and(Err(FeedError::foreign())),
@@ -107,49 +120,61 @@ pub(super) fn locate<D: Disk>(
     replica: &Replica,
     records: &mut Records<D>,
     part: &mut Part,
-    wait: &mut dyn FnMut() -> bool,
+    reading: &mut Reading<'_>,
 ) -> Result<Lsn, FeedError> {
     let (lsn, is_own) = (part.position.lsn, part.log == replica.log_id());
     check_origin(replica, part)?;
+    if replica.has_rolled_back_part(part) {
+        return Err(FeedError::rolled_back());
+    }
     let is_beyond =
         replica.replication.is_leading() && lsn > replica.keyspace.sequencer().last_lsn();
-    let is_in = part.is_in(&records.epochs);
-    let lost = || {
-        let epoch = part.position.epoch;
-        FeedError::LostBranch(format!(
-            "record {lsn} of epoch {epoch} was lost in a failover or a crash"
-        ))
-    };
-    match is_in {
+    match part.is_in(&records.epochs) {
         _ if !is_own && part.causal.is_none() => {
             Err(FeedError::Unavailable(format!("this node is not in shard {}", part.log)))
         }
+        _ if !is_own && is_stranger(replica, part, reading.now_ms) => Err(FeedError::foreign()),
         _ if !is_own => switch(replica, records, part),
         true if !is_beyond => check_seen(replica, part).map(|()| lsn),
-        false if !part.is_cut_from(&records.epochs) && !has_superseded(replica, part, wait)? => {
+        false if !part.is_cut_from(&records.epochs) && !has_superseded(replica, part, reading)? => {
             Err(lagging())
         }
-        _ if part.causal.is_none() => Err(lost()),
+        _ if part.causal.is_none() => Err(lost(part)),
         _ => check_seen(replica, part).and_then(|()| switch(replica, records, part)),
     }
 }
 
+/// Whether a part is from a member that this node would long have known if it were in this cluster.
+fn is_stranger(replica: &Replica, part: &Part, now_ms: u64) -> bool {
+    let is_known = replica.regions.iter().any(|it| it.map().all().any(|id| id.0 == part.log));
+    !is_known && part.cluster != 0 && now_ms > part.time.ms + SUPERSEDED_AFTER_MS
+}
+
+pub(super) fn lost(part: &Part) -> FeedError {
+    let Position { epoch, lsn } = part.position;
+    FeedError::LostBranch(format!(
+        "record {lsn} of epoch {epoch} was lost in a failover or a crash"
+    ))
+}
+
 /// Whether this node leads a history that has continued without a cursor of a newer epoch.
 ///
-/// After a manual failover, a leader in an older epoch is either the successor or a former leader
-/// that is unaware of its replacement. It counts as the successor once it has committed a record
-/// that is newer than the cursor.
+/// A lease rules out a newer leader. After a manual failover, a leader in an older epoch is either
+/// the successor or a former leader that is unaware of its replacement. It counts as the successor
+/// once it has committed a record that is newer than the cursor, or has led for long after that.
 fn has_superseded(
     replica: &Replica,
     part: &Part,
-    wait: &mut dyn FnMut() -> bool,
+    reading: &mut Reading<'_>,
 ) -> Result<bool, FeedError> {
     let last = replica.keyspace.sequencer().last();
-    let is_manual = replica.replication.is_leading() && !replica.control_plane.is_managed();
-    if !is_manual || last.hlc.millis() <= part.time_ms {
+    let has_continued = replica.control_plane.is_managed()
+        || last.hlc.millis() > part.time.ms
+        || reading.now_ms > part.time.ms + SUPERSEDED_AFTER_MS;
+    if !replica.replication.is_leading() || !has_continued {
         return Ok(false);
     }
-    await_commit(replica, last.lsn, wait).map(|()| true)
+    await_commit(replica, last.lsn, reading.wait).map(|()| true)
 }
 
 /// Fails unless this log has all that the consumer got from it. That includes copies that were
@@ -185,9 +210,27 @@ fn incomplete(replica: &Replica, mut ends: impl Iterator<Item = Dot>) -> FeedErr
     // The lock keeps merges and membership changes out.
     let merger = regions.merger();
     let (map, seen) = (regions.map(), replica.keyspace.seen(Shards::ALL));
-    match ends.find(|dot| !seen.covers(*dot) && merger.orphans.is_unobtainable(map, *dot)) {
+    let held = replica.keyspace.held_by_all(Shards::ALL);
+    // All replicas have a later record of the same writer, and none has reported this one.
+    let is_abandoned = |dot: Dot| {
+        let is_later = |end: Dot| {
+            end.origin.region() == dot.origin.region()
+                && match end.origin.epoch().cmp(&dot.origin.epoch()) {
+                    Ordering::Greater => true,
+                    Ordering::Equal => false,
+                    Ordering::Less => end.stamp.millis() > dot.stamp.millis() + SUPERSEDED_AFTER_MS,
+                }
+        };
+        held.ends().any(is_later) && !map.others().any(|it| merger.stability.has_received(it, dot))
+    };
+    let is_unwritten = |dot: Dot| {
+        dot.origin.region() == map.own() && dot.origin.epoch() >= replica.replication.epoch()
+    };
+    let is_lost =
+        |dot| merger.orphans.is_unobtainable(map, dot) || is_abandoned(dot) || is_unwritten(dot);
+    match ends.find(|dot| !seen.covers(*dot) && is_lost(*dot)) {
         Some(dot) => FeedError::LostBranch(format!(
-            "member {} was removed with delivered writes that it had not replicated",
+            "member {} has lost delivered writes that it had not replicated",
             map.name(dot.origin.region())
         )),
         None => lagging(),
@@ -214,6 +257,7 @@ fn switch<D: Disk>(
         return Err(incomplete(replica, old.seen.ends()));
     }
     let (lsn, origin, complete) = last_report_within(replica, records, &old.complete, shards)?;
+    part.time.fingerprint = 0;
     let is_syncing = !complete.includes(&old.seen);
     part.causal = Some(Causal { origin, complete, seen: old.seen, is_syncing });
     Ok(lsn)

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use trefoil_clock::{EpochTable, Lsn};
+use trefoil_clock::{EpochTable, Hlc, Lsn};
 use trefoil_log::{Disk, TailError};
 use trefoil_store::record::Stamp;
 
@@ -12,6 +12,8 @@ use crate::Replica;
 use crate::committed_log::{Reach, ReadError, Reader};
 
 const READ_BYTES: usize = 256 << 10;
+/// A larger record is not loaded only for its timestamp.
+const REREAD_BYTES_MAX: u64 = 2 << 20;
 
 pub(super) struct Records<D: Disk> {
     reader: Reader<D>,
@@ -20,6 +22,8 @@ pub(super) struct Records<D: Disk> {
     bytes: Vec<u8>,
     /// The unread records, and their effects in `bytes`.
     unread: VecDeque<(Stamp, Range<usize>)>,
+    /// The record that was returned last.
+    last: Option<Stamp>,
 }
 
 impl<D: Disk> Records<D> {
@@ -29,13 +33,14 @@ impl<D: Disk> Records<D> {
             epochs: EpochTable::default(),
             bytes: Vec::new(),
             unread: VecDeque::new(),
+            last: None,
         }
     }
 
     /// Starts a request, and forgets what was read from another history.
     pub(super) fn begin(&mut self, epochs: EpochTable) {
         if self.epochs != epochs {
-            self.epochs = epochs;
+            (self.epochs, self.last) = (epochs, None);
             self.reader.close();
             self.unread.clear();
         }
@@ -57,7 +62,21 @@ impl<D: Disk> Records<D> {
         }
         let (stamp, range) = self.unread.pop_front().ok_or_else(unreadable)?;
         debug_assert_eq!(stamp.lsn, after.next(), "the feed skips no record");
+        self.last = Some(stamp);
         Ok((stamp, &self.bytes[range]))
+    }
+
+    /// The timestamp of a committed record, if the log still has it.
+    pub(super) fn timestamp(&mut self, replica: &Replica, lsn: Lsn) -> Option<Hlc> {
+        if let Some(last) = self.last.filter(|last| last.lsn == lsn) {
+            return Some(last.hlc);
+        }
+        let before = (lsn > replica.changes_floor()).then(|| Lsn(lsn.0 - 1))?;
+        let bytes = replica.log.bytes_after(before).saturating_sub(replica.log.bytes_after(lsn));
+        if bytes > REREAD_BYTES_MAX {
+            return None;
+        }
+        self.next(replica, before, lsn).ok().map(|(stamp, _)| stamp.hlc)
     }
 
     fn fill(&mut self, replica: &Replica, after: Lsn, end: Lsn) -> Result<(), ReadError> {

@@ -94,7 +94,7 @@ impl Regions {
 
     /// Drops a shard while no command runs, unless a last write has yet to reach its replicas.
     fn drop_shard(&self, replica: &Replica, merger: &mut Merger, shard: ShardId) {
-        if !merger.try_pause_commands(replica) {
+        if replica.is_needed_after_move(shard) || !merger.try_pause_commands(replica) {
             return;
         }
         let (keyspace, shards) = (&replica.keyspace, Shards::from(shard));

@@ -1,9 +1,12 @@
 //! Decides when this node has completed the current phase of a membership change.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_clock::{Epoch, VersionVector};
-use trefoil_membership::table::{Phase, Table};
+use trefoil_membership::table::{Phase, State, Table};
 
 use crate::replica::Replica;
+use crate::sync::lock;
 
 /// The time that peers get to report the last records that they received from a removed member.
 const ORPHAN_DELAY_MS: u64 = 5_000;
@@ -24,6 +27,7 @@ impl Phases {
             regions.watch_orphans(replica);
         }
         regions.quorum.set_placed(table.round.is_none());
+        let awaits_slot = drain_feed(replica, table);
         let round = table.round.as_ref()?;
         let current = (round.step, replica.replication.epoch());
         if self.current.replace(current) != Some(current) {
@@ -35,6 +39,7 @@ impl Phases {
             Phase::Install => true,
             _ if !replica.replication.is_leading() || !replica.control_plane.lease.holds() => false,
             Phase::Transfer => regions.is_placed(replica),
+            Phase::Sync if awaits_slot => false,
             Phase::Sync => {
                 // Acknowledgements are sent once they are durable, which `fsync everysec` delays.
                 replica.log.want_sync();
@@ -44,4 +49,24 @@ impl Phases {
         };
         is_done.then_some(round.step)
     }
+}
+
+/// Returns true while this member is leaving and a slot of the changes feed needs its log. It then
+/// closes the feed, so that its sync point covers the last acknowledgements and appends.
+fn drain_feed(replica: &Replica, table: &Table) -> bool {
+    let own = replica.replication.identity().node;
+    let state = table.state_of(own);
+    let round =
+        table.round.as_ref().filter(|it| it.phase == Phase::Sync && state == State::Leaving);
+    let is_reported = round.is_some_and(|round| !round.waiting.contains(&own));
+    if round.is_none() || is_reported || !replica.replication.is_leading() {
+        *lock(&replica.drained_at) = None;
+        replica.is_feed_closed.store(is_reported || state == State::Removed, Relaxed);
+        return false;
+    }
+    let last = replica.keyspace.sequencer().last_lsn();
+    lock(&replica.drained_at).get_or_insert(last);
+    let is_open = !replica.is_feed_closed.load(Relaxed) && replica.delaying_slot().is_some();
+    replica.is_feed_closed.store(!is_open, Relaxed);
+    is_open
 }

@@ -72,6 +72,13 @@ fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Opti
         _ if !flags.has_any(Flags::WRITE | Flags::READONLY | Flags::CATALOG) => None,
         Participation::Active => None,
         Participation::Joining => (is_sole || lacks_catalog()).then_some(JOINS),
+        // The member stays until its slots have advanced.
+        Participation::Leaving
+            if matches!(spec.name, "read" | "slot" | "changes.append")
+                && !replica.is_feed_closed.load(SeqCst) =>
+        {
+            None
+        }
         Participation::Leaving => {
             (is_sole || map.copies().is_none() || flags.has(Flags::CATALOG)).then_some(LEAVING)
         }

@@ -120,6 +120,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
                     return Err(LinkError::Refused(Refusal::NotMember.to_string()).into());
                 }
                 lock(&regions.dialed).insert(id, (peer.node, self.address.clone()));
+                lock(&regions.cluster_ids).insert(id, peer.cluster);
                 let host = self.address.0.clone();
                 regions
                     .set_endpoint(id, Endpoint { node: peer.node, host, port: peer.client_port });

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
+use trefoil_clock::{ClusterId, Lsn, NodeId, RegionId, Shards};
 use trefoil_cluster::sharding::ShardLeader;
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::{Address, RegionMap};
@@ -64,6 +64,8 @@ pub struct Regions {
     pub(crate) endpoints: Mutex<BTreeMap<RegionId, Arc<Endpoint>>>,
     /// The node that each link was last connected to, and its peer address.
     pub(crate) dialed: Mutex<BTreeMap<RegionId, (NodeId, Address)>>,
+    /// The cluster id that each peer had in its last handshake.
+    pub(crate) cluster_ids: Mutex<BTreeMap<RegionId, ClusterId>>,
     pub(crate) retention: Mutex<Retention>,
     /// The merger's run as of the last complete message, for the senders.
     pub(crate) remote_run: Mutex<RemoteRun>,
@@ -112,6 +114,7 @@ impl Regions {
             links: Mutex::default(),
             endpoints: Mutex::default(),
             dialed: Mutex::default(),
+            cluster_ids: Mutex::default(),
             retention: Mutex::default(),
             remote_run: Mutex::default(),
             expiry_gate: Mutex::default(),

@@ -3,11 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, Shards};
+use trefoil_clock::{FeatureLevel, Lsn, RegionId, Shards};
+use trefoil_store::catalog::Change;
 
 use super::Replica;
 use crate::change_slots::{Cursor, Part, Slot, SlotState, SlotStatus, fold_id};
+use crate::changes::feed::check_history;
 use crate::sync::lock;
+
+/// A slot that lags by this much log, or by a quarter of its limit, skips records without events.
+const SKIP_AFTER_BYTES: u64 = 16 << 20;
 
 /// The place in this node's log from which a cursor would continue.
 struct Need {
@@ -44,6 +49,58 @@ impl Replica {
         let slots = self.change_slots();
         let needs = slots.iter().map(|slot| self.need(&slot.cursor));
         needs.filter(|need| !need.is_lost).map(|need| need.after).collect()
+    }
+
+    /// Whether this node's log no longer has what a slot needs.
+    pub(crate) fn has_lost(&self, slot: &Slot) -> bool {
+        self.need(&slot.cursor).is_lost
+    }
+
+    /// Whether this node should move a slot past records without events. Doing so writes a record,
+    /// so it waits until the slot keeps much log, or delays a change of membership.
+    #[must_use]
+    pub fn should_skip(&self, slot: &Slot) -> bool {
+        if slot.into.is_some() || !self.may_update_feed() {
+            return false;
+        }
+        // Moving a cursor out of a running member's log would replace events with whole values.
+        let is_read_here = self.regions.as_ref().map(|it| it.map()).is_none_or(|map| {
+            let mut logs = slot.cursor.parts.iter().map(|part| RegionId(part.log));
+            logs.any(|log| log == map.own() || map.is_gone(log))
+        });
+        let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
+        let need = self.need(&slot.cursor);
+        let lags = self.log.bytes_after(need.after) > SKIP_AFTER_BYTES.min(bytes_max / 4);
+        !need.is_lost && ((is_read_here && lags) || self.delays_membership(slot))
+    }
+
+    /// Notes that a slot has no events up to a cursor.
+    pub fn skip(&self, slot: Slot, to: Cursor) {
+        let mut skips = lock(&self.change_slots.skips);
+        skips.retain(|(other, _)| other.id != slot.id);
+        skips.push((slot, to));
+    }
+
+    /// The changes that this node has for the feed's part of the catalog. The caller must have been
+    /// admitted to write them.
+    #[must_use]
+    pub fn take_feed_updates(&self) -> Vec<Change> {
+        let mut skips = std::mem::take(&mut *lock(&self.change_slots.skips));
+        if !self.may_update_feed() {
+            return Vec::new();
+        }
+        skips.retain(|(slot, to)| {
+            self.change_slots().contains(slot) && check_history(self, to).is_ok()
+        });
+        skips.iter().map(|(slot, to)| slot.skip(to)).chain(self.take_downtime()).collect()
+    }
+
+    fn may_update_feed(&self) -> bool {
+        self.replication.is_leading()
+            && self.feature_level.allows(FeatureLevel::V0_4)
+            && crate::committed_log::end(self).is_some()
+            && !self.is_feed_closed.load(Relaxed)
+            && !self.are_stamps_ahead()
     }
 
     /// The state and lag of each slot in this node's log.
@@ -100,12 +157,14 @@ impl Replica {
         let (floor, own) = (self.changes_floor(), self.log_id());
         let served = self.keyspace.holdings().map_or(Shards::ALL, |it| it.serves.with(it.takes));
         let need = |part: &Part| {
-            let time_ms = Some(part.time_ms).filter(|time_ms| *time_ms > 0);
+            let time_ms = Some(part.time.ms).filter(|time_ms| *time_ms > 0);
             if part.log == own {
                 let is_foreign = part.position.lsn > Lsn::ZERO
                     && part.cluster != fold_id(self.replication.cluster().0);
                 // Another region or replica may still have a branch that is lost here.
-                let is_cut = part.causal.is_none() && part.is_cut_from(&self.replication.epochs());
+                let is_cut = (part.causal.is_none()
+                    && part.is_cut_from(&self.replication.epochs()))
+                    || self.has_rolled_back_part(part);
                 let is_lost = is_foreign || is_cut || part.position.lsn < floor;
                 return Some(Need { after: part.position.lsn, time_ms, is_lost });
             }

@@ -8,6 +8,7 @@ mod clock;
 mod commit;
 mod control_plane;
 mod damage;
+mod downtimes;
 mod feature_level;
 mod homes;
 mod notify;
@@ -16,7 +17,7 @@ mod reconfigure;
 mod redis_source;
 mod sharding;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use trefoil_clock::{EpochTable, Identity, Lsn};
@@ -95,8 +96,13 @@ pub struct Replica {
     pub follower_comparison: FollowerComparison,
     /// The decoded slots of the changes feed.
     change_slots: SlotCache,
-    /// A record after which this shard has held no slots, if it holds none now.
+    /// The record that slots must pass before this shard or member leaves, once it has no keys to
+    /// serve.
     pub(crate) drained_at: Mutex<Option<Lsn>>,
+    /// This member is leaving, and no slot needs its log any more.
+    pub(crate) is_feed_closed: AtomicBool,
+    /// The process began with data, and the catalog does not have that restart yet.
+    has_unstored_downtime: AtomicBool,
     /// The seat at the exclusive gate that the readers of the changes feed take turns in.
     changes_seat: Mutex<GateHandle>,
     /// Searches for the replies to forwarded commands.
@@ -162,6 +168,7 @@ impl Replica {
         });
         let replica = Replica {
             applier: ApplyQueue::new(keyspace.sequencer().last_lsn()),
+            has_unstored_downtime: (keyspace.sequencer().last_lsn() > Lsn::ZERO).into(),
             keyspace,
             log,
             replication: Replication::new(identity, epochs),
@@ -176,6 +183,7 @@ impl Replica {
             changes_seat: Mutex::new(GateHandle::new(workers + 5)),
             change_slots: SlotCache::default(),
             drained_at: Mutex::default(),
+            is_feed_closed: AtomicBool::new(false),
             settings,
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),

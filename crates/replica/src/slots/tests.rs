@@ -249,8 +249,16 @@ fn stepping_down_releases_the_claim_of_a_freeze_that_waits_for_a_command() {
 fn a_new_feed_slot_keeps_its_shard_at_once() {
     let Cluster { source: Shard { replica, context, .. }, now, .. } = Cluster::new();
     assert!(!replica.has_unread_changes());
-    let cursor = Cursor { copied: 0, parts: vec![Part::at_start(0, SlotSet::ALL)] };
-    let slot = Slot { name: "s".into(), id: 1, pattern: None, into: None, cursor, owner: None };
+    let cursor = Cursor { slot: None, copied: 0, parts: vec![Part::at_start(0, SlotSet::ALL)] };
+    let slot = Slot {
+        name: "s".into(),
+        id: 1,
+        pattern: None,
+        into: None,
+        cursor,
+        owner: None,
+        quiet_since: None,
+    };
     let created = context.in_gate(now, Gate::Write, |writer, _| {
         Ok(change_catalog(&replica.keyspace, writer, Namespace::Changes, &[slot.creation()]))
     });

@@ -1,11 +1,11 @@
-//! Slots with INTO: one thread for each slot that this node is responsible for.
+//! One thread for each slot that this node appends for, or moves past records without events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 
-use trefoil_node::changes::{Appender, FeedHost as _, is_responsible};
+use trefoil_node::changes::{FeedHost as _, SlotDriver};
 use trefoil_node::node::Node;
 use trefoil_replica::change_slots::Slot;
 
@@ -23,7 +23,7 @@ impl Appenders {
     pub(crate) fn on_tick(&mut self, node: &Arc<Node>) {
         self.threads.retain(|_, thread| !thread.is_finished());
         for slot in node.replica.change_slots().iter() {
-            if self.threads.contains_key(&slot.id) || !is_responsible(node, slot) {
+            if self.threads.contains_key(&slot.id) || !SlotDriver::is_needed(node, slot) {
                 continue;
             }
             let (shared, owned, stop) =
@@ -48,7 +48,7 @@ impl Drop for Appenders {
 
 fn run(node: &Arc<Node>, slot: &Slot, is_stopping: Arc<AtomicBool>) {
     let mut host = ThreadHost::new(node, is_stopping);
-    if let Some(mut appender) = Appender::new(node, slot, host.now()) {
-        host.run(|host| appender.step(host));
+    if let Some(mut driver) = SlotDriver::new(node, slot, host.now()) {
+        host.run(|host| driver.step(host));
     }
 }

@@ -212,7 +212,8 @@ impl Checker {
             "into: excused, stops after a member was destroyed"
         } else if error.starts_with("GAP") && error.contains("by state transfer") {
             "into: excused, gaps after a state transfer"
-        } else if error.starts_with("GAP") && self.slots.has_lost_log {
+        } else if error.starts_with("GAP") && self.slots.has_lost_log && !error.contains("has left")
+        {
             "into: excused, gaps after a damaged or unstored log"
         } else if error.contains("another cluster") && !self.promises.keeps_commits {
             "into: excused, stops after a recovery"

@@ -120,7 +120,8 @@ impl SlotOperator {
         None
     }
 
-    /// A lost slot keeps its alert, and a leaving shard, until it is dropped.
+    /// Drops the slots that a fault has stopped, because they keep their alerts. A slot that a
+    /// planned change has stopped fails the run.
     pub(super) fn drop_stopped(&mut self, cluster: &mut Cluster) {
         for slot in known_slots(cluster) {
             if self.awaited.is_none() {

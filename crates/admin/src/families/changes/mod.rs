@@ -79,3 +79,10 @@ fn find_own_slot(node: &Node, login: &Login, name: &[u8]) -> Result<Slot, Comman
         "NOPERM this slot belongs to another user; see CHANGES SLOT LIST",
     ))
 }
+
+/// A slot's cursor as clients get it. The cursors that follow from it can move no other slot.
+fn cursor_of(node: &Node, slot: &Slot) -> Cursor {
+    let mut cursor = slot.cursor.clone();
+    cursor.slot = node.replica.feature_level.allows(FeatureLevel::V0_4).then_some(slot.id);
+    cursor
+}

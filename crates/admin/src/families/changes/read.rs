@@ -11,7 +11,7 @@ use trefoil_replica::changes::feed::Start;
 use trefoil_replica::changes::{Query, Request};
 use trefoil_wire::resp::Protocol;
 
-use super::{BASE, find_own_slot, parse_cursor};
+use super::{BASE, cursor_of, find_own_slot, parse_cursor};
 
 pub(super) const READ: Command<NodeHandler> = Command::new(
     Spec {
@@ -74,8 +74,8 @@ fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
         _ if start.eq_ignore_ascii_case(b"slot") => {
             let name = (args.len() > 3).then(|| args.get(3)).ok_or(CommandError::Syntax)?;
             let slot = find_own_slot(&call.worker.node, &call.session.login, name)?;
-            (query.pattern, options) = (slot.pattern, 4);
-            Ok(slot.cursor)
+            (query.pattern, options) = (slot.pattern.clone(), 4);
+            Ok(cursor_of(&call.worker.node, &slot))
         }
         b"PART" if args.len() == 4 && call.session.is_peer() => {
             let request = Request::decode(args.get(3)).ok_or(CommandError::Syntax)?;

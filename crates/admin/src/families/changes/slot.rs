@@ -6,11 +6,11 @@ use trefoil_node::node::Node;
 use trefoil_node::session::{Login, Restrictions};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::change_slots::{Slot, SlotStatus, Target};
-use trefoil_replica::changes::feed::{Start, check_cluster};
+use trefoil_replica::changes::feed::{Start, check_history};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::internal_keys::is_internal_key;
 
-use super::{BASE, find_own_slot, find_slot, parse_cursor};
+use super::{BASE, cursor_of, find_own_slot, find_slot, parse_cursor};
 use crate::families::fields::{Fields, write_all};
 
 const PATTERN_LEN_MAX: usize = 4_096;
@@ -96,8 +96,16 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     let stored = call.store_new_cursor(start, into.clone().as_ref(), |call, cursor| {
         let id = call.new_slot_id();
-        let slot =
-            Slot { name: name.into(), id, pattern, into, cursor: cursor.clone(), owner: None };
+        let slot = Slot {
+            name: name.into(),
+            id,
+            pattern,
+            into,
+            cursor: cursor.clone(),
+            owner: None,
+            quiet_since: None,
+        };
+        let cursor = cursor_of(&call.worker.node, &slot);
         let plan = |node: &Node| {
             check_room(node, name)?;
             let owned = owner.map(|user| ownership(node, &slot, user)).transpose()?;
@@ -169,10 +177,17 @@ fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 "ERR a slot with INTO acknowledges itself; use XACK on its stream",
             ));
         }
-        check_cluster(&node.replica, &cursor)
+        if cursor.slot.is_some_and(|id| id != slot.id) {
+            return Err(CommandError::Other(
+                "NOSLOT the cursor is from another slot, or from a dropped one of this name; \
+                 continue with CHANGES READ SLOT",
+            ));
+        }
+        check_history(&node.replica, &cursor)
             .map_err(|error| CommandError::Detailed(error.to_string()))?;
         // A late or repeated acknowledgement must not move the slot back.
-        let is_new = !cursor.is_covered_by(&slot.cursor);
+        let is_new =
+            !slot.quiet_since.iter().chain([&slot.cursor]).any(|it| cursor.is_covered_by(it));
         Ok(is_new.then(|| slot.acknowledgement(&cursor)).into_iter().collect())
     })
 }
@@ -188,13 +203,13 @@ fn change(
 
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let describe = |SlotStatus { slot, state, lag_bytes, lag_ms, error, .. }| {
-        let mut fields = Fields::default();
+        let (mut fields, cursor) = (Fields::default(), cursor_of(&call.worker.node, &slot));
         fields.text("name", slot.name);
         fields.text("match", slot.pattern.unwrap_or_else(|| b"*".into()));
         let (into, len_max) = slot.into.map(|it| (it.key, it.len_max)).unwrap_or_default();
         fields.text("into", into);
         fields.number("maxlen", len_max);
-        fields.text("cursor", slot.cursor.encode());
+        fields.text("cursor", cursor.encode());
         fields.text("state", state.name());
         fields.number("lag-bytes", lag_bytes);
         fields.number("lag-ms", lag_ms);

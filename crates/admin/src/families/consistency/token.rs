@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, RegionId, Shards};
+use trefoil_clock::{FeatureLevel, Lsn, RegionId, Shards};
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits,
 };
@@ -80,7 +80,13 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     // The current version vector covers everything that the session has read.
     let (region, clock) = (own_region(&node), node.replica.keyspace.clock());
-    let token = Token { region, clock, ..node.token_for(position) }.encode();
+    let last = node.replica.keyspace.sequencer().last_record();
+    // A stream's tokens are for the forwarding node, which may be a proxy of an earlier release.
+    let is_stamped = !call.session.names.is_stream()
+        && node.replica.feature_level.allows(FeatureLevel::V0_4)
+        && replication.epochs().position(last.lsn).epoch == position.epoch;
+    let stamp = is_stamped.then_some(last.hlc);
+    let token = Token { region, clock, stamp, ..node.token_for(position) }.encode();
     call.reply().bulk(token.as_bytes());
     Ok(Flow::Continue)
 }
@@ -179,6 +185,9 @@ fn resume_from(
     let replication = &node.replica.replication;
     let has_vector = node.replica.regions.is_some() && token.clock.ends().len() > 0;
     let timeout_ms = node.replica.settings.freshness.session_wait_ms.load(Relaxed);
+    if node.replica.has_rolled_back(token) {
+        return Err(CommandError::Other(LOST));
+    }
     if (token.cluster, token.region) != (replication.cluster(), own_region(&node)) {
         return if has_vector && resume_from_vector(worker, session, token) {
             Ok(Flow::Continue)
@@ -241,6 +250,13 @@ fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {
     let replication = &node.replica.replication;
     match verdict {
         Verdict::Lost => CommandError::Other(LOST),
+        // The data directory is an older copy, and has had no write yet.
+        Verdict::BeyondLog
+            if replication.is_leading()
+                && token.stamp > Some(node.replica.keyspace.sequencer().last().hlc) =>
+        {
+            CommandError::Other(LOST)
+        }
         Verdict::BeyondLog => CommandError::Other(BEYOND_LOG),
         _ if replication.is_leading() && token.position.epoch > replication.epoch() => {
             UNKNOWN_EPOCH

@@ -20,7 +20,7 @@ const LOG_AFTER: Duration = Duration::from_secs(1);
 
 /// Appends a slot's events to its stream, until the slot is dropped, another node is responsible
 /// for it, or the node stops.
-pub struct Appender {
+pub(crate) struct Appender {
     node: Arc<Node>,
     pipeline: Pipeline,
     phase: Phase,
@@ -44,7 +44,7 @@ enum Phase {
 impl Appender {
     /// Returns `None` for a slot without INTO. `now` is the time of [`FeedHost::now`].
     #[must_use]
-    pub fn new(node: &Arc<Node>, slot: &Slot, now: Duration) -> Option<Appender> {
+    pub(crate) fn new(node: &Arc<Node>, slot: &Slot, now: Duration) -> Option<Appender> {
         Some(Appender {
             node: Arc::clone(node),
             pipeline: Pipeline::new(Arc::clone(node), slot.clone(), slot.into.clone()?, now),
@@ -57,7 +57,7 @@ impl Appender {
     }
 
     /// Returns `None` once it has ended.
-    pub fn step(&mut self, host: &mut dyn FeedHost) -> Option<Wait> {
+    pub(crate) fn step(&mut self, host: &mut dyn FeedHost) -> Option<Wait> {
         self.phase = match self.phase {
             Phase::Idle if !self.pipeline.is_needed(host) => return self.end(host),
             Phase::Idle => {

@@ -8,5 +8,5 @@ mod entries;
 mod owner;
 mod pipeline;
 
-pub use appender::Appender;
+pub(super) use appender::Appender;
 pub use owner::is_responsible;

@@ -253,7 +253,7 @@ impl Pipeline {
             _ if !events.is_empty() => Duration::ZERO,
             _ if self.cursor.is_in_snapshot() != self.stored.is_in_snapshot() => Duration::ZERO,
             0 => Duration::MAX,
-            1..BUSY_RECORDS => IDLE_INTERVAL,
+            1..BUSY_RECORDS if self.node.replica.delaying_slot().is_none() => IDLE_INTERVAL,
             _ => ACK_INTERVAL,
         };
         if host.now() - self.stored_at < interval {

@@ -68,7 +68,7 @@ impl Fetch<'_, '_> {
             if self.must_stop {
                 break;
             }
-            self.part.time_ms = self.part.time_ms.max(self.reading.now_ms);
+            self.part.time.ms = self.part.time.ms.max(self.reading.now_ms);
             self.next_tx = Some((self.lsn, None));
             for (table, key, value) in &copy.keys {
                 self.put_value(*table, key, Some(value), "snapshot")?;

@@ -4,7 +4,7 @@ mod copies;
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{Lsn, Origin, Shards, VersionVector};
+use trefoil_clock::{FeatureLevel, Lsn, Origin, Shards, VersionVector};
 use trefoil_commands::changes::{Described, Detail, Operation, describe};
 use trefoil_commands::glob_match;
 use trefoil_log::Disk;
@@ -22,7 +22,7 @@ use super::records::Records;
 use super::targets::{Targets, checkpoint_slot, writes_stream_in};
 use super::{Databases, Encoded, FeedError, Fetched, Query, Reading, Request, causal, migration};
 use crate::Replica;
-use crate::change_slots::{Part, fold_id};
+use crate::change_slots::{Part, RecordTime, fold_id};
 use crate::slots::{HOLDINGS, SOURCE, decode_holdings, decode_source};
 use crate::wal::LogPin;
 
@@ -98,7 +98,7 @@ impl<D: Disk> LogReader<D> {
             }
             None => {
                 let end = move_to_end(replica, &mut part, reading.wait)?;
-                part.time_ms = time_at_end(replica, reading.now_ms);
+                part.time.ms = time_at_end(replica, reading.now_ms);
                 (end, without_events(part))
             }
             Some(query) => {
@@ -106,17 +106,24 @@ impl<D: Disk> LogReader<D> {
                     self.delivered = VersionVector::default();
                 }
                 part.causal.iter().for_each(|it| self.delivered.join(&it.complete));
-                let lsn = locate(replica, &mut self.records, &mut part, reading.wait)?;
+                let lsn = locate(replica, &mut self.records, &mut part, reading)?;
                 self.hold(replica, lsn);
                 part.log = replica.log_id();
                 Fetch::new(replica, reading, query, part, lsn, copied, &self.delivered)
                     .run(&mut self.records, request.copy_end)?
             }
         };
+        if replica.feature_level.allows(FeatureLevel::V0_4)
+            && fetched.part.time.fingerprint == 0
+            && lsn <= committed(replica)?
+            && let Some(stamp) = self.records.timestamp(replica, lsn)
+        {
+            fetched.part.time.fingerprint = RecordTime::fingerprint_of(stamp);
+        }
         if replication.role_generation() != generation
             || replication.epochs() != self.records.epochs
         {
-            return Err(FeedError::Unavailable("the leader has changed during the read".into()));
+            return Err(leader_changed());
         }
         // The client may lose this reply and ask again, so the pin stays at the request's position.
         if request.query.is_none() {
@@ -169,6 +176,16 @@ impl<'f, 'r> Fetch<'f, 'r> {
         copy_end: u16,
     ) -> Result<(Lsn, Fetched), FeedError> {
         let (end, copied) = (committed(self.replica)?, self.copied);
+        if self.part.time.fingerprint != 0
+            && self.lsn <= end
+            && let Some(stamp) = records.timestamp(self.replica, self.lsn)
+            && RecordTime::fingerprint_of(stamp) != self.part.time.fingerprint
+        {
+            return Err(match self.replica.replication.epochs() == records.epochs {
+                true => FeedError::rolled_back(),
+                false => leader_changed(),
+            });
+        }
         let was_syncing = self.is_syncing();
         let seen = self.part.causal.as_ref().filter(|_| was_syncing).map(|it| it.seen.clone());
         self.read(records, end, true)?;
@@ -183,7 +200,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         }
         await_commit(self.replica, self.newest_copy, self.reading.wait)?;
         if is_at_end {
-            self.part.time_ms = self.part.time_ms.max(self.reading.now_ms);
+            self.part.time.ms = self.part.time.ms.max(self.reading.now_ms);
         }
         let has_more =
             is_paused || self.must_stop || self.copied > copied || was_syncing != self.is_syncing();
@@ -233,7 +250,8 @@ impl<'f, 'r> Fetch<'f, 'r> {
                 None => None,
             };
             self.scanned_bytes += effects.len() + size_of::<Stamp>();
-            (self.lsn, self.part.time_ms) = (stamp.lsn, stamp.hlc.millis());
+            (self.lsn, self.part.time) =
+                (stamp.lsn, RecordTime { ms: stamp.hlc.millis(), fingerprint: 0 });
             self.next_tx = Some((stamp.lsn, origin));
             self.on_record(effects, origin)?;
             if may_pause && (self.reading.is_late)() {
@@ -403,8 +421,12 @@ impl<'f, 'r> Fetch<'f, 'r> {
         let Some((lsn, origin)) = self.next_tx.take() else { return };
         let map = self.replica.regions.as_ref().map(|regions| regions.map());
         let member = map.map(|map| map.name(origin.map_or(map.own(), Origin::region)));
-        self.events.begin_tx(lsn, member, self.part.time_ms);
+        self.events.begin_tx(lsn, member, self.part.time.ms);
     }
+}
+
+fn leader_changed() -> FeedError {
+    FeedError::Unavailable("the leader has changed during the read".into())
 }
 
 /// The cause of a record's events, unless an effect has its own.

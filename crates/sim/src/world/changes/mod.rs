@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_node::changes::{Appender, JobDriver, Wait, is_responsible};
+use trefoil_node::changes::{JobDriver, SlotDriver, Wait};
 use trefoil_node::mail::{Address, Mail};
 use trefoil_node::node::Node;
 use trefoil_node::session::change_reads::{Job, JobQueue};
@@ -58,8 +58,8 @@ struct FeedThread {
 
 enum Driver {
     Job(Box<JobDriver>, Address),
-    /// The appender of the slot with this id.
-    Slot(Box<Appender>, u64),
+    /// The driver of the slot with this id.
+    Slot(SlotDriver, u64),
     /// A job has ended, and its thread keeps its readers until this time.
     Idle(Duration),
 }
@@ -76,10 +76,9 @@ impl FeedThreads {
             let is_own =
                 |it: &FeedThread| matches!(it.driver, Driver::Slot(_, id) if id == slot.id);
             if !self.0.iter().any(is_own)
-                && is_responsible(node, slot)
-                && let Some(it) = Appender::new(node, slot, now())
+                && let Some(it) = SlotDriver::new(node, slot, now())
             {
-                self.start(Driver::Slot(Box::new(it), slot.id));
+                self.start(Driver::Slot(it, slot.id));
             }
         }
         self.0.len() > before
@@ -97,7 +96,7 @@ impl FeedThread {
         for _ in 0..STEPS_PER_TURN {
             let wait = match &mut self.driver {
                 Driver::Job(driver, _) => driver.step(surroundings),
-                Driver::Slot(appender, _) => appender.step(surroundings),
+                Driver::Slot(driver, _) => driver.step(surroundings),
                 Driver::Idle(until) => (now() < *until).then_some(Wait::Until(*until)),
             };
             let (Wait::Until(time) | Wait::Socket(time)) = wait?;
