@@ -90,7 +90,10 @@ impl Checker {
             let is_ready = proxy.map_or(is_ready, |it| it.complaint(world.now).is_none());
             let grace = machine.node().map(|it| it.replica.control_plane.timers().scale(GRACE));
             outage.grace = outage.grace.max(grace.unwrap_or(GRACE));
-            let is_healthy = || alerts(world, host).iter().all(|it| it.health == Health::Healthy);
+            // A slot stalls in any outage, so its alert must not stand in for the missing one.
+            let is_silent =
+                |it: &Alert| it.health == Health::Healthy || it.text.starts_with("changes slot");
+            let is_healthy = || alerts(world, host).iter().all(is_silent);
             is_ready && (world.now < outage.since + GRACE / 2 || is_healthy())
         });
         let is_long = |(_, it): &(&Host, &Outage)| {
