@@ -118,6 +118,7 @@ def test_a_closed_pipe_is_quiet_and_acknowledges_nothing(lone):
     words = [binary(), "changes", "--follow", "--slot", "pipe", "-p", str(lone.port)]
     with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         try:
+            assert b"use --exec or --webhook" in process.stderr.readline()
             assert process.stdout.read(1) == b"{"
             process.stdout.close()
             assert (process.wait(60), process.stderr.read()) == (0, b"")

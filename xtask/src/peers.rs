@@ -36,6 +36,12 @@ struct CondaPackages {
 const SERVERS: CondaPackages =
     CondaPackages { pins: "conda.txt", prefix: "conda", programs: &["redis-server", "weed"] };
 
+const POSTGRESQL: CondaPackages = CondaPackages {
+    pins: "conda-postgresql.txt",
+    prefix: "postgresql",
+    programs: &["initdb", "postgres"],
+};
+
 const MDBOOK: CondaPackages =
     CondaPackages { pins: "conda-book.txt", prefix: "book", programs: &["mdbook"] };
 
@@ -103,6 +109,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
     if find_program("micromamba").is_some() {
         optional(install_conda_packages(&SERVERS));
+        optional(install_conda_packages(&POSTGRESQL));
         optional(install_conda_packages(&MDBOOK));
         optional(install_kubernetes_tools(&HELM));
     }

@@ -65,7 +65,7 @@ pub(crate) enum Command {
     /// Show or change parameters on all nodes of a cluster.
     #[command(subcommand)]
     Config(crate::config::ConfigCommand),
-    /// Print committed changes as JSON lines.
+    /// Print committed changes as JSON lines, or deliver them to a command or a webhook.
     Changes(crate::changes::ChangesOptions),
     /// Inspect, reapply or delete writes that were archived after a failover.
     Diverged(crate::diverged::DivergedOptions),

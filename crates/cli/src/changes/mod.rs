@@ -1,7 +1,10 @@
-//! `trefoil changes`: prints the changes feed as JSON lines.
+//! `trefoil changes`: prints the changes feed as JSON lines, or delivers it to a receiver.
 
+mod delivery;
+mod exec;
 mod lines;
 mod nodes;
+mod webhook;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
+use rustix::fs::{FileType, fstat};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use trefoil_replica::change_slots::Cursor;
 use trefoil_server::terminal::print_error;
@@ -19,6 +23,7 @@ use trefoil_wire::resp::client::Value;
 
 use crate::output::{Reader, print};
 use crate::target::Target;
+use delivery::{Delivery, DeliveryOptions};
 use nodes::{Nodes, Retry};
 
 /// How long a read blocks, which also bounds the time to notice a signal.
@@ -44,12 +49,22 @@ pub(crate) struct ChangesOptions {
     /// Begin with all existing keys.
     #[arg(long, group = "position")]
     snapshot: bool,
-    /// Continue from this slot, with its pattern, and acknowledge the printed events.
+    /// Continue from this slot, with its pattern, and acknowledge the printed or accepted events.
     #[arg(long, value_name = "NAME", group = "position")]
     slot: Option<String>,
     /// Print only the keys that match this glob pattern.
     #[arg(long = "match", value_name = "PATTERN", conflicts_with = "slot")]
     pattern: Option<OsString>,
+    /// End a batch with the transaction that reaches this many events, or about 1 MB.
+    #[arg(
+        long,
+        value_name = "EVENTS",
+        default_value_t = 1000,
+        value_parser = clap::value_parser!(u32).range(1..)
+    )]
+    batch_size: u32,
+    #[command(flatten)]
+    delivery: DeliveryOptions,
     /// Client addresses of several nodes, to use in turn instead of --host and --port.
     #[arg(
         long,
@@ -69,12 +84,17 @@ Each event is one line. The last line of each batch has a `cursor`, from which -
 A string that is not UTF-8 is printed as {\"base64\":\"...\"}.
 Without --follow, the command stops after the existing changes, and prints its cursor to standard
 error.
+With --exec or --webhook, a batch is repeated until it is accepted, and only then acknowledged.
 
 Examples:
   trefoil changes --follow --match 'user:*'
   trefoil changes --snapshot > keys.jsonl
   redis-cli CHANGES SLOT CREATE search SNAPSHOT
-  trefoil changes --follow --slot search --cluster db-1:6379,db-2:6379 | ./index";
+  trefoil changes --follow --slot search --cluster db-1:6379,db-2:6379 --exec ./index
+  trefoil changes --follow --slot search --webhook https://search.example/changes";
+
+const PIPE_WARNING: &str = "warning: lines are acknowledged once they are in the pipe, even if its \
+    reader then fails; use --exec or --webhook to lose none";
 
 /// One reply of CHANGES READ.
 struct Batch<'r> {
@@ -118,6 +138,7 @@ impl End {
 /// Runs `trefoil changes`.
 pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
     let stop = stop_on_signal()?;
+    let delivery = Delivery::new(&options.delivery, options.follow)?;
     let mut nodes = Nodes::new(&options.target, &options.cluster)?;
     let retry = if options.follow { Retry::Until(&stop) } else { Retry::EachNode };
     let (mut cursor, pattern) = match &options.slot {
@@ -128,10 +149,18 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
         None => (first_cursor(options), options.pattern.as_ref().map(|it| it.as_bytes().to_vec())),
     };
     let end = if options.follow { None } else { Some(End::now(&mut nodes)?) };
-    let mut slot = options.slot.as_deref().map(Slot::new);
-    let mut has_read = false;
+    let mut slot = options.slot.as_deref().map(|name| Slot::new(name, delivery.is_some()));
+    if let Some(slot) = &slot {
+        // This changes nothing, but fails before any delivery if the slot is another user's.
+        slot.acknowledge(&mut nodes, &cursor, Retry::Never)?;
+        if delivery.is_none() && prints_to_pipe() {
+            print_error(PIPE_WARNING);
+        }
+    }
+    let (count, mut has_read, mut accepted) = (options.batch_size.to_string(), false, Ok(true));
     while !stop.load(Ordering::Relaxed) {
-        let mut words: Vec<&[u8]> = vec![b"CHANGES", b"READ", cursor.as_bytes()];
+        let mut words: Vec<&[u8]> =
+            vec![b"CHANGES", b"READ", cursor.as_bytes(), b"COUNT", count.as_bytes()];
         words.extend(pattern.iter().flat_map(|pattern| [b"MATCH".as_slice(), pattern]));
         // The first read turns `$` into a cursor at once, so that a reconnect misses nothing.
         if options.follow && has_read {
@@ -141,7 +170,12 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
         let Some(reply) = nodes.call(&words, retry)? else { break };
         let batch = Batch::parse(&reply)?;
         let lines = lines::format(batch.events, &batch.cursor);
-        if print(&lines).context("cannot write to standard output")? == Reader::Gone {
+        if let Some(delivery) = &delivery {
+            accepted = delivery.send(&lines, &batch.cursor, &stop);
+            if !matches!(accepted, Ok(true)) {
+                break;
+            }
+        } else if print(&lines).context("cannot write to standard output")? == Reader::Gone {
             return Ok(());
         }
         let is_done = end.as_ref().is_some_and(|end| end.is_reached(&batch, begun.elapsed()));
@@ -159,7 +193,11 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
             slot.acknowledge(&mut nodes, &cursor, Retry::EachNode)?;
         }
     }
-    Ok(())
+    accepted.map(drop)
+}
+
+fn prints_to_pipe() -> bool {
+    fstat(std::io::stdout()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo)
 }
 
 /// Returns a flag that SIGINT and SIGTERM set. A second signal ends the process at once.
@@ -198,20 +236,23 @@ fn slot_position(slots: &Value, name: &str) -> Result<(String, Option<Vec<u8>>)>
 /// Limits the rate of acknowledgements to a slot.
 struct Slot<'o> {
     name: &'o str,
+    /// The shortest time between acknowledgements of events.
+    interval: Duration,
     last_attempt: Instant,
     has_unacknowledged_events: bool,
 }
 
 impl Slot<'_> {
-    fn new(name: &str) -> Slot<'_> {
-        Slot { name, last_attempt: Instant::now(), has_unacknowledged_events: false }
+    fn new(name: &str, acknowledges_each_batch: bool) -> Slot<'_> {
+        let interval = if acknowledges_each_batch { Duration::ZERO } else { ACK_INTERVAL };
+        Slot { name, interval, last_attempt: Instant::now(), has_unacknowledged_events: false }
     }
 
-    /// Acknowledges `cursor` if that is due. All events before it must have been flushed.
+    /// Acknowledges `cursor` if that is due. All events before it must have been delivered.
     fn advance(&mut self, nodes: &mut Nodes, cursor: &str, had_events: bool) -> Result<()> {
         self.has_unacknowledged_events |= had_events;
         let interval =
-            if self.has_unacknowledged_events { ACK_INTERVAL } else { IDLE_ACK_INTERVAL };
+            if self.has_unacknowledged_events { self.interval } else { IDLE_ACK_INTERVAL };
         if self.last_attempt.elapsed() >= interval {
             // Reads continue while the cluster refuses writes; a later attempt covers this one.
             self.has_unacknowledged_events = !self.acknowledge(nodes, cursor, Retry::Never)?;
