@@ -117,7 +117,7 @@ def test_an_abandoned_slot_raises_an_alert_and_is_lost_before_it_fills_the_disk(
 def test_any_node_shows_the_shard_in_which_a_slot_lags(node):
     cluster = start_sharded(node, 2, 1, changes_max_retained_log=MIB)
     quiet, busy = cluster.leader(0), cluster.leader(1)
-    create(quiet, "search", "MATCH", "x" * 1000)
+    create(quiet, "search", "MATCH", "*" * 1000)
     until(lambda: busy.info()["changes_slots"] == 1, "the slot in the other shard")
     busy.ask("SET", cluster.key_in(1), VALUE * 2)
 
@@ -127,7 +127,7 @@ def test_any_node_shows_the_shard_in_which_a_slot_lags(node):
 
     status = until(at_risk, "a slot at risk")
     (slot,) = status["changes-slots"]
-    assert (slot["group"], slot["match"]) == ("shard-1", "x" * 200 + "...")
+    assert (slot["group"], slot["match"]) == ("shard-1", "*" * 200 + "...")
     (alert,) = [it for it in status["alerts"] if it["kind"] == "changes-slot-at-risk"]
     assert "in shard-1" in alert["text"] and f"-p {busy.port} " in alert["command"]
     assert re.search(r"^search +at-risk ", cli(quiet, "status"), re.MULTILINE)

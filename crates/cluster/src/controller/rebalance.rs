@@ -65,11 +65,13 @@ impl Rebalancer {
         let id = shard.0;
         let is_confirmed =
             |it: &ShardId| self.reports_since_unread.get(it) >= Some(&CONFIRMING_REPORTS);
+        let is_silent = may_have_had_slots(state, shard) && !is_confirmed(&shard);
         // A slot may be known only in the shard that created it.
         let is_needed_by = |(other, at_ms): (&ShardId, &u64)| match *other == shard {
             true => now_ms < at_ms + UNREAD_MS,
             false => {
-                level >= FeatureLevel::V0_4
+                !is_silent
+                    && level >= FeatureLevel::V0_4
                     && state.shards.contains_key(other)
                     && !is_confirmed(other)
             }
@@ -80,7 +82,7 @@ impl Rebalancer {
                  CHANGES SLOT LIST, and drop any abandoned slot"
             ));
         }
-        (may_have_had_slots(state, shard) && !is_confirmed(&shard)).then(|| {
+        is_silent.then(|| {
             format!(
                 "shard {id} is kept because no leader of it reports whether the changes feed needs \
                  it; start its nodes, or give up its unread changes with CLUSTER REPLACE-SHARD \

@@ -1,0 +1,156 @@
+"""Cursors, acknowledgements and tokens belong to one history and one slot, and a slot keeps its changes."""
+
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+from change_feeds import Feed, connect, named, slots, summary
+from clusters import node, until
+from live_members import fleet, settle, table
+from peer_network import formed
+from test_changes_replacement import write_filler
+
+pytestmark = pytest.mark.trefoil
+__all__ = ["fleet", "node"]
+
+
+def create_slot(one, name, *options):
+    """OWNER makes this wait for feature level 4."""
+    return until(lambda: one.ask("CHANGES", "SLOT", "CREATE", name, *options, "OWNER", "default"), "a slot")
+
+
+def write(one, prefix, count):
+    for at in range(count):
+        until(lambda at=at: one.ask("SET", f"{prefix}{at}", at), "a write")
+
+
+def outcome(one, *words):
+    """OK or LOSTBRANCH, once the node gives either."""
+
+    def attempt():
+        try:
+            one.ask(*words)
+        except redis.ResponseError as error:
+            if str(error).startswith("LOSTBRANCH"):
+                return "LOSTBRANCH"
+            raise
+        return "OK"
+
+    return until(attempt, "a final reply")
+
+
+def restart(nodes, save=None, restore=None):
+    """Stops all nodes, copies their directories to or from a sibling of that name, and starts them."""
+    for one in nodes:
+        assert one.terminate() == 0
+    for one in nodes:
+        if save:
+            shutil.copytree(one.data, one.data.with_name(save))
+        if restore:
+            shutil.rmtree(one.data)
+            shutil.copytree(one.data.with_name(restore), one.data)
+        one.restart()
+
+
+def position_after(one, cursor, prefix, count):
+    write(one, prefix, count)
+    feed = Feed(one, cursor)
+    until(lambda: f"set {prefix}{count - 1}" in summary(feed.read("BLOCK", 100)), "the last write")
+    return feed.cursor, one.ask("SESSION", "TOKEN")
+
+
+def outcomes(one, position):
+    cursor, token = position
+    return {outcome(one, "CHANGES", "READ", cursor), outcome(one, "SESSION", "RESUME", token)}
+
+
+@pytest.mark.parametrize("mode", ["lone", "cluster", "multi-leader", "leaderless"])
+def test_a_position_from_after_a_restored_copy_is_lost(fleet, mode):
+    nodes = [fleet.start()] if mode in ("lone", "cluster") else fleet.bootstrap(["a", "b"], mode=mode)
+    if mode == "cluster":
+        nodes += [fleet.start(via=nodes[0]) for _ in range(2)]
+
+    def leader():
+        return formed(nodes) if mode == "cluster" else nodes[0]
+
+    kept = position_after(leader(), create_slot(leader(), "s"), "kept", 2)
+    restart(nodes, save="copy")
+    lost = position_after(leader(), kept[0], "lost", 5)
+    restart(nodes, save="abandoned", restore="copy")
+    if mode == "lone":
+        assert outcomes(nodes[0], lost) == {"LOSTBRANCH"}
+    new = position_after(leader(), kept[0], "new", 30)
+    for one in nodes:
+        until(lambda one=one: outcomes(one, lost) == {"LOSTBRANCH"}, "a refusal")
+        assert outcome(one, "CHANGES", "SLOT", "ACK", "s", lost[0]) == "LOSTBRANCH"
+        assert outcomes(one, kept) == outcomes(one, new) == {"OK"}
+    if mode == "lone":
+        restart(nodes, restore="abandoned")
+        write(nodes[0], "again", 40)
+        assert (outcomes(nodes[0], lost), outcomes(nodes[0], new)) == ({"OK"}, {"LOSTBRANCH"})
+
+
+def test_a_cursor_moves_only_the_slot_that_it_came_from(node):
+    one = node()
+    old, other = (Feed(one, create_slot(one, name, "MATCH", "a*")) for name in ("s", "other"))
+    one.ask("CHANGES", "SLOT", "DROP", "s")
+    create_slot(one, "s")
+    one.ask("MSET", "b", 1, "a", 1)
+    for feed in (old, other):
+        feed.through(b"a")
+        with pytest.raises(redis.ResponseError, match="NOSLOT the cursor is from another slot"):
+            one.ask("CHANGES", "SLOT", "ACK", "s", feed.cursor)
+    cursor, events, _ = one.ask("CHANGES", "READ", "SLOT", "s")
+    assert len(events) == 2
+    assert one.ask("CHANGES", "SLOT", "ACK", "s", cursor) == b"OK"
+
+
+def test_a_slot_without_events_advances(node):
+    one = node(changes_max_retained_log="256mb")
+    first = create_slot(one, "waiting", "MATCH", "rare")
+    create_slot(one, "unread", "MATCH", "rare")
+    with ThreadPoolExecutor() as pool, connect(one, socket_timeout=None) as client:
+        blocked = pool.submit(client.execute_command, "CHANGES", "READ", "SLOT", "waiting", "BLOCK", 0)
+        try:
+            # The slots are within their limit, so the segment goes only if they have left it.
+            oldest = one.files("wal-")[0]
+            write_filler(one, 96)
+            one.ask("CONFIG", "SET", "forward-timeout", 1_000, "leader-wait", 0)
+            until(lambda: one.ask("SAVE") and oldest not in one.files("wal-"), "a trimmed log")
+        finally:
+            one.ask("SET", "rare", 1)
+        assert len(blocked.result()[1]) == 1
+    assert [slot["state"] for slot in slots(one).values()] == [b"ok", b"ok"]
+    for start in (["SLOT", "waiting"], ["SLOT", "unread"], [first, "MATCH", "rare"]):
+        assert summary(list(map(named, one.ask("CHANGES", "READ", *start, "BLOCK", 0)[1]))) == ["set rare"]
+    with pytest.raises(redis.ResponseError, match="GAP"):
+        one.ask("CHANGES", "READ", first)
+
+
+@pytest.mark.parametrize("options", [{"mode": "multi-leader"}, {"mode": "leaderless"}, {"mode": "leaderless", "n": "all"}])
+def test_the_only_member_with_a_slots_changes_waits_for_it(fleet, options):
+    old = fleet.start(region="old", **options)
+    create_slot(old, "lagging", "MATCH", "count")
+    create_slot(old, "quiet", "MATCH", "nothing")
+    create_slot(old, "stream", "MATCH", "count", "INTO", "out")
+    written = [old.ask("INCR", "count") for _ in range(10)]
+    new = fleet.start(via=old, region="new")
+    settle([old, new])
+    new.ask("MEMBER", "REMOVE", "old")
+    until(lambda: "earlier writes; if this lasts" in table(new)["change"], "a removal that waits")
+    values = []
+
+    def consume():
+        cursor, events, _ = new.ask("CHANGES", "READ", "SLOT", "lagging", "BLOCK", 100)
+        new.ask("CHANGES", "SLOT", "ACK", "lagging", cursor)
+        values.extend(int(named(event)["value"]) for event in events)
+        return values == written
+
+    until(consume, "every change")
+    settle([new])
+    old.kill()
+    written.append(new.ask("INCR", "count"))
+    until(consume, "the next change")
+    until(lambda: [int(it[b"value"]) for _, it in new.one().xrange("out")] == written, "a complete stream")
+    assert new.ask("CHANGES", "READ", "SLOT", "quiet")[1] == []
