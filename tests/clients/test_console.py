@@ -234,7 +234,7 @@ def test_slots_of_the_changes_feed_are_listed_with_their_patterns_as_text(page, 
     until(lambda: node.ask("CHANGES", "SLOT", "CREATE", "search", "MATCH", HOSTILE_KEY), "a slot")
     expect(page.locator("#changes-slots .literal")).to_have_text(["search", HOSTILE_KEY])
     expect(page.locator("#changes-slots .state.good")).to_have_text("ok")
-    node.ask("SET", "large", os.urandom(2 << 20))
+    node.ask("SET", HOSTILE_KEY, os.urandom(2 << 20))
     expect(page.locator("#changes-slots .state.warn")).to_have_text("at-risk")
     expect(page.locator("#alerts [data-kind=changes-slot-at-risk]")).to_contain_text("CHANGES SLOT DROP search")
     expect(page.locator("main img, main script")).to_have_count(0)
