@@ -352,6 +352,22 @@ tests:
               action: Run `CHANGES SLOT DROP search`. To resume, discard the consumer's copy and create the slot again with `SNAPSHOT`.
       - { eval_time: 5m, alertname: TrefoilChangesSlotLost, exp_alerts: [] }
 
+  - name: a slot that stalls briefly, and then for longer
+    interval: 1m
+    input_series:
+      - series: trefoil_changes_slot_state{instance="a", slot="orders", state="stalled"}
+        values: 1 0 1 1 0
+    alert_rule_test:
+      - { eval_time: 2m, alertname: TrefoilChangesSlotStalled, exp_alerts: [] }
+      - eval_time: 3m
+        alertname: TrefoilChangesSlotStalled
+        exp_alerts:
+          - exp_labels: { instance: a, slot: orders, state: stalled, severity: critical }
+            exp_annotations:
+              summary: Changes slot orders cannot deliver on a.
+              action: Run `trefoil status` for the cause, and remove it before the slot is lost.
+      - { eval_time: 4m, alertname: TrefoilChangesSlotStalled, exp_alerts: [] }
+
   - name: TrefoilDiskFull
     interval: 1m
     input_series:

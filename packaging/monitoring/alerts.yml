@@ -170,6 +170,15 @@ groups:
           summary: Changes slot {{ $labels.slot }} lags by more than half of changes-max-retained-log on {{ $labels.instance }}.
           action: Make its consumer read and acknowledge, raise `changes-max-retained-log`, or run `CHANGES SLOT DROP {{ $labels.slot }}`.
 
+      - alert: TrefoilChangesSlotStalled
+        expr: trefoil_changes_slot_state{state="stalled"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Changes slot {{ $labels.slot }} cannot deliver on {{ $labels.instance }}.
+          action: Run `trefoil status` for the cause, and remove it before the slot is lost.
+
       - alert: TrefoilChangesSlotLost
         expr: trefoil_changes_slot_state{state="lost"} == 1
         for: 1m

@@ -198,6 +198,7 @@ def test_a_stalled_slot_reports_why_and_skips_nothing(node):
     for at, (error, faults, repair) in enumerate(stalls):
         assert not admin("MULTI", f"SET k:{at} 1", *faults, "EXEC").count("-ERR")
         until(lambda error=error: slot(one)["error"].startswith(error), error)
+        assert slot(one)["state"] == "stalled"
         if at == 0:
             until(lambda: one.says("changes slot s cannot append to its stream, retrying: WRONGTYPE"), "a warning")
         assert admin(repair) == "+OK"
@@ -207,7 +208,7 @@ def test_a_stalled_slot_reports_why_and_skips_nothing(node):
 
 def create_as_ann(one, *words, name="s"):
     """Creates a slot that `stall` can stop."""
-    one.ask("ACL", "SETUSER", "ann", "on", "nopass", "~*", "+changes", "+xadd")
+    one.ask("ACL", "SETUSER", "ann", "on", "nopass", "~*", "+changes", "+xadd", "+select")
     assert Client(one, "AUTH ann x")(f"CHANGES SLOT CREATE {name} {' '.join(words)}").startswith("$")
 
 

@@ -44,14 +44,28 @@ impl JobDriver {
     /// Returns `None` once the job has its result. The caller then wakes the connection's worker.
     pub fn step(&mut self, host: &mut dyn FeedHost) -> Option<Wait> {
         let result = catch_unwind(AssertUnwindSafe(|| self.poll(host)));
-        self.job.finish(
-            match result.unwrap_or_else(|_| Err(FeedError::Invalid(PANICKED.into()))) {
-                Ok(Poll::Pending(wait)) => return Some(wait),
-                Ok(Poll::Ready(done)) => Ok(done),
-                Err(error) => Err(error),
-            },
-        );
+        let result = match result.unwrap_or_else(|_| Err(FeedError::Invalid(PANICKED.into()))) {
+            Ok(Poll::Pending(wait)) => return Some(wait),
+            Ok(Poll::Ready(done)) => Ok(done),
+            Err(error) => Err(error),
+        };
+        self.report_to_slot(result.as_ref().err());
+        self.job.finish(result);
         None
+    }
+
+    /// Reports the result if the job is a consumer's read from its slot's position.
+    fn report_to_slot(&self, error: Option<&FeedError>) {
+        let Work::Read { from: Ok(cursor), .. } = &self.job.work else { return };
+        let slots = self.node.replica.change_slots();
+        if let Some(slot) = slots.iter().find(|slot| Some(slot.id) == cursor.slot)
+            && slot.into.is_none()
+            && slot.cursor.is_covered_by(cursor)
+            && cursor.is_covered_by(&slot.cursor)
+            && self.job.login.may_use_slot(slot)
+        {
+            self.node.slot_errors.on_read(slot, error);
+        }
     }
 
     fn poll(&mut self, host: &mut dyn FeedHost) -> Result<Poll<Done>, FeedError> {

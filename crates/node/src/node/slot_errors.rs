@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use trefoil_replica::change_slots::{Cursor, Slot, SlotState, SlotStatus};
+use trefoil_replica::changes::FeedError;
 use trefoil_replica::sync::lock;
 
 use super::Node;
@@ -19,6 +20,8 @@ const UNMOVED: &str = "TRYAGAIN it has not advanced for a minute; the node or re
 pub struct SlotErrors {
     /// The current error of each slot that this node appends for.
     appends: Mutex<BTreeMap<u64, String>>,
+    /// The final error of the last read from a slot's position, with that position.
+    reads: Mutex<BTreeMap<u64, (Cursor, String)>>,
     /// The cursor of each slot with INTO, and the ticks since it changed.
     unmoved: Mutex<BTreeMap<u64, (Cursor, u32)>>,
 }
@@ -38,11 +41,27 @@ impl SlotErrors {
         lock(&self.appends).get(&id).cloned()
     }
 
+    /// Notes how a consumer's read from a slot's position has ended. It can meet a gap that no
+    /// single log shows, such as a removed shard.
+    pub(crate) fn on_read(&self, slot: &Slot, error: Option<&FeedError>) {
+        match error {
+            None => _ = lock(&self.reads).remove(&slot.id),
+            Some(
+                error @ (FeedError::Gap(_) | FeedError::LostBranch(_) | FeedError::NoShard(_)),
+            ) => {
+                lock(&self.reads).insert(slot.id, (slot.cursor.clone(), error.to_string()));
+            }
+            Some(_) => {}
+        }
+    }
+
     /// Watches the progress of slots with INTO, which shows the failures that no appender reports.
     pub(crate) fn on_tick(&self, slots: &[Slot]) {
+        let is_at =
+            |id, cursor: &Cursor| slots.iter().any(|it| it.id == id && it.cursor == *cursor);
+        lock(&self.reads).retain(|id, (cursor, _)| is_at(*id, cursor));
         let mut unmoved = lock(&self.unmoved);
-        unmoved
-            .retain(|id, (cursor, _)| slots.iter().any(|it| it.id == *id && it.cursor == *cursor));
+        unmoved.retain(|id, (cursor, _)| is_at(*id, cursor));
         for slot in slots.iter().filter(|slot| slot.into.is_some()) {
             let (_, ticks) = unmoved.entry(slot.id).or_insert_with(|| (slot.cursor.clone(), 0));
             *ticks = ticks.saturating_add(1);
@@ -51,7 +70,9 @@ impl SlotErrors {
 
     fn of(&self, slot: &Slot) -> Option<String> {
         let ticks = lock(&self.unmoved).get(&slot.id).map_or(0, |(_, ticks)| *ticks);
-        self.get(slot.id).or_else(|| (ticks > UNMOVED_TICKS_MAX).then(|| UNMOVED.into()))
+        self.get(slot.id)
+            .or_else(|| lock(&self.reads).get(&slot.id).map(|(_, error)| error.clone()))
+            .or_else(|| (ticks > UNMOVED_TICKS_MAX).then(|| UNMOVED.into()))
     }
 }
 
