@@ -80,6 +80,9 @@ fuzz_target!(|bytes: &[u8]| {
     assert_eq!(reload(writer), live, "a replica differs");
     run(writer, &[b"doc.compact", b"d"]).expect("a compaction");
     assert_eq!(reload(writer)[0], live[0], "a compaction changes the state vector");
+    let _ = run(writer, &[b"doc.get", b"d", b"JSON"]);
     let _ = run(writer, &[b"doc.set", b"d", "a😀b".as_bytes()]);
+    let _ = reload(writer);
+    let _ = run(writer, &[b"doc.rebuild", b"d"]);
     let _ = reload(writer);
 });

@@ -32,6 +32,9 @@ fuzz_target!(|data: &[u8]| {
 
 fn handle(bytes: &[u8], presence: &mut Presence) {
     assert!(bytes.len() <= MESSAGE_BYTES_MAX);
+    if Dialect::of(bytes) == Dialect::Hocuspocus {
+        assert!(message::parse(Dialect::Hocuspocus, bytes).is_some());
+    }
     for (editor, dialect) in [Dialect::YWebsocket, Dialect::Hocuspocus].into_iter().enumerate() {
         if let Some((_, Incoming::Awareness(update))) = message::parse(dialect, bytes) {
             let _ = presence.apply(update, Some(editor), 0);

@@ -596,3 +596,19 @@ tests:
               summary: Node a has not verified its files or data for over twice scrub-interval.
               action: Run `trefoil scrub` to see what it cannot check, or raise `scrub-bandwidth`.
       - { eval_time: 2m, alertname: TrefoilScrubOverdue, exp_alerts: [] }
+
+  - name: TrefoilDocumentLarge
+    interval: 1m
+    input_series:
+      - series: trefoil_large_documents{instance="a"}
+        values: 0 2 0
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilDocumentLarge, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilDocumentLarge
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: Node a has a document that has passed half of its size limit.
+              action: Find its key in the node's log. Run `DOC.REBUILD` to drop its history, or delete content.
+      - { eval_time: 2m, alertname: TrefoilDocumentLarge, exp_alerts: [] }

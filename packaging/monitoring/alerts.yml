@@ -297,3 +297,11 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has not verified its files or data for over twice scrub-interval.
           action: Run `trefoil scrub` to see what it cannot check, or raise `scrub-bandwidth`.
+
+      - alert: TrefoilDocumentLarge
+        expr: trefoil_large_documents > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has a document that has passed half of its size limit.
+          action: Find its key in the node's log. Run `DOC.REBUILD` to drop its history, or delete content.

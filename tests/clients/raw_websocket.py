@@ -14,6 +14,7 @@ from clusters import until
 
 STEP1, STEP2, UPDATE = b"\0\0", b"\0\1", b"\0\2"
 AWARENESS, AUTH, CLOSE, STORED = b"\1", b"\2", b"\7", b"\x08"
+QUERY_AWARENESS = b"\3"
 SECRET = "a-secret-for-these-tests"
 
 
@@ -88,6 +89,9 @@ class Socket:
             pass
         if name is not None:
             self.offer(token)
+        elif key and self.status == 101:
+            # The first message shows the server that the path is a key.
+            self.send(QUERY_AWARENESS)
 
     def offer(self, token):
         self.send(AUTH + b"\0" + sized(token.encode()))

@@ -168,7 +168,7 @@ def test_acls_separate_reading_from_writing(start_server):
     doc(author, "VERSION", "SAVE", "doc:1", "v1")
     reads = ["GET K", "LEN K", "STATE K", "VECTOR K", "READ K 0", "VERSION LIST K", "VERSION GET K v1", "INFO K"]
     writes = ["APPEND K x", "INSERT K 0 x", "DELETE K 0 1", "SET K x", "APPLY K x", "COMPACT K"]
-    writes += ["VERSION SAVE K v2", "VERSION DELETE K v1"]
+    writes += ["VERSION SAVE K v2", "VERSION DELETE K v1", "VERSION REVERT K v1", "REBUILD K"]
     for client in (reader, viewer):
         for line in reads:
             doc(client, *line.replace("K", "doc:1").split())

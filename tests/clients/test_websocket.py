@@ -123,6 +123,33 @@ def test_a_refused_edit_is_asked_for_again_and_acknowledged_only_when_stored(ser
     assert server.ask("DOC.GET", "notes") == b"kept"
 
 
+def test_queued_edits_are_not_acknowledged_before_the_rest_of_the_copy(server):
+    client = Socket(server, name="notes")
+    client.send(STEP1 + sized(b"\0"))
+    client.edit(typed(1, 0, b"queued"))
+    await_text(server, "notes", b"queued")
+    server.ask("DOC.APPEND", "notes", "barrier")
+    while b"barrier" not in (message := client.receive()):
+        assert not message.startswith(STORED)
+    client.send(STEP2 + sized(typed(2, 0, b"the rest")))
+    assert client.expect(STORED) == STORED + b"\1"
+    assert b"the rest" in server.ask("DOC.GET", "notes")
+
+
+@pytest.mark.parametrize("secret", [{}, {"websocket_secret": SECRET}], ids=["no-tokens", "create-claim"])
+def test_a_copy_may_restore_a_missing_document(node, secret):  # noqa: F811
+    server, token = node(**secret, **ON), jwt(key="notes", create=True)
+    server.ask("DOC.SET", "notes", "")
+    client = Socket(server, "notes", token)
+    client.send(STEP1 + sized(b"\0"))
+    watermark = client.expect(UPDATE)[3:]
+    client.close()
+    until(lambda: clients(server, "documents") == 0, "no editors")
+    server.ask("DEL", "notes")
+    Socket(server, "notes", token).sync(b"\2" + watermark[1:-1] + typed(1, 0, b"restored")[1:])
+    await_text(server, "notes", b"restored")
+
+
 def test_an_edit_after_a_gap_starts_a_resync(server):
     client = editor(server, "notes")
     client.edit(typed(1, 5, b" world"))
@@ -299,7 +326,7 @@ def test_tokens_expire_unless_hocuspocus_renews_them(guarded):
     renewing.edit(typed(1, 0, b"renewed"))
     await_text(guarded, "notes", b"renewed")
     assert missing.end() == 4404 and not guarded.ask("EXISTS", "gone")
-    assert late.end() == 1013
+    late.expect(b"\0", b"renewed")
 
 
 def test_acl_changes_and_a_new_secret_revoke_open_documents(guarded):

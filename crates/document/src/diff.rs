@@ -10,9 +10,9 @@ use similar::{Algorithm, DiffTag, capture_diff_slices};
 use crate::Splice;
 
 /// The most tokens on one side of a comparison.
-const TOKENS_MAX: usize = 50_000;
+pub(crate) const TOKENS_MAX: usize = 50_000;
 /// yrs searches the position of each splice from the start of the text.
-const SPLICES_MAX: usize = 1_000;
+pub(crate) const SPLICES_MAX: usize = 1_000;
 
 /// Compares by words if the limits allow it, else by lines, else replaces all that differs.
 pub(crate) fn splices<'n>(old: &str, new: &'n str) -> Vec<Splice<'n>> {

@@ -1,6 +1,6 @@
 //! Why an update or an edit is refused.
 
-use crate::{DEPTH_MAX, PARTS_MAX};
+use crate::DEPTH_MAX;
 
 /// A refused operation. The document is unchanged, unless [`Error::is_fatal`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -11,11 +11,11 @@ pub enum Error {
     /// Shared types or values are nested too deeply.
     #[error("the update nests more than {DEPTH_MAX} levels deep")]
     TooDeep,
-    /// The update has too many parts.
-    #[error("the update has more than {PARTS_MAX} items, values and deleted ranges")]
+    /// The update has too many parts, or too much content.
+    #[error("the update is larger than a document may be")]
     TooLarge,
     /// The update adds content, which the rules forbid.
-    #[error("the document is full; delete content first")]
+    #[error("the document is full; delete content, or drop its history with DOC.REBUILD")]
     Full,
     /// The update depends on edits that the document lacks.
     #[error("the update depends on edits that the document lacks; send those first")]
@@ -23,6 +23,9 @@ pub enum Error {
     /// The root holds something other than text.
     #[error("this root of the document is not a Y.Text")]
     NotText,
+    /// Clients have used one shared type as two different types.
+    #[error("a shared type of the document has been used both as text and as an array")]
+    MixedContent,
     /// An offset is beyond the end of the text.
     #[error("offset is out of range")]
     OutOfRange,

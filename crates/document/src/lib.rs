@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod copies;
 mod diff;
 mod error;
 mod footprint;
@@ -18,17 +19,25 @@ mod live;
 #[cfg(test)]
 mod tests;
 mod text;
+mod tree;
 mod update;
 
+pub use copies::{Watermarks, includes_copy};
 pub use error::Error;
 pub use live::{Applied, LiveDocument, Rules};
 pub use text::Splice;
+pub use tree::Tree;
 
 /// The deepest nesting of shared types, and of the values in them.
 pub const DEPTH_MAX: u8 = 128;
 
-/// The most items, values and deleted ranges in a client's update.
-pub const PARTS_MAX: usize = 500_000;
+/// The most items, values and deleted ranges in a client's update. A full document has fewer, so
+/// that any document can be sent as one update.
+pub const PARTS_MAX: usize = 8_000_000;
+
+/// A document whose decoded content takes this much memory is full, whatever its stored size.
+/// Tombstones are left out, because no deletion frees them.
+pub const CONTENT_BYTES_MAX: usize = 256 << 20;
 
 /// Whether the bytes are a well-formed update.
 #[must_use]

@@ -8,10 +8,11 @@ use yrs::{ClientID, Doc, OffsetKind, Options, ReadTxn as _, StateVector};
 use yrs::{Transact as _, TransactionMut};
 
 use crate::admission::{Outline, Plan};
+use crate::copies::WATERMARK_LEN_MIN;
 use crate::footprint::{Footprint, Roots};
 use crate::text::{Layout, Splice};
-use crate::update::{self, Block, Deletion, Form, Update};
-use crate::{Error, PARTS_MAX, diff};
+use crate::update::{self, Block, Content, Deletion, Form, Update};
+use crate::{CONTENT_BYTES_MAX, Error, PARTS_MAX, Tree, diff};
 
 /// Blocks or deleted ranges that are applied between two checks of the time limit.
 const STEP_LEN: usize = 64;
@@ -115,10 +116,9 @@ impl LiveDocument {
             return Err(Error::TooDeep);
         } else if !plan.is_complete && !rules.is_partial {
             return Err(Error::Incomplete);
-        } else if !plan.runs.is_empty() && !rules.may_grow {
-            return Err(Error::Full);
         }
         let sections: Vec<_> = plan.sections.iter().map(|it| &update.blocks[it.clone()]).collect();
+        check_growth(&sections, rules.may_grow)?;
         let is_complete = plan.is_complete;
         let deletions = self.integrate(&update, plan, rules.is_overdue)?;
         applied(&sections, &deletions, Form::Unchanged, is_complete)
@@ -153,9 +153,24 @@ impl LiveDocument {
         self.encode(&vector).map(|(state, _)| state)
     }
 
-    /// The characters of the Y.Text at a root, without embeds. A root that does not exist is empty.
+    /// A root as plain text. For a Y.Text, that is its characters without embeds. A root that does
+    /// not exist is empty.
     pub fn text(&mut self, root: &str) -> Result<String, Error> {
-        self.transact(|txn| Layout::of(txn, root)).map(Layout::into_text)
+        match self.transact(|txn| Layout::of(txn, root)).map(Layout::into_text) {
+            Ok(text) if !text.is_empty() => Ok(text),
+            Ok(_) | Err(Error::NotText) => Ok(self.tree(Some(root))?.text()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The content of one root, or of all.
+    pub fn tree(&mut self, root: Option<&str>) -> Result<Tree, Error> {
+        self.transact(|txn| Tree::of(txn, root))
+    }
+
+    /// Edits all roots until they have the content of `tree`.
+    pub fn restore(&mut self, tree: &Tree) -> Result<Applied, Error> {
+        self.change(|txn| tree.restore(txn))
     }
 
     /// Edits the Y.Text at a root. `choose` gets its characters, and returns ascending, disjoint
@@ -165,11 +180,18 @@ impl LiveDocument {
         root: &str,
         choose: impl FnOnce(&str) -> Result<Vec<Splice<'s>>, Error>,
     ) -> Result<Applied, Error> {
-        let encoded = self.transact(|txn| {
+        self.change(|txn| {
             let layout = Layout::of(txn, root)?;
-            layout.splice(txn, root, &choose(layout.text())?)?;
-            Ok(txn.encode_update_v1())
-        })?;
+            layout.splice(txn, root, &choose(layout.text())?)
+        })
+    }
+
+    /// Makes an edit under this document's own client id.
+    fn change(
+        &mut self,
+        run: impl FnOnce(&mut TransactionMut<'_>) -> Result<(), Error>,
+    ) -> Result<Applied, Error> {
+        let encoded = self.transact(|txn| run(txn).map(|()| txn.encode_update_v1()))?;
         let mut update = update::read(&encoded, usize::MAX).map_err(|_| Error::Inconsistent)?;
         let plan = self.outline.plan(&mut update);
         self.record(&update, plan, &update.deletions);
@@ -251,6 +273,19 @@ impl LiveDocument {
     }
 }
 
+/// Checks the new blocks of a client's update. A full document still takes a watermark, so that an
+/// editor can open it and delete content.
+fn check_growth(sections: &[&[Block<'_>]], may_grow: bool) -> Result<(), Error> {
+    let (mut added, mut roots) = (Footprint::default(), Roots::new());
+    sections.iter().copied().flatten().for_each(|block| added.add_block(block, &mut roots));
+    match sections {
+        [] | [[Block { content: Content::Collected, len: WATERMARK_LEN_MIN.., .. }]] => Ok(()),
+        _ if !may_grow => Err(Error::Full),
+        _ if added.content > CONTENT_BYTES_MAX => Err(Error::TooLarge),
+        _ => Ok(()),
+    }
+}
+
 /// Divides the planned runs into transactions, of which there is usually one.
 ///
 /// A commit merges a chain of adjacent blocks from right to left, and frees them only at the end.
@@ -288,6 +323,7 @@ fn applied(
 ) -> Result<Applied, Error> {
     let is_changed = !sections.is_empty() || !deletions.is_empty();
     let update = is_changed.then(|| update::write(sections, deletions, form)).transpose()?;
-    let deleted = deletions.iter().map(|(_, clocks)| clocks.len() as u64).sum();
+    let content = deletions.iter().filter(|(_, clocks)| clocks.end < WATERMARK_LEN_MIN);
+    let deleted = content.map(|(_, clocks)| clocks.len() as u64).sum();
     Ok(Applied { update, is_complete, deleted })
 }

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use proptest::prelude::*;
 
 use crate::update::{self, Block, Content, Form, Id, Parent};
-use crate::{DEPTH_MAX, Error, LiveDocument, Rules, Splice};
+use crate::{DEPTH_MAX, Error, LiveDocument, Rules, Splice, Watermarks, includes_copy};
 
 const STRICT: Rules<'static> = Rules { is_partial: false, may_grow: true, is_overdue: &|| false };
 const PARTIAL: Rules<'static> = Rules { is_partial: true, ..STRICT };
@@ -109,7 +109,8 @@ fn every_kind_of_value_comes_back_byte_for_byte() {
     let (update, mut document) = (encode(&blocks.collect::<Vec<_>>()), LiveDocument::new(99));
     assert_eq!(document.apply(&update, STRICT).expect("an update").update.as_ref(), Some(&update));
     assert_eq!(document.state(), Ok(update));
-    assert_eq!(document.text("r"), Err(Error::NotText));
+    assert_eq!(document.text("r"), Err(Error::MixedContent));
+    assert_eq!(document.set_text("r", ""), Err(Error::NotText));
 }
 
 #[test]
@@ -157,6 +158,54 @@ fn a_slow_update_is_abandoned_between_steps() {
     let is_overdue = &|| checks.replace(checks.get() + 1) == 10;
     let result = LiveDocument::new(1).apply(&update, Rules { is_overdue, ..STRICT });
     assert_eq!((result, checks.get()), (Err(Error::TooSlow), 11));
+}
+
+#[test]
+fn a_watermark_is_invisible_and_stays_in_a_copy() {
+    let (marks, mut copy) = (Watermarks::of(b"a"), LiveDocument::new(1));
+    let id = marks.id(0x1_0000_0002);
+    assert_eq!(marks.update(id), b"\x01\x01\xaf\xd2\xb0\xa0\x0e\0\0\xac\xd2\xb0\xa0\x04\0");
+    let applied = copy.apply(&marks.update(id), Rules { may_grow: false, ..STRICT });
+    assert_eq!(applied.expect("a full document takes it").deleted, 0);
+    assert_eq!((json(&mut copy), copy.vector()), ("{}".into(), marks.vector(&[id])));
+    set(&mut copy, "text");
+    let state = copy.state().expect("a state");
+    assert_eq!([marks.in_vector(&copy.vector()), marks.in_update(&state)], [[id]; 2]);
+    assert_eq!(Watermarks::of(b"b").in_update(&state), [0; 0]);
+}
+
+#[test]
+fn a_copy_with_an_insertion_or_a_deletion_of_its_own_is_not_included() {
+    let mut server = LiveDocument::new(1);
+    set(&mut server, "one two three");
+    set(&mut server, "one three");
+    let state = server.state().expect("a state");
+    for (edited, is_included) in [("one three", true), ("one three!", false), ("one ", false)] {
+        let mut copy = LiveDocument::new(2);
+        copy.load(&state).and(copy.load(&Watermarks::of(b"a").update(7))).expect("updates");
+        let before = copy.vector();
+        set(&mut copy, edited);
+        for vector in [before, copy.vector()] {
+            let since = copy.state_since(&vector).expect("an update");
+            assert_eq!(includes_copy(&state, &vector, &since), Ok(is_included), "{edited}");
+        }
+    }
+}
+
+fn json(document: &mut LiveDocument) -> String {
+    document.tree(None).expect("a tree").json(None)
+}
+
+#[test]
+fn the_deepest_document_can_be_read_and_rebuilt() {
+    let nested = (0..=u32::from(DEPTH_MAX)).map(|clock| {
+        let parent = clock.checked_sub(1).map(|clock| Parent::Nested(Id { client: 1, clock }));
+        block(1, clock, parent.unwrap_or(Parent::Root("r")), Content::Type(0, None))
+    });
+    let (mut document, mut rebuilt) = (LiveDocument::new(2), LiveDocument::new(3));
+    document.apply(&encode(&nested.collect::<Vec<_>>()), STRICT).expect("within the limit");
+    rebuilt.restore(&document.tree(None).expect("a tree")).expect("an edit");
+    assert_eq!(json(&mut rebuilt), format!(r#"{{"r":{}{}}}"#, "[".repeat(130), "]".repeat(130)));
 }
 
 /// Well-formed updates whose origins, parents, keys and contents are unrelated.
@@ -221,6 +270,31 @@ proptest! {
         for document in [&mut document, &mut compacted] {
             prop_assert!(!document.set_text("text", "b😀x").is_err_and(Error::is_fatal));
             document.state_since(&[2, 1, 2, 2, 4])?;
+        }
+    }
+
+    #[test]
+    fn any_readable_content_can_be_restored(
+        stages in [(); 2].map(|()| prop::collection::vec(nonsense(), 1..15)),
+    ) {
+        let (mut document, mut trees) = (LiveDocument::new(9), Vec::new());
+        for updates in &stages {
+            updates.iter().try_for_each(|update| document.apply(update, PARTIAL).map(drop))?;
+            match document.tree(None) {
+                Err(Error::MixedContent) => return Ok(()),
+                tree => trees.push(tree?),
+            }
+        }
+        let (mut rebuilt, mut editor) = (LiveDocument::new(10), LiveDocument::new(11));
+        for tree in [&trees[1], &trees[0], &trees[1]] {
+            serde_json::from_str::<serde_json::Value>(&tree.json(None))?;
+            rebuilt.restore(tree)?.update.iter().try_for_each(|it| editor.load(it))?;
+            prop_assert_eq!(&editor.tree(None)?, tree);
+            prop_assert_eq!(rebuilt.restore(tree)?.update, None);
+        }
+        match document.restore(&trees[0]) {
+            Ok(_) => prop_assert_eq!(&document.tree(None)?, &trees[0]),
+            Err(error) => prop_assert!(error.is_fatal()),
         }
     }
 

@@ -33,6 +33,7 @@ use crate::stripe::{Held, Stripe};
 use crate::sync::OnceLock;
 use crate::tally::{Count, Tally};
 use crate::types::Caches;
+use crate::types::document::LargeDocuments;
 
 /// A logical database with its own replication policy.
 pub struct Keyspace {
@@ -63,6 +64,7 @@ pub struct Keyspace {
     /// Deleted collections that have not been freed yet.
     pub(crate) lazy_free: Arc<LazyFreeQueue>,
     caches: Arc<Caches>,
+    large_documents: Arc<LargeDocuments>,
     headroom: AtomicU64,
     /// Several regions write this keyspace, or the one that it was derived from. List values then
     /// have positions.
@@ -94,6 +96,7 @@ impl Keyspace {
             most_rows: AtomicU64::new(0),
             lazy_free: Arc::default(),
             caches: Arc::default(),
+            large_documents: Arc::default(),
             headroom: AtomicU64::new(u64::MAX),
             is_merged: false,
             crdt: None,
@@ -148,6 +151,7 @@ impl Keyspace {
         other.encodings = self.encodings.clone();
         other.lazy_free = Arc::clone(&self.lazy_free);
         other.caches = Arc::clone(&self.caches);
+        other.large_documents = Arc::clone(&self.large_documents);
         other.set_headroom(self.headroom());
         other.is_merged = self.is_merged;
         let (tables, version) = self.names();
@@ -189,6 +193,12 @@ impl Keyspace {
     #[must_use]
     pub fn caches(&self) -> &Caches {
         &self.caches
+    }
+
+    /// The documents that are approaching their size limit.
+    #[must_use]
+    pub fn large_documents(&self) -> &LargeDocuments {
+        &self.large_documents
     }
 
     /// The sequencer, which assigns LSNs and timestamps to records.

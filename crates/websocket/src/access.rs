@@ -16,6 +16,10 @@ pub(crate) struct Grant {
     pub(crate) login: EditorLogin,
     pub(crate) is_writer: bool,
     pub(crate) may_create: bool,
+    /// Whether the copy of a deleted document may create the key again.
+    pub(crate) may_restore: bool,
+    /// The generation that the document must have.
+    pub(crate) generation: Option<u64>,
     /// In Unix milliseconds.
     pub(crate) expires_ms: u64,
 }
@@ -56,7 +60,14 @@ impl Policy {
             }
             let login = reader(node, DEFAULT_USER, ask.key)?;
             let is_writer = login.may_write(ask.key);
-            return Ok(Grant { login, is_writer, may_create: true, expires_ms: u64::MAX });
+            return Ok(Grant {
+                login,
+                is_writer,
+                may_create: true,
+                may_restore: true,
+                generation: None,
+                expires_ms: u64::MAX,
+            });
         }
         let claims = Claims::verify(ask.token, &self.secrets, now_ms).map_err(unauthorized)?;
         if claims.key.as_bytes() != ask.key {
@@ -67,8 +78,16 @@ impl Policy {
         if is_writer && !login.may_write(ask.key) {
             return Err(Close::new(Close::FORBIDDEN, "the ACL user may not edit this document"));
         }
-        let may_create = claims.create != Some(false);
-        Ok(Grant { login, is_writer, may_create, expires_ms: claims.expires_ms() })
+        let generation = claims.generation.as_ref().map(|it| u64::from_str_radix(it, 16));
+        let wrong = |_| unauthorized("the token's generation is not one that DOC.INFO shows");
+        Ok(Grant {
+            login,
+            is_writer,
+            may_create: claims.create != Some(false),
+            may_restore: claims.create == Some(true),
+            generation: generation.transpose().map_err(wrong)?,
+            expires_ms: claims.expires_ms(),
+        })
     }
 }
 

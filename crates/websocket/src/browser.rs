@@ -34,6 +34,25 @@ pub(crate) enum Received {
     End,
 }
 
+/// The document that a connection's URL names, if its client turns out to be y-websocket.
+pub(crate) struct Target {
+    pub(crate) key: Vec<u8>,
+    pub(crate) token: String,
+    pub(crate) is_granted: bool,
+}
+
+/// A document that a Hocuspocus client wants to sync, but has no valid token for.
+pub(crate) struct Denied {
+    pub(crate) prefix: Box<[u8]>,
+    /// The watermarks of the client's copy.
+    pub(crate) watermarks: Vec<u32>,
+    /// The client's count of unsynced changes.
+    pub(crate) unsynced: usize,
+    /// When the client is next asked for a token, and the delay that leads to that time.
+    pub(crate) ask_ms: u64,
+    pub(crate) delay_ms: u64,
+}
+
 /// A connection. Times are on the monotonic clock.
 pub(crate) struct Browser {
     pub(crate) socket: Box<dyn Socket>,
@@ -41,7 +60,10 @@ pub(crate) struct Browser {
     pub(crate) ends: (SocketAddr, SocketAddr),
     pub(crate) phase: Phase,
     pub(crate) dialect: Dialect,
+    /// Set until the first message has shown the dialect.
+    pub(crate) target: Option<Target>,
     pub(crate) editors: Vec<usize>,
+    pub(crate) denied: Vec<Denied>,
     pub(crate) reader: Reader,
     /// A message that cannot be handled yet. Nothing is read until it has been.
     pub(crate) stalled: Option<Vec<u8>>,
@@ -80,8 +102,10 @@ impl Browser {
             socket,
             ends,
             phase: Phase::Handshake,
-            dialect: Dialect::YWebsocket,
+            dialect: Dialect::Hocuspocus,
+            target: None,
             editors: Vec::new(),
+            denied: Vec::new(),
             reader: Reader::default(),
             stalled: None,
             is_admitted: false,

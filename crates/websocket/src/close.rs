@@ -28,15 +28,21 @@ impl Close {
         Close { code, reason: reason.into() }
     }
 
+    pub(crate) fn deleted() -> Close {
+        Close::new(Close::DELETED, "the document was deleted or replaced")
+    }
+
     /// Classifies the error reply of a DOC command.
     pub(crate) fn of_reply(error: &[u8]) -> Close {
         let text = String::from_utf8_lossy(error);
         let (name, reason) = text.split_once(' ').unwrap_or((&text, ""));
         let code = match name {
+            // The limit is on elapsed time, so a busy node can refuse an ordinary edit.
+            "ERR" if reason == trefoil_document::Error::TooSlow.to_string() => Close::TRY_AGAIN,
             "ERR" if !reason.contains("needs feature level") => Close::INVALID,
             "NOPERM" => Close::FORBIDDEN,
             "WRONGTYPE" => Close::WRONG_TYPE,
-            "DELETED" => return Close::new(Close::DELETED, "the document was deleted or replaced"),
+            "DELETED" => return Close::deleted(),
             // The full text may name internal addresses.
             _ => return Close::new(Close::TRY_AGAIN, format!("the store is unavailable ({name})")),
         };
@@ -46,5 +52,18 @@ impl Close {
     /// Whether connecting again would fail in the same way.
     pub(crate) fn is_final(&self) -> bool {
         (4400..4500).contains(&self.code)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_document::Error;
+
+    use super::Close;
+
+    #[test]
+    fn an_edit_that_ran_out_of_time_is_tried_again() {
+        let is_final = |error| Close::of_reply(format!("ERR {error}").as_bytes()).is_final();
+        assert_eq!([Error::TooSlow, Error::Full].map(is_final), [false, true]);
     }
 }

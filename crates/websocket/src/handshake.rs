@@ -14,7 +14,7 @@ const REQUEST_BYTES_MAX: usize = 32 << 10;
 pub struct Upgrade {
     /// The length of the request in bytes.
     pub len: usize,
-    /// The decoded path without its first slash. It is empty for Hocuspocus.
+    /// The decoded path without its first slash. Hocuspocus ignores it.
     pub key: Vec<u8>,
     /// The query parameter `token`, or nothing.
     pub token: String,

@@ -19,6 +19,23 @@ pub enum Dialect {
     Hocuspocus,
 }
 
+impl Dialect {
+    /// Recognizes the first message on a connection with a path.
+    #[must_use]
+    pub fn of(first: &[u8]) -> Dialect {
+        // The type of a y-websocket message reads as the length of a name.
+        let named = parse(Dialect::Hocuspocus, first)
+            .filter(|(name, _)| str::from_utf8(name).is_ok_and(|name| !name.is_empty()));
+        let is_one_string = |mut rest: &[u8]| take_bytes(&mut rest).is_ok() && rest.is_empty();
+        match (named.map(|(_, message)| message), first) {
+            (None, _) => Dialect::YWebsocket,
+            (Some(Incoming::Token(_) | Incoming::Step1(_)), _) => Dialect::Hocuspocus,
+            (_, [AWARENESS, rest @ ..]) if is_one_string(rest) => Dialect::YWebsocket,
+            _ => Dialect::Hocuspocus,
+        }
+    }
+}
+
 /// A message from an editor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Incoming<'m> {
@@ -116,4 +133,25 @@ pub(crate) fn prefix(dialect: Dialect, name: &[u8]) -> Box<[u8]> {
         put_bytes(&mut out, name);
     }
     out.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_message_shows_the_dialect() {
+        assert_eq!(Dialect::of(&[QUERY_AWARENESS]), Dialect::YWebsocket);
+        for len in 1..600 {
+            let body = vec![1; len];
+            for message in [Outgoing::Step1(&body), Outgoing::Awareness(&body)] {
+                let plain = message.encode(Dialect::YWebsocket);
+                assert_eq!(Dialect::of(&plain), Dialect::YWebsocket, "{len}");
+                assert_eq!(Dialect::of(&[b"\x02ab", &plain[..]].concat()), Dialect::Hocuspocus);
+            }
+            let mut token = vec![1, b'a', AUTH, 0];
+            put_bytes(&mut token, &body);
+            assert_eq!(Dialect::of(&token), Dialect::Hocuspocus, "{len}");
+        }
+    }
 }

@@ -34,9 +34,13 @@ pub struct Claims {
     /// The ACL user that the holder's commands run as, if not `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// False if the document must exist already.
+    /// False if the document must exist already. True if even the copy of a deleted document may
+    /// create it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub create: Option<bool>,
+    /// The generation that the document must have, as DOC.INFO shows it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -100,7 +104,15 @@ mod tests {
     #[test]
     fn a_token_is_valid_only_unchanged_in_time_and_under_a_known_secret() {
         let (key, exp) = ("notes".into(), 10.into());
-        let claims = Claims { key, access: Access::Read, exp, nbf: None, user: None, create: None };
+        let claims = Claims {
+            key,
+            access: Access::Read,
+            exp,
+            nbf: None,
+            user: None,
+            create: None,
+            generation: Some("1f".into()),
+        };
         let (token, secrets) = (claims.sign(b"old").into_bytes(), [b"new".to_vec(), b"old".into()]);
         assert_eq!(Claims::verify(&token, &secrets, 9_999), Ok(claims));
         assert_eq!(Claims::verify(&token, &secrets, 10_000), Err(EXPIRED));

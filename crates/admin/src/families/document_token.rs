@@ -1,9 +1,13 @@
 //! DOC.TOKEN: mints the token with which a browser opens one document.
 
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_commands::{
+    Access as KeyAccess, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, RouteClass,
+    Spec, parse_i64,
+};
 use trefoil_node::clients::DEFAULT_USER;
 use trefoil_node::editor_login::EditorLogin;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_store::types::document::Document;
 use trefoil_websocket::KEY_BYTES_MAX;
 use trefoil_websocket::token::{Access, Claims};
 
@@ -21,12 +25,14 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "doc.token",
         arity: -3,
-        flags: Flags::NOSCRIPT.with(Flags::FAST).with(Flags::STALE),
+        flags: Flags::NOSCRIPT.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyAccess::Read)],
+        route: RouteClass::Read,
         group: Group::Document,
         since: "7.2.0",
         summary: "Returns a signed token with which a browser can open a document as this user.",
         args: &[
-            Arg::required("key", ArgKind::String),
+            Arg::required("key", ArgKind::Key(0)),
             Arg::required(
                 "access",
                 ArgKind::OneOf(&[Arg::word("read", "READ"), Arg::word("write", "WRITE")]),
@@ -65,16 +71,24 @@ fn mint(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let user = user.filter(|_| EditorLogin::find(node, name).is_some_and(is_allowed));
     let user =
         user.ok_or(CommandError::Other("NOPERM this user lacks that access to the document"))?;
-    let claims = Claims {
+    let mut claims = Claims {
         key: key.to_owned(),
         access,
         exp: (call.worker.now_ms().div_ceil(1_000) + lifetime_s).into(),
         nbf: None,
         user: (name != DEFAULT_USER).then(|| user.to_owned()),
         create,
+        generation: None,
     };
-    let token = claims.sign(node.replica.settings.websocket.secrets().first().ok_or(NO_SECRET)?);
-    call.reply().bulk(token.as_bytes());
+    let secret = node.replica.settings.websocket.secrets().into_iter().next().ok_or(NO_SECRET)?;
+    let key = node.replica.keyspace.key(args.get(1));
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+    let mut txn = reader.key(0, &key);
+    let document = txn.peek_elements::<Document>(&key).ok().flatten();
+    claims.generation = document.and_then(|it| it.generations().next()).map(|it| it.to_string());
+    let depends_on = txn.commit().depends_on;
+    call.depend_on(depends_on);
+    call.reply().bulk(claims.sign(&secret).as_bytes());
     Ok(Flow::Continue)
 }
 

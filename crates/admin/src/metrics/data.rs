@@ -27,6 +27,11 @@ pub(super) const METRICS: &[Metric] = &[
     counter("trefoil_keys_evicted", "Keys deleted to stay below maxmemory.", |seen, out| {
         out.put(seen.node.replica.keyspace.sum(|tally| &tally.evicted))
     }),
+    gauge(
+        "trefoil_large_documents",
+        "Documents that were edited here in the last hour while above half of their size limit.",
+        |seen, out| out.put(seen.node.replica.keyspace.large_documents().count() as u64),
+    ),
     counter("trefoil_keyspace_hits", "Key lookups that found the key.", |seen, out| {
         out.put(seen.node.replica.keyspace.sum(|tally| &tally.hits))
     }),

@@ -46,10 +46,10 @@ pub(super) const WEBSOCKET: &[Parameter] = &[
     ),
     parameter(
         "websocket-max-message-size",
-        Shape::Memory(1 << 10, 16 << 20),
+        Shape::Memory(1 << 10, 17 << 20),
         Place::Number(|s| &s.websocket.message_bytes_max),
-        "4194304",
-        "The largest message that an editor may send.",
+        "17825792",
+        "The largest message that an editor may send. The default has room for a whole document.",
     ),
     parameter(
         "websocket-rate-limit",

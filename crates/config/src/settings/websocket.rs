@@ -31,7 +31,7 @@ impl Default for WebSocketSettings {
             secrets: RwLock::default(),
             secret_file: RwLock::default(),
             origins: RwLock::new(b"loopback".to_vec()),
-            message_bytes_max: AtomicU64::new(4 << 20),
+            message_bytes_max: AtomicU64::new(17 << 20),
             rate_max: AtomicU64::new(1_000),
             output_bytes_max: AtomicU64::new(8 << 20),
         }

@@ -11,9 +11,9 @@ const CLOCK_MAX: u32 = i32::MAX as u32;
 
 /// The tags of values.
 pub(super) const BYTES: u8 = 116;
-const ARRAY: u8 = 117;
+pub(super) const ARRAY: u8 = 117;
 pub(super) const OBJECT: u8 = 118;
-const STRING: u8 = 119;
+pub(super) const STRING: u8 = 119;
 
 pub(super) struct Input<'a> {
     pub(super) rest: &'a [u8],
@@ -50,6 +50,10 @@ impl<'a> Input<'a> {
 
     fn take(&mut self, len: u64) -> Result<&'a [u8], Error> {
         self.rest.split_off(..usize::try_from(len).map_err(|_| TRUNCATED)?).ok_or(TRUNCATED)
+    }
+
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+        self.take(N as u64)?.try_into().map_err(|_| TRUNCATED)
     }
 
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], Error> {

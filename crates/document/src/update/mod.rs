@@ -11,6 +11,7 @@
 
 mod input;
 mod read;
+mod value;
 mod write;
 
 use std::borrow::Cow;
@@ -18,17 +19,18 @@ use std::ops::Range;
 
 use input::Input;
 pub(crate) use read::{read, read_vector, scan};
+pub(crate) use value::{put_json, put_quoted, strings_of};
 pub(crate) use write::{Form, unwrap, write, write_vector};
 
 const GC: u8 = 0;
 const DELETED: u8 = 1;
-const BINARY: u8 = 3;
+pub(crate) const BINARY: u8 = 3;
 const STRING: u8 = 4;
 const EMBED: u8 = 5;
 const FORMAT: u8 = 6;
 const TYPE: u8 = 7;
-const ANY: u8 = 8;
-const SUBDOCUMENT: u8 = 9;
+pub(crate) const ANY: u8 = 8;
+pub(crate) const SUBDOCUMENT: u8 = 9;
 const SKIP: u8 = 10;
 
 const CONTENT_MASK: u8 = 0x1f;
@@ -37,7 +39,7 @@ const HAS_RIGHT_ORIGIN: u8 = 0x40;
 const HAS_ORIGIN: u8 = 0x80;
 
 /// The two shared types that have a name.
-const XML_ELEMENT: u8 = 3;
+pub(crate) const XML_ELEMENT: u8 = 3;
 const XML_HOOK: u8 = 5;
 
 /// Identifies one unit of content: its author, and how many units that author had written before.

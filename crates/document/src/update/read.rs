@@ -12,6 +12,8 @@ use crate::Error;
 
 /// The number of the last shared type, Y.XmlText.
 const TYPE_MAX: u8 = 6;
+/// The most clients in a state vector. Each takes more than 8 bytes of a stored document.
+const CLIENTS_MAX: usize = 2_000_000;
 
 pub(crate) fn read(bytes: &[u8], parts_max: usize) -> Result<Update<'_>, Error> {
     let (mut input, mut update) = (Input::new(bytes, parts_max), Update::default());
@@ -45,7 +47,7 @@ pub(crate) fn scan<'a>(
 }
 
 pub(crate) fn read_vector(bytes: &[u8]) -> Result<BTreeMap<u64, u32>, Error> {
-    let (mut input, mut vector) = (Input::new(bytes, crate::PARTS_MAX), BTreeMap::new());
+    let (mut input, mut vector) = (Input::new(bytes, CLIENTS_MAX), BTreeMap::new());
     for _ in 0..input.number()? {
         input.count_part()?;
         let Id { client, clock } = input.id()?;

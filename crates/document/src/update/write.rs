@@ -190,6 +190,7 @@ fn put_unwrapped(out: &mut Vec<u8>, content: &Content<'_>, len: u32) -> Result<u
     let failed = |_| Error::Inconsistent;
     Ok(match *content {
         Content::Binary([BINARY, bytes @ ..]) => put(Content::Binary(bytes)),
+        Content::Binary([ANY, value @ ..]) => put(Content::Values(value)),
         Content::Binary([SUBDOCUMENT, bytes @ ..]) => put(Content::Subdocument(bytes)),
         Content::Embed(json) => {
             let [json]: [String; 1] = serde_json::from_str(json).map_err(failed)?;

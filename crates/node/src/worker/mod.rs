@@ -142,6 +142,7 @@ impl Worker {
             self.sync_policies();
             self.warn_of_cross_slot_calls();
             self.executor.limit_caches();
+            self.executor.report_large_documents();
             self.replica.retain_for_slots();
             self.node.slot_errors.on_tick(&self.replica.change_slots());
         }

@@ -17,7 +17,7 @@ use super::{Txn, WrongType};
 /// with the store, not copied. Drop the handle before the key is changed, or the change has to copy
 /// the shared data.
 #[derive(Clone, Debug)]
-pub struct Kept(SharedCollection);
+pub struct Kept(pub(super) SharedCollection);
 
 impl Kept {
     /// Returns `None` if the entry holds a string.

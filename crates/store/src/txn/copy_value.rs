@@ -1,12 +1,13 @@
 //! Copies whole values from one key to another, for RENAME, COPY and MOVE.
 
-use crate::collection::Content;
+use crate::collection::{Content, LargeCollection};
 use crate::entry::{Entry, Payload, SharedBytes, Value};
 use crate::item::Item;
 use crate::key::Key;
 use crate::kind::Marks;
 use crate::record::Effect;
 use crate::record::codec::Table;
+use crate::types::document::{Document, Generation};
 
 use super::{Deadline, Kept, NewString, OverBudget, RecordTooLong, Txn};
 
@@ -155,5 +156,24 @@ impl Txn<'_> {
             }
         };
         self.put_with_item(key, new, carried.item, deadline);
+    }
+
+    /// Draws the generation of a new document.
+    pub fn new_generation(&mut self) -> Generation {
+        Generation(u64::from(self.random()) << 32 | u64::from(self.random()))
+    }
+
+    /// Like [`Txn::put_down`], but a document becomes a new generation. Otherwise, two copies of a
+    /// template that have had the same key in turn would count as one document.
+    pub fn put_copy(&mut self, key: &Key<'_>, mut carried: DetachedValue) {
+        if let CarriedValue::Collection { kept, .. } = &mut carried.value
+            && let Some(document) = kept.other().and_then(|it| it.downcast::<Document>())
+        {
+            let mut copy = LargeCollection::empty(kept.kind());
+            let put = |name: &[u8], value: &[u8]| copy.other_mut().put_element(name, value);
+            document.copy_as(self.new_generation(), put);
+            *kept = Kept(copy.into());
+        }
+        self.put_down(key, &carried);
     }
 }

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_node::event_loop::EventLoop;
 
 use super::Hub;
-use crate::browser::{Phase, Received};
+use crate::access::Request;
+use crate::browser::{Phase, Received, Target};
 use crate::close::Close;
 use crate::frame::{self, Frame, Reader};
 use crate::handshake;
@@ -64,7 +65,7 @@ impl Hub {
         loop {
             let browser = &mut self.browsers[id];
             let outcome = match browser.phase {
-                Phase::Handshake => self.handle_handshake(id, event_loop),
+                Phase::Handshake => Ok(self.handle_handshake(id)),
                 Phase::Open if browser.is_throttled(self.now.ms) => return false,
                 Phase::Open => self.handle_frame(id, event_loop),
                 Phase::Ending => {
@@ -90,22 +91,23 @@ impl Hub {
     }
 
     /// Returns whether there was progress.
-    fn handle_handshake(&mut self, id: usize, event_loop: &mut EventLoop) -> Result<bool, Close> {
+    fn handle_handshake(&mut self, id: usize) -> bool {
         let browser = &mut self.browsers[id];
         match handshake::read(
             browser.reader.unread(),
             &self.node.replica.settings.websocket.origins(),
         ) {
-            Ok(None) => return Ok(false),
+            Ok(None) => return false,
             Ok(Some(upgrade)) => {
                 browser.reader.consume(upgrade.len);
                 (browser.out, browser.phase) = (upgrade.response, Phase::Open);
-                self.want_flush(id);
-                if upgrade.key.is_empty() {
-                    self.browsers[id].dialect = Dialect::Hocuspocus;
-                } else {
-                    self.open_editor(id, &upgrade.key, upgrade.token.as_bytes(), event_loop)?;
+                let (key, token, peer) = (upgrade.key, upgrade.token, browser.ends.0);
+                if !key.is_empty() {
+                    let request = Request { key: &key, token: token.as_bytes(), peer };
+                    let grant = self.policy.grant(&self.node, request, self.now.wall_ms);
+                    browser.target = Some(Target { key, token, is_granted: grant.is_ok() });
                 }
+                self.want_flush(id);
             }
             Err(response) => {
                 let until_ms = self.now.ms + LINGER_MS;
@@ -113,7 +115,7 @@ impl Hub {
                 self.node.editors.refused.fetch_add(1, Relaxed);
             }
         }
-        Ok(true)
+        true
     }
 
     /// Returns whether there was progress.
@@ -121,7 +123,9 @@ impl Hub {
         let (browser, limits) = (&mut self.browsers[id], self.limits);
         let mut message = browser.stalled.take();
         if message.is_none() {
-            let allowed = if browser.is_admitted { usize::MAX } else { UNADMITTED_BYTES_MAX };
+            let is_granted = browser.target.as_ref().is_some_and(|it| it.is_granted);
+            let allowed =
+                if browser.is_admitted || is_granted { usize::MAX } else { UNADMITTED_BYTES_MAX };
             let frame = browser.reader.next_frame(limits.message_bytes.min(allowed))?;
             let Some(frame) = frame else { return Ok(false) };
             let len = if let Frame::Message(bytes) = &frame { bytes.len() } else { 0 };
@@ -137,6 +141,12 @@ impl Hub {
             }
         }
         let Some(message) = message else { return Ok(true) };
+        if let Some(target) = self.browsers[id].target.take()
+            && Dialect::of(&message) == Dialect::YWebsocket
+        {
+            self.browsers[id].dialect = Dialect::YWebsocket;
+            self.open_editor(id, &target.key, target.token.as_bytes(), event_loop)?;
+        }
         let is_handled = self.handle_message(id, &message, event_loop)?;
         self.browsers[id].stalled = (!is_handled).then_some(message);
         Ok(is_handled)
@@ -156,8 +166,8 @@ impl Hub {
         let editor = browser.editors.iter().copied().find(|it| self.editors[*it].prefix == prefix);
         match (editor, message) {
             (_, Incoming::Token(token)) => self.on_token(id, editor, name, token, event_loop),
-            // A client may send before its token, or after a refusal. Its next sync repeats it all.
-            (None, _) | (_, Incoming::Other) => {}
+            (_, Incoming::Other) => {}
+            (None, _) => self.on_denied_message(id, name, message),
             (Some(editor), Incoming::Step1(vector)) => return Ok(self.on_step1(editor, vector)),
             (Some(editor), Incoming::Step2(update)) => {
                 return Ok(self.on_edit(editor, update, true));
@@ -248,6 +258,7 @@ impl Hub {
             browser.send(&prefix, &heartbeat, self.limits.output_bytes, now_ms);
             self.want_flush(id);
         }
+        self.ask_for_tokens(id);
         // A throttled or stalled browser gets no new event.
         if !self.browsers[id].is_drained() {
             self.want_read(id);

@@ -5,20 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_node::event_loop::EventLoop;
 
 use super::sync::Exchange;
-use super::{Hub, ids};
+use super::{CREATION_WAIT_MS, Hub, ids};
 use crate::access::{Grant, Policy, Request};
 use crate::close::Close;
 use crate::message::{self, Dialect, Outgoing};
 use crate::pipe::{Owner, Pipe};
 use crate::token::{EXPIRED, TOKEN_BYTES_MAX};
 
-const DOCUMENTS_PER_BROWSER_MAX: usize = 64;
+pub(super) const DOCUMENTS_PER_BROWSER_MAX: usize = 64;
 /// The longest Hocuspocus name: a key and a session id.
-const NAME_BYTES_MAX: usize = 2 * crate::KEY_BYTES_MAX;
+pub(super) const NAME_BYTES_MAX: usize = 2 * crate::KEY_BYTES_MAX;
 /// Hocuspocus clients are asked for a new token this long before theirs expires.
 const RENEWAL_MS: u64 = 30_000;
-/// How long an editor that may not create its document waits for it to be replicated here.
-const CREATION_WAIT_MS: u64 = 5_000;
 /// How long a Hocuspocus client may take from its token to its step 1.
 const SYNC_WAIT_MS: u64 = 5_000;
 /// Checking a token counts as this many messages toward the rate limit.
@@ -55,9 +53,7 @@ impl Hub {
             let reason = "a connection may open 64 documents, with names of at most 1024 bytes";
             return Err(Close::new(Close::INVALID, reason));
         }
-        // Hocuspocus may append a session id after a zero byte.
-        let is_end = |byte: &u8| *byte == 0 && dialect == Dialect::Hocuspocus;
-        let key = name.split(is_end).next().unwrap_or_default();
+        let key = if dialect == Dialect::Hocuspocus { key_of(name) } else { name };
         let request = Request { key, token, peer: ends.0 };
         let grant = self.policy.grant(&self.node, request, self.now.wall_ms)?;
         let id = self.editors.vacant_key();
@@ -75,7 +71,9 @@ impl Hub {
             opened_ms: self.now.ms,
         };
         let (room, is_writer) = (editor.room, editor.grant.is_writer);
+        let denied = self.take_denied(browser, &editor.prefix);
         self.editors.insert(editor);
+        denied.into_iter().for_each(|denied| self.resume(id, denied));
         if dialect == Dialect::Hocuspocus {
             self.send(id, Outgoing::Authenticated { is_writer });
         }
@@ -125,6 +123,9 @@ impl Hub {
         let is_denied = matches!(close.code, Close::UNAUTHORIZED | Close::FORBIDDEN);
         if is_denied {
             self.send(id, Outgoing::Denied(&close.reason));
+            let Editor { prefix, exchange, .. } = &self.editors[id];
+            let (watermarks, unsynced) = (exchange.watermarks.clone(), exchange.receipts.owed);
+            self.await_token(browser, prefix.clone(), watermarks, unsynced);
         }
         self.send(id, Outgoing::Closed(&close.reason));
         self.node.editors.refused.fetch_add(1, Relaxed);
@@ -178,17 +179,17 @@ impl Hub {
     pub(super) fn sweep_editor(&mut self, id: usize) {
         let Some(editor) = self.editors.get_mut(id) else { return };
         let left_ms = editor.grant.expires_ms.saturating_sub(self.now.wall_ms);
-        let is_missing = !editor.grant.may_create && self.rooms[editor.room].is_missing();
         if left_ms == 0 {
             return self.close_editor(id, &Close::new(Close::UNAUTHORIZED, EXPIRED));
-        } else if is_missing && self.now.ms >= editor.opened_ms + CREATION_WAIT_MS {
-            let close = Close::new(Close::NOT_FOUND, "the document does not exist");
+        } else if self.now.ms >= editor.opened_ms + CREATION_WAIT_MS
+            && let Some(close) = self.rooms[editor.room].refusal(&editor.grant)
+        {
             return self.close_editor(id, &close);
         }
         let browser = &self.browsers[editor.browser];
         let shared = if browser.editors.first() == Some(&id) { browser.memory() } else { 0 };
         editor.pipe.report_memory(shared + editor.exchange.memory());
-        // A token that arrives after its predecessor has expired opens the document without a sync.
+        // A token for a document that was closed for good opens it without a sync.
         if browser.dialect == Dialect::Hocuspocus
             && !editor.exchange.has_started()
             && browser.is_drained()
@@ -203,6 +204,11 @@ impl Hub {
         }
         self.sweep_exchange(id);
     }
+}
+
+/// The key in a Hocuspocus name, which may have a session id after a zero byte.
+pub(super) fn key_of(name: &[u8]) -> &[u8] {
+    name.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
 /// The copy of a token for later checks. One that is too long to be valid is not kept.

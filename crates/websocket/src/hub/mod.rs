@@ -9,7 +9,9 @@
 
 mod awareness;
 mod browsers;
+mod denied;
 mod editors;
+mod receipts;
 mod rooms;
 mod sync;
 
@@ -37,6 +39,8 @@ const SWEEP_MS: u64 = 50;
 const READ_BYTES: usize = 32 << 10;
 /// Editors are disconnected after the store has failed for this long, so that users notice.
 const FAILING_MS_MAX: u64 = 20_000;
+/// How long an editor waits for the creation of its document to be replicated here.
+const CREATION_WAIT_MS: u64 = 5_000;
 
 /// The sockets' side of a hub's caller.
 pub trait Network {

@@ -7,6 +7,7 @@ use trefoil_node::event_loop::EventLoop;
 use trefoil_wire::resp::client::Value;
 
 use super::{FAILING_MS_MAX, Hub};
+use crate::access::Grant;
 use crate::close::Close;
 use crate::message::{Dialect, Outgoing};
 use crate::pipe::{Owner, Pipe};
@@ -27,6 +28,8 @@ pub(super) struct Room {
     pub(super) editors: Vec<usize>,
     /// The updates up to here have been passed on. `None` until the feed's first reply.
     pub(super) cursor: Option<Vec<u8>>,
+    /// The generations in `cursor`.
+    pub(super) generations: Vec<u64>,
     pub(super) presence: Presence,
     /// It runs as the user of one of the editors, all of whom may read the document.
     feed: Option<Pipe>,
@@ -46,6 +49,15 @@ impl Room {
         self.cursor.as_deref() == Some(NO_DOCUMENT)
     }
 
+    /// Why a grant is not for the document that the key holds.
+    pub(super) fn refusal(&self, grant: &Grant) -> Option<Close> {
+        if self.is_missing() && !grant.may_create {
+            return Some(Close::new(Close::NOT_FOUND, "the document does not exist"));
+        }
+        let is_gone = grant.generation.is_some_and(|it| !self.generations.contains(&it));
+        (self.cursor.is_some() && is_gone).then(Close::deleted)
+    }
+
     fn read_next(&mut self, timeout_ms: &[u8], now_ms: u64) {
         self.asked_ms = now_ms;
         let Some(feed) = &self.feed else { return };
@@ -54,6 +66,12 @@ impl Room {
             Some(cursor) => feed.send(&[b"DOC.READ", &self.key, cursor, b"BLOCK", timeout_ms]),
         }
     }
+}
+
+/// A cursor is `0`, its generations, and `author-counter` pairs, in hexadecimal and between dots.
+fn generations_in(cursor: &[u8]) -> impl Iterator<Item = u64> {
+    let parts = str::from_utf8(cursor).unwrap_or_default().split('.').skip(1);
+    parts.map_while(|part| u64::from_str_radix(part, 16).ok())
 }
 
 impl Hub {
@@ -67,6 +85,7 @@ impl Hub {
             key: key.into(),
             editors: vec![editor],
             cursor: None,
+            generations: Vec::new(),
             presence: Presence::default(),
             feed: None,
             retry_ms: 0,
@@ -122,17 +141,23 @@ impl Hub {
 
     fn on_updates(&mut self, id: usize, reply: &[Value]) {
         let room = &mut self.rooms[id];
-        let was_waited_for = room.position() == NO_DOCUMENT;
+        let mut is_new = room.cursor.is_none();
         // Edits may have been lost: a failover has rewound the document, or may have.
         let mut needs_resync = room.failing_since_ms.take().is_some();
         let mut updates: &[Value] = &[];
         if let [Value::Bulk(cursor), Value::Integer(is_rewound), Value::Array(new)] = reply {
             room.cursor = Some(cursor.clone());
+            if !generations_in(cursor).eq(room.generations.iter().copied()) {
+                (room.generations, is_new) = (generations_in(cursor).collect(), true);
+            }
             (needs_resync, updates) = (needs_resync || *is_rewound == 1, new);
         }
         room.deleted_since_ms = None;
         room.read_next(BLOCK_MS, self.now.ms);
         let editors = room.editors.clone();
+        if is_new {
+            editors.iter().for_each(|editor| self.send_watermarks(*editor));
+        }
         for update in updates.iter().filter_map(Value::as_bytes) {
             let message = Outgoing::Update(update).encode(Dialect::YWebsocket);
             editors.iter().for_each(|editor| self.deliver(*editor, &message));
@@ -141,7 +166,7 @@ impl Hub {
             if needs_resync {
                 self.editors[editor].exchange.resync_by(self.now.ms);
             }
-            if was_waited_for {
+            if is_new {
                 self.want_read(self.editors[editor].browser);
             }
         }
@@ -167,8 +192,11 @@ impl Hub {
         }
         let again = Close::new(Close::TRY_AGAIN, "the document was being replaced");
         for editor in self.rooms[id].editors.clone() {
-            // An editor that came after the deletion wants the key's next document.
-            let is_late = self.editors.get(editor).is_some_and(|it| it.opened_ms >= since_ms);
+            // An editor that came after the deletion, or whose token is for another generation,
+            // wants the key's next document.
+            let is_late = self.editors.get(editor).is_some_and(|it| {
+                it.opened_ms >= since_ms || self.rooms[id].refusal(&it.grant).is_some()
+            });
             self.close_editor(editor, if is_late { &again } else { close });
         }
     }

@@ -31,6 +31,7 @@ pub(super) fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("evicted_scripts", seen.node.scripting.cache.evicted.load(Relaxed));
     lines.field("total_eviction_exceeded_time", counters.over_limit.total_ms.load(Relaxed));
     lines.field("current_eviction_exceeded_time", counters.over_limit.current_ms.load(Relaxed));
+    lines.field("large_documents", keyspace.large_documents().count());
     lines.field("keyspace_hits", keyspace.sum(|tally| &tally.hits));
     lines.field("keyspace_misses", keyspace.sum(|tally| &tally.misses));
     lines.field("exclusive_script_runs", seen.node.scripting.exclusive_runs.load(Relaxed));

@@ -117,7 +117,7 @@ fn copy(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             call.hold.reads(carried.extent())?;
             call.txn.reserve_for(&carried)?;
             call.txn.select(to_db);
-            call.txn.put_down(&to, &carried);
+            call.txn.put_copy(&to, carried);
             call.txn.select(call.db);
         }
     }

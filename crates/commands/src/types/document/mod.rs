@@ -10,6 +10,7 @@ mod sync;
 mod tests;
 mod text;
 mod versions;
+mod view;
 
 pub(super) use spec::DocumentSpec;
 use trefoil_clock::FeatureLevel;
@@ -32,6 +33,7 @@ const COMMANDS: &[&Command<DataHandler>] = &[
     &sync::READ,
     &versions::VERSION,
     &maintain::COMPACT,
+    &maintain::REBUILD,
     &maintain::INFO,
 ];
 

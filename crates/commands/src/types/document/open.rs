@@ -4,7 +4,7 @@
 //! If it fails halfway, both are lost, and the next command decodes the stored elements again. An
 //! update is therefore applied before it is logged, and outside the store's mutators.
 
-use trefoil_document::{Applied, Error, LiveDocument};
+use trefoil_document::{Applied, CONTENT_BYTES_MAX, Error, LiveDocument, Tree, Watermarks};
 use trefoil_store::Key;
 use trefoil_store::txn::{ElementEditor, Txn};
 use trefoil_store::types::document::{
@@ -17,15 +17,17 @@ use crate::call::Call;
 use crate::error::CommandError;
 use crate::hold::Hold;
 
-/// A document whose decoded content takes this much memory is full, whatever its stored size.
-/// Tombstones are left out, because no deletion frees them.
-const DECODED_BYTES_MAX: usize = 256 << 20;
 /// The approximate number of copies of new content that are made before it is logged and compacted.
 const EDIT_COPIES: usize = 8;
 /// The number of stored updates that may fail before a document counts as unreadable.
 const FAILURES_MAX: usize = 4;
 /// Deletions of at least this many units, and a quarter of the base, are compacted at once.
 const LARGE_DELETION: u64 = 16 << 10;
+
+const DAMAGED: CommandError =
+    CommandError::Other("ERR the document has an update that cannot be applied");
+const STALE_COPY: CommandError =
+    CommandError::Other("DELETED this is a copy of a document that was deleted or replaced");
 
 /// The decoded form of a document.
 struct Cache {
@@ -71,14 +73,6 @@ pub(super) fn with_document<T>(
     result
 }
 
-/// Like [`with_document`], but returns `None` if the key does not exist.
-pub(super) fn read<T>(
-    call: &mut Call<'_, '_>,
-    read: impl FnOnce(&mut LiveDocument) -> Result<T, Error>,
-) -> Result<Option<T>, CommandError> {
-    with_document(call, 1, |open| open.exists.then(|| open.run(read)).transpose())
-}
-
 impl<'o, 't> Open<'o, 't> {
     fn new(txn: &'o mut Txn<'t>, key: Key<'o>, hold: Hold) -> Result<Self, CommandError> {
         let (seed, now_ms, mut room) = (txn.random(), txn.now_ms(), Room::of(txn));
@@ -117,7 +111,10 @@ impl<'o, 't> Open<'o, 't> {
             None => (Cache::load(document, author.map(|it| it.id), seed, now_ms)?, author),
         };
         cache.cursor = cursor;
-        let may_grow = stored < BYTES_MAX && cache.live.content_memory() < DECODED_BYTES_MAX;
+        // Updates are left out, because they are mostly overhead that the next compaction drops.
+        let may_grow = document.base_bytes() < BYTES_MAX
+            && stored < 2 * BYTES_MAX
+            && cache.live.content_memory() < CONTENT_BYTES_MAX;
         let generation = author.map(|author| author.generation);
         Ok(Open { txn, key, cache, room, generation, is_spoiled: false, exists: true, may_grow })
     }
@@ -136,13 +133,40 @@ impl<'o, 't> Open<'o, 't> {
 
     /// Makes room for inserting text.
     pub(super) fn admit_text(&mut self, text: &str) -> Result<(), CommandError> {
-        self.room.claim(self.cache.live.memory(), (1 + EDIT_COPIES) * text.len())
+        self.admit((1 + EDIT_COPIES) * text.len())
     }
 
     /// Makes room for applying a client's update.
     pub(super) fn admit_update(&mut self, update: &[u8]) -> Result<(), CommandError> {
-        let live = &self.cache.live;
-        self.room.claim(live.memory(), live.memory_to_apply(update) + EDIT_COPIES * update.len())
+        self.admit(self.cache.live.memory_to_apply(update) + EDIT_COPIES * update.len())
+    }
+
+    /// Makes room for this many copies of the content.
+    pub(super) fn admit_copies(&mut self, count: usize) -> Result<(), CommandError> {
+        self.admit(count * self.cache.live.content_memory())
+    }
+
+    /// Makes room for allocating this many bytes.
+    pub(super) fn admit(&mut self, bytes: usize) -> Result<(), CommandError> {
+        self.room.claim(self.cache.live.memory(), bytes)
+    }
+
+    /// Refuses a copy of an earlier document of this name. `find` returns the copy's watermarks.
+    /// A watermark that the document contains is from before it was restored or imported.
+    pub(super) fn check_copy(
+        &self,
+        find: impl FnOnce(Watermarks) -> Vec<u32>,
+    ) -> Result<(), CommandError> {
+        let (marks, Cache { live, cursor, .. }) = (Watermarks::of(self.key.bytes()), &*self.cache);
+        let is_known = |id: u32| {
+            live.has_client(id) || cursor.generations().iter().any(|it| marks.id(it.0) == id)
+        };
+        if !self.exists || find(marks).into_iter().all(is_known) { Ok(()) } else { Err(STALE_COPY) }
+    }
+
+    /// The whole content, unless some of it cannot be decoded.
+    pub(super) fn content(&mut self) -> Result<Tree, CommandError> {
+        if self.cache.is_damaged { Err(DAMAGED) } else { self.run(|live| live.tree(None)) }
     }
 
     /// Runs an operation on the decoded document. One that changes it must go through
@@ -161,18 +185,27 @@ impl<'o, 't> Open<'o, 't> {
         &mut self,
         operation: impl FnOnce(&mut LiveDocument) -> Result<Applied, Error>,
     ) -> Result<Applied, CommandError> {
+        if !self.may_grow {
+            self.note_large();
+        }
         let applied = self.run(operation)?;
         let Some(update) = &applied.update else { return Ok(applied) };
         self.txn.check_room([update.len()]).inspect_err(|_| self.is_spoiled = true)?;
         let (counter, may_grow) = (self.cache.cursor.counter() + 1, self.may_grow);
+        let mut stored = 0;
         let plan = self.write(|editor, stamp| {
             editor.put(&Name::Update(Stamp { counter, ..stamp }).encode(), update);
             let document = editor.view();
             let is_shrunk = applied.deleted >= LARGE_DELETION.max(document.base_bytes() as u64 / 4);
-            let makes_room = !may_grow && document.update_bytes() > BYTES_MAX / 16;
+            stored = document.base_bytes() + document.update_bytes();
+            let makes_room =
+                (!may_grow || stored >= BYTES_MAX) && document.update_bytes() > BYTES_MAX / 16;
             (document.needs_compaction() || is_shrunk || makes_room)
                 .then(|| document.plan_compaction())
         })?;
+        if stored >= BYTES_MAX / 2 || self.cache.live.content_memory() >= CONTENT_BYTES_MAX / 2 {
+            self.note_large();
+        }
         if let Some(plan) = plan {
             // The edit is logged whatever happens here, and the next one tries again.
             let _ = self.compact(&plan);
@@ -180,12 +213,14 @@ impl<'o, 't> Open<'o, 't> {
         Ok(applied)
     }
 
+    fn note_large(&self) {
+        self.txn.keyspace().large_documents().insert(self.key.bytes(), self.txn.now_ms());
+    }
+
     /// Replaces elements by the current state, in the same record as any edit before.
     pub(super) fn compact(&mut self, plan: &Compaction) -> Result<(), CommandError> {
         if self.cache.is_damaged {
-            return Err(CommandError::Other(
-                "ERR the document has an update that cannot be applied",
-            ));
+            return Err(DAMAGED);
         }
         let base = plan.base(&self.run(LiveDocument::state)?);
         self.txn.check_room(plan.removed.iter().map(Vec::len).chain([base.len()]))?;
@@ -202,7 +237,7 @@ impl<'o, 't> Open<'o, 't> {
         &mut self,
         change: impl FnOnce(&mut ElementEditor<'_, '_, Document>, Stamp) -> T,
     ) -> Result<T, CommandError> {
-        let fresh = (!self.exists).then(|| new_generation(self.txn));
+        let fresh = (!self.exists).then(|| self.txn.new_generation());
         self.cache.used_ms = self.txn.now_ms();
         let mut editor = self.txn.edit_elements::<Document>(&self.key)?;
         fresh.into_iter().for_each(|it| editor.put(&Name::Generation(it).encode(), &[]));
@@ -226,10 +261,6 @@ impl<'o, 't> Open<'o, 't> {
 /// The content of a document as one update, or `None` if it cannot be decoded.
 pub(super) fn state_of(document: &Document) -> Option<Vec<u8>> {
     Cache::load(document, None, 0, 0).ok()?.live.state().ok()
-}
-
-pub(super) fn new_generation(txn: &mut Txn<'_>) -> Generation {
-    Generation(u64::from(txn.random()) << 32 | u64::from(txn.random()))
 }
 
 impl Cache {

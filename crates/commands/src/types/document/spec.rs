@@ -3,11 +3,10 @@
 use trefoil_store::Key;
 use trefoil_store::record::Edits;
 use trefoil_store::txn::{Txn, WrongType};
-use trefoil_store::types::document::{Cursor, Document, Name, Stamp};
+use trefoil_store::types::document::{Cursor, Document, Name};
 use trefoil_store::types::{ElementEdit, Elements, Registered};
 
 use super::feed;
-use super::open::new_generation;
 use crate::call::DataHandler;
 use crate::feed::{Described, Feed};
 use crate::spec::Command;
@@ -58,18 +57,10 @@ impl TypeSpec for DocumentSpec {
         key: &Key<'_>,
         value: &dyn Elements,
     ) -> Result<(), WrongType> {
-        let generation = new_generation(txn);
+        let generation = txn.new_generation();
         let mut editor = txn.edit_elements::<Document>(key)?;
-        editor.put(&Name::Generation(generation).encode(), &[]);
-        value.for_each(|name, value| {
-            let name = match Name::decode(name) {
-                Some(Name::Base(stamp)) => Name::Base(Stamp { generation, ..stamp }),
-                Some(Name::Update(stamp)) => Name::Update(Stamp { generation, ..stamp }),
-                Some(Name::Version(stamp, it)) => Name::Version(Stamp { generation, ..stamp }, it),
-                _ => return,
-            };
-            editor.put(&name.encode(), value);
-        });
+        let document: &Document = value.downcast().expect("the registry passes a document");
+        document.copy_as(generation, |name, value| editor.put(name, value));
         Ok(())
     }
 

@@ -1,13 +1,13 @@
 //! Exchanges Yjs updates with clients that have their own copy of a document.
 
-use trefoil_document::{LiveDocument, Rules};
+use trefoil_document::Rules;
 use trefoil_store::Kind;
 use trefoil_store::txn::Txn;
 use trefoil_store::types::Registered;
 use trefoil_store::types::document::{Cursor, Document};
 use trefoil_wire::Args;
 
-use super::open::{read, with_document};
+use super::open::{Open, with_document};
 use super::{KEY, READING, WRITING, content};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -19,7 +19,7 @@ use crate::words::Words;
 
 /// The base time limit for applying an update. Each `APPLY_BYTES_PER_MS` bytes add a millisecond.
 const APPLY_MS_MIN: u64 = 1_000;
-const APPLY_BYTES_PER_MS: u64 = 4 << 10;
+const APPLY_BYTES_PER_MS: u64 = 1 << 10;
 
 const CURSOR: Arg = Arg::optional("cursor", "CURSOR", ArgKind::String);
 const DELETED: CommandError =
@@ -47,8 +47,12 @@ pub(super) const APPLY: Command<DataHandler> = Command::new(
 fn apply(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let is_partial = call.len() > 3 && call.is(3, "PARTIAL");
     check_cursor(call, 3 + usize::from(is_partial))?;
+    let has_cursor = call.len() > 4;
     let (update, now_ms) = (content(call, 2)?, call.txn.stopwatch());
     let applied = with_document(call, 1, |open| {
+        if has_cursor {
+            open.check_copy(|marks| marks.in_update(update))?;
+        }
         open.admit_update(update)?;
         let until_ms = now_ms() + APPLY_MS_MIN + update.len() as u64 / APPLY_BYTES_PER_MS;
         let is_overdue = &|| now_ms() > until_ms;
@@ -81,9 +85,15 @@ fn state(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if !check_cursor(call, 2 + usize::from(vector.is_some()))? {
         return Err(BEHIND);
     }
-    reply_with(call, |live| match vector {
-        Some(vector) => live.state_since(vector),
-        None => live.state(),
+    let has_cursor = call.len() > 3;
+    reply_with(call, |open| {
+        if let Some(vector) = vector.filter(|_| has_cursor) {
+            open.check_copy(|marks| marks.in_vector(vector))?;
+        }
+        open.run(|live| match vector {
+            Some(vector) => live.state_since(vector),
+            None => live.state(),
+        })
     })
 }
 
@@ -96,14 +106,14 @@ pub(super) const VECTOR: Command<DataHandler> = Command::new(
         args: &[KEY],
         ..READING
     },
-    |call| reply_with(call, |live| Ok(live.vector())),
+    |call| reply_with(call, |open| open.run(|live| Ok(live.vector()))),
 );
 
 fn reply_with(
     call: &mut Call<'_, '_>,
-    encode: impl FnOnce(&mut LiveDocument) -> Result<Vec<u8>, trefoil_document::Error>,
+    encode: impl FnOnce(&mut Open<'_, '_>) -> Result<Vec<u8>, CommandError>,
 ) -> Result<(), CommandError> {
-    match read(call, encode)? {
+    match with_document(call, 1, |open| open.exists.then(|| encode(open)).transpose())? {
         Some(bytes) => call.out.bulk(&bytes),
         None => call.out.null(),
     }

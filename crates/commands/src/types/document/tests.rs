@@ -117,13 +117,18 @@ fn compaction_bounds_memory_and_a_current_reader_never_needs_the_base() {
     assert_eq!([copy.text("text"), late.text("text")], [Ok("012".into()), Ok("012".into())]);
     assert_eq!(copy.vector()[0], 1, "the node keeps its client id without the cache");
     server.check(&[("DOC.COMPACT d", ":1"), ("DOC.COMPACT d", ":0"), ("DOC.GET d", "$3 012")]);
-    assert!(server.run("DOC.INFO d").ends_with("$5 bases :1 $7 updates :0 $8 versions :0"));
+    assert!(server.run("DOC.INFO d").contains("$5 bases :1 $7 updates :0 $8 versions :0"));
 }
 
 #[test]
 fn a_cursor_detects_that_its_document_was_deleted_or_lost_updates() {
     let (mut server, mut copy) = (Server::new(), LiveDocument::new(7));
-    server.check(&[("DOC.SET d old", "+OK"), ("COPY d earlier", ":1"), ("DOC.APPEND d er", ":5")]);
+    server.check(&[("DOC.SET d old", "+OK")]);
+    server.write(|txn| {
+        let value = txn.pick_up(&txn.key(b"d")).expect("room").expect("a value");
+        txn.put_down(&txn.key(b"earlier"), &value);
+    });
+    server.check(&[("DOC.APPEND d er", ":5")]);
     let cursor = String::from_utf8(follow(&mut server, b"0", &mut copy).0).expect("text");
     server.check(&[(&format!("DOC.READ d {cursor} BLOCK 1"), "*-1"), ("RENAME earlier d", "+OK")]);
     assert!(server.run(&format!("DOC.READ d {cursor} BLOCK 1")).ends_with(":1 *0"));
@@ -178,11 +183,60 @@ fn a_full_document_takes_deletions_and_then_has_room_again() {
         assert!(server.run_words(&[b"DOC.APPEND", b"d", &half]).starts_with(b":"));
     }
     server.check(&[
-        ("DOC.APPEND d x", "-ERR the document is full; delete content first"),
+        (
+            "DOC.APPEND d x",
+            "-ERR the document is full; delete content, or drop its history with DOC.REBUILD",
+        ),
         ("DOC.DELETE d 1 99999999", ":18874367"),
         ("DOC.APPEND d y", ":2"),
     ]);
     assert!(server.keyspace.memory() + server.keyspace.caches().memory() < 10_000);
+}
+
+#[test]
+fn a_document_is_reported_at_half_its_limit() {
+    let (mut server, text) = (Server::new(), vec![b'x'; 9 << 20]);
+    server.run_words(&[b"DOC.APPEND", b"small", &text[..7 << 20]]);
+    server.run_words(&[b"DOC.APPEND", b"d", &text]);
+    // Updates that a compaction would drop do not make it full.
+    let mut copy = LiveDocument::new(7);
+    for _ in 0..9 {
+        for text in ["y".repeat(1 << 20), String::new()] {
+            let reply = server.run_words(&[b"DOC.APPLY", b"d", &edit(&mut copy, &text)]);
+            assert_eq!(reply, b":1\r\n");
+        }
+    }
+    let large = server.keyspace.large_documents();
+    assert_eq!(large.take_new(START_MS), [b"d"[..].into()]);
+    assert_eq!((large.take_new(START_MS).len(), large.count()), (0, 1));
+    assert_eq!((large.take_new(START_MS + 4_000_000).len(), large.count()), (0, 0));
+}
+
+#[test]
+fn a_rebuild_keeps_content_versions_and_ttl_and_a_revert_covers_all_roots() {
+    let mut server = Server::new();
+    server.check(&[
+        ("DOC.REBUILD d", "-ERR no such key"),
+        ("DOC.VERSION REVERT d v1", "-ERR no such key"),
+        ("DOC.SET d first", "+OK"),
+        ("DOC.VERSION REVERT d v1", "-ERR the document has no version with this name"),
+        ("DOC.VERSION SAVE d v1", "+OK"),
+        ("DOC.SET d second", "+OK"),
+        ("DOC.SET d title TEXT other", "+OK"),
+        ("EXPIRE d 100", ":1"),
+    ]);
+    assert!(server.run("DOC.REBUILD d").starts_with(':'));
+    server.check(&[
+        ("TTL d", ":100"),
+        ("DOC.GET d", "$6 second"),
+        ("DOC.GET d JSON other", r#"$20 [{"insert":"title"}]"#),
+        ("DOC.VERSION GET d v1 JSON other", "$4 null"),
+        ("DOC.VERSION REVERT d v1", ":1"),
+        ("DOC.VERSION REVERT d v1", ":0"),
+        ("DOC.GET d JSON", r#"$29 {"text":[{"insert":"first"}]}"#),
+        ("DOC.GET d JSON a b", "-ERR syntax error"),
+        ("DOC.LEN d JSON", "-ERR syntax error"),
+    ]);
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use trefoil_document::{Error, Splice};
 
-use super::open::{read, with_document};
+use super::open::with_document;
+use super::view::{AS_JSON, AS_TEXT, View};
 use super::{KEY, READING, ROOT, WRITING, content, root, utf8};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -16,13 +17,13 @@ pub(super) const GET: Command<DataHandler> = Command::new(
     Spec {
         name: "doc.get",
         arity: -2,
-        summary: "Returns the text of a document.",
-        args: &[KEY, ROOT],
+        summary: "Returns a document as plain text or as JSON.",
+        args: &[KEY, Arg::optional("form", "", ArgKind::OneOf(&[AS_TEXT, AS_JSON]))],
         ..READING
     },
     |call| {
-        let root = root(call, 2)?;
-        match read(call, |live| live.text(root))? {
+        let view = View::parse(call, 2)?;
+        match show(call, view)? {
             Some(text) => call.out.bulk(text.as_bytes()),
             None => call.out.null(),
         }
@@ -39,12 +40,21 @@ pub(super) const LEN: Command<DataHandler> = Command::new(
         ..READING
     },
     |call| {
-        let root = root(call, 2)?;
-        let text = read(call, |live| live.text(root))?.unwrap_or_default();
+        let view @ View::Text(_) = View::parse(call, 2)? else { return Err(CommandError::Syntax) };
+        let text = show(call, view)?.unwrap_or_default();
         call.out.integer(text.chars().count() as i64);
         Ok(())
     },
 );
+
+fn show(call: &mut Call<'_, '_>, view: View<'_>) -> Result<Option<String>, CommandError> {
+    with_document(call, 1, |open| {
+        if matches!(view, View::Json(_)) {
+            open.admit_copies(1)?;
+        }
+        open.exists.then(|| open.run(|live| view.show(live))).transpose()
+    })
+}
 
 pub(super) const INSERT: Command<DataHandler> = Command::new(
     Spec {

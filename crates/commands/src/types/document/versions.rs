@@ -3,12 +3,14 @@
 //! Replicas can save the same name concurrently. Both copies stay, and commands find the later one
 //! first.
 
-use trefoil_document::LiveDocument;
+use trefoil_clock::FeatureLevel;
+use trefoil_document::{Error, LiveDocument};
 use trefoil_store::types::document::{Chunk, Document, Name, Stamp};
 
 use super::open::with_document;
 use super::room::Room;
-use super::{KEY, READING, WRITING, name, root, work};
+use super::view::{AS_JSON, AS_TEXT, View};
+use super::{KEY, READING, WRITING, name, work};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::WRITES;
@@ -31,7 +33,7 @@ pub(super) const VERSION: Command<DataHandler> = Command {
         ..KEYLESS
     },
     run: |call| Err(unknown_subcommand(call, "DOC.VERSION")),
-    subcommands: &[DELETE, GET, HELP, LIST, SAVE],
+    subcommands: &[DELETE, GET, HELP, LIST, REVERT, SAVE],
 };
 
 const SAVE: Command<DataHandler> = Command::new(
@@ -104,17 +106,14 @@ const GET: Command<DataHandler> = Command::new(
         name: "get",
         arity: -4,
         keys: READ_KEY,
-        summary: "Returns the text of a version, or its state as a Yjs update.",
+        summary: "Returns a version as plain text, as JSON, or as a Yjs update.",
         args: &[
             KEY,
             NAME,
             Arg::optional(
                 "form",
                 "",
-                ArgKind::OneOf(&[
-                    Arg::with_token("root", "TEXT", ArgKind::String),
-                    Arg::word("state", "STATE"),
-                ]),
+                ArgKind::OneOf(&[AS_TEXT, AS_JSON, Arg::word("state", "STATE")]),
             ),
         ],
         ..READING
@@ -124,19 +123,56 @@ const GET: Command<DataHandler> = Command::new(
 
 fn get(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let wants_state = call.len() == 5 && call.is(4, "STATE");
-    let root = (!wants_state).then(|| root(call, 4)).transpose()?;
+    let view = (!wants_state).then(|| View::parse(call, 4)).transpose()?;
     let (key, label, mut room) = (call.key(2), call.arg(3), Room::of(call.txn));
-    match (call.txn.elements(&key)?.and_then(|document| find(document, label)), root) {
+    match (call.txn.elements(&key)?.and_then(|document| find(document, label)), view) {
         (None, _) => call.out.null(),
         (Some(version), None) => call.out.bulk(version.update),
-        (Some(version), Some(root)) => {
+        (Some(version), Some(view)) => {
             call.hold.reads(work(version.update.len()))?;
             let mut live = LiveDocument::new(0);
             room.claim(0, live.memory_to_load(version.update))?;
             live.load(version.update)?;
-            call.out.bulk(live.text(root)?.as_bytes());
+            call.out.bulk(view.show(&mut live)?.as_bytes());
         }
     }
+    Ok(())
+}
+
+const REVERT: Command<DataHandler> = Command::new(
+    Spec {
+        name: "revert",
+        arity: 4,
+        keys: &[KeySpec::one(2, Access::Update)],
+        summary: "Edits a document so that it has the content of a version again.",
+        args: &[KEY, NAME],
+        level: FeatureLevel::V0_4,
+        ..WRITING
+    },
+    revert,
+);
+
+fn revert(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+    let (key, label, mut room) = (call.key(2), call.arg(3), Room::of(call.txn));
+    let document = call.txn.peek_elements::<Document>(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let version = find(document, label)
+        .ok_or(CommandError::Other("ERR the document has no version with this name"))?;
+    call.hold.reads(work(version.update.len() + document.base_bytes()))?;
+    let (content, bytes) = {
+        let mut saved = LiveDocument::new(0);
+        room.claim(0, saved.memory_to_load(version.update))?;
+        saved.load(version.update)?;
+        (saved.tree(None)?, saved.content_memory())
+    };
+    let applied = with_document(call, 2, |open| {
+        if !open.may_grow {
+            return Err(Error::Full.into());
+        }
+        open.admit_copies(1)?;
+        open.admit(4 * bytes)?;
+        open.edit(|live| live.restore(&content))
+    })?;
+    call.out.integer(applied.update.is_some().into());
     Ok(())
 }
 
@@ -175,8 +211,10 @@ const HELP: Command<DataHandler> = Command::new(
             "    Save the current state of the document.",
             "LIST <key>",
             "    Show the name, Unix time in milliseconds and size of each version.",
-            "GET <key> <name> [TEXT <root> | STATE]",
-            "    Return the text of a version, or its state as a Yjs update.",
+            "GET <key> <name> [TEXT <root> | JSON [<root>] | STATE]",
+            "    Return a version as plain text, as JSON, or as a Yjs update.",
+            "REVERT <key> <name>",
+            "    Edit the document so that it has the content of a version again.",
             "DELETE <key> <name>",
             "    Delete a version.",
             "HELP",

@@ -144,6 +144,17 @@ impl Executor {
         u64::try_from(own + others).unwrap_or(0) + node.keyspace.caches().memory()
     }
 
+    /// Logs each document once when it passes half of its size limit.
+    pub(in crate::worker) fn report_large_documents(&self) {
+        for key in self.replica.keyspace.large_documents().take_new(self.writer.now_ms) {
+            tracing::warn!(
+                "document \"{}\" has passed half of its size limit, and will take only deletions \
+                 at the limit; DOC.REBUILD drops its history",
+                key.escape_ascii()
+            );
+        }
+    }
+
     /// Drops the decoded documents that no command has needed lately, and allows the others what
     /// the data leaves of `maxmemory`.
     pub(in crate::worker) fn limit_caches(&self) {

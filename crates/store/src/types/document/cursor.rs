@@ -82,6 +82,12 @@ impl Cursor {
         cursor.generations.is_sorted_by(|one, next| one < next).then_some(cursor)
     }
 
+    /// The generations of its document, ascending.
+    #[must_use]
+    pub fn generations(&self) -> &[Generation] {
+        &self.generations
+    }
+
     /// Whether the document that `earlier` saw has not been deleted or replaced since.
     #[must_use]
     pub fn continues(&self, earlier: &Cursor) -> bool {

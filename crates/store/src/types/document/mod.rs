@@ -8,6 +8,7 @@
 mod compaction;
 mod cursor;
 mod data_type;
+mod large;
 mod name;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 pub use compaction::Compaction;
 pub use cursor::{Cursor, Progress};
 pub(super) use data_type::DocumentType;
+pub use large::LargeDocuments;
 pub use name::{Generation, Name, Stamp};
 
 use super::CacheSlot;
@@ -96,6 +98,20 @@ impl Document {
     /// The saved versions, oldest first.
     pub fn versions(&self) -> impl DoubleEndedIterator<Item = Chunk<'_>> {
         self.chunks(name::VERSION, 0)
+    }
+
+    /// Visits the elements of a copy that has another generation.
+    pub fn copy_as(&self, generation: Generation, mut put: impl FnMut(&[u8], &[u8])) {
+        put(&Name::Generation(generation).encode(), &[]);
+        for (name, value) in &self.elements {
+            let name = match Name::decode(name) {
+                Some(Name::Base(stamp)) => Name::Base(Stamp { generation, ..stamp }),
+                Some(Name::Update(stamp)) => Name::Update(Stamp { generation, ..stamp }),
+                Some(Name::Version(stamp, it)) => Name::Version(Stamp { generation, ..stamp }, it),
+                _ => continue,
+            };
+            put(&name.encode(), value);
+        }
     }
 
     /// Whether it has this element.

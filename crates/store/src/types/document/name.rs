@@ -13,6 +13,12 @@ pub(super) const VERSION: u8 = 4;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Generation(pub u64);
 
+impl std::fmt::Display for Generation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:x}", self.0)
+    }
+}
+
 /// Makes an element's name unique, and ties the element to a generation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {

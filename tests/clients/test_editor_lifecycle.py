@@ -1,0 +1,68 @@
+"""Real providers through offline edits, failed tokens, reverts, deletions and rebuilds, in every mode."""
+
+import base64
+import json
+import pathlib
+import subprocess
+
+import pytest
+import tools
+from clusters import node, pairs, until  # noqa: F401
+from deployments import MODES, deploy, http_get
+from raw_websocket import SECRET, port_of
+from sharded import sharded  # noqa: F401
+
+pytestmark = [pytest.mark.trefoil, pytest.mark.needs("node")]
+
+ON = {"websocket": "127.0.0.1:0", "websocket_secret": SECRET, "threads": 1}
+SCRIPT = pathlib.Path(__file__).parent / "apps" / "yjs_lifecycle.js"
+EVERYWHERE = ["readOnly", "sharedSocket", "tiptap", "deleted", "imported", "whiteboard"]
+
+
+def run(scenarios, near, far, tag=""):
+    """Runs scenarios of the script. Its commands go to `near`."""
+    for one in (near, far):
+        until(lambda one=one: one.info("everything")["feature_level"] >= 4, "the feature level")
+    urls = {"near": f"ws://127.0.0.1:{port_of(near)}", "far": f"ws://127.0.0.1:{port_of(far)}"}
+    words = ["node", SCRIPT, json.dumps({"scenarios": scenarios, "port": near.port, "tag": tag, **urls})]
+    ran = subprocess.run(words, env=tools.node_environment(), capture_output=True, text=True, timeout=400)
+    assert ran.returncode == 0, ran.stderr
+
+
+def check_token(entry, key):
+    """A token names its caller and its document, whichever node has run the command."""
+    entry.ask("ACL", "SETUSER", "app", "on", ">pw", "+@all", "~*")
+    entry.ask("DOC.SET", key, "")
+    token = until(lambda: entry.client(username="app", password="pw").execute_command("DOC.TOKEN", key, "READ"), "app")
+    claims = json.loads(base64.urlsafe_b64decode(token.split(b".")[1] + b"=="))
+    assert (claims["user"], claims["generation"]) == ("app", pairs(entry.ask("DOC.INFO", key))["generation"])
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_editors_in_every_mode(mode, tmp_path):
+    with deploy(mode, tmp_path, **ON) as deployment:
+        far = deployment.nodes[1] if mode == "region-follower" else deployment.origin
+        run(EVERYWHERE, deployment.entry, far, deployment.remote(""))
+        check_token(deployment.entry, deployment.remote("token"))
+
+
+def test_editors_on_another_shard(sharded):  # noqa: F811
+    cluster = sharded(2, 1, **ON)
+    run(EVERYWHERE, cluster.leader(0), cluster.leader(1), f"{{{cluster.key_in(0)}}}")
+
+
+def test_any_content_is_read_and_reverted_as_yjs_sees_it(node):  # noqa: F811
+    server = node(**ON)
+    run(["randomReverts"], server, server)
+
+
+def test_a_nearly_full_document_syncs_with_default_settings_and_is_reported(tmp_path):
+    with deploy("alone", tmp_path, **ON) as deployment:
+        server = deployment.entry
+        run(["large"], server, server)
+        assert server.info("stats")["large_documents"] == 2
+        assert "trefoil_large_documents 2" in http_get(server, "/metrics")[1]
+        until(lambda: '"large:hocuspocus" has passed half' in server.log.read_text(), "the warning")
+        server.ask("DOC.SET", "large:hocuspocus", "")
+        server.ask("DOC.REBUILD", "large:hocuspocus")
+        assert server.info("stats")["large_documents"] == 1
