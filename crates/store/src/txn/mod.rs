@@ -186,7 +186,7 @@ impl Writer {
     }
 
     /// Creates a temporary writer that runs work on behalf of this one. It has the same time,
-    /// expiry and visibility settings, and an empty log buffer.
+    /// feature level, expiry and visibility settings, and an empty log buffer.
     #[must_use]
     pub fn stand_in(&mut self) -> Writer {
         let Writer { worker, now_ms, no_touch, hides_expired, following_ms, .. } = *self;
@@ -200,6 +200,7 @@ impl Writer {
             record_len_max: self.record_len_max,
             confirmed_ms: self.confirmed_ms,
             stopwatch: self.stopwatch,
+            feature_level: self.feature_level,
             ..Writer::new(worker, self.random())
         }
     }

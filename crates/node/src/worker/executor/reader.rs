@@ -25,7 +25,6 @@ impl Executor {
     pub(crate) fn parser(&mut self) -> Reader<'_> {
         let mut writer = self.writer.stand_in();
         writer.following_ms = Some(writer.data_ms());
-        writer.feature_level = self.writer.feature_level;
         Reader { keyspace: &self.replica.keyspace, writer }
     }
 }
