@@ -1,7 +1,8 @@
 //! Any bytes as a path of either dialect: parsing and evaluating never panic, and each match is the
 //! value at its location.
 //!
-//! The input is a path, optionally followed by [`SEPARATOR`] and a document.
+//! The input is a path, optionally followed by [`SEPARATOR`] and a document. The path also
+//! serves as the argument of each filter function, and as a regular expression.
 
 #![cfg_attr(fuzzing, no_main)]
 
@@ -37,8 +38,29 @@ fn check(text: &[u8], document: &Packed) {
     assert!(values.iter().map(|it| it.as_str()).eq(located.iter().map(|(_, it)| it.as_str())));
 }
 
+fn check_functions(argument: &str, document: &Packed) {
+    for function in ["length", "count", "value"] {
+        check(format!("$..[?{function}({argument})>=1]").as_bytes(), document);
+    }
+    for function in ["match", "search"] {
+        check(format!("$..[?{function}({argument})]").as_bytes(), document);
+    }
+    // A pattern that matches a whole string is also found in it.
+    let pattern = Text::of_string(argument);
+    let text = format!("$..[?match(@,{0})&&!search(@,{0})]", pattern.as_str());
+    let budget = &mut Budget::new(UNITS);
+    let path = Path::parse(text.as_bytes(), budget);
+    if let Ok(values) = path.and_then(|path| path.values(document.value(), 1, budget)) {
+        assert!(values.is_empty(), "{text}");
+    }
+}
+
 fuzz_target!(|bytes: &[u8]| {
     let mut parts = bytes.splitn(2, |byte| *byte == SEPARATOR);
     let path = parts.next().unwrap_or_default();
-    check(path, &document(parts.next()));
+    let document = document(parts.next());
+    check(path, &document);
+    if let Ok(argument) = str::from_utf8(path) {
+        check_functions(argument, &document);
+    }
 });

@@ -32,6 +32,10 @@ fn check(bytes: &[u8]) {
     let (Ok(text), Ok(model)) = (text, model) else { return };
     assert_eq!(read(text.value()), model);
     assert_eq!(read(Packed::new(text.as_str()).value()), model);
+    let mut sorted = model;
+    sorted.sort_all_objects();
+    let sorted = Text::parse(sorted.to_string().as_bytes()).expect("valid JSON");
+    assert_eq!(sorted.unordered_digest(), text.unordered_digest());
     let (style, mut styled) = (Style { indent: b"\t", newline: b"\n", space: b" " }, Vec::new());
     style.write(text.as_str(), |piece| styled.extend_from_slice(piece));
     assert_eq!(styled.len(), style.len_of(text.as_str()));

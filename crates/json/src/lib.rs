@@ -5,6 +5,7 @@
 
 mod budget;
 mod compare;
+mod digest;
 mod name;
 mod number;
 mod packed;

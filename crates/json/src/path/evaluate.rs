@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use super::pattern::Pattern;
+use super::pattern::{Matcher, Pattern, PatternError};
 use super::syntax::{Condition, Operand, Operator, PathError, Query, Segment, Selector, Slice};
 use crate::compare::order;
 use crate::packed::SCAN_MAX;
-use crate::{Budget, DEPTH_MAX, Kind, Numbers, OverBudget, Step, Value, is_equal};
+use crate::{Budget, DEPTH_MAX, Kind, Numbers, OverBudget, Packed, Step, Value, is_equal};
 
 /// Bounds the stack. A path and one absolute path in its filter can both reach the deepest value.
 const RECURSION_MAX: usize = 2 * DEPTH_MAX + 16;
@@ -56,12 +56,20 @@ impl<E: Into<PathError>> From<E> for Stop {
 
 type Walked = Result<(), Stop>;
 
+/// The value of an operand.
+enum Term<'o, V> {
+    Missing,
+    Stored(V),
+    /// A literal, or a number that a function returns.
+    Computed(Cow<'o, Packed>),
+}
+
 pub(super) struct Evaluator<'b, V> {
     root: V,
     budget: &'b mut Budget,
     recursion: usize,
     /// The last pattern that was read from the document. An invalid one matches nothing.
-    pattern: Option<(String, Option<Pattern>)>,
+    pattern: Option<(String, Matcher, Option<Pattern>)>,
 }
 
 impl<'a, 'b, V: Value<'a>> Evaluator<'b, V> {
@@ -173,11 +181,12 @@ impl<'a, 'b, V: Value<'a>> Evaluator<'b, V> {
             }
             (Selector::Slice(slice), Kind::Array) => self.slice(*slice, rest, value, found),
             (Selector::Wildcard, _) => self.walk_children(None, rest, value, found),
-            (Selector::Filter(filter), Kind::Array | Kind::Object) => {
-                self.walk_children(Some(filter), rest, value, found)
+            (Selector::Filter { condition, .. }, Kind::Array | Kind::Object) => {
+                self.walk_children(Some(condition), rest, value, found)
             }
-            // As in RedisJSON, a filter on a scalar tests the scalar itself.
-            (Selector::Filter(filter), _) if self.holds(filter, value)? => {
+            (Selector::Filter { condition, tests_scalars: true }, _)
+                if self.holds(condition, value)? =>
+            {
                 self.walk(rest, value, found)
             }
             _ => Ok(()),
@@ -215,22 +224,18 @@ impl<'a, 'b, V: Value<'a>> Evaluator<'b, V> {
             Condition::Not(condition) => !self.holds(condition, current)?,
             Condition::Constant(constant) => *constant,
             Condition::Exists(query) => !self.query(query, current, 1)?.is_empty(),
-            Condition::Compare(left, operator, right) => match left {
-                Operand::Literal(left) => {
-                    self.compare(Some(left.value()), *operator, right, current)?
-                }
-                Operand::Query(left) => {
-                    let left = self.single(left, current)?;
-                    self.compare(left, *operator, right, current)?
-                }
-            },
+            Condition::Compare(left, operator, right) => {
+                self.compare(left, *operator, right, current)?
+            }
             Condition::Matches(subject, pattern) => match self.string(subject, current)? {
                 Some(subject) => pattern.is_match(&subject, self.budget)?,
                 None => false,
             },
-            Condition::MatchesQuery(subject, query) => {
+            Condition::MatchesQuery(subject, matcher, query) => {
                 match (self.string(subject, current)?, self.string_at(query, current)?) {
-                    (Some(subject), Some(source)) => self.matches_source(&subject, &source)?,
+                    (Some(subject), Some(source)) => {
+                        self.matches_source(&subject, *matcher, &source)?
+                    }
                     _ => false,
                 }
             }
@@ -261,17 +266,48 @@ impl<'a, 'b, V: Value<'a>> Evaluator<'b, V> {
         Ok(if let [value] = self.query(query, current, 2)?[..] { Some(value) } else { None })
     }
 
-    fn compare<'l>(
+    fn term<'o>(&mut self, operand: &'o Operand<'_>, current: V) -> Result<Term<'o, V>, PathError> {
+        let number =
+            |it: usize| Term::Computed(Cow::Owned(Packed::new(itoa::Buffer::new().format(it))));
+        Ok(match operand {
+            Operand::Literal(literal) => Term::Computed(Cow::Borrowed(literal)),
+            Operand::Query(query) | Operand::Value(query) => {
+                self.single(query, current)?.map_or(Term::Missing, Term::Stored)
+            }
+            Operand::Count(query) => number(self.query(query, current, usize::MAX)?.len()),
+            Operand::Length(argument) => {
+                let length = match self.term(argument, current)? {
+                    Term::Missing => None,
+                    Term::Stored(value) => length(value, self.budget)?,
+                    Term::Computed(value) => length(value.value(), self.budget)?,
+                };
+                length.map_or(Term::Missing, number)
+            }
+        })
+    }
+
+    /// In RedisJSON, a missing value is unequal to everything. In RFC 9535 it equals another
+    /// missing value, and comparisons with a function follow that rule.
+    fn compare(
         &mut self,
-        left: Option<impl Value<'l>>,
+        left: &Operand<'_>,
         operator: Operator,
         right: &Operand<'_>,
         current: V,
     ) -> Result<bool, PathError> {
-        Ok(match right {
-            Operand::Literal(right) => compare(left, operator, Some(right.value()), self.budget)?,
-            Operand::Query(right) => {
-                compare(left, operator, self.single(right, current)?, self.budget)?
+        use Term::{Computed, Missing, Stored};
+        let terms = (self.term(left, current)?, self.term(right, current)?);
+        let budget = &mut *self.budget;
+        Ok(match terms {
+            (Missing, Missing) if left.is_function() || right.is_function() => {
+                !matches!(operator, Operator::NotEqual | Operator::Less | Operator::Greater)
+            }
+            (Missing, _) | (_, Missing) => operator == Operator::NotEqual,
+            (Stored(left), Stored(right)) => compare(left, operator, right, budget)?,
+            (Stored(left), Computed(right)) => compare(left, operator, right.value(), budget)?,
+            (Computed(left), Stored(right)) => compare(left.value(), operator, right, budget)?,
+            (Computed(left), Computed(right)) => {
+                compare(left.value(), operator, right.value(), budget)?
             }
         })
     }
@@ -285,7 +321,8 @@ impl<'a, 'b, V: Value<'a>> Evaluator<'b, V> {
             Operand::Literal(literal) => {
                 Ok(string_of(literal.value(), self.budget)?.map(|it| it.into_owned().into()))
             }
-            Operand::Query(query) => self.string_at(query, current),
+            Operand::Query(query) | Operand::Value(query) => self.string_at(query, current),
+            Operand::Length(_) | Operand::Count(_) => Ok(None),
         }
     }
 
@@ -297,12 +334,23 @@ impl<'a, 'b, V: Value<'a>> Evaluator<'b, V> {
         Ok(self.single(query, current)?.map_or(Ok(None), |it| string_of(it, self.budget))?)
     }
 
-    fn matches_source(&mut self, subject: &str, source: &str) -> Result<bool, OverBudget> {
-        if self.pattern.as_ref().is_none_or(|(last, _)| last != source) {
-            self.pattern = Some((source.to_owned(), Pattern::new(source, self.budget)?.ok()));
+    fn matches_source(
+        &mut self,
+        subject: &str,
+        matcher: Matcher,
+        source: &str,
+    ) -> Result<bool, PathError> {
+        if self.pattern.as_ref().is_none_or(|last| (&*last.0, last.1) != (source, matcher)) {
+            let pattern = match Pattern::new(source, matcher, self.budget)? {
+                Err(error @ PatternError::TooLarge(_)) if matcher != Matcher::Operator => {
+                    return Err(error.into());
+                }
+                pattern => pattern.ok(),
+            };
+            self.pattern = Some((source.to_owned(), matcher, pattern));
         }
         match &self.pattern {
-            Some((_, Some(pattern))) => pattern.is_match(subject, self.budget),
+            Some((.., Some(pattern))) => Ok(pattern.is_match(subject, self.budget)?),
             _ => Ok(false),
         }
     }
@@ -316,16 +364,23 @@ fn string_of<'a>(
     Ok(value.string())
 }
 
-/// As in RedisJSON, a missing value is unequal to everything, including another missing value.
+/// The number of characters, items or members.
+fn length<'a>(value: impl Value<'a>, budget: &mut Budget) -> Result<Option<usize>, OverBudget> {
+    match value.kind() {
+        Kind::Array => budget.look_into(value)?,
+        // An edited object visits its edits to count its members.
+        Kind::Object => budget.scan(value.size())?,
+        _ => return Ok(string_of(value, budget)?.map(|it| it.chars().count())),
+    }
+    Ok(Some(value.child_count()))
+}
+
 fn compare<'l, 'r>(
-    left: Option<impl Value<'l>>,
+    left: impl Value<'l>,
     operator: Operator,
-    right: Option<impl Value<'r>>,
+    right: impl Value<'r>,
     budget: &mut Budget,
 ) -> Result<bool, OverBudget> {
-    let (Some(left), Some(right)) = (left, right) else {
-        return Ok(operator == Operator::NotEqual);
-    };
     let is_wanted = match operator {
         Operator::Equal => return is_equal(left, right, Numbers::ByValue, budget),
         Operator::NotEqual => return Ok(!is_equal(left, right, Numbers::ByValue, budget)?),

@@ -1,9 +1,10 @@
 //! JSONPath and the legacy dialect, with the meaning that RedisJSON gives them.
 //!
 //! A legacy path is a JSONPath without the leading `$`. The dialects select the same values, and
-//! differ in how commands reply.
+//! differ in how commands reply. Filters also have the functions of RFC 9535.
 
 mod evaluate;
+mod iregexp;
 mod parse;
 mod pattern;
 mod syntax;
@@ -64,10 +65,7 @@ impl<'p> Path<'p> {
     /// Whether it has only single names and indexes, and so matches at most one value.
     #[must_use]
     pub fn is_static(&self) -> bool {
-        self.segments.iter().all(|segment| {
-            !segment.descends
-                && matches!(segment.selectors[..], [Selector::Name(_) | Selector::Index(_)])
-        })
+        self.segments.iter().all(Segment::is_singular)
     }
 
     /// The member name that ends a static path.

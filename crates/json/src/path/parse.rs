@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
 
-use super::pattern::Pattern;
+use super::pattern::{Matcher, Pattern, PatternError};
 use super::syntax::{Condition, Operand, Operator, PathError, Query, Segment, Selector, Slice};
 use crate::{Budget, Name, Packed, Text, Value};
 
@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 64 << 10;
 /// Selectors and operands together.
 const SELECTORS_MAX: usize = 1024;
 const PATTERNS_MAX: usize = 16;
-/// Filters, parentheses and negations inside each other.
+/// Filters, parentheses, functions and negations inside each other.
 const NESTING_MAX: usize = 32;
 /// The characters that an error shows on each side of its position.
 const EXCERPT_MAX: usize = 64;
@@ -36,7 +36,8 @@ pub(super) fn segments<'p>(
     budget: &mut Budget,
 ) -> Parsed<Vec<Segment<'p>>> {
     let at = usize::from(!is_legacy);
-    let mut parser = Parser { text, at, budget, quoted: 0, selectors: 0, patterns: 0, nesting: 0 };
+    let mut parser =
+        Parser { text, at, budget, quoted: 0, selectors: 0, patterns: 0, calls: 0, nesting: 0 };
     let mut segments = Vec::new();
     if is_legacy && !text.starts_with('.') {
         segments.push(parser.segment(false)?);
@@ -54,6 +55,7 @@ struct Parser<'p, 'b> {
     quoted: usize,
     selectors: usize,
     patterns: usize,
+    calls: usize,
     nesting: usize,
 }
 
@@ -153,7 +155,9 @@ impl<'p> Parser<'p, '_> {
             return Ok(Selector::Wildcard);
         }
         if self.eat("?") {
-            return Ok(Selector::Filter(Box::new(self.nested(Self::disjunction)?)));
+            let calls = self.calls;
+            let condition = Box::new(self.nested(Self::disjunction)?);
+            return Ok(Selector::Filter { condition, tests_scalars: self.calls == calls });
         }
         let from = self.at;
         if let Some(name) = self.string()? {
@@ -205,12 +209,12 @@ impl<'p> Parser<'p, '_> {
         Ok(Some(string))
     }
 
-    fn nested(&mut self, parse: fn(&mut Self) -> Parsed<Condition<'p>>) -> Parsed<Condition<'p>> {
+    fn nested<T>(&mut self, parse: fn(&mut Self) -> Parsed<T>) -> Parsed<T> {
         self.nesting += 1;
         check(self.nesting, NESTING_MAX, "levels in a filter")?;
-        let condition = parse(self)?;
+        let inner = parse(self)?;
         self.nesting -= 1;
-        Ok(condition)
+        Ok(inner)
     }
 
     fn disjunction(&mut self) -> Parsed<Condition<'p>> {
@@ -237,9 +241,20 @@ impl<'p> Parser<'p, '_> {
             let inner = self.nested(Self::disjunction)?;
             return if self.eat(")") { Ok(inner) } else { Err(self.expected("an operator, ')'")) };
         }
+        for (call, matcher) in [("match(", Matcher::Match), ("search(", Matcher::Search)] {
+            if self.eat(call) {
+                let subject = self.value_argument()?;
+                if !self.eat(",") {
+                    return Err(self.expected("','"));
+                }
+                let source = self.last_argument(Self::value_argument)?;
+                return self.pattern(subject, matcher, source);
+            }
+        }
         let left = self.operand()?;
         if self.eat("=~") {
-            return self.pattern(left);
+            let source = self.operand()?;
+            return self.pattern(left, Matcher::Operator, source);
         }
         match (OPERATORS.iter().find(|(token, _)| self.eat(token)), left) {
             (Some((_, operator)), left) => Ok(Condition::Compare(left, *operator, self.operand()?)),
@@ -248,33 +263,80 @@ impl<'p> Parser<'p, '_> {
                 let constant = literal.value().boolean().map(Condition::Constant);
                 constant.ok_or_else(|| self.expected("a comparison operator"))
             }
+            (None, _) => Err(self.expected("a comparison operator")),
         }
     }
 
-    /// The right side of `=~`.
-    fn pattern(&mut self, subject: Operand<'p>) -> Parsed<Condition<'p>> {
+    /// A test of `subject` against the regular expression that `source` gives.
+    fn pattern(
+        &mut self,
+        subject: Operand<'p>,
+        matcher: Matcher,
+        source: Operand<'p>,
+    ) -> Parsed<Condition<'p>> {
         self.patterns += 1;
         check(self.patterns, PATTERNS_MAX, "regular expressions")?;
-        Ok(match self.operand()? {
-            Operand::Query(query) => Condition::MatchesQuery(subject, query),
-            Operand::Literal(literal) => match literal.value().string() {
-                Some(source) => {
-                    let pattern = Pattern::new(&source, self.budget)?;
-                    Condition::Matches(subject, pattern.map_err(PathError::Pattern)?)
-                }
-                None => Condition::Constant(false),
-            },
+        let source = match source {
+            Operand::Query(query) | Operand::Value(query) => {
+                return Ok(Condition::MatchesQuery(subject, matcher, query));
+            }
+            Operand::Literal(ref literal) => literal.value().string(),
+            Operand::Length(_) | Operand::Count(_) => None,
+        };
+        let Some(source) = source else { return Ok(Condition::Constant(false)) };
+        Ok(match Pattern::new(&source, matcher, self.budget)? {
+            // RFC 9535 requires this of its functions.
+            Err(PatternError::Invalid(_)) if matcher != Matcher::Operator => {
+                Condition::Constant(false)
+            }
+            pattern => Condition::Matches(subject, pattern?),
         })
+    }
+
+    /// An argument and the parenthesis that closes the call.
+    fn last_argument<T>(&mut self, parse: fn(&mut Self) -> Parsed<T>) -> Parsed<T> {
+        self.calls += 1;
+        let argument = self.nested(parse)?;
+        if self.eat(")") { Ok(argument) } else { Err(self.expected("')'")) }
+    }
+
+    /// An argument that has at most one value.
+    fn value_argument(&mut self) -> Parsed<Operand<'p>> {
+        let start = self.at;
+        match self.operand()? {
+            Operand::Query(query) if !query.segments.iter().all(Segment::is_singular) => {
+                self.at = start;
+                Err(self.expected("a path of single names and indexes, 'value('"))
+            }
+            operand => Ok(operand),
+        }
+    }
+
+    fn query(&mut self) -> Parsed<Query<'p>> {
+        let (is_absolute, mut segments) = (self.eat("$"), Vec::new());
+        if !is_absolute && !self.eat("@") {
+            return Err(self.expected("'@', '$'"));
+        }
+        self.segments(&mut segments)?;
+        Ok(Query { is_absolute, segments })
     }
 
     fn operand(&mut self) -> Parsed<Operand<'p>> {
         self.count()?;
-        let is_absolute = self.eat("$");
-        if is_absolute || self.eat("@") {
-            let mut segments = Vec::new();
-            self.segments(&mut segments)?;
-            return Ok(Operand::Query(Query { is_absolute, segments }));
+        if self.rest().starts_with(['$', '@']) {
+            self.query().map(Operand::Query)
+        } else if self.eat("length(") {
+            self.last_argument(Self::value_argument).map(|it| Operand::Length(Box::new(it)))
+        } else if self.eat("count(") {
+            self.last_argument(Self::query).map(Operand::Count)
+        } else if self.eat("value(") {
+            self.last_argument(Self::query).map(Operand::Value)
+        } else {
+            self.literal()
         }
+    }
+
+    fn literal(&mut self) -> Parsed<Operand<'p>> {
         if let Some(string) = self.string()? {
             return Ok(Operand::Literal(Packed::new(Text::of_string(&string).as_str())));
         }
@@ -286,7 +348,7 @@ impl<'p> Parser<'p, '_> {
             rest.bytes().take_while(|it| it.is_ascii_alphanumeric() || b"+-.".contains(it)).count()
         };
         let literal = Text::parse(&rest.as_bytes()[..len]);
-        let literal = literal.map_err(|_| self.expected("'@', '$', a JSON value"))?;
+        let literal = literal.map_err(|_| self.expected("'@', '$', a JSON value, a function"))?;
         self.at += len;
         Ok(Operand::Literal(Packed::new(literal.as_str())))
     }

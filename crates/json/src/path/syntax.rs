@@ -1,6 +1,6 @@
 //! The parts of a parsed path, and the errors of parsing and evaluating one.
 
-use super::pattern::Pattern;
+use super::pattern::{Matcher, Pattern};
 use crate::{Name, OverBudget, Packed};
 
 /// Why a path has no result.
@@ -53,7 +53,12 @@ pub(super) enum Selector<'p> {
     Index(i64),
     Slice(Slice),
     Wildcard,
-    Filter(Box<Condition<'p>>),
+    Filter {
+        condition: Box<Condition<'p>>,
+        /// On a scalar it tests the scalar itself, as in RedisJSON. A filter that calls a function
+        /// follows RFC 9535 instead, and selects nothing there.
+        tests_scalars: bool,
+    },
 }
 
 /// `start:end:step`. The step is not zero.
@@ -72,10 +77,10 @@ pub(super) enum Condition<'p> {
     Constant(bool),
     Exists(Query<'p>),
     Compare(Operand<'p>, Operator, Operand<'p>),
-    /// `=~` with a literal pattern.
+    /// `=~`, `match` or `search` with a literal pattern.
     Matches(Operand<'p>, Pattern),
-    /// `=~` with a pattern from the document.
-    MatchesQuery(Operand<'p>, Query<'p>),
+    /// The same with a pattern from the document.
+    MatchesQuery(Operand<'p>, Matcher, Query<'p>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +97,16 @@ pub(super) enum Operator {
 pub(super) enum Operand<'p> {
     Literal(Packed),
     Query(Query<'p>),
+    /// The functions of these names.
+    Length(Box<Operand<'p>>),
+    Count(Query<'p>),
+    Value(Query<'p>),
+}
+
+impl Operand<'_> {
+    pub(super) fn is_function(&self) -> bool {
+        !matches!(self, Operand::Literal(_) | Operand::Query(_))
+    }
 }
 
 /// A path inside a filter.
@@ -100,6 +115,13 @@ pub(super) struct Query<'p> {
     /// It starts with `$`, not with `@`.
     pub(super) is_absolute: bool,
     pub(super) segments: Vec<Segment<'p>>,
+}
+
+impl Segment<'_> {
+    /// Whether it is a single name or index.
+    pub(super) fn is_singular(&self) -> bool {
+        !self.descends && matches!(self.selectors[..], [Selector::Name(_) | Selector::Index(_)])
+    }
 }
 
 impl Slice {

@@ -65,6 +65,77 @@ fn filters_follow_redisjson() {
 }
 
 #[test]
+fn functions_measure_and_count() {
+    check(
+        r#"["é\n","😀",[7,[8]],{"a":1,"b":"x"},2]"#,
+        &[
+            ("$[?length(@) == 2]", r#""é\n",[7,[8]],{"a":1,"b":"x"}"#),
+            ("$[?(length( @ )<length('ab'))]", r#""😀""#),
+            ("$[?@.a && length(@.b) == @.a].b", r#""x""#),
+            ("$[?length(@) == @.missing]", "2"),
+            ("$[?length(@) <= length(length(@))]", "2"),
+            ("$[?count(@..*) == 3 && count(@[0,0]) == 2.0][0]", "7"),
+            ("$[?count($[?count(@.*) > 0]) == @]", "2"),
+            ("$[?value(@.*.*) == 8][0]", "7"),
+            ("$[?value(@.*) == 7]", ""),
+            ("$..[?match(@, 'x')]", r#""x""#),
+            ("$[?length(value(@..b)) == 1].a", "1"),
+        ],
+    );
+    check(r#"[{"length":1,"match":2}]"#, &[("$[?@.length == 1].match", "2")]);
+}
+
+#[test]
+fn match_and_search_take_an_iregexp_from_the_path_or_the_document() {
+    for (pattern, text, expected) in [
+        ("a|ab", "ab", [true, true]),
+        ("a|b", "ab", [false, true]),
+        ("a", "a\n", [false, true]),
+        ("", "a", [false, true]),
+        ("..", "😀\u{2028}", [true, true]),
+        (".", "\r\n", [false, false]),
+        (r"[.]|\.", "a", [false, false]),
+        (r"[(\]&&~~]+", "(]&~", [true, true]),
+        (r"\p{Lu}\p{L}{1,30}", "Жук", [true, true]),
+        (r"[^\p{L}\p{Nd}]", "é٣", [false, false]),
+        (r"[\p{P}\p{S}-]+\P{L}\p{Zl}", "-]\\^&\0\u{2028}", [true, true]),
+        (r"\\p", r"\p", [true, true]),
+        (r"(?i)a\d", "A1", [true, true]),
+        ("a)(b", "ab", [false, false]),
+        (r"\p{Unknown}", "a", [false, false]),
+        ("[a", "a", [false, false]),
+    ] {
+        let json = json!([{"text": text, "pattern": pattern, "id": 1}]).to_string();
+        for (function, holds) in ["match", "search"].into_iter().zip(expected) {
+            for source in [&json!(pattern).to_string(), "@.pattern", "value($..pattern)"] {
+                let path = format!("$[?{function}(@.text, {source})].id");
+                check(&json, &[(&path, if holds { "1" } else { "" })]);
+            }
+        }
+    }
+    let cases = [("$[?search(@,$[0]) && !match(@,$[0])]", r#""11""#), ("$[?match(@,1)]", "")];
+    check(r#"["1","11",1]"#, &cases);
+}
+
+#[test]
+fn functions_are_checked_for_types_and_limits() {
+    let values = ["length(@)", "length()>1", "length(@.*)>1", "count(1)>1", "value(@,@)>1"];
+    let tests = ["match(@)", "match(@..a,'')", "search(@,'')==true", "size(@)>1", "count (@)>1"];
+    for filter in values.iter().chain(&tests) {
+        let result = run(&packed("[]"), &format!("$[?{filter}]"), UNITS);
+        assert!(matches!(result, Err(PathError::Syntax { .. })), "{filter}");
+    }
+    let nested = "(".repeat(60) + &")".repeat(60);
+    for pattern in ["(a{100}){100}", &"a".repeat(1025), &r"\p{Zs}".repeat(17), &nested] {
+        for source in [&json!(pattern).to_string(), "@"] {
+            let (json, path) = (json!([pattern]).to_string(), format!("$[?!match(@,{source})]"));
+            let result = run(&packed(&json), &path, UNITS);
+            assert!(matches!(result, Err(PathError::Pattern(_))), "{pattern}: {result:?}");
+        }
+    }
+}
+
+#[test]
 fn invalid_paths_are_explained() {
     let error = |path: &str| run(&packed("1"), path, UNITS).expect_err(path).to_string();
     assert_eq!(
@@ -90,6 +161,8 @@ fn invalid_paths_are_explained() {
         (format!("$[?{}", "!".repeat(50_000)), "32 levels in a filter"),
         ("[?@".repeat(100), "32 levels in a filter"),
         ("[?@=~'a']".repeat(17), "16 regular expressions"),
+        ("[?search(@,@)]".repeat(17), "16 regular expressions"),
+        (format!("$[?{}", "length(".repeat(5_000)), "32 levels in a filter"),
         ("[?@]".repeat(500), "272 nested steps"),
     ] {
         assert_eq!(error(&path), format!("the path is too complex: the limit is {limit}"));
@@ -101,11 +174,18 @@ fn invalid_paths_are_explained() {
 fn the_budget_ends_expensive_paths() {
     let deep = packed(&("[".repeat(DEPTH_MAX) + "1" + &"]".repeat(DEPTH_MAX)));
     assert_eq!(run(&deep, "$..[?(@ == 1 && $..[?(@ == 1)])]", UNITS).as_deref(), Ok("1,1"));
-    for path in ["$..*..*..*..*..x", &"[0,0]".repeat(100), "$..[?$..[?$..[?$..x]]]"] {
+    for path in [
+        "$..*..*..*..*..x",
+        &"[0,0]".repeat(100),
+        "$..[?$..[?$..[?$..x]]]",
+        "$[?count(@..*..*..*..*)>0]",
+    ] {
         assert_eq!(run(&deep, path, UNITS), Err(PathError::OverBudget), "{path}");
     }
     let long = packed(&json!(vec!["a".repeat(100_000); 20]).to_string());
-    for path in ["$[?(@ =~ 'b')]", "$[?($[?($[0] != @)])]"] {
+    for path in
+        ["$[?(@ =~ 'b')]", "$[?match(@,'(a*)*b')]", "$[?$[?length(@)<1]]", "$[?($[?($[0] != @)])]"]
+    {
         assert_eq!(run(&long, path, UNITS), Err(PathError::OverBudget), "{path}");
     }
 }
