@@ -76,6 +76,56 @@ def test_create_if_missing_and_then_edit(world):
     assert not hidden(world, "page") and not siblings(world.nodes[0], "page")
 
 
+def test_concurrently_created_objects_merge(world):
+    def writes(member, equal, item):
+        return [
+            *(f'JSON.MERGE {key} $ {{"prefs":{member}}}' for key in ("absent", "scalar", "missing")),
+            f"JSON.MERGE path $.prefs {member}",
+            f'JSON.MERGE same $ {{"prefs":{{"n":{item}}}}}',
+            f"JSON.SET ordered $ {equal} NX",
+            f"JSON.ARRAPPEND ordered $.list {item}",
+        ]
+
+    first = writes('{"ui":{"lang":"en"}}', '{"list":[],"map":{"a":1,"b":2}}', 1)
+    second = writes('{"ui":{"tz":"utc"}}', '{"map":{"b":2,"a":1},"list":[]}', 2)
+    concurrently(world, ["JSON.SET absent $ {}", "JSON.SET path $ {}", 'JSON.SET scalar $ {"prefs":0}'], first, second)
+    expected = dict.fromkeys(["absent", "scalar", "missing", "path"], '{"prefs":{"ui":{"lang":"en","tz":"utc"}}}')
+    expected["ordered"] = '{"map":{"b":2,"a":1},"list":[1,2]}'
+    for key, value in expected.items():
+        assert (shown(world, key), hidden(world, key), siblings(world.nodes[0], key)) == (value, set(), []), key
+    assert siblings(world.nodes[0], "same") == [("$.prefs.n", "1", "us"), ("$.prefs.n", "2", "eu")]
+
+
+def move_to_the_middle(one, count):
+    """Moves the second and the fourth of five items in turn, in the keys `array` and `list`. Returns the items."""
+    items = json.loads(one.ask("JSON.GET", "array"))
+    with one.one() as client:
+        pipeline = client.pipeline(transaction=False)
+        for index in [1, 3] * (count // 2):
+            item = items.pop(index)
+            pipeline.execute_command("JSON.ARRPOP", "array", "$", index)
+            pipeline.execute_command("JSON.ARRINSERT", "array", "$", 2, item)
+            pipeline.lrem("list", 1, item).linsert("list", "BEFORE", items[2], item)
+            items.insert(2, item)
+        pipeline.execute()
+    return items
+
+
+def check_items(world, items):
+    world.agree()
+    assert json.loads(shown(world, "array")) == items
+    assert all([int(item) for item in one.ask("LRANGE", "list", 0, -1)] == items for one in world.nodes)
+
+
+def test_moves_do_not_grow_an_array_or_a_list(world):
+    run(world.nodes[0], ["JSON.SET array $ [0,1,2,3,4]", "RPUSH list 0 1 2 3 4"])
+    for one in world.nodes:
+        check_items(world, move_to_the_middle(one, 200))
+    world.settle()
+    sizes = [one.ask("MEMORY", "USAGE", key) for one in world.nodes for key in ("array", "list")]
+    assert max(sizes) < 2_500, sizes
+
+
 # For each key: a write in us, a later one in eu, the change to START, and the hidden edit.
 CASES = {
     "sibling": ("JSON.SET @ $.map.x 2", "JSON.SET @ $.map.x 3", ('"x":1', '"x":3'), ("$.map.x", "2", "us")),

@@ -43,6 +43,9 @@ def test_mset_and_mget_span_shards(sharded):
     ask = sharding.forwarding(shards.nodes[0]).execute_command
     assert ask("JSON.MSET", second, "$", '{"a":2}', first, "$", '{"a":1}') == b"OK"
     assert ask("JSON.MGET", second, "missing", first, "$.a") == [b"[2]", None, b"[1]"]
+    for good, bad in [(first, second), (second, first)]:
+        with pytest.raises(redis.ResponseError, match="has no parent object"):
+            ask("JSON.MSET", good, "$.a", 3, bad, "$.wallet.coins", 5)
 
 
 def test_the_limit_on_depth(ask):

@@ -7,6 +7,7 @@ import pytest
 from clusters import node, until  # noqa: F401
 from releases import new, old, old_level  # noqa: F401
 from test_feature_level import NEW, level
+from test_json_merging import check_items, concurrently, move_to_the_middle, shown
 from test_kept_deadlines import DEADLINE_MS, merged, run
 from test_mixed_founding import start  # noqa: F401
 from test_proxy import Proxy, addresses
@@ -48,6 +49,30 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
         assert merged(world)[counter] == (b"1", DEADLINE_MS)
         world.settle()
         merged(world)
+
+
+@pytest.mark.parametrize("quorums", [{}, {"r": 1, "w": 1}], ids=["regions", "leaderless"])
+def test_json_and_positions_of_both_releases_merge(node, old, new, quorums):  # noqa: F811
+    def start_member(**options):
+        # JSON needs level 3.
+        with using(old if options["region"] == NAMES[0] and old_level() >= 3 else new):
+            return node(**options)
+
+    with contextlib.closing(Regions(start_member, quorums, static=True)) as world:
+        until(lambda: all(level(one) >= 3 for one in world.nodes), "the level of JSON")
+        # The padding makes it a long command.
+        edits = [f'JSON.MERGE j $ {{"list":[],"a":"{"x" * 2_000_000}"}}', "JSON.ARRAPPEND j $.list 1"]
+        concurrently(world, ["JSON.SET array $ [0,1,2,3,4]", "RPUSH list 0 1 2 3 4"], edits, edits)
+        assert shown(world, "j", ".list") == "[1,1]"
+        for at in [1, 0, 2, 0]:
+            check_items(world, move_to_the_middle(world.nodes[at], 40))
+
+        assert world.nodes[0].terminate() == 0
+        world.nodes[0].restart()
+        until(lambda: all(level(one) == NEW for one in world.nodes), "the new level")
+        concurrently(world, [], edits[1:], edits[1:])
+        assert shown(world, "j", ".list") == "[1,1,1,1]"
+        check_items(world, move_to_the_middle(world.nodes[0], 40))
 
 
 def test_events_and_info_pass_between_a_proxy_and_a_node_of_different_releases(start, old, new):  # noqa: F811

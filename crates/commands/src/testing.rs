@@ -22,7 +22,7 @@ pub(crate) struct Server {
     pub(crate) db: u8,
     pub(crate) string_len_max: usize,
     pub(crate) hold: Hold,
-    writer: Writer,
+    pub(crate) writer: Writer,
     protocol: Protocol,
 }
 

@@ -12,6 +12,11 @@
 //! ```
 //!
 //! Numbers are big-endian, so a later step sorts after its siblings. Inverted, it sorts before.
+//!
+//! Inserts that keep falling between the two newest elements would add a step every other time.
+//! From [`FRACTION_DEPTH`] on, the `fraction` module divides such a gap instead.
+
+mod fraction;
 
 use trefoil_clock::{Dot, Hlc, ShardId};
 
@@ -20,6 +25,8 @@ const AFTER_BIT: u64 = 1 << 63;
 const STAMP: usize = 8;
 /// A first byte of at least this value encodes a length.
 const LONG: u8 = 248;
+/// The steps that a position has before any fraction. A fraction takes as much room as four steps.
+const FRACTION_DEPTH: usize = 6;
 
 /// Uniquely identifies an inserted element.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,30 +43,62 @@ pub struct Inserted {
 /// If the neighbours are not in order, or one of them was inserted by a later record.
 #[must_use]
 pub fn between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<u8> {
-    try_between(left, right, new).expect("a later step fits between two neighbours")
+    try_between(left, right, new, FRACTION_DEPTH).expect("a later step fits between two neighbours")
 }
 
-fn try_between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Option<Vec<u8>> {
+fn try_between(
+    left: Option<&[u8]>,
+    right: Option<&[u8]>,
+    new: Inserted,
+    fraction_depth: usize,
+) -> Option<Vec<u8>> {
     let (left, right) = (left.unwrap_or_default(), right.unwrap_or_default());
-    let fits = |position: &[u8]| left < position && (right.is_empty() || position < right);
-    let starts = depths(left).map(|len| &left[..len]).chain(depths(right).map(|len| &right[..len]));
-    let mut starts: Vec<&[u8]> = starts.collect();
-    starts.sort_by_key(|start| start.len());
+    let fits =
+        |position: &Vec<u8>| left < &position[..] && (right.is_empty() || &position[..] < right);
+    // Every position between them starts with the steps that they share.
+    let shared = steps(left).zip(steps(right)).take_while(|(a, b)| a == b).count();
+    let starts = [left, right]
+        .into_iter()
+        .flat_map(|side| depths(side).map(|len| &side[..len]).enumerate().skip(shared));
+    let mut starts: Vec<_> = starts.collect();
+    starts.sort_by_key(|(_, start)| start.len());
     let after = step(new);
-    let before = after.iter().map(|byte| !byte).collect();
-    let steps = [after, before];
-    let mut positions =
-        starts.iter().flat_map(|start| steps.each_ref().map(|step| [*start, step].concat()));
-    positions.find(|position| fits(position))
+    let before: Vec<_> = after.iter().map(|byte| !byte).collect();
+    starts.into_iter().find_map(|(depth, start)| {
+        let fraction = (depth >= fraction_depth)
+            .then(|| fraction::divide(start, left, right, &after))
+            .flatten();
+        fraction.iter().chain([&after, &before]).map(|end| [start, end].concat()).find(fits)
+    })
 }
 
 /// Like [`between`], for neighbours that may come from a clock that was ahead.
 #[must_use]
 pub fn between_any(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<u8> {
-    try_between(left, right, new).unwrap_or_else(|| {
+    force_between(left, right, new, FRACTION_DEPTH)
+}
+
+/// Like [`between_any`], for one of several adjacent elements that a command inserts. It takes no
+/// fraction, because those of a concurrent command would interleave with them.
+pub(crate) fn in_run(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<u8> {
+    force_between(left, right, new, usize::MAX)
+}
+
+fn force_between(
+    left: Option<&[u8]>,
+    right: Option<&[u8]>,
+    mut new: Inserted,
+    fraction_depth: usize,
+) -> Vec<u8> {
+    try_between(left, right, new, fraction_depth).unwrap_or_else(|| {
         let latest = left.into_iter().chain(right).flat_map(stamps).max().unwrap_or_default();
-        between(left, right, Inserted { dot: Dot { stamp: Hlc(latest.0 + 1), ..new.dot }, ..new })
+        new.dot.stamp = Hlc(latest.0 + 1);
+        try_between(left, right, new, fraction_depth).expect("the step is later than all others")
     })
+}
+
+fn steps(mut position: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || position.split_off(..depths(position).nth(1)?))
 }
 
 /// The timestamps of the steps.
@@ -170,7 +209,86 @@ mod tests {
         assert!(longest(&build(backward)) <= 20);
     }
 
+    fn nth(nth: u64) -> Inserted {
+        Inserted {
+            dot: Dot { stamp: Hlc((1 << 41) + nth), origin: Origin(nth as u32 % 3) },
+            index: 0,
+        }
+    }
+
+    /// Moves elements of a list of five from one index to another.
+    fn moved(moves: impl Iterator<Item = (usize, usize)>) -> Vec<Vec<u8>> {
+        let mut list = build((0..5).map(|at| (at, 1, false)));
+        for (count, (from, to)) in (0..).zip(moves) {
+            list.remove(from);
+            let left = to.checked_sub(1).map(|left| &*list[left]);
+            list.insert(to, between(left, list.get(to).map(Vec::as_slice), nth(count)));
+            assert!(list.is_sorted_by(|a, b| a < b));
+        }
+        list
+    }
+
+    fn zigzag(count: usize) -> Vec<Vec<u8>> {
+        moved([(1, 2), (3, 2)].into_iter().cycle().take(count))
+    }
+
+    #[test]
+    fn nested_inserts_keep_positions_short() {
+        assert_eq!(longest(&zigzag(10_000)), longest(&zigzag(30)));
+        for same_record in [false, true] {
+            assert!(longest(&build((0..3_000).map(|len| (len / 2, 1, same_record)))) < 150);
+        }
+    }
+
+    #[test]
+    fn random_moves_cost_under_two_bits_each_and_only_while_they_nest() {
+        let draw = |seed: u32| rapidhash::v3::rapidhash_v3(&seed.to_le_bytes()) as usize;
+        let nested = || (0..3_000).map(|it| (draw(it) % 5, 2));
+        assert!(longest(&moved(nested())) < 3_000 * 2 / 8);
+        let anywhere = (0..300).map(|it| (draw(it) % 5, draw(!it) % 5));
+        assert!(longest(&moved(nested().chain(anywhere))) < 150);
+    }
+
+    #[test]
+    fn concurrent_runs_between_fractions_do_not_interleave() {
+        let list = zigzag(100);
+        let [first, second] = [100, 101].map(|at| {
+            let next = |left: &[u8], index| {
+                in_run(Some(left), Some(&list[2]), Inserted { index, ..nth(at) })
+            };
+            let start = next(&list[1], 0);
+            let end = next(&next(&start, 1), 2);
+            start..end
+        });
+        assert!(first.end < second.start || second.end < first.start);
+    }
+
     proptest! {
+        #[test]
+        fn repeated_moves_keep_positions_short(
+            pattern in prop::collection::vec((0usize..5, prop_oneof![9 => Just(2), 1 => 0usize..5]), 1..12),
+        ) {
+            prop_assert!(longest(&moved(pattern.into_iter().cycle().take(600))) < 150);
+        }
+
+        /// `in_run` stands for an earlier release, and a wide gap for inserts that are in flight.
+        #[test]
+        fn fractions_mix_with_plain_steps_and_concurrent_inserts(
+            inserts in prop::collection::vec((0usize..2, 0u8..30), 0..300),
+        ) {
+            let (mut list, mut newest) = (zigzag(20), 2);
+            for (count, (side, kind)) in (20..).zip(inserts) {
+                let at = (newest + side).clamp(2, list.len() - 1);
+                let (left, right) = (&list[at - 1 - usize::from(kind < 5)], &list[at]);
+                let place = if kind == 5 { in_run } else { between };
+                let position = place(Some(left), Some(right), nth(count));
+                prop_assert!(*left < position && position < *right);
+                prop_assert!(is_valid(&position, nth(count).dot.stamp));
+                newest = list.binary_search(&position).expect_err("it is unique");
+                list.insert(newest, position);
+            }
+        }
+
         #[test]
         fn a_position_exists_between_any_two_others(
             places in prop::collection::vec((0usize..40, 0u32..1_000, any::<bool>()), 0..300),

@@ -89,7 +89,8 @@ impl Editor<'_, '_> {
             _ => 0,
         };
         let first = (inserts > 0).then(|| self.take_inserted(inserts));
-        let mut operations = self.typed::<Json>().operations(edit, self.is_merged(), first);
+        let level = self.txn.feature_level();
+        let mut operations = self.typed::<Json>().operations(edit, self.is_merged(), level, first);
         operations.retain(|it| announces || !matches!(it, Operation::Announce(_)));
         self.apply_json(operations);
     }

@@ -275,3 +275,21 @@ fn a_merged_keyspace_keeps_a_root_that_loses_its_last_child() {
         ("JSON.GET k", "$2 []"),
     ]);
 }
+
+#[test]
+fn a_patch_gives_the_same_new_value_whether_it_is_split_or_not() {
+    let wide =
+        format!(r#"{{{},"z":null}}"#, join((0..40_000).map(|it| format!(r#""{it}":0"#)), ","));
+    let mut draw = Draw { random: Xoshiro256PlusPlus::seed_from_u64(1), long: 2 };
+    let patches = (0..100).map(|_| draw.tree(4).to_string());
+    let (mut plain, mut merged) = (Server::new(), Server::new());
+    merged.keyspace = merged.keyspace.with_crdt(Origin(1));
+    for patch in patches.chain([wide]) {
+        let merges =
+            ["$", "$.new", "$.n"].map(|at| format!(r#"JSON.MERGE k {at} {{"p":{patch},"n":1}}"#));
+        for line in ["DEL k", &merges[0], &merges[1], &merges[2], "JSON.GET k"] {
+            assert_eq!(run(&mut merged, line), run(&mut plain, line), "{line:.300}");
+        }
+    }
+    assert!(merged.keyspace.memory() < 10 << 20, "the wide objects were split");
+}

@@ -9,7 +9,7 @@ use trefoil_store::types::json::{Change, JsonEdit};
 
 use super::draft::Draft;
 use super::edit::{Edit, Edits, apply, borrowed, outermost, plan};
-use super::work::{Outcome, PARSED_PER_UNIT, Work, metered};
+use super::work::{Outcome, PARSED_PER_UNIT, Work, metered, refusal};
 use super::{KEY, PATH, VALUE, writing};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -190,9 +190,17 @@ fn writes_in_order<'t>(
     triplets: &'t Triplets<'_>,
     work: &mut Work,
 ) -> Outcome<Edits<'t>> {
+    // Redis skips a triplet without a place, and replicates the command with it.
+    let may_skip = txn.replays_redis();
     let (stored, mut draft, mut all) = (work.peek(txn, key)?, Draft::default(), Edits::new());
     for (nth, (path, value)) in triplets.iter().enumerate() {
         let edits = writes(draft.over(stored), (path, value), Condition::Always, work)?;
+        if edits.is_empty() && !may_skip {
+            let (path, key) = (path.as_str(), String::from_utf8_lossy(key.bytes()));
+            return Err(refusal(format_args!(
+                "Path '{path:.128}' has no parent object in key '{key:.128}'; create it first"
+            )));
+        }
         if nth + 1 < triplets.len() {
             let value = Packed::of(value);
             edits.iter().for_each(|(location, _)| draft.set(location, value.clone()));

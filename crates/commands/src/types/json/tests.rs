@@ -94,13 +94,29 @@ fn set_replaces_values_and_adds_members() {
 }
 
 #[test]
+fn mset_from_a_redis_source_skips_what_redis_skipped() {
+    let mut server = with("{}");
+    server.writer.ignores_expiry = true;
+    check(&mut server, &[("JSON.MSET k $.x.y 1 k $.a 2", "+OK"), ("JSON.GET k", r#"{"a":2}"#)]);
+}
+
+#[test]
 fn mset_applies_all_triplets_in_order_or_none() {
     let mut server = with(r#"{"a":1}"#);
     let too_deep = format!("$.a {}{}", "[".repeat(128), "]".repeat(128));
     run(&mut server, "SET string 1");
-    for bad in
-        ["k $", "k $ x", "k $[ 1", "k $[0] 1", "none $.a 1", "string $ 1", &format!("k {too_deep}")]
-    {
+    for bad in [
+        "k $",
+        "k $ x",
+        "k $[ 1",
+        "k $[0] 1",
+        "none $.a 1",
+        "k x.y 1",
+        "k $.a.b 1",
+        "k $..x 1",
+        "string $ 1",
+        &format!("k {too_deep}"),
+    ] {
         assert!(
             run(&mut server, &format!("JSON.MSET new $ 1 k $.a 2 {bad}")).starts_with('-'),
             "{bad}"
@@ -111,7 +127,11 @@ fn mset_applies_all_triplets_in_order_or_none() {
         &mut server,
         &[
             ("JSON.MSET k $.l [] k $.l[0] 1", "-ERR array index out of range"),
-            ("JSON.MSET new $ {} k $.l [0,1] new $.a {} k $.l[-1] 5 new $.a.b 1 k $.x.y 1", "+OK"),
+            (
+                "JSON.MSET k $.a 2 k $.x.y 1",
+                "-ERR Path '$.x.y' has no parent object in key 'k'; create it first",
+            ),
+            ("JSON.MSET new $ {} k $.l [0,1] new $.a {} k $.l[-1] 5 new $.a.b 1", "+OK"),
             ("JSON.MGET new k .", r#"*2 {"a":{"b":1}} {"a":1,"l":[0,5]}"#),
             ("JSON.MSET k $.b 5 k $.l[0] 5 k $..*[?(@==5)] 6", "+OK"),
             ("JSON.GET k", r#"{"a":1,"l":[6,6],"b":6}"#),

@@ -34,7 +34,7 @@ impl Json {
     #[must_use]
     pub fn new(text: &Text) -> Json {
         let mut json = Json::default();
-        json.set(ROOT, Some(Written::new(Packed::of(text), 0, 0)));
+        json.set(ROOT, Some(Written::new(Packed::of(text), 0, 0, None)));
         json
     }
 
@@ -121,9 +121,12 @@ impl DataType for JsonType {
         }
     }
 
-    /// Two replicas may give the same new member different ranks.
+    /// Two replicas may give the same new member different ranks, or order members differently.
     fn conflicts(&self, name: &[u8], a: &[u8], b: &[u8]) -> bool {
-        self.display(name, a) != self.display(name, b)
+        match [a, b].map(|value| Content::decode(Role::of(name)?, value)) {
+            [Some(a), Some(b)] => !a.is_equivalent(b),
+            [a, b] => a.is_some() != b.is_some(),
+        }
     }
 
     fn has_handlers(&self, name: &[u8]) -> bool {
@@ -133,7 +136,9 @@ impl DataType for JsonType {
     fn resolved(&self, name: &[u8], latest: &[u8], chosen: &[u8]) -> Option<Box<[u8]>> {
         let role @ Role::Value(depth) = Role::of(name)? else { return None };
         let text = Text::parse_within(chosen, DEPTH_MAX - depth).ok()?;
-        Some(Content { text: text.as_str(), ..Content::decode(role, latest)? }.encode(role).into())
+        let latest = Content::decode(role, latest)?;
+        let digest = latest.digest.map(|_| text.unordered_digest());
+        Some(Content { text: text.as_str(), digest, ..latest }.encode(role).into())
     }
 
     fn root(&self) -> Option<&'static [u8]> {

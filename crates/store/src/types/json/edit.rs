@@ -3,7 +3,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::Origin;
+use trefoil_clock::{FeatureLevel, Origin};
 use trefoil_json::{Kind, Number, Packed, Step, Text, Value};
 
 use super::data_type::Json;
@@ -14,7 +14,7 @@ use super::node::{Child, Node, amount_of, write_all};
 use super::patch::{Patch, path_of};
 use super::slot::Written;
 use crate::amount::Amount;
-use crate::position::{Inserted, between_any};
+use crate::position::{Inserted, between_any, in_run};
 use crate::types::Elements;
 
 /// In the merging modes, one edit may log this many bytes of tombstones. Beyond that it writes the
@@ -145,10 +145,12 @@ impl Json {
         &self,
         edit: &JsonEdit<'_>,
         is_merged: bool,
+        level: FeatureLevel,
         first: Option<Inserted>,
     ) -> Vec<Operation> {
         let Some(at) = self.locate(edit.path) else { return Vec::new() };
-        let mut out = Operations { list: Vec::new(), path: edit.path, is_merged };
+        let stores_digests = is_merged && level >= FeatureLevel::V0_4;
+        let mut out = Operations { list: Vec::new(), path: edit.path, is_merged, stores_digests };
         match (&edit.change, at.child.node().map(|node| (node, node.kind())), first) {
             (Change::Set(text), ..) => out.set(&at, text),
             (Change::Delete, Some(_), _) if !edit.path.is_empty() => {
@@ -159,6 +161,7 @@ impl Json {
                     return self.operations(
                         &JsonEdit { path: &[], change: Change::Clear },
                         false,
+                        level,
                         None,
                     );
                 }
@@ -191,6 +194,8 @@ struct Operations<'e> {
     list: Vec<Operation>,
     path: &'e [Step<'e>],
     is_merged: bool,
+    /// See [`Content::digest`].
+    stores_digests: bool,
 }
 
 impl Operations<'_> {
@@ -200,8 +205,8 @@ impl Operations<'_> {
         }
     }
 
-    fn put(&mut self, at: &Location<'_>, rank: u64, text: &Text) {
-        let written = Written::new(Packed::of(text), rank, at.hides());
+    fn put(&mut self, at: &Location<'_>, rank: u64, text: &Text, digest: Option<u64>) {
+        let written = Written::new(Packed::of(text), rank, at.hides(), digest);
         self.list.push(Operation::Write(at.name(VALUE), written));
     }
 
@@ -223,7 +228,7 @@ impl Operations<'_> {
             (None, _) => 0,
         };
         self.announce(|path| Patch::Set(path).encode());
-        self.put(at, rank, text);
+        self.put(at, rank, text, self.stores_digests.then(|| text.unordered_digest()));
         self.remove_below(at);
     }
 
@@ -233,7 +238,7 @@ impl Operations<'_> {
             self.list.push(Operation::Remove(at.name(VALUE)));
         }
         if at.child.inherited.is_some() {
-            let value = Content { rank: 0, hides: at.hides(), text: "" }.encode(Role::Tombstone);
+            let value = Content::tombstone(at.hides()).encode(Role::Tombstone);
             self.list.push(Operation::Put(at.name(TOMBSTONE), value));
         }
     }
@@ -252,9 +257,12 @@ impl Operations<'_> {
         let mut left = left.and_then(|left| left.position).map(Vec::from);
         self.announce(|path| Patch::Insert(path, index as u64).encode());
         for item in items {
-            let position = between_any(left.as_deref(), right.position, new);
+            let position = match items {
+                [_] => between_any(left.as_deref(), right.position, new),
+                _ => in_run(left.as_deref(), right.position, new),
+            };
             let key = ItemKey { position: Some(&position), ..right }.encode();
-            self.put(&Location::below(at.segments.clone(), array, &key), 0, item);
+            self.put(&Location::below(at.segments.clone(), array, &key), 0, item, None);
             (left, new.index) = (Some(position), new.index + 1);
         }
     }
@@ -290,7 +298,7 @@ impl Operations<'_> {
             let last = string.edits.and_then(|edits| edits.rows.before(&[u8::MAX]));
             let position = between_any(last, None, new);
             self.announce(|path| Patch::Append(path).encode());
-            self.put(&Location::below(at.segments, string, &position), 0, suffix);
+            self.put(&Location::below(at.segments, string, &position), 0, suffix, None);
         }
     }
 

@@ -19,6 +19,10 @@ pub(super) const FLOAT_SUM: &[u8] = b"f";
 /// Takes the place of a position in the key of an item that its array was written with. It sorts
 /// after the items that were inserted before that item.
 const INHERITED: u8 = 0xff;
+/// Precedes [`Content::digest`]. No JSON text starts with this byte.
+const DIGEST_TAG: u8 = 1;
+/// The encoded length of [`Content::digest`].
+pub(super) const DIGEST_BYTES: usize = 1 + size_of::<u64>();
 const STAMP_MAX: Hlc = Hlc(1 << 62);
 
 /// The digest of a written value, or `None` for one that is a part of a written value.
@@ -161,15 +165,31 @@ pub(super) struct Content<'v> {
     pub(super) rank: u64,
     /// The bytes of inherited text that it makes obsolete.
     pub(super) hides: u32,
+    /// The digest by which edits name this value, from feature level 4 in the merging modes. It
+    /// ignores the order of members. Without it, they use the digest of the text.
+    pub(super) digest: Option<u64>,
     pub(super) text: &'v str,
 }
 
 impl<'v> Content<'v> {
+    pub(super) fn tombstone(hides: u32) -> Content<'v> {
+        Content { rank: 0, hides, digest: None, text: "" }
+    }
+
+    /// Whether both have the same JSON value, so that neither hides anything of the other.
+    pub(super) fn is_equivalent(self, other: Content<'_>) -> bool {
+        (self.digest.is_some() && self.digest == other.digest) || self.text == other.text
+    }
+
     pub(super) fn encode(self, role: Role) -> Vec<u8> {
-        let mut value = Vec::with_capacity(self.text.len() + 8);
+        let mut value = Vec::with_capacity(self.text.len() + 8 + DIGEST_BYTES);
         if role != Role::Sum {
             varint::put(&mut value, self.rank);
             varint::put(&mut value, self.hides.into());
+        }
+        if let Some(digest) = self.digest {
+            value.push(DIGEST_TAG);
+            value.extend(digest.to_le_bytes());
         }
         value.extend_from_slice(self.text.as_bytes());
         value
@@ -178,7 +198,12 @@ impl<'v> Content<'v> {
     pub(super) fn decode(role: Role, mut value: &'v [u8]) -> Option<Content<'v>> {
         let mut number = || if role == Role::Sum { Some(0) } else { varint::take(&mut value).ok() };
         let (rank, hides) = (number()?, number()?.try_into().ok()?);
-        Some(Content { rank, hides, text: str::from_utf8(value).ok()? })
+        let mut digest = None;
+        if let (Role::Value(_), [DIGEST_TAG, rest @ ..]) = (role, value) {
+            let (bytes, text) = rest.split_first_chunk()?;
+            (digest, value) = (Some(u64::from_le_bytes(*bytes)), text);
+        }
+        Some(Content { rank, hides, digest, text: str::from_utf8(value).ok()? })
     }
 }
 

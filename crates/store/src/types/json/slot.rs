@@ -6,7 +6,9 @@ use std::ops::{AddAssign, ControlFlow, Sub};
 
 use trefoil_json::{Packed, Value};
 
-use super::name::{Content, ItemKey, LayerId, Role, Segment, TOMBSTONE, VALUE, segments};
+use super::name::{
+    Content, DIGEST_BYTES, ItemKey, LayerId, Role, Segment, TOMBSTONE, VALUE, segments,
+};
 use super::rows::{Counts, Row, Rows};
 use crate::types::Garbage;
 use crate::varint;
@@ -34,24 +36,42 @@ pub(crate) struct Written {
     pub(super) digest: u64,
     pub(super) rank: u64,
     hides: u32,
+    /// Whether `digest` is a [`Content::digest`].
+    stores_digest: bool,
 }
 
 impl From<Content<'_>> for Written {
     /// Copies and indexes the text.
-    fn from(Content { rank, hides, text }: Content<'_>) -> Written {
-        Written::new(Packed::new(text), rank, hides)
+    fn from(Content { rank, hides, digest, text }: Content<'_>) -> Written {
+        Written::new(Packed::new(text), rank, hides, digest)
     }
 }
 
 impl Written {
-    pub(super) fn new(text: Packed, rank: u64, hides: u32) -> Written {
-        Written { digest: text.digest(), text, rank, hides }
+    pub(super) fn new(text: Packed, rank: u64, hides: u32, digest: Option<u64>) -> Written {
+        let stores_digest = digest.is_some();
+        Written {
+            digest: digest.unwrap_or_else(|| text.digest()),
+            text,
+            rank,
+            hides,
+            stores_digest,
+        }
+    }
+
+    fn content(&self) -> Content<'_> {
+        let digest = self.stores_digest.then_some(self.digest);
+        Content { rank: self.rank, hides: self.hides, digest, text: self.text.value().as_str() }
+    }
+
+    /// Counts a stored digest, so that a document's memory bounds its encoded size.
+    fn memory(&self) -> usize {
+        self.text.memory() + if self.stores_digest { DIGEST_BYTES } else { 0 }
     }
 
     /// Appends its encoded [`Content`], preceded by the length.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let header =
-            Content { rank: self.rank, hides: self.hides, text: "" }.encode(Role::Value(0));
+        let header = Content { text: "", ..self.content() }.encode(Role::Value(0));
         let text = self.text.value().as_str();
         // With some room for later edits, which would otherwise move a large text.
         out.reserve(text.len() + text.len() / 16 + 32);
@@ -135,10 +155,9 @@ impl Slot {
 
     pub(super) fn content(&self, is_tombstone: bool) -> Option<Content<'_>> {
         if is_tombstone {
-            return self.tombstone.map(|hides| Content { rank: 0, hides, text: "" });
+            return self.tombstone.map(Content::tombstone);
         }
-        let Written { text, rank, hides, .. } = self.written.as_ref()?;
-        Some(Content { rank: *rank, hides: *hides, text: text.value().as_str() })
+        self.written.as_ref().map(Written::content)
     }
 
     /// Puts or removes an element. `name` is the rest of its name, and `key` that of this slot.
@@ -196,7 +215,7 @@ impl Slot {
         let row = if self.is_empty() { 0 } else { ROW_BYTES + key.len() };
         Totals {
             elements: self.own_elements(),
-            text: written.map_or(0, |it| it.text.memory()) as isize,
+            text: written.map_or(0, Written::memory) as isize,
             tree: (row + self.layers.len() * LAYER_BYTES) as isize,
             obsolete,
             growth: written.map_or(0, |it| it.text.value().size() + key.len()) as isize - obsolete,

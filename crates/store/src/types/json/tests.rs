@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use proptest::prelude::*;
-use trefoil_clock::Origin;
+use trefoil_clock::{FeatureLevel, Origin};
 use trefoil_json::{Kind, Name, Number, Step, Text, Value};
 
 use super::*;
@@ -145,6 +145,7 @@ pub(crate) fn random_edit(
         (Kind::Array, 6..=8) => Change::Insert(draw(len + 1), &items),
         (Kind::Array, _) => Change::Insert(len, &items[..1]),
         (Kind::String, _) => Change::Append(&suffix),
+        (Kind::Null, _) => Change::Set(&value),
         _ => match (node.number().expect("the only other type"), draw(4)) {
             (Number::Integer(it), 1..) => {
                 Change::Increment { by: Number::Integer(-2), sum: Number::Integer(it - 2) }
@@ -252,7 +253,7 @@ proptest! {
         let shown = Text::of_value(root(&*json));
         prop_assert_eq!(&text(shown.as_str()), &shown);
         random_edit(Some(&shown), seeds[0], "w", |edit| {
-            json.downcast::<Json>().expect("JSON").operations(&edit, true, None);
+            json.downcast::<Json>().expect("JSON").operations(&edit, true, FeatureLevel::V0_4, None);
         });
     }
 }
@@ -348,6 +349,9 @@ fn the_paths_of_edits_are_limited_and_counted() {
 #[test]
 fn the_elements_have_a_fixed_encoding() {
     let mut store = Store::new(true);
+    store.1.feature_level = FeatureLevel::V0_3;
+    // Long commands and transactions write through a stand-in, which must keep to the level.
+    store.1 = store.1.stand_in();
     store.edit(&[], Change::Set(&text(r#"{"a":[1,2],"n":1}"#))).expect("it fits");
     let by = Number::Float(0.5);
     store.edit(&steps("a.1"), Change::Delete).expect("it fits");
@@ -363,4 +367,17 @@ fn the_elements_have_a_fixed_encoding() {
         format!(r"{root}\x01n\x06\x01f\x00 0.5"),
     ];
     assert_eq!(Vec::from_iter(lines), expected);
+}
+
+#[test]
+fn a_value_stores_its_digest_from_level_4() {
+    let (mut store, json) = (Store::new(true), r#"{"a":[1,2],"n":1}"#);
+    store.edit(&[], Change::Set(&text(json))).expect("it fits");
+    store.edit(&steps("n"), Change::Delete).expect("it fits");
+    let digest = &0x03b6_8625_e200_a8d7_u64.to_le_bytes()[..];
+    let expected = [
+        (vec![0], [&[0, 0, 1], digest, json.as_bytes()].concat()),
+        ([&[3], digest, b"\x01n\x01"].concat(), vec![0, 1]),
+    ];
+    assert_eq!(store.json().to_pairs(), expected);
 }

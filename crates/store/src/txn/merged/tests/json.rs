@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use trefoil_clock::FeatureLevel;
 use trefoil_json::{Number, Text};
 
 use super::conflicts::log;
-use super::histories::{Step, check_convergence, command, steps, take_step};
+use super::histories::{Step, check_convergence, command, go_through, steps, take_step};
 use super::*;
 use crate::crdt::{Resolver, Siblings};
 use crate::types::Elements;
@@ -25,6 +26,8 @@ pub(super) enum JsonCommand {
     Extend(&'static str, &'static str),
     Add(&'static str, Number),
     Clear(&'static str),
+    /// Sets the root if the key is missing, and inserts items one by one in the middle of `a`.
+    CreateAndInsert(&'static str, usize),
 }
 
 use JsonCommand::*;
@@ -43,10 +46,13 @@ pub(super) fn run(txn: &mut Txn<'_>, key: &Key<'_>, command: JsonCommand) -> Res
         let plan = txn.plan_json(key, std::slice::from_ref(&edit)).expect("it fits");
         txn.edit_json(key, &[edit], plan);
     };
+    let null = [text("null")];
     let mut at = |path, change| make(JsonEdit { path: &path_of(path), change });
     let value = match command {
-        Set(_, it) | Push(_, it) | Prepend(_, it) | Extend(_, it) => [text(it)],
-        _ => [text("null")],
+        Set(_, it) | Push(_, it) | Prepend(_, it) | Extend(_, it) | CreateAndInsert(it, _) => {
+            [text(it)]
+        }
+        _ => null.clone(),
     };
     match command {
         Random(seed) => random_edit(before.as_ref(), seed, &word(seed), make),
@@ -57,6 +63,13 @@ pub(super) fn run(txn: &mut Txn<'_>, key: &Key<'_>, command: JsonCommand) -> Res
         Extend(path, _) => at(path, Change::Append(&value[0])),
         Add(path, by) => at(path, Change::Increment { by, sum: by }),
         Clear(path) => at(path, Change::Clear),
+        CreateAndInsert(_, count) => {
+            if before.is_none() {
+                at("", Change::Set(&value[0]));
+            }
+            let len = before.as_ref().map_or(0, |it| it.as_str().matches("null").count());
+            (len..len + count).for_each(|len| at("a", Change::Insert(len / 2, &null)));
+        }
     }
     Ok(())
 }
@@ -116,6 +129,39 @@ fn concurrent_edits_merge_by_path() {
     check(&[Set("o.y", "2")], &[Clear("o")], [r#""x":1"#, r#""y":2"#], &[]);
     let create = |item| [Set("o.y", "[]"), Push("o.y", item)];
     check(&create("7"), &create("8"), [r#""x":1"#, r#""x":1,"y":[7,8]"#], &[]);
+}
+
+/// One value with its members in different orders.
+const ORDERS: [&str; 3] = [
+    r#"{"a":[],"b":[{"x":1,"y":2}]}"#,
+    r#"{"b":[{"x":1,"y":2}],"a":[]}"#,
+    r#"{"a":[],"b":[{"y":2,"x":1}]}"#,
+];
+
+#[test]
+fn values_that_differ_in_member_order_share_their_edits() {
+    for (path, list, old) in [("", "a", START), ("o", "o.a", r#"{"x":1}"#)] {
+        for later in ORDERS {
+            let first = [Set(path, ORDERS[0]), Push(list, "7")];
+            let second = [Set(path, later), Push(list, "8")];
+            check(&first, &second, [old, &later.replace("[]", "[7,8]")], &[]);
+            let mut regions = concurrently(&all(&first), &all(&second), true);
+            (0..3).for_each(|_| compact(&mut regions));
+            assert!(regions.iter().all(|it| it.keyspace.unsettled() == 0));
+        }
+    }
+}
+
+#[test]
+fn a_value_from_level_3_keeps_the_edits_of_both_levels() {
+    let mut regions = regions();
+    regions[0].writer.feature_level = FeatureLevel::V0_3;
+    regions[0].run(b"k", &all(&[Set("", ORDERS[1])]));
+    deliver_all(&mut regions);
+    regions.iter_mut().for_each(|region| region.run(b"k", &all(&[Push("a", "1")])));
+    deliver_all(&mut regions);
+    let expected = ORDERS[1].replace("[]", "[1,1,1]");
+    assert_eq!([0, 1, 2].map(|at| shown(&mut regions[at], b"k")), [&*expected; 3]);
 }
 
 #[test]
@@ -226,6 +272,46 @@ pub(super) fn random() -> impl Strategy<Value = Command> {
 fn words(text: &str) -> BTreeSet<String> {
     let starts = text.split('<').skip(1);
     starts.filter_map(|rest| Some(rest.split_once('>')?.0.to_owned())).collect()
+}
+
+fn create_and_insert() -> impl Strategy<Value = Command> {
+    (0..ORDERS.len(), 0usize..6)
+        .prop_map(|(at, count)| Command::Json(CreateAndInsert(ORDERS[at], count)))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn nested_inserts_into_equal_values_all_survive(steps in steps(create_and_insert())) {
+        let mut expected = 0;
+        for step in &steps {
+            let Step::Run(_, 0, commands) = step else { continue };
+            for command in commands {
+                let Command::Json(CreateAndInsert(_, count)) = command else { continue };
+                expected += count;
+            }
+        }
+        let mut regions = go_through(&steps, true);
+        prop_assert_eq!(shown(&mut regions[0], b"k\0").matches("null").count(), expected);
+        for region in &regions {
+            prop_assert_eq!(region.contents(), regions[0].contents());
+            prop_assert!(log(region).is_empty());
+        }
+    }
+
+    #[test]
+    fn documents_converge_while_the_level_rises(
+        steps in steps(prop_oneof![4 => create_and_insert(), 4 => random(), 1 => Just(Command::Delete)]),
+    ) {
+        let mut regions = regions();
+        for step in steps.iter().filter(|step| !matches!(step, Step::Transfer(..))) {
+            regions[0].writer.feature_level = FeatureLevel::V0_3;
+            take_step(&mut regions, step);
+        }
+        take_step(&mut regions, &Step::CatchUp);
+        prop_assert!(regions.iter().all(|region| region.contents() == regions[0].contents()));
+    }
 }
 
 proptest! {
