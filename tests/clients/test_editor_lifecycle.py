@@ -6,8 +6,9 @@ import pathlib
 import subprocess
 
 import pytest
+import redis
 import tools
-from clusters import node, pairs, until  # noqa: F401
+from clusters import caught_up, node, pairs, until  # noqa: F401
 from deployments import MODES, deploy, http_get
 from raw_websocket import SECRET, port_of
 from sharded import sharded  # noqa: F401
@@ -29,13 +30,24 @@ def run(scenarios, near, far, tag=""):
     assert ran.returncode == 0, ran.stderr
 
 
-def check_token(entry, key):
-    """A token names its caller and its document, whichever node has run the command."""
-    entry.ask("ACL", "SETUSER", "app", "on", ">pw", "+@all", "~*")
-    entry.ask("DOC.SET", key, "")
-    token = until(lambda: entry.client(username="app", password="pw").execute_command("DOC.TOKEN", key, "READ"), "app")
-    claims = json.loads(base64.urlsafe_b64decode(token.split(b".")[1] + b"=="))
-    assert (claims["user"], claims["generation"]) == ("app", pairs(entry.ask("DOC.INFO", key))["generation"])
+def claims_of(token):
+    return json.loads(base64.urlsafe_b64decode(token.split(b".")[1] + b"=="))
+
+
+def test_a_leader_binds_a_token_and_a_follower_mints_one_without_it(node):  # noqa: F811
+    leader = node(**ON)
+    until(lambda: leader.ask("DOC.SET", "notes", ""), "documents")
+    with leader.client().pipeline() as transaction:
+        transaction.execute_command("DOC.REBUILD", "notes").execute_command("DOC.TOKEN", "notes", "READ")
+        generation = claims_of(transaction.execute()[1])["generation"]
+    assert generation == pairs(leader.ask("DOC.INFO", "notes"))["generation"]
+    follower = node(join=f"127.0.0.1:{leader.peer_port}", **ON)
+    caught_up(leader, follower)
+    leader.kill()
+    assert "generation" not in claims_of(follower.ask("DOC.TOKEN", "notes", "READ"))
+    assert claims_of(follower.ask("DOC.TOKEN", "notes", "READ", "GENERATION", generation))["generation"] == generation
+    with pytest.raises(redis.ResponseError, match="generation"):
+        follower.ask("DOC.TOKEN", "notes", "READ", "GENERATION", "latest")
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -43,7 +55,6 @@ def test_editors_in_every_mode(mode, tmp_path):
     with deploy(mode, tmp_path, **ON) as deployment:
         far = deployment.nodes[1] if mode == "region-follower" else deployment.origin
         run(EVERYWHERE, deployment.entry, far, deployment.remote(""))
-        check_token(deployment.entry, deployment.remote("token"))
 
 
 def test_editors_on_another_shard(sharded):  # noqa: F811

@@ -63,8 +63,9 @@ impl Watermarks {
     /// The watermarks in a state vector.
     #[must_use]
     pub fn in_vector(self, vector: &[u8]) -> Vec<u32> {
-        let clocks = update::read_vector(vector).unwrap_or_default().into_iter();
-        clocks.filter_map(|(client, clock)| self.find(client, clock)).collect()
+        let mut ids = Vec::new();
+        let _ = update::scan_vector(vector, |it| ids.extend(self.find(it.client, it.clock)));
+        ids
     }
 
     /// The watermarks in an update.
@@ -83,12 +84,14 @@ impl Watermarks {
 /// Whether a document's whole `state` has all edits of a copy, which had `vector` and has gained
 /// the update `since`.
 pub fn includes_copy(state: &[u8], vector: &[u8], since: &[u8]) -> Result<bool, Error> {
-    let (mut stored, mut copied) = (BTreeMap::new(), update::read_vector(vector)?);
+    let (mut stored, mut has_units) = (BTreeMap::new(), true);
     let deleted = update::scan(state, usize::MAX, |it| _ = stored.insert(it.id.client, it.end()))?;
-    let deletions = update::scan(since, PARTS_MAX, |it| _ = copied.insert(it.id.client, it.end()))?;
-    let has_units = copied.iter().all(|(client, &clock)| {
-        clock >= WATERMARK_LEN_MIN || clock <= stored.get(client).copied().unwrap_or(0)
-    });
+    let mut check = |Id { client, clock }: Id| {
+        has_units &=
+            clock >= WATERMARK_LEN_MIN || clock <= stored.get(&client).copied().unwrap_or(0);
+    };
+    update::scan_vector(vector, &mut check)?;
+    let deletions = update::scan(since, PARTS_MAX, |it| check(Id { clock: it.end(), ..it.id }))?;
     let has_deletions = deletions.iter().all(|(client, clocks)| {
         let at = deleted.partition_point(|it| (it.0, it.1.end) < (*client, clocks.end));
         clocks.end >= WATERMARK_LEN_MIN

@@ -26,6 +26,9 @@ pub enum Error {
     /// Clients have used one shared type as two different types.
     #[error("a shared type of the document has been used both as text and as an array")]
     MixedContent,
+    /// A format is stored once, but is read once for each piece of text that it covers.
+    #[error("the document's formatting expands to more than 64 MiB; use DOC.STATE to read it")]
+    TooMuchFormatting,
     /// An offset is beyond the end of the text.
     #[error("offset is out of range")]
     OutOfRange,

@@ -31,8 +31,8 @@ pub use tree::Tree;
 /// The deepest nesting of shared types, and of the values in them.
 pub const DEPTH_MAX: u8 = 128;
 
-/// The most items, values and deleted ranges in a client's update. A full document has fewer, so
-/// that any document can be sent as one update.
+/// The most values and deleted ranges in a client's update, where an item counts as four. That is
+/// enough to send a full document as one update.
 pub const PARTS_MAX: usize = 8_000_000;
 
 /// A document whose decoded content takes this much memory is full, whatever its stored size.

@@ -192,6 +192,30 @@ fn a_copy_with_an_insertion_or_a_deletion_of_its_own_is_not_included() {
     }
 }
 
+#[test]
+fn a_large_format_over_many_pieces_is_not_expanded() {
+    let format = Content::Format("f", format!("\"{}\"", "x".repeat(100_000)).leak());
+    let mut blocks = vec![block(1, 0, Parent::Root("text"), format)];
+    blocks.extend((1..3_000).map(|clock| Block {
+        origin: Some(Id { client: 1, clock: clock - 1 }),
+        ..block(1, clock, Parent::Inherited, Content::Embed("1"))
+    }));
+    let mut document = LiveDocument::new(2);
+    document.apply(&encode(&blocks), STRICT).expect("an update");
+    assert_eq!(document.tree(None).err(), Some(Error::TooMuchFormatting));
+}
+
+#[test]
+fn collected_blocks_are_joined_and_counted() {
+    let blocks_of = |count: usize| {
+        let mut bytes = vec![1];
+        crate::lib0::put_number(&mut bytes, count as u64);
+        bytes.extend([&[1, 0][..], &[0, 1].repeat(count), &[0]].concat());
+        update::read(&bytes, crate::PARTS_MAX).map(|it| it.blocks.len())
+    };
+    assert_eq!([2_000_000, 2_000_001].map(blocks_of), [Ok(1), Err(Error::TooLarge)]);
+}
+
 fn json(document: &mut LiveDocument) -> String {
     document.tree(None).expect("a tree").json(None)
 }

@@ -23,9 +23,13 @@ const schema = getSchema([StarterKit]);
 const redis = new Redis(port, "127.0.0.1");
 
 const command = (name, ...words) => redis.call(`DOC.${name}`, ...words);
-const mint = (key, access = "WRITE", ...options) => command("TOKEN", key, access, ...options);
 const storedJson = async (key, ...root) => JSON.parse(await command("GET", key, "JSON", ...root));
 const info = async (key, field) => (await command("INFO", key)).find((_, at, all) => all[at - 1] === field);
+
+async function mint(key, access = "WRITE", ...options) {
+  if (await redis.exists(key)) options.push("GENERATION", await info(key, "generation"));
+  return command("TOKEN", key, access, ...options);
+}
 
 async function eventually(get, expected = true) {
   const deadline = Date.now() + DEADLINE_MS;

@@ -1,9 +1,6 @@
 //! DOC.TOKEN: mints the token with which a browser opens one document.
 
-use trefoil_commands::{
-    Access as KeyAccess, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, RouteClass,
-    Spec, parse_i64,
-};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
 use trefoil_node::clients::DEFAULT_USER;
 use trefoil_node::editor_login::EditorLogin;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -25,20 +22,19 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "doc.token",
         arity: -3,
-        flags: Flags::NOSCRIPT.with(Flags::FAST),
-        keys: &[KeySpec::one(1, KeyAccess::Read)],
-        route: RouteClass::Read,
+        flags: Flags::NOSCRIPT.with(Flags::FAST).with(Flags::STALE),
         group: Group::Document,
         since: "7.2.0",
         summary: "Returns a signed token with which a browser can open a document as this user.",
         args: &[
-            Arg::required("key", ArgKind::Key(0)),
+            Arg::required("key", ArgKind::String),
             Arg::required(
                 "access",
                 ArgKind::OneOf(&[Arg::word("read", "READ"), Arg::word("write", "WRITE")]),
             ),
             Arg::optional("seconds", "EX", ArgKind::Integer),
             Arg::optional("nocreate", "NOCREATE", ArgKind::PureToken),
+            Arg::optional("generation", "GENERATION", ArgKind::String),
         ],
         ..Spec::BASE
     },
@@ -53,10 +49,12 @@ fn mint(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         _ => return Err(CommandError::Syntax),
     };
     let (mut lifetime_s, mut create, mut options) = (LIFETIME_S, None, args.iter().skip(3));
+    let mut generation = None;
     while let Some(option) = options.next() {
         match &option.to_ascii_uppercase()[..] {
             b"EX" => lifetime_s = lifetime(options.next().ok_or(CommandError::Syntax)?)?,
             b"NOCREATE" => create = Some(false),
+            b"GENERATION" => generation = Some(parse_generation(options.next())?),
             _ => return Err(CommandError::Syntax),
         }
     }
@@ -78,18 +76,27 @@ fn mint(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         nbf: None,
         user: (name != DEFAULT_USER).then(|| user.to_owned()),
         create,
-        generation: None,
+        generation,
     };
     let secret = node.replica.settings.websocket.secrets().into_iter().next().ok_or(NO_SECRET)?;
-    let key = node.replica.keyspace.key(args.get(1));
-    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
-    let mut txn = reader.key(0, &key);
-    let document = txn.peek_elements::<Document>(&key).ok().flatten();
-    claims.generation = document.and_then(|it| it.generations().next()).map(|it| it.to_string());
-    let depends_on = txn.commit().depends_on;
-    call.depend_on(depends_on);
+    // A follower may still have the document that its caller has just replaced.
+    if claims.generation.is_none() && node.replica.replication.is_leading() {
+        let key = node.replica.keyspace.key(args.get(1));
+        let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+        let mut txn = reader.key(0, &key);
+        let document = txn.peek_elements::<Document>(&key).ok().flatten();
+        claims.generation =
+            document.and_then(|it| it.generations().next()).map(|it| it.to_string());
+        let _ = txn.commit();
+    }
     call.reply().bulk(claims.sign(&secret).as_bytes());
     Ok(Flow::Continue)
+}
+
+fn parse_generation(text: Option<&[u8]>) -> Result<String, CommandError> {
+    let text = str::from_utf8(text.ok_or(CommandError::Syntax)?).unwrap_or_default();
+    let wrong = |_| CommandError::Other("ERR the generation is not one that DOC.INFO shows");
+    u64::from_str_radix(text, 16).map(|number| format!("{number:x}")).map_err(wrong)
 }
 
 fn lifetime(text: &[u8]) -> Result<u64, CommandError> {

@@ -20,6 +20,9 @@ use crate::Error;
 use crate::text::units;
 use crate::update::{ANY, XML_ELEMENT};
 
+/// The budget for the formats of all pieces of text, which bounds the size of their JSON.
+const FORMAT_BYTES_MAX: usize = 64 << 20;
+
 /// The roots of a document that have content.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Tree(BTreeMap<Arc<str>, Shared>);
@@ -60,9 +63,9 @@ type Formats = Vec<(Arc<str>, Arc<str>)>;
 impl Tree {
     /// Reads one root, or all.
     pub(crate) fn of(txn: &TransactionMut<'_>, only: Option<&str>) -> Result<Tree, Error> {
-        let mut roots = BTreeMap::new();
+        let (mut roots, mut budget) = (BTreeMap::new(), FORMAT_BYTES_MAX);
         for (name, root) in txn.root_refs().filter(|(name, _)| only.is_none_or(|it| it == *name)) {
-            let mut root = Shared::of(txn, &root)?;
+            let mut root = Shared::of(txn, &root, &mut budget)?;
             root.kind = root.inferred_kind();
             if !root.children.is_empty() || !root.entries.is_empty() {
                 roots.insert(name.into(), root);
@@ -73,7 +76,7 @@ impl Tree {
 }
 
 impl Shared {
-    fn of(txn: &TransactionMut<'_>, shared: &Out) -> Result<Shared, Error> {
+    fn of(txn: &TransactionMut<'_>, shared: &Out, budget: &mut usize) -> Result<Shared, Error> {
         let branch = BranchPtr::from(shared.try_branch().ok_or(Error::MixedContent)?);
         let kind = match branch.type_ref() {
             TypeRef::Array => Kind::Array,
@@ -85,9 +88,9 @@ impl Shared {
         };
         let mut entries = BTreeMap::new();
         for (key, value) in MapRef::from(branch).iter(txn) {
-            entries.insert(key.into(), Node::of(txn, value)?);
+            entries.insert(key.into(), Node::of(txn, value, budget)?);
         }
-        Ok(Shared { id: branch.id(), kind, entries, children: children_of(txn, branch)? })
+        Ok(Shared { id: branch.id(), kind, entries, children: children_of(txn, branch, budget)? })
     }
 
     fn nodes(&self) -> impl Iterator<Item = &Node> {
@@ -117,7 +120,11 @@ impl Shared {
 }
 
 /// yrs shows text only through a Y.Text, and values only through a Y.Array.
-fn children_of(txn: &TransactionMut<'_>, branch: BranchPtr) -> Result<Vec<(Node, Formats)>, Error> {
+fn children_of(
+    txn: &TransactionMut<'_>,
+    branch: BranchPtr,
+    budget: &mut usize,
+) -> Result<Vec<(Node, Formats)>, Error> {
     let pieces = TextRef::from(branch).diff(txn, |_| ());
     let has_text = pieces.iter().any(|piece| matches!(piece.insert, Out::Any(_)));
     let mut children = Vec::with_capacity(pieces.len());
@@ -127,15 +134,24 @@ fn children_of(txn: &TransactionMut<'_>, branch: BranchPtr) -> Result<Vec<(Node,
             let mut formats: Formats =
                 attributes.filter_map(|(name, it)| Some((name, string_of(&it)?))).collect();
             formats.sort_unstable();
-            children.push((Node::of(txn, piece.insert)?, formats));
+            let node = Node::of(txn, piece.insert, budget)?;
+            *budget = budget.checked_sub(cost(&node, &formats)).ok_or(Error::TooMuchFormatting)?;
+            children.push((node, formats));
         }
     } else {
         for value in ArrayRef::from(branch).iter(txn) {
-            children.push((Node::of(txn, value)?, Formats::new()));
+            children.push((Node::of(txn, value, budget)?, Formats::new()));
         }
     }
     let len: u32 = children.iter().map(|(node, _)| node.len()).sum();
     if len == branch.len() { Ok(join_texts(children)) } else { Err(Error::MixedContent) }
+}
+
+/// An escaped byte of a name takes up to six. A long text counts several times, because a revert
+/// compares the formats of each word.
+fn cost(node: &Node, formats: &Formats) -> usize {
+    let bytes: usize = formats.iter().map(|(name, json)| 20 + 6 * name.len() + json.len()).sum();
+    bytes.saturating_mul(1 + node.len() as usize / 256)
 }
 
 /// Joins adjacent texts with equal formatting, which yrs separates at redundant attributes.
@@ -175,7 +191,7 @@ impl Hash for Shared {
 }
 
 impl Node {
-    fn of(txn: &TransactionMut<'_>, value: Out) -> Result<Node, Error> {
+    fn of(txn: &TransactionMut<'_>, value: Out, budget: &mut usize) -> Result<Node, Error> {
         Ok(match value {
             Out::Any(Any::String(text)) => Node::Text(text),
             Out::Any(Any::Array(json)) => {
@@ -185,7 +201,7 @@ impl Node {
                 [ANY, value @ ..] => Node::Value(value.into()),
                 _ => Node::Value(bytes),
             },
-            shared => Node::Shared(Box::new(Shared::of(txn, &shared)?)),
+            shared => Node::Shared(Box::new(Shared::of(txn, &shared, budget)?)),
         })
     }
 

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use input::Input;
-pub(crate) use read::{read, read_vector, scan};
+pub(crate) use read::{read, read_vector, scan, scan_vector};
 pub(crate) use value::{put_json, put_quoted, strings_of};
 pub(crate) use write::{Form, unwrap, write, write_vector};
 

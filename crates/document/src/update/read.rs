@@ -12,14 +12,26 @@ use crate::Error;
 
 /// The number of the last shared type, Y.XmlText.
 const TYPE_MAX: u8 = 6;
-/// The most clients in a state vector. Each takes more than 8 bytes of a stored document.
-const CLIENTS_MAX: usize = 2_000_000;
+/// The most clients in a state vector.
+const CLIENTS_MAX: usize = 500_000;
+/// A decoded block takes about as much memory as this many values.
+const PARTS_PER_BLOCK: usize = 4;
 
 pub(crate) fn read(bytes: &[u8], parts_max: usize) -> Result<Update<'_>, Error> {
     let (mut input, mut update) = (Input::new(bytes, parts_max), Update::default());
     for _ in 0..input.number()? {
         let start = update.blocks.len();
-        read_section(&mut input, |block| update.blocks.push(block))?;
+        read_section(&mut input, |block| match update.blocks[start..].last_mut() {
+            Some(last)
+                if matches!(
+                    (&last.content, &block.content),
+                    (Content::Collected, Content::Collected)
+                ) && last.end() == block.id.clock =>
+            {
+                last.len += block.len;
+            }
+            _ => update.blocks.push(block),
+        })?;
         if start < update.blocks.len() {
             update.sections.push(start..update.blocks.len());
         }
@@ -47,19 +59,25 @@ pub(crate) fn scan<'a>(
 }
 
 pub(crate) fn read_vector(bytes: &[u8]) -> Result<BTreeMap<u64, u32>, Error> {
-    let (mut input, mut vector) = (Input::new(bytes, CLIENTS_MAX), BTreeMap::new());
+    let mut vector = BTreeMap::new();
+    scan_vector(bytes, |id| _ = vector.insert(id.client, id.clock))?;
+    Ok(vector)
+}
+
+/// Visits the clients of a state vector without keeping them.
+pub(crate) fn scan_vector(bytes: &[u8], mut visit: impl FnMut(Id)) -> Result<(), Error> {
+    let mut input = Input::new(bytes, CLIENTS_MAX);
     for _ in 0..input.number()? {
         input.count_part()?;
-        let Id { client, clock } = input.id()?;
-        vector.insert(client, clock);
+        visit(input.id()?);
     }
-    input.finish().map(|()| vector)
+    input.finish()
 }
 
 fn read_section<'a>(input: &mut Input<'a>, mut visit: impl FnMut(Block<'a>)) -> Result<(), Error> {
     let (count, mut id) = (input.number()?, input.id()?);
     for _ in 0..count {
-        input.count_part()?;
+        (0..PARTS_PER_BLOCK).try_for_each(|_| input.count_part())?;
         let len = match input.byte()? {
             SKIP => input.clock()?,
             info => {

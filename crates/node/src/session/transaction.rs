@@ -260,8 +260,10 @@ impl Queue {
             Run::Data(_, locking) => matches!(locking, Locking::Walks | Locking::Exclusive),
             // It may lock stripes itself.
             Run::Node(_) => {
-                matches!(entry.spec.group, Group::Server | Group::Cluster | Group::Scripting)
-                    || entry.spec.flags.has_any(Flags::EXCLUSIVE | Flags::CATALOG)
+                matches!(
+                    entry.spec.group,
+                    Group::Server | Group::Cluster | Group::Scripting | Group::Document
+                ) || entry.spec.flags.has_any(Flags::EXCLUSIVE | Flags::CATALOG)
             }
         };
         if entry.has(Traits::SELECTS_DB)

@@ -113,7 +113,7 @@ const TRAITS: &[(Traits, &str)] = &[
 ];
 
 const ROUTES: &[(RouteClass, &str)] = &[
-    (RouteClass::Read, "function|list function|dump conflict|siblings changes|read doc.token"),
+    (RouteClass::Read, "function|list function|dump conflict|siblings changes|read"),
     (RouteClass::Write, "conflict|resolve once"),
     (RouteClass::Scan, "scan"),
     (RouteClass::Watch, "watch"),
