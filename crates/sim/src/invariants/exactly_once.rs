@@ -22,7 +22,7 @@ const CLOCK_SETTLES: Micros = 10 * SECOND;
 const LOG_HELD: Micros = 15 * SECOND;
 const SAMPLE_INTERVAL: Micros = 50 * MS;
 
-/// The recent ends of a node's log, since its last start, truncation or full sync.
+/// The recent ends of a node's log, since its last start, truncation, repair or full sync.
 #[derive(Default)]
 pub(super) struct LogEnds(VecDeque<LogEnd>);
 

@@ -8,6 +8,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::scrub_status::Check;
 
 use super::Checker;
+use super::exactly_once::LogEnds;
 use crate::world::{Host, Micros};
 
 /// The damage that was injected into one machine's disk.
@@ -77,6 +78,9 @@ impl Checker {
             self.fail("self-repair", format!("n{host} cannot start from sound files: {message}"));
         } else if is_recovering {
             self.on_loss_accepted(host);
+        } else if message.starts_with("repaired the damage to wal-") {
+            // The repair has given up the log up to its snapshot.
+            self.nodes[host].log_ends = LogEnds::default();
         }
     }
 

@@ -263,6 +263,8 @@ fn unknown_for_a_missing_log_is_excused_only_if_the_leader_was_free_to_trim_it()
         let mut script = Script::new(1);
         let settings = format!("CONFIG SET max-retained-log 16mb forward-timeout {timeout_ms}");
         assert_eq!(script.call(trims, &settings), "OK");
+        // A repair excuses only the records before it.
+        script.cluster.checker.on_logged(trims, "repaired the damage to wal-1.log");
         assert_eq!(script.call(0, "SET key first"), "OK");
         script.run(200);
         let node = script.cluster.world.machines[trims].node().cloned().expect("it runs");
