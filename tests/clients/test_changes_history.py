@@ -137,6 +137,7 @@ def test_the_only_member_with_a_slots_changes_waits_for_it(fleet, options):
     written = [old.ask("INCR", "count") for _ in range(10)]
     new = fleet.start(via=old, region="new")
     settle([old, new])
+    old.ask("ACL", "SETUSER", "default", "-flushall")
     new.ask("MEMBER", "REMOVE", "old")
     until(lambda: "earlier writes; if this lasts" in table(new)["change"], "a removal that waits")
     values = []

@@ -70,7 +70,8 @@ impl Sequencer {
         stamp
     }
 
-    /// The first record that this process has numbered, after the timestamp of the one before it.
+    /// The first record that it has numbered since its last reset, after the timestamp of the one
+    /// before that.
     #[must_use]
     pub fn first_issued(&self) -> Option<(Hlc, Stamp)> {
         lock(&self.state).first_issued
@@ -120,6 +121,7 @@ impl Sequencer {
     pub fn reset(&self, lsn: Lsn, hlc: Hlc) {
         let mut state = lock(&self.state);
         (state.lsn, state.record_hlc) = (lsn, hlc);
+        state.first_issued = None;
         state.clock.observe(hlc);
         self.last.store(lsn.0, Ordering::Release);
     }

@@ -124,6 +124,11 @@ impl Selector {
         self.has_keys(Rights::READ, |pattern| glob_match(pattern, key))
     }
 
+    /// Whether it has this very pattern for reading, or all keys.
+    pub(crate) fn allows_reading_all(&self, pattern: &[u8]) -> bool {
+        self.has_keys(Rights::READ, |own| own == b"*" || own == pattern)
+    }
+
     pub(crate) fn allows_channel(&self, channel: &[u8]) -> bool {
         self.channels.as_ref().is_none_or(|all| all.iter().any(|it| glob_match(it, channel)))
     }

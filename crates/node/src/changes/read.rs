@@ -47,11 +47,8 @@ impl BatchRead {
     /// Moves a consumer's own cursor to a slot that has skipped the log after it, if there is one.
     fn rejoin_slot(&self, node: &Node, cursor: &mut Cursor) -> bool {
         let (slots, pattern) = (node.replica.change_slots(), self.query.pattern.as_deref());
-        let Some(slot) = slots.iter().find(|it| it.has_skipped(cursor, pattern)) else {
-            return false;
-        };
-        cursor.slot = std::mem::replace(cursor, slot.cursor.clone()).slot;
-        true
+        let moved = slots.iter().find_map(|slot| slot.after_skipped(cursor, pattern));
+        moved.map(|moved| *cursor = moved).is_some()
     }
 
     /// Runs a round if one is due, and advances the cursor past the events that it returns.

@@ -13,6 +13,8 @@ use crate::node::Node;
 use crate::session::Login;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
+const NO_READER: &str = "NOPERM the slot cannot advance by itself, because no user has CHANGES READ \
+     and SELECT for all its keys; create such a user, or acknowledge empty replies";
 
 /// The driver of one slot on this node.
 pub struct SlotDriver(Task);
@@ -72,6 +74,7 @@ impl Skipper {
             || !replica.change_slots().contains(&self.slot)
             || !replica.should_skip(&self.slot)
         {
+            self.node.slot_errors.set(self.slot.id, None);
             return None;
         }
         match self.scan(host) {
@@ -87,7 +90,9 @@ impl Skipper {
     /// Reads one batch, and returns whether the next should follow at once.
     fn scan(&mut self, host: &mut dyn FeedHost) -> Result<bool, FeedError> {
         let Some(cursor) = &mut self.scanned else { return Ok(false) };
-        let login = reader_of_all(&self.node, host).ok_or(FeedError::Denied)?;
+        let login = reader_of_all(&self.node, host, self.slot.pattern.as_deref().unwrap_or(b"*"));
+        self.node.slot_errors.set(self.slot.id, login.is_none().then(|| NO_READER.into()));
+        let login = login.ok_or(FeedError::Denied)?;
         let logs = host.logs()?;
         logs.log_in(&login);
         let query = Query { pattern: self.slot.pattern.clone(), count: 1, ..Query::default() };
@@ -105,12 +110,12 @@ impl Skipper {
 }
 
 /// A login from which no event is hidden. Other nodes accept only that of a real user.
-fn reader_of_all(node: &Node, host: &dyn FeedHost) -> Option<Login> {
+fn reader_of_all(node: &Node, host: &dyn FeedHost, pattern: &[u8]) -> Option<Login> {
     if node.replica.sharding.table().is_none() && node.replica.regions.is_none() {
         let mut login = Login::internal();
         return login.refresh(node).then_some(login);
     }
     let users = node.users();
     let mut logins = users.accounts.keys().filter_map(|name| Login::named(node, name));
-    logins.find(|login| login.is_unrestricted() && host.can_connect_as(login.name()))
+    logins.find(|login| login.sees_all_changes(pattern) && host.can_connect_as(login.name()))
 }

@@ -133,9 +133,11 @@ impl Login {
         Login { account: self.account.clone(), password: self.password.clone(), ..*self }
     }
 
-    /// Whether the user, as of the last refresh, may do everything.
-    pub(crate) fn is_unrestricted(&self) -> bool {
-        self.unrestricted_at != NEVER
+    /// Whether the user, as of the last refresh, gets all changes of the keys of a pattern.
+    pub(crate) fn sees_all_changes(&self, pattern: &[u8]) -> bool {
+        let mut selectors =
+            self.account.iter().flat_map(|it| it.user.selectors_for("changes|read"));
+        selectors.any(|it| it.allows_reading_all(pattern)) && self.databases() == Databases::ALL
     }
 
     /// Whether the users are unchanged since [`Login::refresh`].

@@ -123,16 +123,30 @@ impl Slot {
         self.change(QUIET, Some(encode(&(self.id, from, to))))
     }
 
-    /// Whether a reader with this cursor and pattern misses nothing if it continues from the slot.
+    /// Moves a cursor past the records that the slot has skipped, in every log. Returns
+    /// `None` if there are none, or if a reader with this pattern could miss events.
     #[must_use]
-    pub fn has_skipped(&self, cursor: &Cursor, pattern: Option<&[u8]>) -> bool {
-        let is_between = |from: &Cursor| {
-            from.is_covered_by(cursor)
-                && (cursor.is_covered_by(from) || cursor.is_covered_by(&self.cursor))
-        };
-        self.pattern.as_deref().is_none_or(|own| own == pattern.unwrap_or(b"*"))
-            && self.quiet_since.as_ref().is_some_and(is_between)
-            && !self.cursor.is_covered_by(cursor)
+    pub fn after_skipped(&self, cursor: &Cursor, pattern: Option<&[u8]>) -> Option<Cursor> {
+        let from = self.quiet_since.as_ref().filter(|from| from.is_covered_by(cursor))?;
+        if self.pattern.as_deref().is_some_and(|own| own != pattern.unwrap_or(b"*"))
+            || self.cursor.is_covered_by(cursor)
+        {
+            return None;
+        }
+        if cursor.is_covered_by(from) || cursor.is_covered_by(&self.cursor) {
+            return Some(Cursor { slot: cursor.slot, ..self.cursor.clone() });
+        }
+        let mut moved = cursor.clone();
+        for part in moved.parts.iter_mut().filter(|_| cursor.copied == self.cursor.copied) {
+            let later = self.cursor.parts.iter().find(|it| {
+                (it.log, it.cluster, it.slots) == (part.log, part.cluster, part.slots)
+                    && it.position > part.position
+            });
+            if let Some(later) = later {
+                part.clone_from(later);
+            }
+        }
+        (moved != *cursor).then_some(moved)
     }
 
     /// The change that reserves it for a user. It needs feature level 4.

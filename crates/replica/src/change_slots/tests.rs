@@ -109,9 +109,17 @@ fn a_late_acknowledgement_neither_revives_a_slot_nor_moves_its_successor() {
 
     assert_eq!(cursors_after(&[new.skip(&cursor_at(9))]), [cursor_at(9)]);
     let quiet = Slot { pattern: Some(b"a*".into()), ..cache.get(keyspace.catalog())[0].clone() };
-    let skipped = [6, 7, 8, 9, 10].map(|lsn| quiet.has_skipped(&cursor_at(lsn), Some(b"a*")));
+    let skipped =
+        [6, 7, 8, 9, 10].map(|lsn| quiet.after_skipped(&cursor_at(lsn), Some(b"a*")).is_some());
     assert_eq!(skipped, [false, true, true, false, false]);
-    assert!(!quiet.has_skipped(&cursor_at(8), None), "a wider pattern");
+    assert_eq!(quiet.after_skipped(&cursor_at(8), None), None, "a wider pattern");
+    let two = |first, second| {
+        let mut cursor = cursor_at(first);
+        cursor.parts.push(Part { log: 1, ..cursor_at(second).parts.remove(0) });
+        cursor
+    };
+    let sharded = Slot { quiet_since: Some(two(1, 1)), cursor: two(5, 5), ..new.clone() };
+    assert_eq!(sharded.after_skipped(&two(3, 7), None), Some(two(5, 7)));
     assert_eq!(cursors_after(&[new.acknowledgement(&cursor_at(12))]), [cursor_at(12)]);
     assert_eq!(cursors_after(&[quiet.skip(&cursor_at(10))]), [cursor_at(12)], "a late skip");
 }

@@ -4,7 +4,7 @@
 //! part for each replica that it reads from. Otherwise it has one, for this node's log.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use trefoil_clock::{NodeId, RegionId, ShardId, Shards};
 use trefoil_cluster::sharding::{Holdings, SlotTable};
@@ -12,7 +12,7 @@ use trefoil_cluster::state::{GROUP_SLOTS, SlotSet};
 use trefoil_membership::table::State;
 use trefoil_store::slot::SLOTS;
 
-use super::position::{check_origin, lagging, lost};
+use super::position::{check_origin, lagging, lost, not_served};
 use super::{Encoded, FeedError, Fetched, Query, Request};
 use crate::Replica;
 use crate::change_slots::{Causal, Cursor, Part};
@@ -292,10 +292,12 @@ impl Round<'_> {
         let mut failure: Option<FeedError> = None;
         // The last replica's log continues for a while even in the shards that it has given up.
         let has_given_up = members[0] == last && !regions.served_by(last).includes(left);
-        let attempts = has_given_up.then_some((last, Shards::ALL)).into_iter();
-        for (member, served) in
-            attempts.chain(members.iter().map(|it| (*it, regions.served_by(*it))))
-        {
+        let former = has_given_up.then_some((last, left));
+        let mut attempts: VecDeque<_> = former
+            .into_iter()
+            .chain(members.iter().map(|it| (*it, regions.served_by(*it))))
+            .collect();
+        while let Some((member, served)) = attempts.pop_front() {
             let shards = served.among(left);
             if shards.is_empty() {
                 continue;
@@ -308,13 +310,24 @@ impl Round<'_> {
                     self.fetch(endpoint.map(|endpoint| endpoint.node), some.clone(), some.slots)
                 }
             };
-            match result {
+            let error = match result {
                 Ok(next) => {
                     add_part(parts, next);
                     left = left.without(shards);
+                    continue;
                 }
-                Err(error) => failure = failure.filter(FeedError::is_transient).or(Some(error)),
+                Err(error) => error,
+            };
+            // At the cursor's time, the member may have had only some of these shards.
+            if shards.len() > 1 && matches!(error, FeedError::Gap(_)) {
+                let halves = split(shards, regions.served_by(member)).map(|it| (member, it));
+                if member != last {
+                    attempts.extend(halves);
+                } else if error == not_served() {
+                    halves.into_iter().for_each(|half| attempts.push_front(half));
+                }
             }
+            failure = failure.filter(FeedError::is_transient).or(Some(error));
         }
         if left.is_empty() {
             return Ok(());
@@ -350,6 +363,13 @@ impl Round<'_> {
         self.failure.get_or_insert(error);
         Ok(())
     }
+}
+
+/// Divides shards into those that a member serves and the others or, failing that, into halves.
+fn split(shards: Shards, served: Shards) -> [Shards; 2] {
+    let first = Some(shards.among(served)).filter(|it| !it.is_empty() && *it != shards);
+    let first = first.unwrap_or_else(|| shards.iter().take(shards.len() / 2).collect());
+    [first, shards.without(first)]
 }
 
 /// Adds a part, or joins it with one at the same place of the same replica's log.

@@ -16,6 +16,7 @@ pub mod feed;
 mod fetch;
 mod migration;
 mod position;
+mod quiet;
 mod records;
 mod request;
 mod targets;

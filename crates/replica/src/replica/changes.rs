@@ -3,23 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, Lsn, RegionId, Shards};
-use trefoil_store::catalog::Change;
+use trefoil_clock::{Lsn, Shards};
 
 use super::Replica;
 use crate::change_slots::{Cursor, Part, Slot, SlotState, SlotStatus, fold_id};
-use crate::changes::feed::check_history;
 use crate::sync::lock;
 
-/// A slot that lags by this much log, or by a quarter of its limit, skips records without events.
-const SKIP_AFTER_BYTES: u64 = 16 << 20;
-
 /// The place in this node's log from which a cursor would continue.
-struct Need {
-    after: Lsn,
+pub(crate) struct Need {
+    pub(crate) after: Lsn,
     /// The cursor's position in time, in Unix milliseconds.
     time_ms: Option<u64>,
-    is_lost: bool,
+    pub(crate) is_lost: bool,
 }
 
 impl Replica {
@@ -54,53 +49,6 @@ impl Replica {
     /// Whether this node's log no longer has what a slot needs.
     pub(crate) fn has_lost(&self, slot: &Slot) -> bool {
         self.need(&slot.cursor).is_lost
-    }
-
-    /// Whether this node should move a slot past records without events. Doing so writes a record,
-    /// so it waits until the slot keeps much log, or delays a change of membership.
-    #[must_use]
-    pub fn should_skip(&self, slot: &Slot) -> bool {
-        if slot.into.is_some() || !self.may_update_feed() {
-            return false;
-        }
-        // Moving a cursor out of a running member's log would replace events with whole values.
-        let is_read_here = self.regions.as_ref().map(|it| it.map()).is_none_or(|map| {
-            let mut logs = slot.cursor.parts.iter().map(|part| RegionId(part.log));
-            logs.any(|log| log == map.own() || map.is_gone(log))
-        });
-        let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
-        let need = self.need(&slot.cursor);
-        let lags = self.log.bytes_after(need.after) > SKIP_AFTER_BYTES.min(bytes_max / 4);
-        !need.is_lost && ((is_read_here && lags) || self.delays_membership(slot))
-    }
-
-    /// Notes that a slot has no events up to a cursor.
-    pub fn skip(&self, slot: Slot, to: Cursor) {
-        let mut skips = lock(&self.change_slots.skips);
-        skips.retain(|(other, _)| other.id != slot.id);
-        skips.push((slot, to));
-    }
-
-    /// The changes that this node has for the feed's part of the catalog. The caller must have been
-    /// admitted to write them.
-    #[must_use]
-    pub fn take_feed_updates(&self) -> Vec<Change> {
-        let mut skips = std::mem::take(&mut *lock(&self.change_slots.skips));
-        if !self.may_update_feed() {
-            return Vec::new();
-        }
-        skips.retain(|(slot, to)| {
-            self.change_slots().contains(slot) && check_history(self, to).is_ok()
-        });
-        skips.iter().map(|(slot, to)| slot.skip(to)).chain(self.take_downtime()).collect()
-    }
-
-    fn may_update_feed(&self) -> bool {
-        self.replication.is_leading()
-            && self.feature_level.allows(FeatureLevel::V0_4)
-            && crate::committed_log::end(self).is_some()
-            && !self.is_feed_closed.load(Relaxed)
-            && !self.are_stamps_ahead()
     }
 
     /// The state and lag of each slot in this node's log.
@@ -153,7 +101,7 @@ impl Replica {
         Lsn(self.log.written_end().map_or(0, |it| it.floor.oldest.0.saturating_sub(1)))
     }
 
-    fn need(&self, cursor: &Cursor) -> Need {
+    pub(crate) fn need(&self, cursor: &Cursor) -> Need {
         let (floor, own) = (self.changes_floor(), self.log_id());
         let served = self.keyspace.holdings().map_or(Shards::ALL, |it| it.serves.with(it.takes));
         let need = |part: &Part| {

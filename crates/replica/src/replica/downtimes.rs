@@ -100,7 +100,7 @@ impl Replica {
     }
 
     /// The change that stores this process's downtime. It is returned once.
-    pub(super) fn take_downtime(&self) -> Option<Change> {
+    pub(crate) fn take_downtime(&self) -> Option<Change> {
         self.has_unstored_downtime.load(Relaxed).then(|| self.own_downtime())??;
         self.has_unstored_downtime.store(false, Relaxed);
         let all = self.downtimes(self.log_id());

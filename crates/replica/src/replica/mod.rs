@@ -95,7 +95,7 @@ pub struct Replica {
     /// Requests to compare or resync followers.
     pub follower_comparison: FollowerComparison,
     /// The decoded slots of the changes feed.
-    change_slots: SlotCache,
+    pub(crate) change_slots: SlotCache,
     /// The record that slots must pass before this shard or member leaves, once it has no keys to
     /// serve.
     pub(crate) drained_at: Mutex<Option<Lsn>>,

@@ -188,6 +188,7 @@ fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         // A late or repeated acknowledgement must not move the slot back.
         let is_new =
             !slot.quiet_since.iter().chain([&slot.cursor]).any(|it| cursor.is_covered_by(it));
+        let cursor = slot.after_skipped(&cursor, slot.pattern.as_deref()).unwrap_or(cursor);
         Ok(is_new.then(|| slot.acknowledgement(&cursor)).into_iter().collect())
     })
 }

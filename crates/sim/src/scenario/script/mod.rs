@@ -7,6 +7,7 @@ mod damaged_files;
 mod deposed_primary;
 mod failover;
 mod forwarding;
+mod lagging_slots;
 mod lost_records;
 mod merging;
 mod migration;
