@@ -27,7 +27,8 @@ const storedJson = async (key, ...root) => JSON.parse(await command("GET", key, 
 const info = async (key, field) => (await command("INFO", key)).find((_, at, all) => all[at - 1] === field);
 
 async function mint(key, access = "WRITE", ...options) {
-  if (await redis.exists(key)) options.push("GENERATION", await info(key, "generation"));
+  const generation = (await redis.exists(key)) && (await info(key, "generation"));
+  if (generation) options.push("GENERATION", generation);
   return command("TOKEN", key, access, ...options);
 }
 
