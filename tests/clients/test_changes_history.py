@@ -128,7 +128,9 @@ def test_a_slot_without_events_advances(node):
         one.ask("CHANGES", "READ", first)
 
 
-@pytest.mark.parametrize("options", [{"mode": "multi-leader"}, {"mode": "leaderless"}, {"mode": "leaderless", "n": "all"}])
+@pytest.mark.parametrize(
+    "options", [{"mode": "multi-leader"}, {"mode": "leaderless"}, {"mode": "leaderless", "n": "all"}]
+)
 def test_the_only_member_with_a_slots_changes_waits_for_it(fleet, options):
     old = fleet.start(region="old", **options)
     create_slot(old, "lagging", "MATCH", "count")
