@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use trefoil_admin::status_report;
 use trefoil_replica::readiness::readiness;
-use trefoil_status::cluster::{Alert, Health, Status};
+use trefoil_status::cluster::{Alert, Status};
 use trefoil_status::{Answer, Contact};
 use trefoil_wire::resp::client::decode;
 
@@ -90,10 +90,7 @@ impl Checker {
             let is_ready = proxy.map_or(is_ready, |it| it.complaint(world.now).is_none());
             let grace = machine.node().map(|it| it.replica.control_plane.timers().scale(GRACE));
             outage.grace = outage.grace.max(grace.unwrap_or(GRACE));
-            // A slot stalls in any outage, so its alert must not stand in for the missing one.
-            let is_silent =
-                |it: &Alert| it.health == Health::Healthy || it.text.starts_with("changes slot");
-            let is_healthy = || alerts(world, host).iter().all(is_silent);
+            let is_healthy = || !alerts(world, host).iter().any(Alert::admits_outage);
             is_ready && (world.now < outage.since + GRACE / 2 || is_healthy())
         });
         let is_long = |(_, it): &(&Host, &Outage)| {

@@ -82,6 +82,15 @@ impl Alert {
     pub fn is_about_clients(&self) -> bool {
         matches!(self.kind, Kind::DuplicatePop | Kind::DuplicateLock | Kind::HomeOverlapEnded)
     }
+
+    /// Whether it reports a problem of the cluster itself. A slot of the changes feed stalls in any
+    /// outage, so its alert does not count.
+    #[must_use]
+    pub fn admits_outage(&self) -> bool {
+        use Kind::{ChangesSlotAtRisk, ChangesSlotLost, ChangesSlotStalled};
+        self.health != Health::Healthy
+            && !matches!(self.kind, ChangesSlotAtRisk | ChangesSlotStalled | ChangesSlotLost)
+    }
 }
 
 /// Collects alerts.

@@ -141,6 +141,17 @@ mod tests {
     }
 
     #[test]
+    fn a_slots_alert_does_not_stand_in_for_that_of_an_outage() {
+        for state in ["at-risk", "stalled", "lost"] {
+            let (_, mut found) = combine(&[answer(1, "master", Some(["s", state, "1", "1"]))]);
+            let mut alert = found.alerts.remove(0);
+            assert!(!alert.admits_outage());
+            (alert.kind, alert.health) = (Kind::NoLeader, Health::Down);
+            assert!(alert.admits_outage());
+        }
+    }
+
+    #[test]
     fn the_worst_leader_counts_and_followers_do_not() {
         let (slots, found) = combine(&[
             answer(3, "slave", Some(["s", "lost", "9000", "9000"])),
