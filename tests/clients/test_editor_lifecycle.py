@@ -10,7 +10,8 @@ import redis
 import tools
 from clusters import caught_up, node, pairs, until  # noqa: F401
 from deployments import MODES, deploy, http_get
-from raw_websocket import SECRET, port_of
+from home_rules import regions
+from raw_websocket import SECRET, Socket, editor, jwt, port_of
 from sharded import sharded  # noqa: F401
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.needs("node")]
@@ -55,6 +56,26 @@ def test_editors_in_every_mode(mode, tmp_path):
     with deploy(mode, tmp_path, **ON) as deployment:
         far = deployment.nodes[1] if mode == "region-follower" else deployment.origin
         run(EVERYWHERE, deployment.entry, far, deployment.remote(""))
+
+
+def test_a_region_that_lacks_a_new_document_does_not_call_it_deleted(tmp_path):
+    with regions(tmp_path, 1, 2, **ON) as (_, [[near], far]):
+        until(lambda: near.ask("DOC.SET", "other", ""), "documents")
+        for one in far:
+            one.kill()
+        near.ask("DOC.SET", "notes", "written in a partition")
+        token = near.ask("DOC.TOKEN", "notes", "WRITE").decode()
+        assert near.terminate() == 0
+        for one in far:
+            one.start()
+        until(lambda: all(one.ask("SET", "k", 1) for one in far), "a working region")
+        until(lambda: all("down" in str(one.ask("MEMBER", "LIST")) for one in far), "the gossip")
+        assert [it.end() for it in [Socket(one, "notes", token) for one in far]] == [1013, 1013]
+
+        near.start()
+        until(lambda: far[0].ask("EXISTS", "notes"), "the document")
+        assert b"written in a partition" in editor(far[0], "notes", token=token).state
+        until(lambda: Socket(far[0], "notes", jwt(key="notes", generation="1")).end() == 4410, "a final refusal")
 
 
 def test_editors_on_another_shard(sharded):  # noqa: F811

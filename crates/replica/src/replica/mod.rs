@@ -15,6 +15,7 @@ mod notify;
 mod pause;
 mod reconfigure;
 mod redis_source;
+mod remote_lag;
 mod sharding;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -133,6 +133,17 @@ impl Hub {
         self.browsers[browser].is_admitted |= !is_denied;
     }
 
+    /// A generation that is unknown here may not have arrived yet. Applications discard their copy
+    /// of a deleted document, so a node that lags must not call it deleted.
+    pub(super) fn unless_lagging(&self, close: Close) -> Close {
+        let is_uncertain = close.code == Close::DELETED
+            && self.node.replica.may_lack_remote_writes(CREATION_WAIT_MS / 2, self.now.wall_ms);
+        match is_uncertain {
+            true => Close::new(Close::TRY_AGAIN, "the document may not have reached this node"),
+            false => close,
+        }
+    }
+
     pub(super) fn remove_editor(&mut self, id: usize) {
         let Editor { browser, room, .. } = self.editors.remove(id);
         let connection = &mut self.browsers[browser];
@@ -184,7 +195,7 @@ impl Hub {
         } else if self.now.ms >= editor.opened_ms + CREATION_WAIT_MS
             && let Some(close) = self.rooms[editor.room].refusal(&editor.grant)
         {
-            return self.close_editor(id, &close);
+            return self.close_editor(id, &self.unless_lagging(close));
         }
         let browser = &self.browsers[editor.browser];
         let shared = if browser.editors.first() == Some(&id) { browser.memory() } else { 0 };

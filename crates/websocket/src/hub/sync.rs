@@ -329,7 +329,7 @@ impl Hub {
             // A replica that lacks the document's creation says this too, but not for long.
             exchange.is_suspect = true;
             if now_ms >= *exchange.deleted_since_ms.get_or_insert(now_ms) + CREATION_WAIT_MS {
-                return Err(close);
+                return Err(self.unless_lagging(close));
             }
         } else if close.is_final() {
             return Err(close);
