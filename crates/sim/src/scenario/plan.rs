@@ -68,6 +68,8 @@ pub(super) struct Plan {
     pub(super) merges: Option<Merges>,
     /// The cluster has `ordered-writes all`.
     pub(super) orders_writes: bool,
+    /// A member loses its disk at the first opportunity, and the operator has to replace it.
+    pub(super) replaces_member: bool,
 }
 
 /// A fault that a run injects much more often than the others, because it does harm only in rare
@@ -154,6 +156,7 @@ impl Plan {
             clock_steps: None,
             merges: None,
             orders_writes: false,
+            replaces_member: false,
         }
     }
 
@@ -206,7 +209,7 @@ impl Plan {
     /// Whether the nodes have a `node-name`, so that one with an empty disk replaces its
     /// predecessor by itself. This holds in a third of the runs.
     pub(super) fn has_names(&self) -> bool {
-        self.is_managed() && self.faults_for.is_multiple_of(3)
+        self.is_managed() && self.faults_for.is_multiple_of(3) && !self.replaces_member
     }
 
     /// Whether clients also connect through a proxy. This holds in half of the runs.

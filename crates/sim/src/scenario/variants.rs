@@ -57,6 +57,8 @@ impl Plan {
             self.drifts_most |= self.is_merging() && drifts_most;
         }
         self.orders_writes = self.topology == Topology::Leaderless && seed % 4 == 2;
+        // Random faults rarely lead there.
+        self.replaces_member = self.topology == Topology::Leaderless && seed % 100 == 10;
         // Files are damaged only with even seeds.
         if self.is_merging() && seed % 2 == 1 { self.with_merges(&mut rng) } else { self }
     }

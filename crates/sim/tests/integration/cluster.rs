@@ -10,7 +10,8 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let (mut coverage, least) = (Coverage::default(), sweep::seeds(least));
     let kinds = [&kinds.concat(), REPAIRS, SLOT_STREAMS, PATHS].concat();
     let missing = |coverage: &Coverage| kinds.iter().find(|kind| coverage.count(kind) == 0);
-    for seed in 1..least + 1_000 {
+    let further = sweep::search(rare_seed(topology).max(least + 1), least + 1..least + 1_000);
+    for seed in (1..=least).chain(further) {
         let needs_damage = missing(&coverage).is_some_and(|kind| kind.ends_with("after damage"));
         if seed > least && needs_damage && !seed.is_multiple_of(DAMAGE_EVERY) {
             continue;
@@ -19,10 +20,19 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
         assert_eq!(outcome.violation, None, "{topology:?}, seed {seed}");
         coverage.add(&outcome.coverage);
         if seed >= least && missing(&coverage).is_none() {
-            return println!("{topology:?}, {seed} seeds:\n{coverage}");
+            return println!("{topology:?}, last seed {seed}:\n{coverage}");
         }
     }
     panic!("no run had {:?}:\n{coverage}", missing(&coverage));
+}
+
+/// The seed that last supplied the rarest event. The test's output names a new one.
+fn rare_seed(topology: Topology) -> u64 {
+    match topology {
+        Topology::Manual => 292,
+        Topology::Managed => 122,
+        _ => 0,
+    }
 }
 
 /// The events that consumers of the changes feed must encounter in a cluster with several logs.
@@ -292,12 +302,12 @@ macro_rules! detects {
 detects! {
     detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 1, ["P2", "P3:"];
-    detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 5, ["P2"];
+    detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 1, ["P2"];
     detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 614, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 74, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 5, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
-    detects_a_forgotten_session: Manual, SessionForgotten, 54, ["P7"];
+    detects_a_forgotten_session: Manual, SessionForgotten, 1, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
     detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 8, ["P3", "P7"];
     detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 8, ["P5"];
@@ -306,20 +316,20 @@ detects! {
     detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
     detects_a_skipped_set_removal: Manual, SetRemovalLost, 2, ["state is history"];
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
-    detects_replies_without_a_lease: Managed, LeaseNotChecked, 7, ["P9: lease"];
+    detects_replies_without_a_lease: Managed, LeaseNotChecked, 13, ["P9: lease"];
     detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 5, ["P9: epoch"];
-    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 27, ["P3/P4"];
-    detects_a_revocation_by_one_voter: Managed, OneVotersView, 10, ["rash revocation"];
+    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 4, ["P3/P4"];
+    detects_a_revocation_by_one_voter: Managed, OneVotersView, 13, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 98, ["P3/P4", "P9"];
     detects_an_election_that_ignores_zones: Zones, ZonesCounted, 56, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 7, ["P9: barrier"];
-    detects_an_unsynced_vote: Managed, VoteNotSynced, 1, ["control log", "agreement"];
-    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 12, ["self-healing", "P9", "P3/P4", "agreement"];
+    detects_an_unsynced_vote: Managed, VoteNotSynced, 17, ["control log", "agreement"];
+    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 457, ["P5: max-loss"];
-    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 2, ["honest errors"];
+    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 1, ["honest errors"];
     detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 81, ["P22: lost"];
     detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 3, ["P22: INTO repeats"];
-    detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 15, ["convergence: P22: INTO"];
+    detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 4, ["convergence: P22: INTO"];
     detects_a_blocked_client_that_is_never_served: Managed, WaiterForgotten, 1, ["convergence: blocking"];
     detects_a_job_that_is_popped_and_dropped: Managed, ServedReplyDropped, 1, ["blocking"];
     detects_an_exec_that_ignores_its_watch: Managed, WatchIgnored, 1, ["WATCH: lost update"];
@@ -331,8 +341,8 @@ detects! {
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 25, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
-    detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 4, ["one owner"];
+    detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 24, ["one owner"];
     detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 10, ["holdings"];
-    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 20, ["P19: the proxy"];
-    detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
+    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 1, ["P19: the proxy"];
+    detects_a_lock_without_a_primary: Leaderless, NoPrimary, 2, ["P17"];
 }

@@ -31,16 +31,21 @@ impl Nemesis {
                     }
                 }
             }
-            5 | 6 if self.may_lose_disk(cluster, host) => {
-                cluster.note("disks lost", host);
-                self.copies[host] = None;
-                cluster.replace_disk(host, FaultDisk::new());
-            }
+            5 | 6 => self.lose_disk(cluster, host),
             7..=10 if cluster.plan.is_managed() && !cluster.plan.is_merging() => {
                 self.restore_old_copy(cluster, host);
             }
             11 => self.strike_disaster(cluster),
             _ => {}
+        }
+    }
+
+    /// Replaces a disk by an empty one, if the cluster can survive that.
+    pub(super) fn lose_disk(&mut self, cluster: &mut Cluster, host: Host) {
+        if self.may_lose_disk(cluster, host) {
+            cluster.note("disks lost", host);
+            self.copies[host] = None;
+            cluster.replace_disk(host, FaultDisk::new());
         }
     }
 

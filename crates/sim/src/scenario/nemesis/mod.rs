@@ -153,6 +153,9 @@ impl Nemesis {
         if !cluster.is_running(host) {
             return;
         }
+        if cluster.plan.replaces_member && self.losses == 0 {
+            return self.lose_disk(cluster, host);
+        }
         if cluster.world.proxy.is_some() && cluster.world.rng.one_in(6) {
             self.strike_proxy(cluster, host);
         }
