@@ -14,7 +14,7 @@
 //! Numbers are big-endian, so a later step sorts after its siblings. Inverted, it sorts before.
 //!
 //! Inserts that keep falling between the two newest elements would add a step every other time.
-//! From [`FRACTION_DEPTH`] on, the `fraction` module divides such a gap instead.
+//! From `FRACTION_DEPTH` on, the `fraction` module divides such a gap instead.
 
 mod fraction;
 

@@ -16,6 +16,12 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
         if seed > least && needs_damage && !seed.is_multiple_of(DAMAGE_EVERY) {
             continue;
         }
+        // Only odd seeds have the merge workload, and leaderless runs are slow.
+        let needs_merges = missing(&coverage).is_some_and(|kind| kind.starts_with("merges:"));
+        let is_slow = topology == Topology::Leaderless;
+        if seed > least && is_slow && needs_merges && seed.is_multiple_of(2) {
+            continue;
+        }
         let outcome = run(topology, seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "{topology:?}, seed {seed}");
         coverage.add(&outcome.coverage);
