@@ -37,6 +37,7 @@ fn rare_seed(topology: Topology) -> u64 {
     match topology {
         Topology::Manual => 292,
         Topology::Managed => 122,
+        Topology::Leaderless => 75,
         _ => 0,
     }
 }
