@@ -49,7 +49,9 @@ pub(crate) fn run() -> Result<()> {
     let manifests = dependencies::load(&root)?;
     let mut violations = dependencies::check(&manifests);
     violations.extend(features::check(&manifests)?);
-    violations.extend(profiles::check(&std::fs::read_to_string(root.join("Cargo.toml"))?)?);
+    let manifest = std::fs::read_to_string(root.join("Cargo.toml"))?;
+    let node = features::tree(&["-p", "trefoil-node", "--edges=normal,no-proc-macro"])?;
+    violations.extend(profiles::check(&manifest, features::third_party(&node))?);
     violations.extend(check(&sources));
     violations.sort();
 
