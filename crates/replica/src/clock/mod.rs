@@ -16,7 +16,7 @@ use trefoil_log::Disk;
 
 use crate::sync::lock;
 use file::ClockFile;
-pub use source::{MachineClocks, OsClocks, now_ms, now_us, system_us, uptime_us};
+pub use source::{MachineClocks, OsClocks, now_ms, now_us, system_us, thread_cpu_ms, uptime_us};
 
 /// Shorter moves of the time are not logged.
 const LOGGED_MOVE_MS: i64 = 200;

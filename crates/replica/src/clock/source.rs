@@ -40,6 +40,14 @@ pub fn uptime_us() -> i64 {
     now.tv_sec * 1_000_000 + now.tv_nsec / 1_000
 }
 
+/// The processor time of the calling thread. A limit on work that uses it is independent of the
+/// machine's other load.
+#[must_use]
+pub fn thread_cpu_ms() -> u64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    (time.tv_sec * 1_000 + time.tv_nsec / 1_000_000).cast_unsigned()
+}
+
 /// The system clock in Unix microseconds.
 #[must_use]
 pub fn system_us() -> i64 {

@@ -126,8 +126,8 @@ pub struct Writer {
     pub feature_level: FeatureLevel,
     /// The maximum size of a record in bytes; see [`Txn::check_room`].
     pub record_len_max: u64,
-    /// Monotonic milliseconds, for commands that limit their own run time. The default stands
-    /// still.
+    /// The thread's processor time in milliseconds, for commands that limit their own work. The
+    /// default stands still.
     pub stopwatch: fn() -> u64,
     /// Buffers this worker's records until they are published.
     pub log: LogBuffer,

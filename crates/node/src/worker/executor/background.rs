@@ -4,7 +4,6 @@
 //! that those commands took, so the work keeps its share of a busy worker and delays a lightly
 //! loaded one little.
 
-use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -32,12 +31,6 @@ const ROWS_PER_LOOK: usize = 32;
 
 /// The time that a deterministic worker charges for the work between two clock reads.
 const NOMINAL_LOOK: Duration = Duration::from_micros(25);
-
-/// See [`trefoil_store::txn::Writer::stopwatch`].
-pub(super) fn stopwatch_ms() -> u64 {
-    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    START.elapsed().as_millis() as u64
-}
 
 /// Measures a slice of background work.
 enum SliceTimer {
