@@ -5,10 +5,12 @@ import threading
 
 import pytest
 from clusters import node, pairs, until
+from deployments import http_get, wait_ready
+from status_api import world
 from test_quorums import Replicas
 from test_shards import are_same
 
-__all__ = ["node"]
+__all__ = ["node", "world"]
 pytestmark = pytest.mark.trefoil
 
 # Enough keys to write to most shards.
@@ -74,3 +76,14 @@ def test_sloppy_quorums_do_not_promise_fresh_reads(node):
     until(lambda: "P14" in promises())
     first.ask("KEYSPACE", "ALTER", "default", "sloppy", "yes")
     until(lambda: "P15" in promises() and "P14" not in promises())
+
+
+def test_stand_ins_are_ready_while_each_key_has_a_replica(world):
+    world.add_peers(4, static=True, n=2, r=2, w=2, sloppy="yes")
+    wait_ready(*world.nodes)
+    *left, gone = world.nodes
+    gone.kill()
+    until(lambda: all(one.ask("SET", key, 1) for one in left for key in KEYS), "sloppy writes")
+    wait_ready(*left)
+    left.pop().kill()
+    until(lambda: all(http_get(one)[0] == 503 for one in left), "keys without a replica")

@@ -162,9 +162,19 @@ impl Watermarks {
         let count = |replicas| if replicas == LOCAL { 1 } else { replicas };
         let need = self.need(count(quorums.reads).max(count(quorums.writes)));
         let elsewhere = Shards::DATA.without(self.served());
-        let reachable = elsewhere.iter().map(|shard| self.up(1, shard)).min()?;
+        let up = || self.peers().filter(|peer| peer.is_up());
+        let reachable = |shard| match self.is_sloppy.load(Ordering::Relaxed) {
+            false => self.up(1, shard),
+            // One replica has to run the command. Any node can stand in, including this one.
+            true if up().any(|peer| peer.serves.get().has(shard)) => up().count() + 1,
+            true => 0,
+        };
+        let reachable = elsewhere.iter().map(reachable).min()?;
         if reachable < need.needed {
             return Some(Unavailable { need, reachable, doubtful: 0 });
+        }
+        if self.is_sloppy.load(Ordering::Relaxed) {
+            return None;
         }
         let need = self.need(count(quorums.reads));
         elsewhere.iter().find_map(|shard| {
