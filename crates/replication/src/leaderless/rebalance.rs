@@ -201,6 +201,8 @@ impl Rebalancer {
     /// Returns the next step, if any. Called several times a second.
     pub fn on_timeout(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
         let assigned = view.members.shards_of(view.members.own()).among(Shards::DATA);
+        // A further change of the members can give a shard back before it is dropped.
+        self.leaving.retain(|shard, _| !assigned.has(*shard));
         let keeps = self.hints.on_timeout(&self.peers, assigned, view);
         if keeps != view.holdings.keeps {
             return Some(RebalanceAction::Announce(ShardOwnership { keeps, ..view.holdings }));
@@ -408,5 +410,37 @@ impl Rebalancer {
             }
             Phase::Requested(_) | Phase::Announcing => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handover_ends_when_the_shard_is_assigned_here_again() {
+        let names = ["a", "b", "c"].map(String::from);
+        let holdings = ShardOwnership { serves: Shards::DATA, ..ShardOwnership::default() };
+        let mut rebalancer = Rebalancer::default();
+        for peer in [1, 2].map(RegionId) {
+            rebalancer.peers.on_announcement(peer, holdings, std::iter::empty());
+        }
+        let mut leaving_with = |names: &[String]| {
+            let members = Membership::new(names, 0, RegionId(0), Some(2));
+            rebalancer.on_timeout(&RebalanceView {
+                members: &members,
+                holdings,
+                is_clear: true,
+                up: &members.others().collect(),
+                away: None,
+                has_caught_up: &|_, _| true,
+                clock: &VersionVector::default(),
+                held: &VersionVector::default(),
+                answered: &|_| 0,
+            });
+            rebalancer.leaving()
+        };
+        assert_ne!(leaving_with(&names), Shards::NONE);
+        assert_eq!(leaving_with(&names[..2]), Shards::NONE);
     }
 }
