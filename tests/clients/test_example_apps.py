@@ -121,7 +121,7 @@ def test_a_late_response_does_not_take_the_session_back(site):
 
 def test_an_unusable_cookie_starts_a_session_that_sees_every_write(site):
     good = site.visitor().cookies[COOKIE]
-    token = re.search(r"t1(\.\w+){4}|t4(\.\w+){6}", good)[0]
+    token = re.search(r"t1(\.\w+){4}|t2(\.[\w-]+){6}", good)[0]
     assert signed(site.language, token) == good
     tampered = f"{good[: good.rindex('.')]}.{'A' * 27}"
     with site.lagging():

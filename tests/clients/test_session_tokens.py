@@ -123,7 +123,7 @@ def write_old_value(group: Group) -> str:
 
 
 # Tokens have a timestamp once the feature level has risen.
-TOPOLOGIES = [(replicaof, ("t1", "t4")), (managed, ("t1", "t4")), (region, "t2"), (second_shard, ("t3", "t4"))]
+TOPOLOGIES = [(replicaof, ("t1", "t2")), (managed, ("t1", "t2")), (region, "t2"), (second_shard, ("t3", "t2"))]
 
 
 @pytest.mark.parametrize(("topology", "version"), TOPOLOGIES)
@@ -173,7 +173,7 @@ def test_a_promoted_follower_reports_the_writes_that_it_lacks(node, topology):  
 
 def test_a_follower_without_a_slot_map_does_not_take_a_token_for_another_shards(node):  # noqa: F811
     group = managed(node)
-    token = forge(write_old_value(group), version="t4", region_or_shard=1, vector=1)
+    token = forge(write_old_value(group), version="t2", region_or_shard=0, vector="fc000001-1")
     with group.connect(group.follower, "CONFIG SET session-wait 0") as client:
         assert client(f"SESSION RESUME {token}").startswith("-TRYAGAIN")
 

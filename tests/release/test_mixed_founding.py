@@ -4,7 +4,9 @@ import pytest
 from clusters import Node, until
 from conftest import free_port
 from founding import live_flags, start_together, static_flags
+from raw_client import Client
 from releases import new, old, old_level
+from sharded import start_sharded
 from test_feature_level import NEW, level
 from test_proxy import Proxy, addresses
 
@@ -53,3 +55,17 @@ def test_the_level_waits_for_an_older_founding_member(start, old, new, founding)
     last.restart()
     until(lambda: all(level(one) == NEW for one in nodes), "the new level")
     until(lambda: all(proxy.ask("JSON.SET", "j", "$", 2) for proxy in proxies), "a write through each proxy")
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_session_tokens_pass_between_new_nodes_and_proxies_of_both_releases(start, old, new, shards):
+    nodes = start_sharded(lambda **options: start(new, **options), shards, 2).nodes
+    until(lambda: all(level(one) == NEW for one in nodes), "the new level")
+    options = {"cluster": addresses(nodes), "read_from": "replica" if shards == 1 else "leader"}
+    proxies = [start(it, Proxy, **options) for it in ([old, new] if old_level() >= 3 else [new])]
+    for value, issuer in enumerate(nodes + proxies):
+        with Client(issuer, *["SESSION ROUTING FORWARD"] * (issuer in nodes), f"SET k {value}") as writer:
+            token = writer("SESSION TOKEN").split()[1]
+        for proxy in proxies:
+            with Client(proxy, f"SESSION RESUME {token}") as reader:
+                assert reader("GET k") == reader("GET k") == f"$1 {value}"

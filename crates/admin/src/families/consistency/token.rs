@@ -81,8 +81,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     // The current version vector covers everything that the session has read.
     let (region, clock) = (own_region(&node), node.replica.keyspace.clock());
     let last = node.replica.keyspace.sequencer().last_record();
-    // A stream's tokens are for the forwarding node, which may be a proxy of an earlier release.
-    let is_stamped = !call.session.names.is_stream()
+    let is_stamped = position.lsn > Lsn::ZERO
         && node.replica.feature_level.allows(FeatureLevel::V0_4)
         && replication.epochs().position(last.lsn).epoch == position.epoch;
     let stamp = is_stamped.then_some(last.hlc);
@@ -113,8 +112,10 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let token = decode(&call.worker.node, call.args.get(2))?;
     let (worker, session) = (&mut *call.worker, &mut *call.session);
-    // Only a proxy of a leaderless cluster passes on a client's own token, which has a vector.
-    let result = match session.names.is_stream() && token.clock.ends().len() == 0 {
+    // A proxy passes a client's own token on. The tokens that nodes make have only a position.
+    let is_relayed =
+        session.names.is_stream() && (token.stamp.is_some() || token.clock.ends().len() > 0);
+    let result = match session.names.is_stream() && !is_relayed {
         true => check_for_follower(worker, session, &token),
         false => resume_from(worker, session, &token),
     };
@@ -122,6 +123,11 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return result;
     }
     session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
+    if let (Err(error), true) = (&result, is_relayed) {
+        // Returning the error would close the stream before the proxy could relay it.
+        call.reply().error(&error.text());
+        return Ok(Flow::Continue);
+    }
     result?;
     session.on_token_command();
     if worker.replica.sharding.is_enabled()

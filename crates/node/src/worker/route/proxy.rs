@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Lsn, Shards};
+use trefoil_clock::{FeatureLevel, Lsn, Shards};
 use trefoil_commands::{ChannelUse, Flags, Traits};
 use trefoil_config::event_classes;
 use trefoil_replication::single_leader::{Consistency, Token};
@@ -72,6 +72,9 @@ impl Router<'_> {
             if self.is_foreign_token(proxy, command.args.get(2)) {
                 return Some(Route::refuse(FOREIGN_TOKEN));
             }
+            if let Some(route) = self.resume_on_leader(proxy, session, command) {
+                return Some(route);
+            }
         }
         if entry.has(Traits::PROXY_ASKS_LEADER) && !asks_for_zone(command) {
             return Some(self.ask_leader(proxy));
@@ -114,6 +117,32 @@ impl Router<'_> {
             _ if command.follows_forwarded => Route::Wait,
             _ => LOCAL,
         }
+    }
+
+    /// Only a node can tell that the cluster has returned to an older copy of its data, from a
+    /// token's timestamp or version vector. Returns `None` if the proxy checks the position itself.
+    fn resume_on_leader(
+        &mut self,
+        proxy: &Proxy,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Option<Route> {
+        let token = Token::decode(command.args.get(2)).ok()?;
+        self.refresh_follower();
+        if (token.stamp.is_none() && token.clock.ends().len() == 0)
+            || !self.replica.feature_level.allows(FeatureLevel::V0_4)
+            || proxy.view().unled_since_ms.is_some()
+            || self.state.follower.has_lost(token.position)
+        {
+            return None;
+        }
+        if command.follows_forwarded {
+            return Some(Route::Wait);
+        }
+        // The reply advances the session to the leader's position, which covers the token.
+        session.restart(self.node, &self.state.follower);
+        session.on_token_command();
+        Some(self.route_to_leader(Kind::Asks))
     }
 
     /// On a proxy, asks the nodes for the figures of INFO. Returns true while the command must be
@@ -191,7 +220,7 @@ impl Router<'_> {
             && !session.needs_leader()
             && !self.reads_from_replicas(session)
             // The follower may lack writes that the session has made through another region.
- && (!session.is_homed() || session.reads_copies(settings))
+            && (!session.is_homed() || session.reads_copies(settings))
             // Only the leader can verify a token.
             && session.claim().is_none()
             && !session.stays(self.executor.now_ms())

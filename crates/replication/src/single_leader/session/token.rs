@@ -4,8 +4,9 @@
 //! readability, and the rest is hexadecimal. With several regions the prefix is `t2`, and the
 //! session's region and its version vector precede the checksum:
 //! `<region>.<origin>-<stamp>_<origin>-<stamp>...`, in hexadecimal. In any shard but the first, the
-//! prefix is `t3` and the shard precedes the checksum. From feature level 4, clients of a
-//! single-leader cluster get `t4`, with the shard and a timestamp.
+//! prefix is `t3` and the shard precedes the checksum. From feature level 4, a single-leader
+//! cluster issues `t2` with one entry, which holds the shard and a timestamp. Proxies of release
+//! 0.3.0 ignore that entry, but would refuse a new prefix.
 //!
 //! The checksum is the 32-bit FNV-1a (Fowler, Noll, Vo) of everything before its dot. It detects
 //! typos and truncation, not forgery, so a decoded token is only a claim.
@@ -22,8 +23,8 @@ const VERSION: &str = "t1";
 const OF_REGIONS: &str = "t2";
 /// The prefix of a token with a shard.
 const OF_SHARD: &str = "t3";
-/// The prefix of a token with a shard and a timestamp.
-const STAMPED: &str = "t4";
+/// The origin of a timestamp's entry is this plus the shard. No record has such an origin.
+const STAMP_ORIGIN: u32 = 0xfc00_0000;
 
 /// A session's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -88,8 +89,8 @@ impl Token {
         let ends = self.clock.ends().map(|end| format!("{:x}-{:x}", end.origin.0, end.stamp.0));
         let ends: Vec<String> = ends.collect();
         let (version, clock) = match ends.is_empty() {
-            true if let Some(stamp) = self.stamp => {
-                (STAMPED, format!(".{}.{:x}", self.shard.0, stamp.0))
+            true if let Some(Hlc(stamp @ 1..)) = self.stamp => {
+                (OF_REGIONS, format!(".0.{:x}-{stamp:x}", STAMP_ORIGIN | self.shard.0))
             }
             true if self.shard.0 != 0 => (OF_SHARD, format!(".{}", self.shard.0)),
             true => (VERSION, String::new()),
@@ -114,13 +115,13 @@ impl Token {
             return Err(TokenError::NotAToken);
         }
         let (cluster, epoch, lsn, region, clock) = match parts[..] {
-            [VERSION, cluster, epoch, lsn, _]
-            | [OF_SHARD, cluster, epoch, lsn, _, _]
-            | [STAMPED, cluster, epoch, lsn, _, _, _] => (cluster, epoch, lsn, "0", ""),
+            [VERSION, cluster, epoch, lsn, _] | [OF_SHARD, cluster, epoch, lsn, _, _] => {
+                (cluster, epoch, lsn, "0", "")
+            }
             [OF_REGIONS, cluster, epoch, lsn, region, clock, _] => {
                 (cluster, epoch, lsn, region, clock)
             }
-            [VERSION | OF_REGIONS | OF_SHARD | STAMPED, ..] => return Err(TokenError::Damaged),
+            [VERSION | OF_REGIONS | OF_SHARD, ..] => return Err(TokenError::Damaged),
             _ => return Err(TokenError::UnknownVersion),
         };
         let parsed = || {
@@ -139,13 +140,16 @@ impl Token {
                 held.advance(Dot { stamp: Hlc(u64::from_str_radix(stamp, 16).ok()?), origin });
             }
             let region = RegionId(u32::from_str_radix(region, 16).ok()?);
-            let (shard, stamp) = match parts[0] {
-                OF_SHARD => (parts[4], None),
-                STAMPED => (parts[4], Some(Hlc(u64::from_str_radix(parts[5], 16).ok()?))),
-                _ => ("0", None),
-            };
-            let shard = ShardId(shard.parse().ok()?);
-            Some(Token { cluster, position, shard, region, clock: held, stamp })
+            if let Some(end) = held.ends().next().filter(|end| end.origin.0 >= STAMP_ORIGIN) {
+                let shard = ShardId(end.origin.0 - STAMP_ORIGIN);
+                return Some(Token {
+                    shard,
+                    stamp: Some(end.stamp),
+                    ..Token::new(cluster, position)
+                });
+            }
+            let shard = ShardId(if parts[0] == OF_SHARD { parts[4].parse().ok()? } else { 0 });
+            Some(Token { cluster, position, shard, region, clock: held, stamp: None })
         };
         // Re-encoding detects a wrong checksum and any non-canonical spelling of the numbers.
         parsed().filter(|token| token.encode() == text).ok_or(TokenError::Damaged)
@@ -174,8 +178,12 @@ mod tests {
     fn the_token_format_is_pinned() {
         let text = token(0xabc, 3, 1_234).encode();
         assert_eq!(text, "t1.00000000000000000000000000000abc.3.1234.60a86ae7");
-        let stamped = Token { stamp: Some(Hlc(0xfe)), ..token(0xabc, 3, 1_234) };
-        assert!(stamped.encode().starts_with("t4.00000000000000000000000000000abc.3.1234.0.fe."));
+        let stamped = Token { stamp: Some(Hlc(0xfe)), shard: ShardId(2), ..token(0xabc, 3, 1_234) };
+        assert!(
+            stamped
+                .encode()
+                .starts_with("t2.00000000000000000000000000000abc.3.1234.0.fc000002-fe.")
+        );
         assert_eq!(Token::decode(stamped.encode().as_bytes()), Ok(stamped));
     }
 
@@ -200,7 +208,7 @@ mod tests {
         assert_eq!(Token::decode(b"hello"), Err(TokenError::NotAToken));
         assert_eq!(Token::decode(b"\xff\xfe"), Err(TokenError::NotAToken));
         assert_eq!(Token::decode(b""), Err(TokenError::NotAToken));
-        assert_eq!(Token::decode(b"t5.1.2.3.4"), Err(TokenError::UnknownVersion));
+        assert_eq!(Token::decode(b"t4.1.2.3.4"), Err(TokenError::UnknownVersion));
         assert_eq!(Token::decode(&good.as_bytes()[..20]), Err(TokenError::Damaged));
         assert_eq!(Token::decode(good.to_uppercase().as_bytes()), Err(TokenError::NotAToken));
     }
