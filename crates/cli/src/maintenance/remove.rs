@@ -1,10 +1,13 @@
 //! Removes a node from its cluster for good, whether it is running or dead.
 
 use anyhow::{Context as _, Result, bail};
+use trefoil_clock::FeatureLevel;
 use trefoil_cluster::state::Drain;
 use trefoil_status::record::rows;
 
-use super::spare::{is_whole_member, obstacle_to_removal, weakens_acks};
+use super::spare::{
+    is_static_member, is_whole_member, obstacle_to_removal, obstacle_to_stop, weakens_acks,
+};
 use super::steps::{self, REQUEST_TIMEOUT, Step, checked, survivor};
 use super::{clients, drain, notice};
 use crate::member_table::follow;
@@ -18,8 +21,9 @@ pub(super) fn run(target: &Target, survey: &Survey, id: &str, grace: u32) -> Res
     let group = &survey.node(id).context("the node is not a member")?.group;
     let home =
         survivor(target, survey, &ids, group).with_context(|| format!("cannot remove {label}"))?;
-    let current = check(&home, id)?;
-    if is_whole_member(&current, id)
+    let is_static = is_static_member(survey, id) && survey.report(id).is_some();
+    let current = if is_static { check_static(&home, id)? } else { check(&home, id)? };
+    if (is_static || is_whole_member(&current, id))
         && current.report(id).is_some()
         && has_homed_keys(&home, group)?
     {
@@ -28,11 +32,59 @@ pub(super) fn run(target: &Target, survey: &Survey, id: &str, grace: u32) -> Res
              first move them with `trefoil home set PREFIX REGION`"
         );
     }
+    if is_static {
+        return notice::around(&home, &current, &ids, grace, || {
+            prepare_static(&home, &current, id, group)
+        });
+    }
     warn_about_acks(&current, &ids);
     notice::around(&home, &current, &ids, grace, || remove(&home, id, &ids))?;
     if survey.report(id).is_some() {
         say(&format!("Stop {label} now. It can join again only with an empty data directory."));
     }
+    Ok(())
+}
+
+/// Like [`check`], for a member of a static list. Regions do not depend on each other.
+fn check_static(home: &Target, id: &str) -> Result<Survey> {
+    checked(home, |survey| {
+        let level = survey.report(id).and_then(|report| report.release.feature_level_supported);
+        let obstacle = match level < Some(FeatureLevel::V0_4.0.into()) {
+            true => Some("its release cannot wait for the changes feed; upgrade it first".into()),
+            false => obstacle_to_stop(&survey, id).filter(|_| survey.status.mode == "leaderless"),
+        };
+        match obstacle {
+            Some(obstacle) => bail!("cannot remove {}: {obstacle}", survey.label(id)),
+            None => Ok(survey),
+        }
+    })
+}
+
+/// Drains a member of a static list until no slot needs its log. Only the operator can edit the
+/// list.
+fn prepare_static(home: &Target, survey: &Survey, id: &str, name: &str) -> Result<()> {
+    let label = survey.label(id);
+    let next = |survey: &Survey| {
+        let Some(report) = survey.report(id) else {
+            return Some(Step::wait(format!("Waiting for {label} to answer")));
+        };
+        if report.drain.as_deref() != Some(Drain::Removal.name()) {
+            let words = ["REPLICATION", "DRAIN", Drain::Removal.name()];
+            return Some(Step::send(format!("Draining {label}"), id, &words));
+        }
+        let Some(slot) = &report.delaying_slot else { return drain::hand_over(survey, id, &[]) };
+        Some(Step::wait(format!(
+            "Waiting for changes slot {slot}; read and acknowledge it, or drop it"
+        )))
+    };
+    // This ends the wait of an earlier run, so that the new one covers the writes since then.
+    drain::start(home, survey, id, Drain::Maintenance)?;
+    steps::run(home, next).map_err(|error| drain::undo(home, survey, id, &error))?;
+    clients::report(home, survey, id);
+    say(&format!(
+        "{label} is drained, but still in the static member list. Change its entry in --regions to \
+         `{name}=` on the other nodes, and restart them one at a time. Then stop it."
+    ));
     Ok(())
 }
 

@@ -42,9 +42,18 @@ pub(super) fn obstacle_to_removal(survey: &Survey, ids: &[String]) -> Option<Str
 
 /// Whether a node is a leaderless member, or the only node of its region.
 pub(super) fn is_whole_member(survey: &Survey, id: &str) -> bool {
+    survey.status.membership.is_some() && is_alone_in_group(survey, id)
+}
+
+/// Like [`is_whole_member`], in a cluster with a static member list.
+pub(super) fn is_static_member(survey: &Survey, id: &str) -> bool {
+    let status = &survey.status;
+    status.membership.is_none() && status.mode != "single-leader" && is_alone_in_group(survey, id)
+}
+
+fn is_alone_in_group(survey: &Survey, id: &str) -> bool {
     let group = survey.node(id).map(|node| &node.group);
-    let size = survey.status.nodes.iter().filter(|node| Some(&node.group) == group).count();
-    survey.status.membership.is_some() && size == 1
+    survey.status.nodes.iter().filter(|node| Some(&node.group) == group).count() == 1
 }
 
 /// The followers that could take over from the group's leader now.

@@ -2,7 +2,7 @@
 
 use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
 use trefoil_cluster::sharding::SlotTable;
-use trefoil_cluster::state::GROUP_SLOTS;
+use trefoil_cluster::state::{Drain, GROUP_SLOTS};
 
 use super::feed::is_partition;
 use crate::Replica;
@@ -38,6 +38,13 @@ impl Replica {
     /// The name of a slot that has to advance before a shard or this member can leave.
     #[must_use]
     pub fn delaying_slot(&self) -> Option<String> {
+        // A static list has no state for a leaving member, so a drain for removal stands for it.
+        if self.regions.as_ref().is_some_and(|it| !it.map().is_live()) {
+            let is_leaving =
+                self.vitals.drain() == Some(Drain::Removal) && self.replication.is_leading();
+            let (last, mut at) = (self.keyspace.sequencer().last_lsn(), lock(&self.drained_at));
+            *at = at.or(Some(last)).filter(|_| is_leaving);
+        }
         let slots = self.change_slots();
         let slot = slots.iter().find(|slot| self.delays_membership(slot) && !self.has_lost(slot));
         slot.map(|slot| slot.name.clone())

@@ -38,7 +38,7 @@ pub struct Report {
     #[serde(skip)]
     pub view: Option<ClusterView>,
     #[serde(skip)]
-    pub(crate) release: Release,
+    pub release: Release,
     #[serde(skip)]
     pub process: Process,
     #[serde(skip)]
@@ -61,6 +61,8 @@ pub struct Report {
     pub awaits_vote: bool,
     /// The number of leaderless shards of which it is the primary.
     pub primary_shards: u64,
+    /// A slot of the changes feed that has to advance before this member can leave.
+    pub delaying_slot: Option<String>,
     pub(crate) max_lag_ms: Option<u64>,
     pub(crate) majority_lag_ms: Option<u64>,
     /// The number of diverged archives.

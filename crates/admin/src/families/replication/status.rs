@@ -105,6 +105,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
         fields.optional("majority-lag-ms", regions.majority_lag_ms(now_ms));
         fields.maps("groups", map.others().map(|other| group(regions, other)).collect());
         fields.number("primary-shards", regions.quorum_core().primaries.active().len() as u64);
+        fields.text("delaying-slot", node.replica.delaying_slot().unwrap_or_default());
         fields.map("placement", placement(regions));
         fields.maps("hints", hints::rows(node));
         fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
