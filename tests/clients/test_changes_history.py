@@ -6,13 +6,18 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from change_feeds import Feed, connect, named, slots, summary
-from clusters import node, until
+from clusters import caught_up, node, pairs, text, until
+from founding import static_flags, wait_linked
 from live_members import fleet, settle, table
-from peer_network import formed
+from numbered import drain
+from peer_network import formed, free_addresses
+from raw_client import Client
+from sharded import start_sharded
 from test_changes_replacement import write_filler
+from test_proxy import proxy
 
 pytestmark = pytest.mark.trefoil
-__all__ = ["fleet", "node"]
+__all__ = ["fleet", "node", "proxy"]
 
 
 def create_slot(one, name, *options):
@@ -91,6 +96,56 @@ def test_a_position_from_after_a_restored_copy_is_lost(fleet, mode):
         assert (outcomes(nodes[0], lost), outcomes(nodes[0], new)) == ({"OK"}, {"LOSTBRANCH"})
 
 
+@pytest.mark.parametrize("mode", ["lone", "replica reads", "sharded", "multi-leader", "leaderless"])
+def test_a_proxy_refuses_a_token_from_after_a_restored_copy(fleet, node, proxy, mode):
+    shape = {"lone": (1, 1), "replica reads": (1, 3), "sharded": (2, 1)}.get(mode)
+    fleet.folder = node.new_folder()
+    nodes = start_sharded(node, *shape).nodes if shape else fleet.bootstrap(["a", "b"], mode=mode)
+    create_slot(nodes[0], "s")
+
+    def start_proxy(prefix, count):
+        front = proxy(nodes[:1], read_from="replica" if mode == "replica reads" else "leader")
+        write(front, prefix, count)
+        return front, front.ask("SESSION", "TOKEN").decode()
+
+    _, kept = start_proxy("kept", 2)
+    restart(nodes, save="copy")
+    _, lost = start_proxy("lost", 5)
+    # The copy does not reach the epoch that follows a crash.
+    for one in nodes:
+        one.kill()
+    for one in nodes:
+        one.restart()
+    _, later = start_proxy("later", 5)
+    restart(nodes, restore="copy")
+    front, new = start_proxy("new", 30)
+    with Client(front) as client:
+        for refused, accepted in ((lost, kept), (later, new)):
+            until(lambda token=refused: client(f"SESSION RESUME {token}").startswith("-LOSTBRANCH"), "a refusal")
+            assert client(f"SESSION RESUME {refused}", "GET kept1").endswith("connection|$1 1")
+            assert client(f"SESSION RESUME {accepted}", "GET kept0") == "+OK|$1 0"
+
+
+def test_a_leader_that_cannot_commit_does_not_call_a_cursor_lost(node):
+    old = node(acks="sync")
+    new = node(acks="sync", replicaof=f"127.0.0.1 {old.port}")
+    third = node(acks="sync", replicaof=f"127.0.0.1 {old.port}")
+    caught_up(old, new, third)
+    first = create_slot(old, "s")
+    old.kill()
+    new.lead()
+    third.follow(new)
+    new.alter(acks="async")
+    cursor, _ = position_after(new, first, "kept", 3)
+    old.restart()
+    old.lead()
+    with Client(old) as client:
+        assert client(f"CHANGES READ {text(cursor)}").startswith("-TRYAGAIN")
+    old.follow(new)
+    caught_up(new, old)
+    assert outcome(old, "CHANGES", "READ", cursor) == "OK"
+
+
 def test_a_cursor_moves_only_the_slot_that_it_came_from(node):
     one = node()
     old, other = (Feed(one, create_slot(one, name, "MATCH", "a*")) for name in ("s", "other"))
@@ -157,3 +212,36 @@ def test_the_only_member_with_a_slots_changes_waits_for_it(fleet, options):
     until(consume, "the next change")
     until(lambda: [int(it[b"value"]) for _, it in new.one().xrange("out")] == written, "a complete stream")
     assert new.ask("CHANGES", "READ", "SLOT", "quiet")[1] == []
+
+
+@pytest.mark.parametrize("options", [{}, {"r": "quorum", "w": "quorum", "n": 3}], ids=["regions", "leaderless"])
+def test_a_member_of_a_static_list_is_drained_after_its_slots(node, options):
+    peers = free_addresses(4)
+    each = static_flags(["a", "b", "c", "old"], peers, options)
+    *left, old = (node(peer=peer, threads=1, **flags) for peer, flags in zip(peers, each, strict=True))
+    wait_linked([*left, old])
+    create_slot(old, "lagging", "MATCH", "count*")
+    create_slot(old, "quiet", "MATCH", "nothing")
+    keys, events = [f"count{at}" for at in range(8)], set()
+    written = {(key.encode(), old.ask("INCR", key)) for key in keys * 5}
+
+    def consume(one):
+        cursor, batch, _ = one.ask("CHANGES", "READ", "SLOT", "lagging", "BLOCK", 100)
+        events.update((it["key"], int(it["value"])) for it in map(named, batch))
+        one.ask("CHANGES", "SLOT", "ACK", "lagging", cursor)
+        return events == written
+
+    with ThreadPoolExecutor() as pool:
+        drained = pool.submit(drain, left[0], old.info()["trefoil_node"], "--remove")
+        until(lambda: pairs(old.ask("REPLICATION", "STATUS"))["delaying-slot"] == "lagging", "a drain that waits")
+        assert not drained.done(), drained.result()
+        until(lambda: consume(old) and drained.done(), "every change")
+        assert "`old=`" in drained.result()
+    for one in left:
+        one.options["regions"] = one.options["regions"].removesuffix(peers[-1])
+        restart([one])
+    until(lambda: not any(one.info().get("shards_to_come") for one in left), "the partitions")
+    old.kill()
+    written |= {(key.encode(), 9) for key in keys if until(lambda key=key: left[0].ask("SET", key, 9), "a write")}
+    until(lambda: consume(left[0]), "the next changes")
+    assert left[0].ask("CHANGES", "READ", "SLOT", "quiet")[1] == []

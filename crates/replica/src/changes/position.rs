@@ -125,6 +125,8 @@ pub(super) fn locate<D: Disk>(
     let (lsn, is_own) = (part.position.lsn, part.log == replica.log_id());
     check_origin(replica, part)?;
     if replica.has_rolled_back_part(part) {
+        // The records since the restart may be those of a leader that has been replaced.
+        await_commit(replica, replica.keyspace.sequencer().last_lsn(), reading.wait)?;
         return Err(FeedError::rolled_back());
     }
     let is_beyond =
