@@ -34,10 +34,12 @@ impl NodeCall<'_> {
     /// The id of a new slot. It is random, except on a worker whose runs must replay exactly.
     #[must_use]
     pub fn new_slot_id(&self) -> u64 {
-        match self.worker.executor.is_deterministic() {
-            true => self.worker.replica.replication.identity().node.0 as u64 ^ self.worker.now_ms(),
-            false => u64::from_le_bytes(random_bytes()),
+        if !self.worker.executor.is_deterministic() {
+            return u64::from_le_bytes(random_bytes());
         }
+        // Two connections can create slots in the same millisecond.
+        let node = self.worker.replica.replication.identity().node.0 as u64;
+        node ^ self.worker.now_ms() ^ (self.session.address.id << 44)
     }
 
     /// Creates a cursor and passes it to `store`, which returns false to be called again later.
