@@ -20,6 +20,8 @@ use crate::world::{Connection, Host, MS, Micros, NEVER, SECOND, START_MS, words}
 const FIRST_OWNER: usize = usize::MAX - 1_000;
 const WRITERS: usize = 4;
 const REGISTER_CLIENTS: usize = 2;
+/// The time between two races, in which all idle writers set one new key without quorums.
+const RACE_INTERVAL: Micros = SECOND;
 const REGISTER: &str = "m:{register}";
 
 /// All clients of the workload. There are none in a run without it.
@@ -27,6 +29,7 @@ const REGISTER: &str = "m:{register}";
 pub(super) struct Mergers {
     clients: Vec<Merger>,
     keys: Keys,
+    next_race: Micros,
     is_stopping: bool,
     /// The data on which the nodes had converged before they were restarted.
     converged: Option<State>,
@@ -144,6 +147,13 @@ impl Mergers {
 
     pub(super) fn on_due(&mut self, cluster: &mut Cluster) {
         let now = cluster.world.now;
+        if now >= self.next_race && !self.is_stopping {
+            self.next_race = now + RACE_INTERVAL;
+            let writers = self.clients.iter_mut().take(WRITERS).enumerate();
+            for (number, client) in writers.filter(|(_, it)| it.pending == 0) {
+                client.race(cluster, number);
+            }
+        }
         for (number, client) in self.clients.iter_mut().enumerate().filter(|(_, it)| it.due <= now)
         {
             match client.pending {
@@ -186,37 +196,59 @@ impl Merger {
     fn send(&mut self, cluster: &mut Cluster, number: usize, keys: &mut Keys) {
         let mut batch = Vec::new();
         if self.connection.is_none() || self.rng.one_in(if self.uses_register { 40 } else { 6 }) {
-            batch.push(self.connect(cluster, number));
+            let has_quorums = self.uses_register
+                || (cluster.plan.topology == Topology::Leaderless && self.rng.one_in(2));
+            batch.push(self.connect(cluster, number, has_quorums));
         }
-        let (now, host) = (cluster.world.now, self.connection.as_ref().expect("it is open").host);
-        let now_ms = START_MS + now / MS;
+        let now_ms = START_MS + cluster.world.now / MS;
         if self.uses_register || !self.rng.one_in(3) {
             let (key, act) = self.draw_operation(keys, now_ms);
-            let id =
-                cluster.checker.begin_merged(&cluster.world, host, &key, act, self.has_quorums);
-            batch.extend(commands(id, &key, act));
-            self.operation = Some(id);
+            batch.extend(self.begin(cluster, &key, act));
         } else {
             batch.extend(self.draw_unchecked(cluster, now_ms));
         }
+        self.transmit(cluster, number, &batch);
+    }
+
+    /// Random writes rarely leave a key with siblings, because a later write supersedes them.
+    fn race(&mut self, cluster: &mut Cluster, number: usize) {
+        let key = format!("m:{{race{}}}", cluster.world.now);
+        let mut batch = vec![self.connect(cluster, number, false)];
+        batch.extend(self.begin(cluster, &key, Act::Set));
+        self.transmit(cluster, number, &batch);
+    }
+
+    fn host(&self) -> Host {
+        self.connection.as_ref().expect("it is open").host
+    }
+
+    /// Registers an operation with the checker, and returns its commands.
+    fn begin(&mut self, cluster: &mut Cluster, key: &str, act: Act) -> Vec<Vec<String>> {
+        let id =
+            cluster.checker.begin_merged(&cluster.world, self.host(), key, act, self.has_quorums);
+        self.operation = Some(id);
+        commands(id, key, act)
+    }
+
+    fn transmit(&mut self, cluster: &mut Cluster, number: usize, batch: &[Vec<String>]) {
+        let (now, host) = (cluster.world.now, self.host());
         let (id, lines) = (self.operation, batch.iter().map(|words| words.join(" ")));
         cluster.world.trace(format_args!(
             "m{number} asks n{host} for {id:?}: {:.400}",
             lines.collect::<Vec<_>>().join("; ")
         ));
-        self.connection.iter().for_each(|connection| connection.send(&batch));
+        self.connection.iter().for_each(|connection| connection.send(batch));
         (self.pending, self.due) = (batch.len(), now + self.rng.one_of([SECOND / 2, 2 * SECOND]));
     }
 
     /// Opens a connection, and returns its first command.
-    fn connect(&mut self, cluster: &Cluster, number: usize) -> Vec<String> {
+    fn connect(&mut self, cluster: &Cluster, number: usize, has_quorums: bool) -> Vec<String> {
         let running: Vec<Host> =
             cluster.world.hosts().filter(|it| cluster.is_running(*it)).collect();
         let host = self.rng.pick(&running).copied().unwrap_or_default();
         self.connection =
             Some(Connection::open(&cluster.world.network, host, FIRST_OWNER + number));
-        self.has_quorums = self.uses_register
-            || (cluster.plan.topology == Topology::Leaderless && self.rng.one_in(2));
+        self.has_quorums = has_quorums;
         words(if self.has_quorums { "CONSISTENCY QUORUM" } else { "CONSISTENCY R 1 W 1" })
     }
 

@@ -9,36 +9,47 @@ use crate::sweep;
 fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
     let (mut coverage, least) = (Coverage::default(), sweep::seeds(least));
     let kinds = [&kinds.concat(), REPAIRS, SLOT_STREAMS, PATHS].concat();
-    let missing = |coverage: &Coverage| kinds.iter().find(|kind| coverage.count(kind) == 0);
-    let further = sweep::search(rare_seed(topology).max(least + 1), least + 1..least + 1_000);
-    for seed in (1..=least).chain(further) {
-        let needs_damage = missing(&coverage).is_some_and(|kind| kind.ends_with("after damage"));
+    let missing =
+        |coverage: &Coverage| Vec::from_iter(kinds.iter().filter(|kind| coverage.count(kind) == 0));
+    let further = sweep::search(rare_seeds(topology), least + 1..least + search_limit(topology));
+    for seed in (1..=least).chain(further.filter(|seed| *seed > least)) {
+        let absent = missing(&coverage);
+        let needs_damage = absent.iter().all(|kind| kind.ends_with("after damage"));
         if seed > least && needs_damage && !seed.is_multiple_of(DAMAGE_EVERY) {
-            continue;
-        }
-        // Only odd seeds have the merge workload, and leaderless runs are slow.
-        let needs_merges = missing(&coverage).is_some_and(|kind| kind.starts_with("merges:"));
-        let is_slow = topology == Topology::Leaderless;
-        if seed > least && is_slow && needs_merges && seed.is_multiple_of(2) {
             continue;
         }
         let outcome = run(topology, seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "{topology:?}, seed {seed}");
         coverage.add(&outcome.coverage);
-        if seed >= least && missing(&coverage).is_none() {
-            return println!("{topology:?}, last seed {seed}:\n{coverage}");
+        if seed > least && missing(&coverage) != absent {
+            println!("{topology:?} has a rare event with seed {seed}");
+        }
+        if seed >= least && missing(&coverage).is_empty() {
+            return println!("{topology:?}:\n{coverage}");
         }
     }
     panic!("no run had {:?}:\n{coverage}", missing(&coverage));
 }
 
-/// The seed that last supplied the rarest event. The test's output names a new one.
-fn rare_seed(topology: Topology) -> u64 {
+/// A failing search must end within minutes. An event or a defect that needs more seeds needs a
+/// workload or a script of its own.
+fn search_limit(topology: Topology) -> u64 {
     match topology {
-        Topology::Manual => 292,
-        Topology::Managed => 122,
-        Topology::Leaderless => 75,
-        _ => 0,
+        Topology::Manual | Topology::Managed => 1_000,
+        Topology::Zones | Topology::Sharded => 150,
+        Topology::Regions | Topology::Leaderless => 60,
+    }
+}
+
+/// The seeds that last supplied the rare events. The test's output names new ones.
+fn rare_seeds(topology: Topology) -> &'static [u64] {
+    match topology {
+        Topology::Manual => &[292],
+        Topology::Managed => &[184, 122],
+        Topology::Sharded => &[27],
+        Topology::Regions => &[36],
+        Topology::Leaderless => &[9, 10],
+        Topology::Zones => &[],
     }
 }
 
@@ -286,9 +297,7 @@ fn a_seed_gives_the_same_run_again() {
 /// Searches for a seed with which the defect violates one of the invariants. `known` is the one
 /// that last did; the test's output names a new one.
 fn assert_detected(topology: Topology, defect: Defect, known: u64, invariants: &[&str]) {
-    // A failing search must end within minutes. A defect that needs more seeds needs a script.
-    let end = if matches!(topology, Topology::Manual | Topology::Managed) { 1_000 } else { 150 };
-    for seed in sweep::search(known, 1..end) {
+    for seed in sweep::search(&[known], 1..search_limit(topology)) {
         let violation = run(topology, seed, Some(defect), Keep::Hash).violation.unwrap_or_default();
         if invariants.iter().any(|invariant| violation.starts_with(invariant)) {
             return println!("{defect:?} is detected with seed {seed}: {violation}");
@@ -314,10 +323,10 @@ detects! {
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 74, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 5, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
-    detects_a_forgotten_session: Manual, SessionForgotten, 1, ["P7"];
+    detects_a_forgotten_session: Manual, SessionForgotten, 25, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
-    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 8, ["P3", "P7"];
-    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 8, ["P5"];
+    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 6, ["P3", "P7"];
+    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 20, ["P5"];
     detects_a_skipped_list_removal: Manual, ListRemovalLost, 2, ["state is history"];
     detects_a_repeated_list_removal: Manual, ListRemovalTwice, 2, ["state is history"];
     detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
@@ -325,10 +334,10 @@ detects! {
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
     detects_replies_without_a_lease: Managed, LeaseNotChecked, 13, ["P9: lease"];
     detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 5, ["P9: epoch"];
-    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 4, ["P3/P4"];
+    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 12, ["P3/P4"];
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 13, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 98, ["P3/P4", "P9"];
-    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 56, ["P3/P4"];
+    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 36, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 7, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 17, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["self-healing", "P9", "P3/P4", "agreement"];
@@ -349,7 +358,7 @@ detects! {
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 24, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 10, ["holdings"];
-    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 1, ["P19: the proxy"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 14, ["holdings"];
+    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 7, ["P19: the proxy"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 2, ["P17"];
 }

@@ -8,7 +8,7 @@ pub(crate) fn seeds(least: u64) -> u64 {
     asked.unwrap_or(0).max(least)
 }
 
-/// The order in which to look for a planted defect: the seed that last exposed it, then the others.
-pub(crate) fn search(known: u64, seeds: Range<u64>) -> impl Iterator<Item = u64> {
-    std::iter::once(known).chain(seeds.filter(move |seed| *seed != known))
+/// The order in which to look for a defect or event: the seeds that last had it, then the others.
+pub(crate) fn search(known: &[u64], seeds: Range<u64>) -> impl Iterator<Item = u64> {
+    known.iter().copied().chain(seeds.filter(move |seed| !known.contains(seed)))
 }
