@@ -139,8 +139,10 @@ def test_a_leader_that_cannot_commit_does_not_call_a_cursor_lost(node):
     cursor, _ = position_after(new, first, "kept", 3)
     old.restart()
     old.lead()
+    later, _ = position_after(new, cursor, "later", 1)
     with Client(old) as client:
-        assert client(f"CHANGES READ {text(cursor)}").startswith("-TRYAGAIN")
+        for valid in (cursor, later):
+            assert client(f"CHANGES READ {text(valid)}").startswith("-TRYAGAIN")
     old.follow(new)
     caught_up(new, old)
     assert outcome(old, "CHANGES", "READ", cursor) == "OK"

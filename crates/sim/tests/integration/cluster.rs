@@ -44,11 +44,11 @@ fn search_limit(topology: Topology) -> u64 {
 /// The seeds that last supplied the rare events. The test's output names new ones.
 fn rare_seeds(topology: Topology) -> &'static [u64] {
     match topology {
-        Topology::Manual => &[292],
-        Topology::Managed => &[184, 122],
+        Topology::Manual => &[235, 112],
+        Topology::Managed => &[184, 114],
         Topology::Sharded => &[27],
-        Topology::Regions => &[36],
-        Topology::Leaderless => &[9, 10],
+        Topology::Regions => &[36, 8, 9, 10],
+        Topology::Leaderless => &[9, 10, 8, 13, 17],
         Topology::Zones => &[],
     }
 }
