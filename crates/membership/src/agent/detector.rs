@@ -47,6 +47,8 @@ pub(super) struct Detector {
     book: BTreeMap<NodeId, Sighting>,
     /// Nodes that have started since this one last sent them its book.
     started: BTreeSet<NodeId>,
+    /// When each node's last packet arrived.
+    received_ms: BTreeMap<NodeId, u64>,
     grace_until_ms: Option<u64>,
     actions: Vec<Action>,
 }
@@ -73,6 +75,7 @@ impl Detector {
             gossip: gossip.expect("an empty record fits"),
             book: [(node, Sighting { generation, address: address.clone() })].into(),
             started: BTreeSet::new(),
+            received_ms: BTreeMap::new(),
             grace_until_ms: Some(now_ms + GRACE_MS),
             actions: Vec::new(),
         }
@@ -86,6 +89,13 @@ impl Detector {
             None if self.grace_until_ms.is_some() => Liveness::Suspect,
             Some(MemberState::Down | MemberState::Left) | None => Liveness::Down,
         }
+    }
+
+    /// Whether a packet from `node` has arrived since `dead` was declared down. Nodes that fail
+    /// together are probed one by one, so the verdict [`Liveness::Alive`] does not show that.
+    pub(super) fn has_outlived(&self, node: NodeId, dead: NodeId) -> bool {
+        let down_ms = self.gossip.member(dead).map(|row| row.since_ms);
+        node == self.node || self.received_ms.get(&node).copied() > down_ms
     }
 
     pub(super) fn address_of(&self, node: NodeId) -> Option<&PeerAddress> {
@@ -133,6 +143,7 @@ impl Detector {
     }
 
     pub(super) fn on_packet(&mut self, now_ms: u64, from: NodeId, packet: &[u8]) {
+        self.received_ms.insert(from, now_ms);
         self.gossip.on_datagram(now_ms, virtual_address(from), packet, &mut self.actions);
     }
 

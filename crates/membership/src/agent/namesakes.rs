@@ -95,8 +95,13 @@ impl Agent {
                         To add a node, give it another name"
                 .into());
         }
-        if member.nodes.keys().any(|it| liveness(it) == Liveness::Alive) {
+        let is_alive = |it: &NodeId| liveness(it) == Liveness::Alive;
+        let has_survived = |it: &NodeId| is_alive(it) && self.detector.has_outlived(*it, node);
+        if member.nodes.keys().any(has_survived) {
             return Ok(Command::Evict(Target::Node(node)));
+        }
+        if member.nodes.keys().any(is_alive) {
+            return Err("and no other node of its region has answered since it went down".into());
         }
         // The region's data is gone only if every one of its nodes has come back empty.
         let is_claimed = |node: &NodeId| {
@@ -112,8 +117,7 @@ impl Agent {
         }
         let has_data = |id: &ReplicaId| {
             let member = &table.members[usize::from(*id)];
-            member.state >= State::Active
-                && member.nodes.keys().any(|it| liveness(it) == Liveness::Alive)
+            member.state >= State::Active && member.nodes.keys().any(has_survived)
         };
         let mut shards = table.placement.iter().flat_map(|placement| &placement.homes);
         if shards.any(|homes| homes.contains(&id) && !homes.iter().any(has_data)) {

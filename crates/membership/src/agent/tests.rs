@@ -212,3 +212,21 @@ fn an_outdated_node_only_learns_of_its_removal() {
     assert_eq!(agent.on_outdated_message(other.node, stale.clone()), None);
     assert_eq!(agent.on_outdated_message(removed.node, stale), Some(Message::Table(table.into())));
 }
+
+#[test]
+fn a_node_that_gossip_still_lists_as_alive_is_no_survivor() {
+    fn detector(world: &World) -> &Detector {
+        &world.hosts[0].agent.as_ref().expect("it runs").detector
+    }
+    let [survivor, first, second] = [1, 3, 4].map(NodeId);
+    let mut world = World::new(1, 5);
+    world.has_faults = false;
+    world.settle(&[0, 1, 2, 3, 4]);
+    world.hosts[3].is_cut_off = true;
+    world.run_until(|world| detector(world).liveness(first) == Liveness::Down);
+    world.hosts[4].is_cut_off = true;
+    assert_eq!(detector(&world).liveness(second), Liveness::Alive);
+    assert!(!detector(&world).has_outlived(second, first));
+    world.run_until(|world| detector(world).has_outlived(survivor, first));
+    assert!(!detector(&world).has_outlived(second, first));
+}
