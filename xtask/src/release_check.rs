@@ -42,6 +42,8 @@ enum Step {
     Licenses,
     /// Security advisories for dependencies; downloads the RustSec database
     Advisories,
+    /// cargo doc, warnings denied
+    Docs,
     /// The tests of unsafe code, under Valgrind
     Memcheck,
     /// Every fuzz target, under libFuzzer
@@ -146,6 +148,11 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
     match step {
         Step::Licenses => tools::deny(),
         Step::Advisories => tools::advisories(),
+        Step::Docs => {
+            let mut docs = workspace::cargo(&["doc", "--locked", "--workspace", "--no-deps"]);
+            docs.args(["--document-private-items", "--quiet"]);
+            workspace::run(docs.env("RUSTDOCFLAGS", "-D warnings"))
+        }
         Step::Memcheck => memcheck::run(options.memcheck_cases),
         Step::Fuzz => fuzz::run(options.fuzz_seconds),
         Step::Sweep => sim::sweep_new_seeds(options.sweep_minutes),

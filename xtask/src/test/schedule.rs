@@ -26,7 +26,7 @@ type Lane = &'static [Step];
 /// fsyncs. Missing tools are reported before anything is compiled.
 const STAGES: &[&[Lane]] = &[
     &[&[Step::Peers], &[Step::Tidy, Step::Fmt]],
-    &[&[Step::Lint], &[Step::Clippy, Step::Docs, Step::Build]],
+    &[&[Step::Lint], &[Step::Clippy, Step::Build]],
     &[
         &[Step::Clients, Step::Realtime, Step::Chaos],
         &[Step::Test],

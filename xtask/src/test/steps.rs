@@ -90,8 +90,6 @@ pub(super) enum Step {
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
-    /// cargo doc, warnings denied
-    Docs,
     /// Build the server, the Rust tests and the fuzz targets
     Build,
     /// Rust tests that only compute: unit tests, property tests and simulations
@@ -131,7 +129,7 @@ impl Step {
 
     /// Whether `--quick` runs this step.
     pub(super) fn is_quick(self) -> bool {
-        !matches!(self, Step::Docs | Step::Shuttle | Step::Chaos)
+        !matches!(self, Step::Shuttle | Step::Chaos)
     }
 
     /// Runs the step. Steps that run tests return their counts.
@@ -147,11 +145,6 @@ impl Step {
             Step::Clippy => {
                 let arguments = ["clippy", "--locked", "--workspace", "--all-targets", "--"];
                 workspace::run(cargo(&arguments).args(["-D", "warnings"]))?;
-            }
-            Step::Docs => {
-                let mut docs = cargo(&["doc", "--locked", "--workspace", "--no-deps"]);
-                docs.args(["--document-private-items", "--quiet"]);
-                workspace::run(docs.env("RUSTDOCFLAGS", "-D warnings"))?;
             }
             Step::Build => build(options)?,
             Step::Test => {
