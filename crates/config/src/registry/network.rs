@@ -14,6 +14,14 @@ pub(super) const DISCOVERY: &[Parameter] = &[
     )
     .at_start(),
     parameter(
+        "cluster-name",
+        Shape::Checked(cluster_name),
+        Place::Text(|s| &s.network.cluster_name),
+        "",
+        "Name of this node's cluster. Nodes with different names refuse each other, and a new node \
+         or proxy joins only a cluster with its own name.",
+    ),
+    parameter(
         "node-name",
         Shape::Checked(node_name),
         Place::Text(|s| &s.network.node_name),
@@ -114,6 +122,14 @@ pub(super) const DISCOVERY: &[Parameter] = &[
          subscribers in the other regions.",
     ),
 ];
+
+fn cluster_name(text: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_/".contains(byte);
+    match text.len() <= 253 && text.iter().all(is_allowed) {
+        true => Ok(text.to_vec()),
+        false => Err("argument must be up to 253 letters, digits, '.', '-', '_' and '/'"),
+    }
+}
 
 fn node_name(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     match text.is_empty() || is_node_name(text) {

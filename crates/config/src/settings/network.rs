@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{OnceLock, PoisonError, RwLock};
 
-/// All but `publish_across_regions` are fixed at startup. Zero or empty means unset.
+/// Most of these are fixed at startup. Zero or empty means unset.
 #[derive(Default, Debug)]
 pub struct NetworkSettings {
     /// The number of nodes that form a new cluster.
     pub bootstrap_expect: AtomicU64,
+    pub(crate) cluster_name: RwLock<Vec<u8>>,
     pub(crate) node_name: RwLock<Vec<u8>>,
     /// The machine's host name, which stands in for `node-name`.
     pub host_name: OnceLock<String>,
@@ -42,6 +43,13 @@ pub(crate) fn is_node_name(text: &[u8]) -> bool {
 }
 
 impl NetworkSettings {
+    /// The parameter `cluster-name`, which may be empty.
+    #[must_use]
+    pub fn cluster_name(&self) -> String {
+        let name = self.cluster_name.read().unwrap_or_else(PoisonError::into_inner);
+        String::from_utf8_lossy(&name).into_owned()
+    }
+
     /// The parameter `node-name`, if it is set.
     #[must_use]
     pub fn configured_name(&self) -> Option<String> {
