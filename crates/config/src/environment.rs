@@ -19,6 +19,7 @@ const OTHERS: &[&str] = &[
     "CONFIG",
     "PASSWORD",
     "DAEMON",
+    "USERNAME",
     "VERSION",
     "GIT_COMMIT",
     "CASES",
